@@ -72,9 +72,9 @@ for a new token in that file, for up to --timeout after the end of stdin.`,
 	return cmd
 }
 
-// moveNegativesAfterFlags moves the negative values of "dmt add" after "--", so that they are not
-// parsed as flags. A negative number directly after a flag stays there as the flag's value.
-func moveNegativesAfterFlags(args []string) []string {
+// moveNegativeNumbersAfterFlags moves the negative values of "dmt add" after "--", so that they are
+// not parsed as flags. A negative number directly after a flag stays there as the flag's value.
+func moveNegativeNumbersAfterFlags(args []string) []string {
 	if len(args) == 0 || args[0] != "add" || slices.Contains(args, "--") {
 		return args
 	}

@@ -8,7 +8,7 @@ import (
 func TestShieldNegatives_OnlyValuesOfAdd(t *testing.T) {
 	f := func(in, want string) {
 		t.Helper()
-		if got := strings.Join(moveNegativesAfterFlags(strings.Fields(in)), " "); got != want {
+		if got := strings.Join(moveNegativeNumbersAfterFlags(strings.Fields(in)), " "); got != want {
 			t.Errorf("%s becomes %s, want %s", in, got, want)
 		}
 	}

@@ -72,10 +72,12 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		return err
 	}
 	_, one := sel.Metric()
-	if !one { // Validate the other flags once, with the bare metric name in place of the selector.
+	// The selector may match several metrics. Use the bare metric name in its place while the other
+	// flags are validated.
+	if !one {
 		r.Metric = sel.Name()
 	}
-	r.WholeMetric = clearNodesIfAll(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
+	r.WholeMetric = clearNodePatternsIfAllMatch(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
 	d, err := api.DeletionFromProto(r, time.Now())
 	if err != nil {
 		return err
@@ -105,9 +107,10 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	})
 }
 
-// clearNodesIfAll reports whether r selects every node, and if so clears its node patterns. It keeps
-// them if one is malformed, because only the cluster can tell whether that is a node's name.
-func clearNodesIfAll(r *dmtv1.DeleteRequest) (all bool) {
+// clearNodePatternsIfAllMatch reports whether r selects every node, and if so removes its node
+// patterns. It keeps the patterns if one is malformed, because that text may be the name of a node,
+// which only the cluster can check.
+func clearNodePatternsIfAllMatch(r *dmtv1.DeleteRequest) (all bool) {
 	syntax, err := window.ParseNodeSyntax(r.GetNodeSyntax())
 	if err != nil {
 		return false // api.DeletionFromProto rejects the invalid syntax
@@ -188,7 +191,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 		return a.WithAddresses(context.Cause(ctx))
 	}
 	m := &dmtv1.DeleteResponse{
-		From: optionalTime(sum.From), To: optionalTime(sum.To), Values: sum.Values, Rows: sum.Rows, Nodes: int32(sum.Nodes),
+		From: timeToProtoOrNil(sum.From), To: timeToProtoOrNil(sum.To), Values: sum.Values, Rows: sum.Rows, Nodes: int32(sum.Nodes),
 		AppliedIndex: sum.AppliedIndex, Uncounted: sum.Uncounted, Matches: api.NodeMatchesToProto(sum.Matches),
 	}
 	if sum.Aside > 0 {
@@ -208,9 +211,9 @@ func addDeleteResult(sum, done *client.Deleted, first bool) {
 	sum.Matches = mergeNodeMatches(sum.Matches, done.Matches)
 }
 
-// mergeNodeMatches combines the reports of which nodes each --node argument matched in two metrics.
-// A node name is reported as unmatched only if it matched in neither metric. The count of a
-// pattern's matches is a lower bound if a list of names was truncated.
+// mergeNodeMatches combines two reports of the nodes that each --node argument matched, one report
+// per metric. A node name is reported as unmatched only if it matched in neither metric. If a
+// report lists only some of a pattern's nodes, the combined count may be too low.
 func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	for _, m := range a {
 		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
@@ -227,9 +230,10 @@ func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	return merged
 }
 
-// metricsToDelete returns the metrics that match sel. From cluster format 2 on, deleting a metric
-// also deletes its variants with more resource labels. So each returned metric carries enough
-// labels that its delete affects no metric outside sel.
+// metricsToDelete returns the metrics that match sel, in the form in which to delete them. From
+// cluster format 2 on, deleting a metric also deletes all metrics that differ from it only by
+// further resource labels. So labels are added to a returned metric where needed, to keep its
+// delete within sel.
 func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
 	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// Reject a malformed pattern once, even if sel matches no metric.

@@ -40,8 +40,9 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 	case len(d.Nodes) > 0:
 		matches, err := matchNodes(ctx, a, d)
 		refused, ok := errors.AsType[*client.RefusedError](err)
-		// A member that is too old to list the matching nodes can still run the command, unless a
-		// --node argument is ambiguous.
+		// A member that is too old to list the matching nodes can still run the command, so only
+		// warn. The exception is a --node argument that could be a name or a pattern; the error
+		// then names a field.
 		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" {
 			cli.Notef(s.Err, "warning: %s", refused.Message)
 		} else if err != nil {

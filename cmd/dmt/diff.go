@@ -83,7 +83,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		d := diffResult{q: a.quantile, current: diffSide{nodes: current.Nodes}, base: diffSide{nodes: base.Nodes}}
+		d := diffResult{q: a.quantile, current: comparedQueryResult{nodes: current.Nodes}, base: comparedQueryResult{nodes: base.Nodes}}
 		var err1, err2 error
 		if d.current.result, err1 = c.Query(ctx, current); err1 != nil && !errors.Is(err1, client.ErrNoData) {
 			return err1
@@ -113,9 +113,9 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 	})
 }
 
-// baseQueryError marks an error as coming from the base query of "dmt diff". A malformed
-// --base-node pattern is reported here, and not during flag parsing, because only the cluster can
-// tell whether the text is a node's name.
+// baseQueryError labels an error from the base query of "dmt diff", the query that the current one
+// is compared with. It reports a malformed pattern as an error in --base-node. Flag parsing cannot
+// do that, because only the cluster can tell whether the text is a node's name.
 func baseQueryError(err error) error {
 	refused, ok := errors.AsType[*client.RefusedError](err)
 	if !ok || refused.Reason != window.ReasonBadGlob {
@@ -136,7 +136,7 @@ func (c *diffResult) warnUnmatchedNodes(to io.Writer) {
 // queries builds and validates the queries of both sides. It resolves relative times in both
 // against the same now.
 func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error) {
-	if current, err = a.parseSide(&a.current, now); err != nil {
+	if current, err = a.parseComparedQuery(&a.current, now); err != nil {
 		return current, base, err
 	}
 	ownWindow := a.base.From != "" || a.base.To != ""
@@ -149,7 +149,7 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 		a.base.Nodes = a.current.Nodes
 	}
 	a.base.Vote, a.base.MaxShare, a.base.NodeSyntax = a.current.Vote, a.current.MaxShare, a.current.NodeSyntax
-	if base, err = a.parseSide(&a.base, now); err != nil {
+	if base, err = a.parseComparedQuery(&a.base, now); err != nil {
 		var in *window.InputError
 		if errors.As(err, &in) {
 			err = window.InField(err, "base-"+in.Field)
@@ -165,7 +165,7 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 	return current, base, err
 }
 
-func (a *diffArgs) parseSide(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
+func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.readLevel, a.maxAge
 	q, err := api.QueryFromProto(r, now)
 	if err == nil {
@@ -193,8 +193,9 @@ func shiftSpanBack(s window.Span, offset string) (window.Span, error) {
 	return window.Span{From: s.From - seconds, To: s.To - seconds}, nil
 }
 
-// diffSide is one side of a comparison: the requested nodes and the query result.
-type diffSide struct {
+// comparedQueryResult is one of the two queries that "dmt diff" compares: the requested nodes and
+// the result.
+type comparedQueryResult struct {
 	nodes  []string
 	result window.Answer
 }
@@ -203,9 +204,9 @@ type diffSide struct {
 // sides have data.
 type diffResult struct {
 	q             float64
-	current, base diffSide
-	difference    *boundedValue
-	ratio         *boundedValue // nil if the base's interval contains 0
+	current, base comparedQueryResult
+	difference    *valueWithInterval
+	ratio         *valueWithInterval // nil if the base's interval contains 0
 	verdict       string
 }
 
@@ -223,7 +224,7 @@ func (c *diffResult) compare() error {
 	return nil
 }
 
-func (s diffSide) estimate(q float64) (sketch.Estimate, bool) {
+func (s comparedQueryResult) estimate(q float64) (sketch.Estimate, bool) {
 	if len(s.result.Results) != 1 {
 		return sketch.Estimate{}, false
 	}
@@ -232,7 +233,7 @@ func (s diffSide) estimate(q float64) (sketch.Estimate, bool) {
 }
 
 // formatNodePatterns formats the side's node selection for the table.
-func (s diffSide) formatNodePatterns() string {
+func (s comparedQueryResult) formatNodePatterns() string {
 	if len(s.nodes) == 0 {
 		return window.AllNodes
 	}
@@ -270,19 +271,19 @@ func diffTable(o *cli.Output, c *diffResult) cli.Table {
 	}
 	for _, s := range []struct {
 		name string
-		diffSide
+		comparedQueryResult
 	}{{"current", c.current}, {"base", c.base}} {
 		r := s.result.Results[0]
 		e := window.QuantileEstimate{Q: c.q}
-		e.Estimate, _ = s.estimate(c.q) // compare has checked that the estimate exists
+		e.Estimate, _ = s.estimate(c.q) // diffResult.compare has already checked that the estimate exists
 		t.Add(append(append([]string{s.name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns(), strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
 			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), querycmd.Bound(o, e))...)
 	}
 	for _, d := range []struct {
 		name string
-		*boundedValue
+		*valueWithInterval
 	}{{"difference", c.difference}, {"ratio", c.ratio}} {
-		if d.boundedValue != nil {
+		if d.valueWithInterval != nil {
 			t.Add(d.name, "", "", "", "", "", "", "", d.valueText(o), d.lower.text(o, -1), d.upper.text(o, 1), d.boundText(o))
 		}
 	}
@@ -296,27 +297,27 @@ func diffTable(o *cli.Output, c *diffResult) cli.Table {
 
 // writeJSON writes the comparison in the JSON format that docs/querying.md describes.
 func (c *diffResult) writeJSON(to io.Writer) error {
-	type sideJSON struct {
+	type comparedQueryJSON struct {
 		Nodes  []string        `json:"nodes"`
 		Answer json.RawMessage `json:"answer"`
 	}
 	object := struct {
-		Q          float64       `json:"q"`
-		Current    sideJSON      `json:"current"`
-		Base       sideJSON      `json:"base"`
-		Difference *boundedValue `json:"difference"`
-		Ratio      *boundedValue `json:"ratio"`
-		Verdict    *string       `json:"verdict"`
+		Q          float64            `json:"q"`
+		Current    comparedQueryJSON  `json:"current"`
+		Base       comparedQueryJSON  `json:"base"`
+		Difference *valueWithInterval `json:"difference"`
+		Ratio      *valueWithInterval `json:"ratio"`
+		Verdict    *string            `json:"verdict"`
 	}{Q: c.q, Difference: c.difference, Ratio: c.ratio}
 	for _, s := range []struct {
-		from diffSide
-		to   *sideJSON
+		from comparedQueryResult
+		to   *comparedQueryJSON
 	}{{c.current, &object.Current}, {c.base, &object.Base}} {
 		answer, err := api.MarshalJSON(api.AnswerToProto(s.from.result))
 		if err != nil {
 			return err
 		}
-		*s.to = sideJSON{append([]string{}, s.from.nodes...), answer}
+		*s.to = comparedQueryJSON{append([]string{}, s.from.nodes...), answer}
 	}
 	if c.verdict != "" {
 		object.Verdict = &c.verdict

@@ -12,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// boundedValue is a value computed from estimates, with bounds that are certain to contain the true
-// value.
-type boundedValue struct {
+// valueWithInterval is a value computed from estimates, with bounds that are certain to contain the
+// true value.
+type valueWithInterval struct {
 	value, lower, upper bigNumber
 }
 
@@ -51,11 +51,11 @@ func exactBounds(e sketch.Estimate) (lower, upper *big.Float) {
 }
 
 // difference returns current minus base, with bounds that hold for any values in the two intervals.
-func difference(current, base sketch.Estimate) *boundedValue {
+func difference(current, base sketch.Estimate) *valueWithInterval {
 	minus := func(x, y *big.Float) bigNumber { return bigNumber{new(big.Float).SetPrec(exactBits).Sub(x, y)} }
 	currentLower, currentUpper := exactBounds(current)
 	baseLower, baseUpper := exactBounds(base)
-	return &boundedValue{
+	return &valueWithInterval{
 		value: minus(toBigFloat(current.Value), toBigFloat(base.Value)),
 		lower: minus(currentLower, baseUpper),
 		upper: minus(currentUpper, baseLower),
@@ -63,7 +63,7 @@ func difference(current, base sketch.Estimate) *boundedValue {
 }
 
 // ratio returns current divided by base, or nil if the base's interval contains 0.
-func ratio(current, base sketch.Estimate) *boundedValue {
+func ratio(current, base sketch.Estimate) *valueWithInterval {
 	var zero sketch.Number
 	if base.Lower.Cmp(zero) <= 0 && base.Upper.Cmp(zero) >= 0 {
 		return nil
@@ -71,14 +71,14 @@ func ratio(current, base sketch.Estimate) *boundedValue {
 	by := func(x, y *big.Float, mode big.RoundingMode) *big.Float {
 		return new(big.Float).SetPrec(quotientBits).SetMode(mode).Quo(x, y)
 	}
-	r := &boundedValue{value: bigNumber{by(toBigFloat(current.Value), toBigFloat(base.Value), big.ToNearestEven)}}
+	r := &valueWithInterval{value: bigNumber{by(toBigFloat(current.Value), toBigFloat(base.Value), big.ToNearestEven)}}
 	currentLower, currentUpper := exactBounds(current)
 	baseLower, baseUpper := exactBounds(base)
 	// The divisor does not change sign, so the extreme ratios are among the four pairs of bounds.
 	for _, x := range []*big.Float{currentLower, currentUpper} {
 		for _, y := range []*big.Float{baseLower, baseUpper} {
 			if x.IsInf() && y.IsInf() {
-				continue // the other pairs already yield infinity and zero
+				continue // infinity divided by infinity is undefined; the other pairs of bounds give the extremes
 			}
 			if low := by(x, y, big.ToNegativeInf); r.lower.Float == nil || low.Cmp(r.lower.Float) < 0 {
 				r.lower = bigNumber{low}
@@ -93,16 +93,16 @@ func ratio(current, base sketch.Estimate) *boundedValue {
 
 // isExact reports whether the interval contains a single number that can be printed without
 // rounding.
-func (i *boundedValue) isExact() bool {
+func (i *valueWithInterval) isExact() bool {
 	_, whole := i.lower.integerText()
 	return i.lower.Cmp(i.upper.Float) == 0 && (whole || i.lower.round(-1) == i.upper.round(1))
 }
 
 // isOpen reports whether either bound is infinite.
-func (i *boundedValue) isOpen() bool { return i.lower.IsInf() || i.upper.IsInf() }
+func (i *valueWithInterval) isOpen() bool { return i.lower.IsInf() || i.upper.IsInf() }
 
 // valueText formats the value. In table output, an open interval is described in words instead.
-func (i *boundedValue) valueText(o *cli.Output) string {
+func (i *valueWithInterval) valueText(o *cli.Output) string {
 	if i.isOpen() && o.Format == "table" {
 		return display.Between(i.lower.text(o, -1), i.upper.text(o, 1), false)
 	}
@@ -110,7 +110,7 @@ func (i *boundedValue) valueText(o *cli.Output) string {
 }
 
 // boundText returns the cell for the BOUND column. In CSV it is empty unless the interval is open.
-func (i *boundedValue) boundText(o *cli.Output) string {
+func (i *valueWithInterval) boundText(o *cli.Output) string {
 	switch {
 	case i.isOpen():
 		return querycmd.OpenBound
@@ -180,7 +180,7 @@ func (x bigNumber) json(towards int) (json.RawMessage, error) {
 }
 
 // MarshalJSON encodes the value, the bounds, and whether the interval is exact or open.
-func (i *boundedValue) MarshalJSON() ([]byte, error) {
+func (i *valueWithInterval) MarshalJSON() ([]byte, error) {
 	value, err1 := i.value.json(0)
 	lower, err2 := i.lower.json(-1)
 	upper, err3 := i.upper.json(1)

@@ -105,7 +105,7 @@ func TestDifferenceAndRatio_ContainTheTrueValue(t *testing.T) {
 type fataler interface{ Fatalf(string, ...any) }
 
 // checkContains checks that the interval contains truth in every output format.
-func checkContains(t fataler, name string, i *boundedValue, truth *big.Rat) {
+func checkContains(t fataler, name string, i *valueWithInterval, truth *big.Rat) {
 	for _, format := range []string{"json", "csv", "table"} {
 		for _, towards := range []int{-1, 1} {
 			side := i.lower

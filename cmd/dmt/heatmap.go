@@ -59,8 +59,8 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 	if err != nil {
 		return err
 	}
-	// Resolve relative times here, so that the step is chosen for the span that is actually
-	// queried.
+	// Convert a relative span such as --last to absolute times now. The automatic step must be
+	// chosen for the same span that is queried.
 	if q.Span, err = q.Span.At(now); err != nil {
 		return err
 	}
@@ -108,6 +108,7 @@ func (a *heatmapArgs) querySteps(ctx context.Context, c *client.Client, q window
 	if h := answer.Results[0].Histogram; q.Bins > 0 && h != nil {
 		q.Edges, q.Bins, q.BinScale = h.Edges, 0, window.AutoBins
 	}
-	q.Closed = answer.Results[0].Closed // all steps must close their bins on the same side
+	// make the histograms of all steps include the same edge of each bin, lower or upper
+	q.Closed = answer.Results[0].Closed
 	return a.Query(ctx, c, q)
 }

@@ -181,10 +181,12 @@ type loadFile struct {
 
 	rowCount, invalidRowCount int
 	contentID                 [16]byte // hash of the metric and all rows
-	// content hashes of the first blockRows rows, the first 2*blockRows rows, and so on
-	contentIDsPerBlock       [][16]byte
-	contentIDWithoutLastRow  [16]byte // content hash without the last row, set if that row has no newline
-	overlapSample            overlapSample
+	// prefixHashes[i] is the content hash of the file's first (i+1)*blockRows rows
+	prefixHashes [][16]byte
+	// hash of all rows except the last; set only if the last row has no newline, and so may be
+	// incomplete
+	contentIDWithoutLastRow  [16]byte
+	firstSeries              firstSeriesTimeRange
 	earliestTime, latestTime int64
 	expiredRowCount          int // number of rows older than the retention cutoff
 	rejects                  *rejectsFile
@@ -257,7 +259,7 @@ func (l *loader) loadAll(ctx context.Context) error {
 			cli.Notef(bar.Above(), "warning: %s has the same rows as %s; both are in this command, so the rows are counted twice", f.name, twin)
 		}
 		for loaded[id] != "" {
-			id = nextLoadID(id)
+			id = loadIDForDuplicateFile(id)
 		}
 		loaded[id] = f.name
 		if l.args.loadAgain {

@@ -15,23 +15,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// overlapSample records the time range of the first series (metric and node) in a run of rows. If
-// the cluster already has values of that series in that range, the rows may duplicate an earlier
-// load with a different content hash, such as a corrected file or an overlapping export.
-type overlapSample struct {
+// firstSeriesTimeRange describes the first series (metric and node) in a sequence of rows: its name
+// and time range. It is used to warn of duplicates. If the cluster already has values of that
+// series in that range, a similar file may have been loaded before, such as an uncorrected version
+// or an overlapping export.
+type firstSeriesTimeRange struct {
 	firstLine                int // line number of the first row; 0 if there are no rows
 	metric, node             string
 	earliestTime, latestTime int64
 	firstValue               sketch.Number // value of the first row
-	followsLoadedRows        bool          // the rows follow already loaded rows of the same file
+	isInAppendedRows         bool          // the rows were appended to a file whose earlier rows are already loaded
 }
 
-func (p *overlapSample) add(r datafile.Row) {
+func (p *firstSeriesTimeRange) add(r datafile.Row) {
 	if r.Exported != nil {
 		r.Metric, r.Value = r.Exported.Metric, r.Exported.Sketch.Min()
 	}
 	if p.firstLine == 0 {
-		*p = overlapSample{firstLine: r.Line, metric: r.Metric, node: r.Node, earliestTime: r.Unix, latestTime: r.Unix, firstValue: r.Value}
+		*p = firstSeriesTimeRange{firstLine: r.Line, metric: r.Metric, node: r.Node, earliestTime: r.Unix, latestTime: r.Unix, firstValue: r.Value}
 	} else if r.Node == p.node && r.Metric == p.metric {
 		p.earliestTime, p.latestTime = min(p.earliestTime, r.Unix), max(p.latestTime, r.Unix)
 	}
@@ -40,17 +41,18 @@ func (p *overlapSample) add(r datafile.Row) {
 // checkForDuplicates returns a warning if the cluster already has values in the sample's series and
 // time range, which the file's rows may duplicate. An overlap is not an error, because data from
 // two processes on one node also overlaps.
-func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p overlapSample, tiers window.Tiers) string {
+func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p firstSeriesTimeRange, tiers window.Tiers) string {
 	now := time.Now().Unix()
 	p.earliestTime = max(p.earliestTime, tiers.MaxPast(now))
 	tier, kept := tiers.Landing(p.earliestTime, now)
 	if p.firstLine == 0 || !kept || p.latestTime < p.earliestTime || f.HasRejectedRows() {
 		return ""
 	}
-	// Skip the first and last bucket, which the preceding and following files may share.
+	// Leave out the first and last bucket of the time range. Consecutive files, such as rotated
+	// logs, can both have values there without being duplicates.
 	span := window.Span{From: tier.Width.Floor(p.earliestTime) + int64(tier.Width), To: tier.Width.Floor(p.latestTime)}
 	short := span.From >= span.To
-	if short && p.followsLoadedRows {
+	if short && p.isInAppendedRows {
 		return ""
 	} else if short {
 		span = window.Span{From: p.earliestTime, To: p.latestTime + 1}
@@ -83,7 +85,7 @@ func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) boo
 		return false
 	}
 	metric := window.Metric(l.metric)
-	if f.overlapSample.metric != "" {
+	if f.firstSeries.metric != "" {
 		metric = window.Metric(metric.Name() + "{*}")
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
@@ -92,7 +94,8 @@ func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) boo
 	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) {
 		return false
 	}
-	// quarantined values are invisible to the query above
+	// The query above does not see quarantined values, so also check that the metric has no
+	// quarantine.
 	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)
 	return err == nil && !slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return q.Metric.Name() == metric.Name() })
 }

@@ -51,8 +51,9 @@ func (s *contentHash) add(r datafile.Row) {
 
 func (s *contentHash) id() [16]byte { return [16]byte(s.hash.Sum(nil)) }
 
-// nextLoadID derives a new ID for loading the same content a second time in one command.
-func nextLoadID(id [16]byte) [16]byte {
+// loadIDForDuplicateFile derives a new ID for loading the same content a second time in one
+// command.
+func loadIDForDuplicateFile(id [16]byte) [16]byte {
 	sum := sha256.Sum256(id[:])
 	return [16]byte(sum[:16])
 }
@@ -102,46 +103,53 @@ func deriveProducerID(kind string, content [16]byte) [16]byte {
 
 // loadPlan divides the rows of a file into consecutive parts.
 type loadPlan struct {
-	parts            []loadPart
-	overlapSample    overlapSample // describes the rows that no earlier load covered
-	firstNewLine     int           // line number of the first new row of a grown file, or 0
-	unterminatedLine int           // number of a line that had no newline during an earlier load, or 0
+	parts []plannedRowRange
+	// first series of the rows that no earlier load covered, for the check for duplicates
+	firstSeriesOfNewRows firstSeriesTimeRange
+	firstNewLine         int // line number of the first new row of a grown file, or 0
+	// number of a line that an earlier load read before it had a newline, and so perhaps
+	// incompletely; 0 if there is none
+	lineLoadedWithoutNewline int
 }
 
-// loadPart is a run of rows that are sent under one producer ID.
-type loadPart struct {
+// plannedRowRange is a range of consecutive rows that are sent under one producer ID.
+type plannedRowRange struct {
 	end             int      // number of rows from the start of the file to the end of this part
 	contentID       [16]byte // content hash of rows 1 to end
 	id              [16]byte
 	alreadyIngested bool // the rows were already ingested and need not be sent
 
-	markerIDsBefore, markerIDsAfter [][16]byte
+	producerIDsToMarkBefore, producerIDsToMarkAfter [][16]byte
 }
 
-// earlierLoad is a previous load of a prefix of the file, found by its producer ID.
+// earlierLoad is a previous "dmt load" of the same file, or of its first rows. The cluster still
+// remembers its producer ID.
 type earlierLoad struct {
-	end, lastLine        int
-	contentID            [16]byte // content hash of rows 1 to end
-	id                   [16]byte
-	coversAllEarlierRows bool // the load began at row 1, or its done marker covers all rows up to end
-	completed            bool
-	lastLineUnterminated bool // the load's last row had no newline and may have changed since
+	end, lastLine int
+	contentID     [16]byte // content hash of rows 1 to end
+	id            [16]byte
+	// the load began at the file's first row, or has recorded that all rows up to its end are
+	// ingested
+	coversFileFromFirstRow bool
+	completed              bool
+	lastLineUnterminated   bool // the load's last row had no newline and may have changed since
 }
 
 // planLoad finds earlier loads of a prefix of f, and returns the parts to skip, resume and send.
 func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
-	ids := make([][16]byte, len(f.contentIDsPerBlock))
-	for i, content := range f.contentIDsPerBlock {
+	ids := make([][16]byte, len(f.prefixHashes))
+	for i, content := range f.prefixHashes {
 		ids[i] = deriveProducerID(blockID, content)
 	}
-	known, err := l.knownProducers(ctx, append(ids, f.contentID))
+	known, err := l.fetchKnownProducerIDs(ctx, append(ids, f.contentID))
 	if err != nil {
 		return loadPlan{}, err
 	}
 	marked := []int{0}
 	for i, id := range ids {
-		// Earlier releases wrote no block markers, so search the last block if the whole file's ID
-		// is known.
+		// Search the blocks of rows in which an earlier load marked its end. Earlier releases wrote
+		// no such marks, so also search the last block if the cluster knows the ID of the whole
+		// file.
 		if known[id] || i == len(ids)-1 && known[f.contentID] {
 			marked = append(marked, i+1)
 		}
@@ -155,24 +163,24 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	if err = errors.Join(err, rows.Close()); err != nil {
 		return loadPlan{}, err
 	}
-	if !slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversAllEarlierRows }) {
-		// Only loads of later rows were found. The record of the first rows has expired, so start
-		// over.
+	if !slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversFileFromFirstRow }) {
+		// The cluster remembers loads of appended rows, but has forgotten the load of the first
+		// rows. Ignore these loads, and load the whole file.
 		s.earlierLoads = nil
 	}
-	if len(s.earlierLoads) > 0 && s.overlapSample.firstLine > 0 && l.clusterHasNoValuesInRange(ctx, f) {
+	if len(s.earlierLoads) > 0 && s.firstSeriesOfNewRows.firstLine > 0 && l.clusterHasNoValuesInRange(ctx, f) {
 		s.earlierLoads = nil
 	}
 	plan := planResumedLoad(f, s.earlierLoads)
-	if plan.overlapSample = f.overlapSample; len(s.earlierLoads) > 0 {
-		plan.overlapSample, plan.firstNewLine = s.overlapSample, s.overlapSample.firstLine
-		plan.overlapSample.followsLoadedRows = true
+	if plan.firstSeriesOfNewRows = f.firstSeries; len(s.earlierLoads) > 0 {
+		plan.firstSeriesOfNewRows, plan.firstNewLine = s.firstSeriesOfNewRows, s.firstSeriesOfNewRows.firstLine
+		plan.firstSeriesOfNewRows.isInAppendedRows = true
 	}
 	return plan, nil
 }
 
-// knownProducers returns the subset of ids that is in the cluster's deduplication table.
-func (l *loader) knownProducers(ctx context.Context, ids [][16]byte) (map[[16]byte]bool, error) {
+// fetchKnownProducerIDs returns the subset of ids that is in the cluster's deduplication table.
+func (l *loader) fetchKnownProducerIDs(ctx context.Context, ids [][16]byte) (map[[16]byte]bool, error) {
 	known := map[[16]byte]bool{}
 	for chunk := range slices.Chunk(ids, maxSettledIDs) {
 		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
@@ -188,46 +196,48 @@ func (l *loader) knownProducers(ctx context.Context, ids [][16]byte) (map[[16]by
 	return known, nil
 }
 
-// earlierLoadSearch finds earlier loads of a file's prefixes, by looking up the IDs of each row in
-// selected blocks.
+// earlierLoadSearch finds earlier loads of the file's first rows. For each row at which such a load
+// may have ended, it computes the load's producer IDs and looks them up in the cluster.
 type earlierLoadSearch struct {
 	loader *loader
 	file   *loadFile
 	rows   *rowStream
 
-	earlierLoads  []earlierLoad // sorted by end row
-	overlapSample overlapSample // describes the rows after the last earlier load
+	earlierLoads []earlierLoad // loads found so far, sorted by their last row
+	// first series of the rows that follow the last load found, for the check for duplicates
+	firstSeriesOfNewRows firstSeriesTimeRange
 }
 
 func (s *earlierLoadSearch) run(ctx context.Context, blocks []int) error {
 	for _, block := range blocks {
-		if err := s.skipTo(ctx, block*blockRows); err != nil {
+		if err := s.skipToRow(ctx, block*blockRows); err != nil {
 			return err
 		}
-		if err := s.searchBlock(ctx); err != nil {
+		if err := s.findLoadsEndingInNextRows(ctx); err != nil {
 			return err
 		}
 	}
 	if len(s.earlierLoads) == 0 {
 		return nil
 	}
-	return s.skipTo(ctx, s.file.rowCount)
+	return s.skipToRow(ctx, s.file.rowCount)
 }
 
-func (s *earlierLoadSearch) skipTo(ctx context.Context, end int) error {
+func (s *earlierLoadSearch) skipToRow(ctx context.Context, end int) error {
 	for s.rows.rowsRead < end && ctx.Err() == nil {
 		r, err := s.rows.next()
 		if err != nil {
 			return err
 		}
-		s.overlapSample.add(r)
+		s.firstSeriesOfNewRows.add(r)
 	}
 	return ctx.Err()
 }
 
-func (s *earlierLoadSearch) searchBlock(ctx context.Context) error {
+func (s *earlierLoadSearch) findLoadsEndingInNextRows(ctx context.Context) error {
 	var rows []datafile.Row
-	// possible earlier loads per row; the first one whose ID the cluster knows is used
+	// for each row, the loads that could have ended there; the first one whose ID the cluster knows
+	// is taken
 	var candidates [][]earlierLoad
 	var ids [][16]byte
 	for end := min(s.rows.rowsRead+blockRows, s.file.rowCount); s.rows.rowsRead < end; {
@@ -238,9 +248,9 @@ func (s *earlierLoadSearch) searchBlock(ctx context.Context) error {
 		}
 		content := s.rows.sum.id()
 		loads := []earlierLoad{
-			{id: deriveProducerID(doneID, content), coversAllEarlierRows: true, completed: true},
-			{id: content, coversAllEarlierRows: true},
-			{id: deriveProducerID(cutID, before), coversAllEarlierRows: true, lastLineUnterminated: true},
+			{id: deriveProducerID(doneID, content), coversFileFromFirstRow: true, completed: true},
+			{id: content, coversFileFromFirstRow: true},
+			{id: deriveProducerID(cutID, before), coversFileFromFirstRow: true, lastLineUnterminated: true},
 			{id: deriveProducerID(restID, content)},
 			{id: deriveProducerID(cutRestID, before), lastLineUnterminated: true},
 		}
@@ -250,14 +260,14 @@ func (s *earlierLoadSearch) searchBlock(ctx context.Context) error {
 		}
 		rows, candidates = append(rows, r), append(candidates, loads)
 	}
-	known, err := s.loader.knownProducers(ctx, ids)
+	known, err := s.loader.fetchKnownProducerIDs(ctx, ids)
 	if err != nil {
 		return err
 	}
 	for i, r := range rows {
-		s.overlapSample.add(r)
+		s.firstSeriesOfNewRows.add(r)
 		if at := slices.IndexFunc(candidates[i], func(e earlierLoad) bool { return known[e.id] }); at >= 0 {
-			s.earlierLoads, s.overlapSample = append(s.earlierLoads, candidates[i][at]), overlapSample{}
+			s.earlierLoads, s.firstSeriesOfNewRows = append(s.earlierLoads, candidates[i][at]), firstSeriesTimeRange{}
 		}
 	}
 	return nil
@@ -267,24 +277,24 @@ func (s *earlierLoadSearch) searchBlock(ctx context.Context) error {
 // remaining rows.
 func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	for i, e := range slices.Backward(found) {
-		if e.coversAllEarlierRows {
+		if e.coversFileFromFirstRow {
 			found = found[i:]
 			break
 		}
 	}
 	for _, e := range found {
-		plan.parts = append(plan.parts, loadPart{
+		plan.parts = append(plan.parts, plannedRowRange{
 			end: e.end, contentID: e.contentID, id: e.id, alreadyIngested: e.completed,
-			markerIDsBefore: f.blockMarkerID(e.end), markerIDsAfter: [][16]byte{deriveProducerID(doneID, e.contentID)},
+			producerIDsToMarkBefore: f.producerIDMarkingRowBlock(e.end), producerIDsToMarkAfter: [][16]byte{deriveProducerID(doneID, e.contentID)},
 		})
 		if e.lastLineUnterminated {
-			plan.unterminatedLine = e.lastLine
+			plan.lineLoadedWithoutNewline = e.lastLine
 		}
 	}
 	if len(found) > 0 && found[len(found)-1].end == f.rowCount {
 		return plan
 	}
-	last := loadPart{end: f.rowCount, contentID: f.contentID, id: f.contentID, markerIDsBefore: f.blockMarkerID(f.rowCount)}
+	last := plannedRowRange{end: f.rowCount, contentID: f.contentID, id: f.contentID, producerIDsToMarkBefore: f.producerIDMarkingRowBlock(f.rowCount)}
 	switch cut := f.contentIDWithoutLastRow != [16]byte{}; {
 	case cut && len(found) > 0:
 		last.id = deriveProducerID(cutRestID, f.contentIDWithoutLastRow)
@@ -294,7 +304,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 		last.id = deriveProducerID(restID, f.contentID)
 	}
 	if last.id != f.contentID {
-		last.markerIDsAfter = [][16]byte{deriveProducerID(doneID, f.contentID)}
+		last.producerIDsToMarkAfter = [][16]byte{deriveProducerID(doneID, f.contentID)}
 	}
 	plan.parts = append(plan.parts, last)
 	return plan
@@ -302,19 +312,19 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 
 // planFullLoad builds a plan that sends all rows under id, ignoring earlier loads.
 func planFullLoad(f *loadFile, id [16]byte) loadPlan {
-	part := loadPart{end: f.rowCount, contentID: f.contentID, id: id}
+	part := plannedRowRange{end: f.rowCount, contentID: f.contentID, id: id}
 	if f.rowCount > 0 {
-		part.markerIDsAfter = append(f.blockMarkerID(f.rowCount), deriveProducerID(doneID, f.contentID))
+		part.producerIDsToMarkAfter = append(f.producerIDMarkingRowBlock(f.rowCount), deriveProducerID(doneID, f.contentID))
 	}
-	return loadPlan{parts: []loadPart{part}}
+	return loadPlan{parts: []plannedRowRange{part}}
 }
 
-// blockMarkerID returns the producer ID that marks the block of rows in which a load ends, given
-// the load's last row. It returns nil for the first block, which is always searched for earlier
-// loads.
-func (f *loadFile) blockMarkerID(end int) [][16]byte {
+// producerIDMarkingRowBlock returns a producer ID that tells later loads where to search for a load
+// that ends at row end. The ID identifies the block of blockRows rows that contains that row. The
+// result is nil for the first block, which is always searched.
+func (f *loadFile) producerIDMarkingRowBlock(end int) [][16]byte {
 	if end <= blockRows {
 		return nil
 	}
-	return [][16]byte{deriveProducerID(blockID, f.contentIDsPerBlock[(end-1)/blockRows-1])}
+	return [][16]byte{deriveProducerID(blockID, f.prefixHashes[(end-1)/blockRows-1])}
 }

@@ -89,14 +89,14 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 			return "", nil, err
 		}
 		if f.rowCount > 0 && f.rowCount%blockRows == 0 {
-			f.contentIDsPerBlock = append(f.contentIDsPerBlock, sum.id())
+			f.prefixHashes = append(f.prefixHashes, sum.id())
 		}
 		if f.rowCount > 0 && rows.Unterminated() {
 			f.contentIDWithoutLastRow = sum.id()
 		}
 		f.rowCount++
 		sum.add(r)
-		f.overlapSample.add(r)
+		f.firstSeries.add(r)
 		f.earliestTime, f.latestTime = min(f.earliestTime, r.Unix), max(f.latestTime, r.Unix)
 		if r.Unix < oldest {
 			f.expiredRowCount++
@@ -188,13 +188,13 @@ func (l *loader) finishRejectsFile(f *loadFile, complete bool) {
 	default:
 		l.printNote("the skipped rows are in %s: correct them there and run dmt load %s against the same "+
 			"cluster. Do not correct %s: it would count as a new file, and all its rows would be ingested again.",
-			f.rejects.name, l.argsToLoadRejects(f), f.name)
+			f.rejects.name, l.argsToReloadRejectedRows(f), f.name)
 	}
 }
 
-// argsToLoadRejects returns the "dmt load" arguments for the rejects file of f. No format flags are
-// needed, because the file's header comments describe its format.
-func (l *loader) argsToLoadRejects(f *loadFile) string {
+// argsToReloadRejectedRows returns the "dmt load" arguments for the rejects file of f. No format
+// flags are needed, because the file's header comments describe its format.
+func (l *loader) argsToReloadRejectedRows(f *loadFile) string {
 	args := []string{f.rejects.name}
 	if strings.HasPrefix(args[0], "-") {
 		args[0] = "./" + args[0]

@@ -48,8 +48,8 @@ func (s *rowStream) next() (datafile.Row, error) {
 	}
 }
 
-// ingestFile sends the rows of a scanned file. If id differs from the file's content ID, all rows
-// are sent regardless of earlier loads.
+// ingestFile sends the rows of a scanned file under the load ID id. If id is the file's content
+// hash, it skips the rows that earlier loads have sent. With any other id it sends all rows.
 func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers window.Tiers, bar *cli.Bar) error {
 	say := func(format string, args ...any) { cli.Notef(bar.Above(), format, args...) }
 	plan := planFullLoad(f, id)
@@ -58,10 +58,10 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers
 		if plan, err = l.planLoad(ctx, f); err != nil {
 			return err
 		}
-		if plan.unterminatedLine > 0 {
-			say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, its truncated value may have been ingested", f.name, plan.unterminatedLine)
+		if plan.lineLoadedWithoutNewline > 0 {
+			say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, its truncated value may have been ingested", f.name, plan.lineLoadedWithoutNewline)
 		}
-		if warning := l.checkForDuplicates(ctx, f, plan.overlapSample, tiers); warning != "" {
+		if warning := l.checkForDuplicates(ctx, f, plan.firstSeriesOfNewRows, tiers); warning != "" {
 			say("warning: %s: %s", f.name, warning)
 		}
 	}
@@ -97,7 +97,7 @@ func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan
 	return errors.Join(err, rows.Close())
 }
 
-func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, onWait func(client.LoadWait)) error {
+func (l *loader) sendPart(ctx context.Context, rows *rowStream, part plannedRowRange, onWait func(client.LoadWait)) error {
 	beginCtx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
 	load, err := l.client.Load(beginCtx, part.id, client.LoadOptions{Timeout: l.args.Timeout, OnWait: onWait})
@@ -105,7 +105,7 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 		return err
 	}
 	defer func() { l.addStats(load.Stats()) }()
-	if err := load.Mark(ctx, part.markerIDsBefore...); err != nil {
+	if err := load.Mark(ctx, part.producerIDsToMarkBefore...); err != nil {
 		return err
 	}
 	for rows.rowsRead < part.end {
@@ -130,7 +130,7 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 	if err := load.Finish(ctx); err != nil {
 		return err
 	}
-	return load.Mark(ctx, part.markerIDsAfter...)
+	return load.Mark(ctx, part.producerIDsToMarkAfter...)
 }
 
 func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) error {

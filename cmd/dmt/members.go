@@ -80,7 +80,7 @@ func memberRole(m client.Member) string {
 	case m.Voter:
 		return "voter"
 	}
-	return "learner" // becomes a voter once it has caught up
+	return "learner" // a learner becomes a voter once it has caught up
 }
 
 func yesNo(b bool) string {

@@ -96,8 +96,8 @@ func (a *plotArgs) parseQuery(now time.Time) (window.Query, error) {
 	if err != nil {
 		return q, err
 	}
-	// Resolve relative times here, so that the step is chosen for the span that is actually
-	// queried.
+	// Convert a relative span such as --last to absolute times now. The automatic step must be
+	// chosen for the same span that is queried.
 	q.Span, err = q.Span.At(now)
 	return q, err
 }

@@ -217,7 +217,8 @@ func isMemberRunning(ctx context.Context, others *cli.Connection, m raftfsm.Memb
 		return false, fmt.Errorf("member %s at %s is running: %w", m.ID, m.Address, err)
 	}
 	if err != nil && o.TLS != nil {
-		// A member with other certificates, or without TLS, may still be part of a quorum.
+		// The request may have failed only because the member uses other certificates or no TLS.
+		// Such a member may still be part of a quorum, so check whether its port is open.
 		if conn, dialErr := net.DialTimeout("tcp", m.Address, probeTimeout); dialErr == nil {
 			_ = conn.Close() // the connection was only a probe
 			return false, cli.Failuref("member %s at %s is listening but does not respond with these certificates; use other certificates, or --force if it is lost: %w", m.ID, m.Address, err)

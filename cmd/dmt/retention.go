@@ -106,7 +106,9 @@ func runRetentionSet(ctx context.Context, s cli.Streams, a *retentionArgs) error
 		if err != nil {
 			return err
 		}
-		for i, t := range tiers { // a retried call would report the new retention as the previous one
+		// Take the previous retention from the preview. If SetRetention was retried, its result
+		// shows the new retention as the previous one.
+		for i, t := range tiers {
 			set[i].Was, set[i].WasNodeFrom, set[i].WasFleetFrom = t.Was, t.WasNodeFrom, t.WasFleetFrom
 		}
 		return a.show(s, set)
@@ -166,7 +168,7 @@ func isShorterRetention(prev, next string) bool {
 	}
 	after, err := window.ParseDuration(next)
 	before, err2 := window.ParseDuration(prev)
-	// treat an unparsable retention as shorter, to force a prompt
+	// a retention that cannot be parsed counts as shorter, so that the user is asked to confirm
 	return prev == "" || err != nil || err2 != nil || after < before
 }
 
@@ -188,13 +190,13 @@ func (a *retentionArgs) show(s cli.Streams, tiers []client.KeptTier) error {
 
 func keptTierToProto(k client.KeptTier) *dmtv1.KeptTier {
 	return &dmtv1.KeptTier{
-		Width: k.Width, KeepNode: k.KeepNode, KeepFleet: k.KeepFleet, NodeFrom: optionalTime(k.NodeFrom), FleetFrom: optionalTime(k.FleetFrom),
-		WasKeepNode: k.Was.KeepNode, WasKeepFleet: k.Was.KeepFleet, WasNodeFrom: optionalTime(k.WasNodeFrom), WasFleetFrom: optionalTime(k.WasFleetFrom),
+		Width: k.Width, KeepNode: k.KeepNode, KeepFleet: k.KeepFleet, NodeFrom: timeToProtoOrNil(k.NodeFrom), FleetFrom: timeToProtoOrNil(k.FleetFrom),
+		WasKeepNode: k.Was.KeepNode, WasKeepFleet: k.Was.KeepFleet, WasNodeFrom: timeToProtoOrNil(k.WasNodeFrom), WasFleetFrom: timeToProtoOrNil(k.WasFleetFrom),
 	}
 }
 
-// optionalTime converts t to a protobuf timestamp, or to nil if t is zero.
-func optionalTime(t time.Time) *timestamppb.Timestamp {
+// timeToProtoOrNil converts t to a protobuf timestamp, or to nil if t is zero.
+func timeToProtoOrNil(t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil
 	}

@@ -215,12 +215,12 @@ type salvageResult struct {
 		Doubtful uint64          `json:"doubtful_batches,string"`
 		Series   []salvageSeries `json:"series"`
 	} `json:"missing"`
-	Unclear    salvageUndetermined     `json:"unclear"`
-	Merged     uint64                  `json:"merged_batches,string"`
-	Streams    uint64                  `json:"merged_streams,string"`
-	Commands   []string                `json:"commands"`
-	Unreadable []string                `json:"unreadable"`
-	HandedIn   *salvageResubmitSummary `json:"handed_in,omitempty"`
+	Unclear    possiblyLostStreamValues `json:"unclear"`
+	Merged     uint64                   `json:"merged_batches,string"`
+	Streams    uint64                   `json:"merged_streams,string"`
+	Commands   []string                 `json:"commands"`
+	Unreadable []string                 `json:"unreadable"`
+	HandedIn   *salvageResubmitSummary  `json:"handed_in,omitempty"`
 }
 
 type salvageSeries struct {
@@ -233,9 +233,9 @@ type salvageSeries struct {
 	span window.Span
 }
 
-// salvageUndetermined lists the stream values for which salvage cannot determine whether the cluster has
-// them.
-type salvageUndetermined struct {
+// possiblyLostStreamValues lists the stream values for which salvage cannot determine whether the
+// cluster has them.
+type possiblyLostStreamValues struct {
 	Values uint64          `json:"values,string"`
 	Series []salvageSeries `json:"series"`
 }
@@ -277,7 +277,9 @@ func adminCommandLine(e *storage.Entry) string {
 		for _, n := range d.Nodes {
 			words = append(words, "--node", n)
 		}
-		if slices.ContainsFunc(d.Nodes, window.AmbiguousNode) { // the log stores nodes as patterns
+		// The log entry holds patterns, so keep the command from reading one of them as a node
+		// name.
+		if slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 			words = append(words, "--node-syntax", window.PatternNodes.String())
 		}
 		if d.Span.From > window.MinTime {
@@ -355,12 +357,12 @@ func (a *salvageArgs) showResubmitted(s cli.Streams, r *salvageResult) error {
 	return nil
 }
 
-// maxUnclearMetrics limits the metrics that salvageUndetermined.formatPerMetric lists. JSON output
-// lists them all.
+// maxUnclearMetrics limits the metrics that possiblyLostStreamValues.formatPerMetric lists. JSON
+// output lists them all.
 const maxUnclearMetrics = 20
 
 // formatPerMetric returns one line per metric with its number of values, up to maxUnclearMetrics.
-func (u salvageUndetermined) formatPerMetric() []string {
+func (u possiblyLostStreamValues) formatPerMetric() []string {
 	var lines []string
 	for rest := u.Series; len(rest) > 0; {
 		n, values := 0, uint64(0)

@@ -34,31 +34,31 @@ import (
 const trailingLogs = 8192
 
 type serveArgs struct {
-	dir, addr, advertise, id     string
-	join                         []string
-	bootstrapExpect              int
-	retention                    string
-	precision                    int
-	insecure                     bool
-	certificates                 cli.Certificates
-	plainTextMode, memberSecret  string
-	snapshotEntries              uint64
-	trailingLogs                 uint64
-	snapshotInterval             time.Duration
-	logHoldDuration              time.Duration
-	maxRoundTrip                 time.Duration
-	limits                       member.LimitFlags
-	maxConnections               int
-	maxConnectionsPerAddress     int
-	minFreeDisk                  int64
-	logs                         cli.LogFlags
-	auditLog                     string
-	otlp                         otlp.Options
-	allowedHosts, trustedProxies []string
-	proxies                      proxy.Trusted // parsed from trustedProxies by check
-	prometheus                   remotewrite.Options
-	upstream                     member.UpstreamFlags
-	settings                     cli.Settings
+	dir, addr, advertise, id            string
+	join                                []string
+	bootstrapExpect                     int
+	retention                           string
+	precision                           int
+	insecure                            bool
+	certificates                        cli.Certificates
+	unencryptedConnPolicy, memberSecret string
+	snapshotEntries                     uint64
+	trailingLogs                        uint64
+	snapshotInterval                    time.Duration
+	keepLogForAbsentMember              time.Duration
+	maxRoundTrip                        time.Duration
+	limits                              member.LimitFlags
+	maxConnections                      int
+	maxConnectionsPerAddress            int
+	minFreeDisk                         int64
+	logs                                cli.LogFlags
+	auditLog                            string
+	otlp                                otlp.Options
+	allowedHosts, trustedProxies        []string
+	proxies                             proxy.Trusted // parsed from trustedProxies by check
+	prometheus                          remotewrite.Options
+	upstream                            member.UpstreamFlags
+	settings                            cli.Settings
 }
 
 func newServeCmd(s cli.Streams) *cobra.Command {
@@ -108,12 +108,12 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 	f.IntVar(&a.precision, "precision", 7, "sketch precision of a new cluster, 5 to 8: bins are 2.2, 1.1, 0.54 or 0.27 % wide")
 	f.BoolVar(&a.insecure, "insecure", false, "allow listening on non-loopback addresses without TLS and authentication")
 	a.certificates.Flags(cmd)
-	f.StringVar(&a.plainTextMode, "plain-text", "refuse", "policy for unencrypted connections while certificates or a member secret are introduced: `refuse|accept|dial`")
+	f.StringVar(&a.unencryptedConnPolicy, "plain-text", "refuse", "policy for unencrypted connections while certificates or a member secret are introduced: `refuse|accept|dial`")
 	f.StringVar(&a.memberSecret, "member-secret-file", "", "`file` with a shared secret that authenticates members without certificates; reloaded when it changes")
 	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "number of log `entries` after which the log is truncated")
 	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "number of log `entries` kept after truncation, up to 32 MiB")
 	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "interval between checks of the log's size")
-	cli.DurationVar(f, &a.logHoldDuration, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
+	cli.DurationVar(f, &a.keepLogForAbsentMember, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")
 	a.limits.Flags(cmd)
 	f.IntVar(&a.maxConnections, "max-connections", 0, "maximum number of open client `connections` (default 8192, or half the open file limit)")
@@ -193,14 +193,14 @@ func (a *serveArgs) check() error {
 	case strings.Contains(a.addr, ","):
 		return cli.Usagef("--addr: a member listens on one address, not on %s; DMT_ADDR may list all members for "+
 			"clients and overrides a --config file, so pass this member's own address with --addr", a.addr)
-	case !slices.Contains([]server.PlainText{server.PlainRefused, server.PlainAccepted, server.PlainDialed}, server.PlainText(a.plainTextMode)):
-		return cli.Usagef("--plain-text: %q is not one of refuse, accept, dial", a.plainTextMode)
+	case !slices.Contains([]server.PlainText{server.PlainRefused, server.PlainAccepted, server.PlainDialed}, server.PlainText(a.unencryptedConnPolicy)):
+		return cli.Usagef("--plain-text: %q is not one of refuse, accept, dial", a.unencryptedConnPolicy)
 	case a.precision < 5 || a.precision > 8:
 		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
 	case a.maxRoundTrip < 10*time.Millisecond || a.maxRoundTrip > raftfsm.MaxRoundTrip:
 		return cli.Usagef("--max-round-trip: %v is not between 10ms and %v", a.maxRoundTrip, raftfsm.MaxRoundTrip)
-	case a.logHoldDuration < 0:
-		return cli.Usagef("--hold-log: %v is negative", a.logHoldDuration)
+	case a.keepLogForAbsentMember < 0:
+		return cli.Usagef("--hold-log: %v is negative", a.keepLogForAbsentMember)
 	case a.maxConnections < 0 || a.maxConnectionsPerAddress < 0:
 		return cli.Usagef("--max-connections: must not be negative, nor may --max-connections-per-address")
 	case a.bootstrapExpect < 0:
@@ -249,7 +249,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		return server.Options{}, err
 	}
 	return server.Options{
-		Certificates: certificates, MemberSecret: secret, PlainText: server.PlainText(a.plainTextMode),
+		Certificates: certificates, MemberSecret: secret, PlainText: server.PlainText(a.unencryptedConnPolicy),
 
 		Listen:    a.addr,
 		Advertise: a.advertise,
@@ -265,7 +265,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Raft: raftfsm.Options{
 			Dir: a.dir, ID: a.id, Join: a.join, BootstrapExpect: a.bootstrapExpect,
 			Precision: a.precision, Tiers: tiers, Version: cli.Version(),
-			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval, HoldLog: cmp.Or(a.logHoldDuration, -1),
+			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval, HoldLog: cmp.Or(a.keepLogForAbsentMember, -1),
 			MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
 		},
 	}, nil

@@ -120,7 +120,7 @@ func (a *sloArgs) parseObjective() (sketch.Billionths, error) {
 
 // sloVerdicts holds the verdict of each result, and the numbers of missed and undecided ones.
 type sloVerdicts struct {
-	perResult                   []string
+	verdictByResult             []string
 	missedCount, undecidedCount int
 }
 
@@ -137,7 +137,7 @@ func computeVerdicts(answer window.Answer, objective sketch.Billionths) (sloVerd
 		case sloUndecided:
 			v.undecidedCount++
 		}
-		v.perResult = append(v.perResult, verdict)
+		v.verdictByResult = append(v.verdictByResult, verdict)
 	}
 	return v, nil
 }
@@ -161,7 +161,7 @@ func sloVerdict(good sketch.Ranks, n uint64, objective sketch.Billionths) string
 // overall returns the combined verdict of all results, or "" if there are no results.
 func (v sloVerdicts) overall() string {
 	switch {
-	case len(v.perResult) == 0:
+	case len(v.verdictByResult) == 0:
 		return ""
 	case v.missedCount > 0:
 		return sloMissed
@@ -175,7 +175,7 @@ func (v sloVerdicts) overall() string {
 // met.
 func (v sloVerdicts) exitError(answer window.Answer) error {
 	of := ""
-	if n := len(v.perResult); n > 1 {
+	if n := len(v.verdictByResult); n > 1 {
 		of = fmt.Sprintf(": %d of %d results missed, %d undecided", v.missedCount, n, v.undecidedCount)
 	}
 	switch v.overall() {
@@ -201,7 +201,7 @@ func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billio
 		Verdict   *string         `json:"verdict"`
 		Verdicts  []string        `json:"verdicts"`
 		Answer    json.RawMessage `json:"answer"`
-	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.perResult...), raw}
+	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.verdictByResult...), raw}
 	if all := v.overall(); all != "" {
 		object.Verdict = &all
 	}
@@ -227,7 +227,7 @@ func (a *sloArgs) table(objective sketch.Billionths, v sloVerdicts, answer windo
 			text = sloPercent(objective)
 		}
 		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), querycmd.RangeName(c.Range),
-			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.perResult[i])
+			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.verdictByResult[i])
 	}
 	return t
 }

@@ -75,8 +75,8 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	})
 }
 
-// errNoLeader is returned after printing a status that has no leader. It has no advice, because the
-// printed alarms give it.
+// errNoLeader is returned after "dmt status" has printed a status without a leader. The error
+// suggests no next step, because the printed alarms already do.
 var errNoLeader = cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("%w: no leader", client.ErrUnavailable)}
 
 // statusTable returns the status as a table of fields and values.

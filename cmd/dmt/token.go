@@ -200,7 +200,7 @@ func runTokenList(ctx context.Context, s cli.Streams, a *tokenListArgs) error {
 			t.Add(k.Name, k.Role, formatPatterns(k.Metrics), formatPatterns(k.Nodes), a.End(k.Created), a.End(k.Expires), a.End(k.OldSecretExpires))
 			messages = append(messages, &dmtv1.Token{
 				Name: k.Name, Role: k.Role, Metrics: k.Metrics, Nodes: k.Nodes,
-				Created: optionalTime(k.Created), Expires: optionalTime(k.Expires), OldSecretExpires: optionalTime(k.OldSecretExpires),
+				Created: timeToProtoOrNil(k.Created), Expires: timeToProtoOrNil(k.Expires), OldSecretExpires: timeToProtoOrNil(k.OldSecretExpires),
 			})
 		}
 		return a.WriteList(s.Out, t, "tokens", messages)

@@ -73,7 +73,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	if err != nil {
 		return err
 	}
-	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerdictToResponse(*answer, v)); err != nil {
+	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerificationVerdictToProto(*answer, v)); err != nil {
 		return err
 	}
 	return verificationError(v)
@@ -96,7 +96,7 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 	tick := time.NewTicker(verifyPollInterval)
 	defer tick.Stop()
 	lines := cli.ProgressLines{Streams: s}
-	seen := make(map[string]*progressTracker) // keyed by member ID
+	seen := make(map[string]*memberVerifyProgress) // keyed by member ID
 	var last *client.Verification
 	for {
 		pollCtx, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
@@ -106,7 +106,7 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			return nil, err
 		}
 		if err != nil {
-			return abandonUnfinishedMembers(last, err.Error()), nil
+			return verdictWithoutUnfinishedMembers(last, err.Error()), nil
 		}
 		last = v
 		pending := false
@@ -114,30 +114,30 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			m := &v.Members[i]
 			lines.Update(m.ID, formatVerifyProgress(m))
 			if seen[m.ID] == nil {
-				seen[m.ID] = &progressTracker{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
+				seen[m.ID] = &memberVerifyProgress{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 			}
 			pending = seen[m.ID].update(m) || pending
 		}
 		if !pending {
-			return abandonUnfinishedMembers(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
+			return verdictWithoutUnfinishedMembers(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return abandonUnfinishedMembers(v, context.Cause(ctx).Error()), nil
+			return verdictWithoutUnfinishedMembers(v, context.Cause(ctx).Error()), nil
 		}
 	}
 }
 
-// progressTracker records a member's verification progress, and when it last responded and
+// memberVerifyProgress records a member's verification progress, and when it last responded and
 // advanced.
-type progressTracker struct {
+type memberVerifyProgress struct {
 	workDone                       uint64
 	lastResponseAt, lastProgressAt time.Time
 }
 
 // update records a member's latest report and reports whether to keep waiting for the member.
-func (s *progressTracker) update(m *client.MemberVerification) bool {
+func (s *memberVerifyProgress) update(m *client.MemberVerification) bool {
 	if m.Phase == "silent" {
 		return time.Since(s.lastResponseAt) < verifySilentTimeout
 	}
@@ -152,9 +152,9 @@ func isVerifying(m *client.MemberVerification) bool {
 	return m.Phase == "waiting" || m.Phase == "hashing" || m.Phase == "checking"
 }
 
-// abandonUnfinishedMembers sets reason as the error of each unfinished member, and computes the
-// verdict without them.
-func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
+// verdictWithoutUnfinishedMembers sets reason as the error of each unfinished member, and computes
+// the verdict without them.
+func verdictWithoutUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
 	verdict := client.VerdictIncomplete
 	for i := range v.Members {
 		switch m := &v.Members[i]; {
@@ -172,9 +172,9 @@ func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Ver
 	return v
 }
 
-// copyVerdictToResponse copies the verdict and the member errors of v into the API response, so
-// that JSON output includes the members that timed out.
-func copyVerdictToResponse(answer proto.Message, v *client.Verification) proto.Message {
+// copyVerificationVerdictToProto copies the verdict and the member errors of v into the API
+// response, so that JSON output includes the members that timed out.
+func copyVerificationVerdictToProto(answer proto.Message, v *client.Verification) proto.Message {
 	r := answer.(*dmtv1.VerificationResponse)
 	r.Verdict = v.Verdict
 	for i, m := range r.Members {
@@ -251,7 +251,8 @@ func verificationError(v *client.Verification) error {
 	case len(failures) > 0:
 		return cli.Failure{Err: errors.New(text)}
 	case len(unverified) > 0:
-		return cli.ExitError{Code: cli.ExitUnavailable, Err: errors.New(text)} // a retry may reach all members
+		// some members were not verified, but no fault was found, so a retry may succeed
+		return cli.ExitError{Code: cli.ExitUnavailable, Err: errors.New(text)}
 	}
 	return nil
 }

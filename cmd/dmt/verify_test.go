@@ -23,7 +23,7 @@ import (
 // Verify waits for a member as long as it responds and makes progress.
 func TestProgressTracker_TimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		seen := progressTracker{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
+		seen := memberVerifyProgress{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 		f := func(after time.Duration, phase string, index, rows uint64, want bool) {
 			t.Helper()
 			time.Sleep(after)
@@ -59,8 +59,8 @@ func TestAbandon_ExcludesUnfinishedMembers(t *testing.T) {
 		for _, m := range members {
 			answer.Members = append(answer.Members, &dmtv1.MemberVerification{Id: m.ID, Phase: m.Phase})
 		}
-		v := abandonUnfinishedMembers(&client.Verification{Verdict: client.VerdictRunning, Members: members}, "no progress")
-		copyVerdictToResponse(answer, v)
+		v := verdictWithoutUnfinishedMembers(&client.Verification{Verdict: client.VerdictRunning, Members: members}, "no progress")
+		copyVerificationVerdictToProto(answer, v)
 		if last := answer.Members[len(members)-1]; answer.Verdict != verdict || last.Error != "no progress" {
 			t.Errorf("programs get the verdict %s, %v; want %s and why b was not waited for", answer.Verdict, last, verdict)
 		}

@@ -29,11 +29,14 @@ type watchView struct {
 	now          func() time.Time
 	terminalSize func() (columns, rows int)
 
-	shownCount             int
-	sparklineValues        []float64 // recent values of the first quantile, for the sparkline
-	lastUTCUntil           int64     // UTCUntil of the previous result
-	lastMergedUnits        []string  // units merged in the previous result
-	showedCoarseValueNotes bool      // the previous result had notes about coarse values
+	shownResultCount int
+	sparklineValues  []float64 // recent values of the first quantile, for the sparkline
+	// Answer.UTCUntil of the previous result: the time until which steps are UTC days instead of
+	// local days
+	lastEndOfUTCSteps int64
+	// units of the values in the previous result, to avoid repeating the warning about mixed units
+	unitsOfPreviousResult  []string
+	showedCoarseValueNotes bool // the previous result had notes about coarse values
 }
 
 // maxHistory is the number of results shown in the sparkline.
@@ -65,16 +68,16 @@ func (v *watchView) plotFits() bool {
 
 // show renders one result.
 func (v *watchView) show(u client.Update) error {
-	v.shownCount++
+	v.shownResultCount++
 	if v.isTerminal {
 		return v.draw(u)
 	}
-	if u.UTCUntil != v.lastUTCUntil { // UTCUntil advances once a day, so this note is rare
-		v.lastUTCUntil = u.UTCUntil
+	if u.UTCUntil != v.lastEndOfUTCSteps { // UTCUntil advances once a day, so this note is rare
+		v.lastEndOfUTCSteps = u.UTCUntil
 		v.output.NoteZone(v.notesOut, u.Answer)
 	}
-	if !slices.Equal(u.Units, v.lastMergedUnits) {
-		v.lastMergedUnits = u.Units
+	if !slices.Equal(u.Units, v.unitsOfPreviousResult) {
+		v.unitsOfPreviousResult = u.Units
 		querycmd.WarnUnits(v.notesOut, u.Answer)
 	}
 	// print the notes only when they first appear, since their percentages change with every result
@@ -87,11 +90,11 @@ func (v *watchView) show(u client.Update) error {
 	switch {
 	case v.output.Format == "csv":
 		t := querycmd.Table(v.output, u.Answer)
-		if v.shownCount == 1 {
+		if v.shownResultCount == 1 {
 			return t.WriteCSV(v.w)
 		}
 		return t.WriteRows(v.w)
-	case v.output.Format == "table" && v.shownCount > 1:
+	case v.output.Format == "table" && v.shownResultCount > 1:
 		if _, err := io.WriteString(v.w, "\n"); err != nil {
 			return err
 		}

@@ -25,18 +25,18 @@ const maxSeriesLimit = 1_000_000
 
 type options struct {
 	cli.RequestFlags
-	node        string
-	metric      string
-	statsdAddr  string
-	socketPath  string
-	readStdin   bool
-	insecure    bool
-	flushEvery  time.Duration
-	maxSeries   int
-	bufferBytes int64
-	spoolDir    string
-	logs        cli.LogFlags
-	settings    cli.Settings
+	node              string
+	metric            string
+	statsdAddr        string
+	socketPath        string
+	readStdin         bool
+	insecure          bool
+	flushEvery        time.Duration
+	maxSeries         int
+	socketBufferBytes int64
+	spoolDir          string
+	logs              cli.LogFlags
+	settings          cli.Settings
 }
 
 // New returns the "dmt agent" command.
@@ -74,7 +74,7 @@ docs/settings.md how to set flags in the environment or a --config file.`,
 	f.StringVar(&a.metric, "metric", "", "metric `name` for stdin; each line then contains only a value")
 	f.StringVar(&a.statsdAddr, "statsd", "", "`host:port` to listen on for StatsD over UDP; port 0 picks a free port")
 	f.StringVar(&a.socketPath, "statsd-socket", "", "`path` of a Unix datagram socket to listen on for StatsD")
-	cli.SizeVar(f, &a.bufferBytes, bufferFlag, defaultBufferBytes, "`size` of the receive buffer of each StatsD socket; Linux grants at most net.core.rmem_max")
+	cli.SizeVar(f, &a.socketBufferBytes, bufferFlag, defaultBufferBytes, "`size` of the receive buffer of each StatsD socket; Linux grants at most net.core.rmem_max")
 	f.BoolVar(&a.readStdin, "stdin", false, "also read stdin when listening on a socket")
 	f.BoolVar(&a.insecure, "insecure", false, "allow UDP on non-loopback addresses; anyone who can reach the port can add values")
 	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "`duration` between sends; by default, each ten-second bucket is sent when it ends")
@@ -114,8 +114,8 @@ func (a *options) check() error {
 		return cli.Usagef("--flush-every: %v is not between 100ms and 1h", a.flushEvery)
 	case a.maxSeries < 1 || a.maxSeries > maxSeriesLimit:
 		return cli.Usagef("--max-series: %d is not in 1..%d", a.maxSeries, maxSeriesLimit)
-	case a.bufferBytes < minBufferBytes || a.bufferBytes > maxBufferBytes:
-		return cli.Usagef("--%s: %s is not between %s and %s", bufferFlag, cli.Size(a.bufferBytes), cli.Size(minBufferBytes), cli.Size(maxBufferBytes))
+	case a.socketBufferBytes < minBufferBytes || a.socketBufferBytes > maxBufferBytes:
+		return cli.Usagef("--%s: %s is not between %s and %s", bufferFlag, cli.Size(a.socketBufferBytes), cli.Size(minBufferBytes), cli.Size(maxBufferBytes))
 	case a.Timeout <= 0:
 		return cli.Usagef("--timeout: %v is not positive", a.Timeout)
 	}
@@ -146,7 +146,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
 	}
-	k := newLineSink(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
+	k := newLineIngester(c.Recorder(a.node, client.RecorderOptions{FlushEvery: a.flushEvery}), a.maxSeries, logger)
 	cli.Notify(logger, "READY=1")
 	err = a.readInputs(ctx, s, k, sockets)
 	cli.Notify(logger, "STOPPING=1")
@@ -154,8 +154,8 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
 	defer cancel()
 	if ctx.Err() == nil {
-		// Stdin has ended, so a pipeline is waiting for the exit. Do not retry after an
-		// authorisation error.
+		// The agent is stopping because stdin has ended, so a pipeline is waiting for it to exit.
+		// Give up at the first authorisation error instead of retrying.
 		closing, cancel = c.UntilDenied(closing, nil)
 		defer cancel()
 	}
@@ -164,8 +164,8 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 }
 
 // readInputs reads all inputs until the last one ends, one fails, or ctx ends. It then drains the
-// datagrams that have already arrived, and closes the sink.
-func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineSink, sockets []*socket) error {
+// datagrams that have already arrived, and closes k.
+func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineIngester, sockets []*socket) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	var readers sync.WaitGroup
@@ -181,7 +181,7 @@ func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineSink, so
 	}
 	if a.readStdin {
 		// A read from a terminal or pipe cannot be cancelled. On shutdown this goroutine is
-		// abandoned, and the closed sink ignores its input.
+		// abandoned, and the closed lineIngester ignores its input.
 		go func() {
 			if err := k.readLines(s.In, a.metric); err != nil || len(sockets) == 0 {
 				stop(err)
@@ -191,7 +191,8 @@ func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineSink, so
 	err := announceSockets(s, sockets)
 	if err == nil {
 		<-ctx.Done()
-		// Only a Failure is an error: the context also ends on a signal or at the end of stdin.
+		// The context also ends on a signal or at the end of stdin, which are not errors. Return
+		// its cause only if that is a cli.Failure.
 		var failure cli.Failure
 		if errors.As(context.Cause(ctx), &failure) {
 			err = failure
@@ -228,7 +229,7 @@ func (a *options) listen(ctx context.Context, log *slog.Logger) ([]*socket, erro
 			return nil, err
 		}
 		sockets = append(sockets, udp)
-		if udp.drops, err = newDropMonitor(udp.conn, a.bufferBytes, log); err != nil {
+		if udp.drops, err = newDropMonitor(udp.conn, a.socketBufferBytes, log); err != nil {
 			return nil, errors.Join(err, closeSockets(sockets))
 		}
 	}
@@ -238,7 +239,7 @@ func (a *options) listen(ctx context.Context, log *slog.Logger) ([]*socket, erro
 			return nil, errors.Join(err, closeSockets(sockets))
 		}
 		sockets = append(sockets, unix)
-		setReceiveBuffer(unix.conn, a.bufferBytes, log)
+		setReceiveBuffer(unix.conn, a.socketBufferBytes, log)
 	}
 	return sockets, nil
 }

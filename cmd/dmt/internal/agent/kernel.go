@@ -32,10 +32,10 @@ const (
 // dropMonitor reports the datagrams that the kernel dropped at a UDP socket before the
 // agent could read them. It is not safe for concurrent use.
 type dropMonitor struct {
-	conn           datagramConn
-	log            *slog.Logger
-	requestedBytes int64
-	grantedBytes   int64
+	conn                 datagramConn
+	log                  *slog.Logger
+	requestedBufferBytes int64
+	grantedBufferBytes   int64
 
 	kernelDropCounter uint32 // last value read from the kernel; wraps around
 	droppedDatagrams  uint64
@@ -44,21 +44,21 @@ type dropMonitor struct {
 
 // newDropMonitor sets the receive buffer of conn, and logs the granted size.
 func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dropMonitor, error) {
-	m := &dropMonitor{conn: conn, log: log, requestedBytes: bufferBytes}
+	m := &dropMonitor{conn: conn, log: log, requestedBufferBytes: bufferBytes}
 	setReceiveBuffer(conn, bufferBytes, log)
 	err := withFD(conn, func(fd uintptr) (err error) {
-		m.grantedBytes, err = receiveBufferSize(fd)
+		m.grantedBufferBytes, err = receiveBufferSize(fd)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("--statsd: read the size of the receive buffer: %w", err)
 	}
-	attrs := []any{"granted_bytes", m.grantedBytes, "requested_bytes", m.requestedBytes}
+	attrs := []any{"granted_bytes", m.grantedBufferBytes, "requested_bytes", m.requestedBufferBytes}
 	level := slog.LevelInfo
-	if m.grantedBytes < m.requestedBytes {
+	if m.grantedBufferBytes < m.requestedBufferBytes {
 		attrs = append(attrs, "advice", m.bufferAdvice())
 		// Most systems grant less than the default size, so warn only if the user asked for more.
-		if m.requestedBytes > defaultBufferBytes {
+		if m.requestedBufferBytes > defaultBufferBytes {
 			level = slog.LevelWarn
 		}
 	}
@@ -115,7 +115,7 @@ func (m *dropMonitor) checkDrops() {
 	} else if n := m.kernelDropCounter - before; n > 0 {
 		m.droppedDatagrams += uint64(n)
 		m.log.Warn("kernel dropped datagrams, their values are lost", "datagrams", n, "total", m.droppedDatagrams,
-			"buffer_bytes", m.grantedBytes, "advice", m.bufferAdvice())
+			"buffer_bytes", m.grantedBufferBytes, "advice", m.bufferAdvice())
 	}
 }
 
@@ -127,10 +127,10 @@ func (m *dropMonitor) bufferAdvice() string {
 		}
 		return "raise the system's limit: " + shell.Join("sysctl", "-w", bufferSysctl+"="+strconv.FormatInt(bytes, 10))
 	}
-	switch larger := min(4*m.requestedBytes, maxBufferBytes); {
-	case m.grantedBytes < m.requestedBytes:
-		return "restart the agent after you " + raiseLimit(m.requestedBytes)
-	case larger > m.requestedBytes:
+	switch larger := min(4*m.requestedBufferBytes, maxBufferBytes); {
+	case m.grantedBufferBytes < m.requestedBufferBytes:
+		return "restart the agent after you " + raiseLimit(m.requestedBufferBytes)
+	case larger > m.requestedBufferBytes:
 		return fmt.Sprintf("restart the agent with %s, and if it is granted less, %s",
 			shell.Join("--"+bufferFlag, strconv.FormatInt(larger, 10)), raiseLimit(larger))
 	}
@@ -144,7 +144,7 @@ type udpResult struct {
 }
 
 func (m *dropMonitor) result() *udpResult {
-	r := &udpResult{ReceiveBuffer: uint64(m.grantedBytes)}
+	r := &udpResult{ReceiveBuffer: uint64(m.grantedBufferBytes)}
 	if m.err == nil {
 		r.KernelDropped = &m.droppedDatagrams
 	}

@@ -17,7 +17,7 @@ import (
 // datagrams.
 func floodedSocket(t *testing.T, datagrams int, log *strings.Builder) *socket {
 	t.Helper()
-	a := &options{statsdAddr: "127.0.0.1:0", bufferBytes: minBufferBytes}
+	a := &options{statsdAddr: "127.0.0.1:0", socketBufferBytes: minBufferBytes}
 	sockets, err := a.listen(t.Context(), slog.New(slog.NewTextHandler(log, nil)))
 	if err != nil {
 		t.Fatal(err)
@@ -75,7 +75,7 @@ func TestDropMonitor_SurvivesTheWrapOfTheCounter(t *testing.T) {
 }
 
 func TestDropMonitor_AdvisesRaisingTheSysctl(t *testing.T) {
-	m := &dropMonitor{requestedBytes: 4 << 20, grantedBytes: 212992}
+	m := &dropMonitor{requestedBufferBytes: 4 << 20, grantedBufferBytes: 212992}
 	if got := m.bufferAdvice(); !strings.HasSuffix(got, "sysctl -w net.core.rmem_max=4194304") || strings.Contains(got, bufferFlag) {
 		t.Errorf("advice = %q, want only the sysctl", got)
 	}

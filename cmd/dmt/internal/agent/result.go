@@ -24,9 +24,10 @@ type summary struct {
 	Bad     cli.Counts `json:"bad"`
 	Ignored cli.Counts `json:"ignored"`
 
-	// Numbers of values, weighted by sample rate: recorded by this process, recovered from the
-	// spool, acknowledged, rejected (by reason), in partly rejected batches, left in the spool,
-	// lost unsent at exit, and dropped by the client.
+	// The following fields count values, weighted by their StatsD sample rate. Values is the number
+	// that this process recorded. The others count the values that were recovered from the spool,
+	// acknowledged, rejected (by reason), in partly rejected batches, left in the spool, unsent at
+	// exit, and dropped by the client.
 	Values    uint64     `json:"values,string"`
 	Recovered uint64     `json:"recovered,string"`
 	Acked     uint64     `json:"acked,string"`
@@ -40,7 +41,7 @@ type summary struct {
 	BytesSent uint64 `json:"bytes_sent,string"`
 }
 
-func newSummary(node string, k *lineSink, st client.Stats, unsent *client.UnsentError) *summary {
+func newSummary(node string, k *lineIngester, st client.Stats, unsent *client.UnsentError) *summary {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	r := &summary{
@@ -96,7 +97,7 @@ func (r *summary) write(s cli.Streams, o *cli.Output) error {
 
 // finish prints the summary and returns the command's error, given the error from closing the
 // client.
-func (a *options) finish(s cli.Streams, k *lineSink, sockets []*socket, st client.Stats, err error) error {
+func (a *options) finish(s cli.Streams, k *lineIngester, sockets []*socket, st client.Stats, err error) error {
 	unsent := (*client.UnsentError)(nil)
 	errors.As(err, &unsent)
 	r := newSummary(a.node, k, st, unsent)

@@ -29,8 +29,8 @@ var (
 	errPlainName  = intake.NewRejection("bad_name", "invalid metric name")
 )
 
-// lineSink parses lines from any number of inputs and adds their values to one recorder.
-type lineSink struct {
+// lineIngester parses lines from any number of inputs and adds their values to one recorder.
+type lineIngester struct {
 	mu     sync.Mutex // guards the fields below
 	closed bool
 	intake *intake.Intake
@@ -39,29 +39,29 @@ type lineSink struct {
 	packetCount, lineCount uint64
 }
 
-func newLineSink(r *client.Recorder, maxSeries int, log *slog.Logger) *lineSink {
+func newLineIngester(r *client.Recorder, maxSeries int, log *slog.Logger) *lineIngester {
 	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
-	return &lineSink{intake: newIntake(open, maxSeries, log)}
+	return &lineIngester{intake: newIntake(open, maxSeries, log)}
 }
 
-// plainLabels is the label text under which a stdin line is cached. The same name may map to
-// different metrics on stdin and in StatsD, so the two need different cache keys. No StatsD line
-// has this label text, because its tags cannot contain "|".
+// plainLabels distinguishes names from stdin from StatsD names in the cache of series, because the
+// same name may map to different metrics. It takes the place of the StatsD tags in the cache key.
+// Real tags cannot contain "|", so no StatsD line has this key.
 const plainLabels = "|plain"
 
 func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {
 	in := intake.New(open, maxSeries, log)
 	in.Describe = func(as intake.RawName, m window.Metric) string {
 		if as.Labels == plainLabels {
-			return string(m) // stdin names are used unchanged
+			return string(m) // a line from stdin names its metric directly
 		}
 		return statsd.Describe(as.Name, as.Labels)
 	}
 	return in
 }
 
-// close makes the sink ignore further input, such as that from an abandoned stdin reader.
-func (k *lineSink) close() {
+// close makes the lineIngester ignore further input, such as that from an abandoned stdin reader.
+func (k *lineIngester) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closed = true
@@ -69,7 +69,7 @@ func (k *lineSink) close() {
 
 // addPacket ingests the lines of one datagram. If the datagram was truncated, its last line is
 // rejected.
-func (k *lineSink) addPacket(source, text string, truncated bool) {
+func (k *lineIngester) addPacket(source, text string, truncated bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
@@ -86,22 +86,22 @@ func (k *lineSink) addPacket(source, text string, truncated bool) {
 		}
 		err := error(errLongLine)
 		if len(line) <= maxLine && !failure {
-			err = k.addStatsD(line)
+			err = k.addStatsDLine(line)
 		}
 		k.countLine(source, line, err)
 	}
 }
 
 // countLine counts a line, and records it as rejected if err is not nil. k.mu must be held.
-func (k *lineSink) countLine(source, line string, err error) {
+func (k *lineIngester) countLine(source, line string, err error) {
 	k.lineCount++
 	if err != nil {
 		k.intake.Reject(source, line, err)
 	}
 }
 
-// addStatsD ingests the values of one StatsD line. k.mu must be held.
-func (k *lineSink) addStatsD(line string) error {
+// addStatsDLine ingests the values of one StatsD line. k.mu must be held.
+func (k *lineIngester) addStatsDLine(line string) error {
 	l := &k.line
 	if err := l.Parse(line); err != nil {
 		return err
@@ -127,7 +127,7 @@ func (k *lineSink) addStatsD(line string) error {
 
 // readLines ingests the lines of r until EOF. A line is "METRIC VALUE", or only a value if metric
 // is set.
-func (k *lineSink) readLines(r io.Reader, metric string) error {
+func (k *lineIngester) readLines(r io.Reader, metric string) error {
 	err := cli.EachLine(r, maxLine, func(line string, whole bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -145,7 +145,7 @@ func (k *lineSink) readLines(r io.Reader, metric string) error {
 	return nil
 }
 
-func (k *lineSink) addPlainLine(line, metric string) error {
+func (k *lineIngester) addPlainLine(line, metric string) error {
 	value := line
 	if metric == "" {
 		// Split at the last space: label values may contain spaces, but a number cannot.

@@ -19,7 +19,7 @@ func (discardTarget) AddN(float64, uint64) error { return nil }
 func BenchmarkSink(b *testing.B) {
 	for name, spellings := range map[string]int{"cached": 100, "uncached": 10_000} {
 		b.Run(name, func(b *testing.B) {
-			k := &lineSink{}
+			k := &lineIngester{}
 			k.intake = newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 100, slog.New(slog.DiscardHandler))
 			lines := make([]string, spellings)
 			for i := range lines {

@@ -14,7 +14,7 @@ import (
 )
 
 // testSink returns a sink whose client has no reachable cluster.
-func testSink(t *testing.T, maxSeries int) (*lineSink, *client.Client) {
+func testSink(t *testing.T, maxSeries int) (*lineIngester, *client.Client) {
 	t.Helper()
 	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour})
 	if err != nil {
@@ -27,7 +27,7 @@ func testSink(t *testing.T, maxSeries int) (*lineSink, *client.Client) {
 			t.Logf("close: %v", err) // expected, because the values cannot be sent
 		}
 	})
-	return newLineSink(c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
+	return newLineIngester(c.Recorder("n", client.RecorderOptions{}), maxSeries, slog.New(slog.DiscardHandler)), c
 }
 
 func TestSink_CountsByWeightReasonAndKind(t *testing.T) {
@@ -68,7 +68,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 	f := func(want string, lines ...string) {
 		t.Helper()
 		var log strings.Builder
-		k := &lineSink{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
+		k := &lineIngester{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
 		for _, line := range append(lines, lines...) {
 			if strings.Contains(line, ":") {
 				k.addPacket("udp", line, false)
@@ -94,7 +94,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 
 func TestSink_KeepsStdinApartFromTags(t *testing.T) {
 	var opened []window.Metric
-	k := &lineSink{intake: newIntake(func(m window.Metric) intake.Target {
+	k := &lineIngester{intake: newIntake(func(m window.Metric) intake.Target {
 		opened = append(opened, m)
 		return discardTarget{}
 	}, 10, slog.New(slog.DiscardHandler))}

@@ -97,8 +97,8 @@ func listenUnix(path string) (*socket, error) {
 	return &socket{network: "unix", addr: path, path: path, conn: conn}, nil
 }
 
-// read passes datagrams to the sink until stop is called or a read fails.
-func (s *socket) read(k *lineSink) error {
+// read passes datagrams to k until stop is called or a read fails.
+func (s *socket) read(k *lineIngester) error {
 	buffer := make([]byte, maxPacket+1) // one extra byte, to detect oversized datagrams
 	for {
 		n, err := s.conn.Read(buffer)
@@ -117,12 +117,13 @@ func (s *socket) read(k *lineSink) error {
 // drain reads the datagrams still queued at a UDP socket after drainTimeout, which would otherwise
 // be lost without being counted as dropped. It reads at most one full buffer, since senders may
 // keep sending.
-func (s *socket) drain(k *lineSink, buffer []byte) error {
+func (s *socket) drain(k *lineIngester, buffer []byte) error {
 	if s.drops == nil {
 		return nil
 	}
 	return withFD(s.conn, func(fd uintptr) error {
-		for left := 2 * s.drops.grantedBytes; left > 0; { // Linux holds twice the granted size
+		// on Linux, a receive buffer holds twice the size that was granted
+		for left := 2 * s.drops.grantedBufferBytes; left > 0; {
 			n, ok, err := readQueuedDatagram(fd, buffer)
 			if err != nil {
 				return fmt.Errorf("read %s: %w", s.addr, err)

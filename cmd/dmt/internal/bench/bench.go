@@ -25,11 +25,11 @@ type options struct {
 	cli.RequestFlags
 	scenarioNames []string
 
-	isLocal       bool
-	parentDir     string
-	retention     string
-	precision     int
-	cpuProfileDir string
+	startsOwnCluster bool
+	parentDir        string
+	retention        string
+	precision        int
+	cpuProfileDir    string
 
 	duration, warmUp, maxLoadTime time.Duration
 	clientCount                   int
@@ -46,10 +46,10 @@ type options struct {
 
 // scenario is one benchmark that can be named on the command line.
 type scenario struct {
-	name              string
-	needsLocal        bool // the scenario needs its own members, which it may kill
-	isExcludedFromAll bool // the scenario runs only if it is named, not as part of "all"
-	run               func(*scenarioRun, context.Context) error
+	name            string
+	needsOwnCluster bool // the scenario needs its own members, which it may kill
+	runsOnlyIfNamed bool // the scenario runs only if it is named, not as part of "all"
+	run             func(*scenarioRun, context.Context) error
 	// startMembers starts the members for --local. If it is nil, three empty members are started.
 	startMembers func(*scenarioRun, context.Context) error
 }
@@ -60,15 +60,15 @@ func allScenarios() []scenario {
 	}
 	return []scenario{
 		{name: "ingest", run: (*scenarioRun).runIngestScenario},
-		{name: "single", run: (*scenarioRun).runSingleScenario},
-		{name: "paced", run: (*scenarioRun).runPacedScenario},
+		{name: "single", run: (*scenarioRun).runOneSketchPerRequestScenario},
+		{name: "paced", run: (*scenarioRun).runFixedRateScenario},
 		{name: "query", run: (*scenarioRun).runQueryScenario},
-		{name: "nodes", needsLocal: true, run: (*scenarioRun).runNodesScenario, startMembers: with(largeFleetPreloadSpec)},
+		{name: "nodes", needsOwnCluster: true, run: (*scenarioRun).runManyNodesQueryScenario, startMembers: with(largeFleetPreloadSpec)},
 		{name: "disk", run: (*scenarioRun).runDiskScenario, startMembers: with(preloadSpecForSize)},
-		{name: "failover", needsLocal: true, run: (*scenarioRun).runFailoverScenario},
-		{name: "restart", needsLocal: true, run: (*scenarioRun).runRestartScenario, startMembers: with(preloadSpecForSize)},
-		{name: "catchup", needsLocal: true, run: (*scenarioRun).runCatchupScenario, startMembers: with(preloadSpecForSize)},
-		{name: "fleet", isExcludedFromAll: true, run: (*scenarioRun).runFleetScenario, startMembers: (*scenarioRun).startFleetMembers},
+		{name: "failover", needsOwnCluster: true, run: (*scenarioRun).runFailoverScenario},
+		{name: "restart", needsOwnCluster: true, run: (*scenarioRun).runRestartScenario, startMembers: with(preloadSpecForSize)},
+		{name: "catchup", needsOwnCluster: true, run: (*scenarioRun).runCatchupScenario, startMembers: with(preloadSpecForSize)},
+		{name: "fleet", runsOnlyIfNamed: true, run: (*scenarioRun).runFleetScenario, startMembers: (*scenarioRun).startFleetMembers},
 	}
 }
 
@@ -112,7 +112,7 @@ docs/benchmarks.md describes the scenarios. Scenarios that kill members need --l
 
 func (opts *options) declareFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&opts.isLocal, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
+	f.BoolVar(&opts.startsOwnCluster, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
 	f.StringVar(&opts.parentDir, "dir", "", "with --local: `directory` for the members' temporary data (default: the system's temporary directory)")
 	f.StringVar(&opts.retention, "retention", "forever", "with --local: retention of the members: standard, forever or a `file`")
 	f.IntVar(&opts.precision, "precision", 7, "with --local: precision of the stored sketches, 5 to 8")
@@ -153,9 +153,9 @@ func (opts *options) selectedScenarios() ([]scenario, error) {
 	for _, sc := range allScenarios() {
 		named := slices.Contains(opts.scenarioNames, sc.name)
 		switch {
-		case named && sc.needsLocal && !opts.isLocal:
+		case named && sc.needsOwnCluster && !opts.startsOwnCluster:
 			return nil, cli.Usagef("%s: kills members, and so needs --local", sc.name)
-		case named, all && !sc.isExcludedFromAll && (opts.isLocal || !sc.needsLocal):
+		case named, all && !sc.runsOnlyIfNamed && (opts.startsOwnCluster || !sc.needsOwnCluster):
 			list = append(list, sc)
 		}
 	}
@@ -177,7 +177,7 @@ func (opts *options) validate() error {
 		return cli.Usagef("--rate: %v is not in 0..1000000", opts.sketchesPerSecond)
 	case opts.Timeout <= 0:
 		return cli.Usagef("--timeout: %v is not positive", opts.Timeout)
-	case !opts.isLocal && (opts.parentDir != "" || opts.cpuProfileDir != ""):
+	case !opts.startsOwnCluster && (opts.parentDir != "" || opts.cpuProfileDir != ""):
 		return cli.Usagef("--dir, --cpu-profile: can be used only with --local")
 	}
 	return errors.Join(
@@ -223,7 +223,7 @@ func (opts *options) runScenario(ctx context.Context, s cli.Streams, sc scenario
 	b := &scenarioRun{opts: opts, streams: s, scenarioName: sc.name, results: printer}
 	addrs := opts.Addrs
 	clientOpts := client.Options{Logger: cli.Discard, MaxMetrics: -1}
-	if opts.isLocal {
+	if opts.startsOwnCluster {
 		defer func() {
 			for _, c := range []*localCluster{b.baselineCluster, b.localCluster} {
 				if c != nil {
@@ -254,7 +254,7 @@ func (opts *options) runScenario(ctx context.Context, s cli.Streams, sc scenario
 	}
 	// The client is used only for queries, so Close has nothing to flush.
 	defer func() { err = errors.Join(err, b.client.Close(context.WithoutCancel(ctx))) }()
-	if err := b.connectAndMakeSamples(ctx, addrs); err != nil {
+	if err := b.connectAndGenerateSketches(ctx, addrs); err != nil {
 		return err
 	}
 	defer b.transport.CloseIdleConnections()

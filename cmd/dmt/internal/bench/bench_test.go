@@ -24,7 +24,7 @@ import (
 func TestOptions_SelectsScenarios(t *testing.T) {
 	f := func(local bool, requested, want string) {
 		t.Helper()
-		a := &options{isLocal: local, scenarioNames: strings.Fields(requested)}
+		a := &options{startsOwnCluster: local, scenarioNames: strings.Fields(requested)}
 		list, err := a.selectedScenarios()
 		var names []string
 		for _, sc := range list {

@@ -41,9 +41,9 @@ type fleetManifest struct {
 // fleetRun is one run of the fleet scenario.
 type fleetRun struct {
 	*scenarioRun
-	options  *fleetOptions
-	servers  []*measuredServer // the build under test, then the server to compare with, if any
-	sentData fleetManifest
+	options          *fleetOptions
+	servers          []*measuredServer // the build under test, then the server to compare with, if any
+	sentDataManifest fleetManifest
 }
 
 // startFleetMembers starts a single-member cluster for the build under test. It also starts the
@@ -54,7 +54,7 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.localCluster = &localCluster{opts: b.opts, dir: dir, keepFiles: o.keepDir+o.reuseDir != ""}
+	b.localCluster = &localCluster{opts: b.opts, dir: dir, keepFiles: o.dirToKeepDataIn+o.dirWithDataToReuse != ""}
 	if err := b.localCluster.startSingleMember(ctx, ""); err != nil || o.baselineBinary+o.prometheusBinary == "" {
 		return err
 	}
@@ -76,23 +76,23 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 func (opts *options) fleetDir() (string, error) {
 	o := &opts.fleet
 	switch {
-	case o.reuseDir != "":
-		if _, err := readManifest(o.reuseDir); err != nil {
+	case o.dirWithDataToReuse != "":
+		if _, err := readManifest(o.dirWithDataToReuse); err != nil {
 			return "", err
 		}
-		if _, err := os.Stat(filepath.Join(o.reuseDir, baselineDir)); err != nil && o.baselineBinary != "" {
-			return "", cli.Usagef("--reuse: the run with --keep needs --baseline too: %v", err)
+		if _, err := os.Stat(filepath.Join(o.dirWithDataToReuse, baselineDir)); err != nil && o.baselineBinary != "" {
+			return "", cli.Usagef("--reuse: with --baseline, the data must be from a run with both --keep and --baseline: %v", err)
 		}
-		return o.reuseDir, nil
-	case o.keepDir != "":
-		entries, err := os.ReadDir(o.keepDir)
+		return o.dirWithDataToReuse, nil
+	case o.dirToKeepDataIn != "":
+		entries, err := os.ReadDir(o.dirToKeepDataIn)
 		if len(entries) > 0 {
-			return "", cli.Usagef("--keep: %s is not empty; --reuse queries the data of an earlier run", o.keepDir)
+			return "", cli.Usagef("--keep: %s is not empty; --reuse queries the data of an earlier run", o.dirToKeepDataIn)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			err = os.MkdirAll(o.keepDir, 0o750)
+			err = os.MkdirAll(o.dirToKeepDataIn, 0o750)
 		}
-		return o.keepDir, err
+		return o.dirToKeepDataIn, err
 	}
 	return os.MkdirTemp(opts.parentDir, "dmt-bench-")
 }
@@ -174,8 +174,8 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 // earlier. It then waits until the servers are idle.
 func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 	o := r.options
-	if o.reuseDir != "" {
-		if r.sentData, err = readManifest(o.reuseDir); err != nil {
+	if o.dirWithDataToReuse != "" {
+		if r.sentDataManifest, err = readManifest(o.dirWithDataToReuse); err != nil {
 			return err
 		}
 		return r.waitUntilFlushedAndIdle(ctx)
@@ -189,24 +189,24 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 		// use a unique name, because an existing cluster has other data
 		c.Name = fmt.Sprintf("bench_%08x_seconds", rand.Uint32())
 	}
-	r.sentData = fleetManifest{Config: c, End: c.Begin}
-	if err := r.ingest(ctx, fleet.New(c)); err != nil || o.keepDir == "" {
+	r.sentDataManifest = fleetManifest{Config: c, End: c.Begin}
+	if err := r.ingest(ctx, fleet.New(c)); err != nil || o.dirToKeepDataIn == "" {
 		return err
 	}
-	return r.sentData.write(o.keepDir)
+	return r.sentDataManifest.write(o.dirToKeepDataIn)
 }
 
-// serverResult is one measured number for one server, with its note.
-type serverResult struct {
+// serverMeasurement is one measured number for one server, with its note.
+type serverMeasurement struct {
 	value     float64
 	note      string
 	isMissing bool
 }
 
-// reportComparison reports one measurement for the build under test. If there is a server to
-// compare with, it also reports that server's value, and that value divided by the first. read is
-// called with the index of each server.
-func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverResult) {
+// reportComparison reports one measurement of the build under test. If there is a baseline server
+// to compare with, it also reports the baseline's value, and the ratio of the baseline to the build
+// under test. It calls read with the index of each server to get the values.
+func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverMeasurement) {
 	own := read(0)
 	if !own.isMissing {
 		r.reportResult(name, own.value, unit, "%s", own.note)
@@ -237,24 +237,24 @@ func (r *fleetRun) reportServerMemory(name, field, note string) error {
 		}
 		kib = append(kib, n)
 	}
-	r.reportComparison(name, "MiB", func(i int) serverResult { return serverResult{value: float64(kib[i]) / 1024, note: note} })
+	r.reportComparison(name, "MiB", func(i int) serverMeasurement { return serverMeasurement{value: float64(kib[i]) / 1024, note: note} })
 	return nil
 }
 
 // checkValueCount compares the number of values in each server with the number that was sent. A
 // mismatch is an error only for the build under test.
 func (r *fleetRun) checkValueCount(ctx context.Context) error {
-	r.reportResult("values_sent", float64(r.sentData.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.WithThousands(r.sentData.Points), r.sentData.Name)
+	r.reportResult("values_sent", float64(r.sentDataManifest.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.WithThousands(r.sentDataManifest.Points), r.sentDataManifest.Name)
 	var failure error
 	for i, s := range r.servers {
 		if s.isPrometheus() {
 			continue // Prometheus stores cumulative totals, so it has no comparable count
 		}
-		count, err := s.countValues(ctx, r.sentData.Name)
+		count, err := s.countValues(ctx, r.sentDataManifest.Name)
 		if err == nil {
 			note := "as sent"
-			if count != r.sentData.Values {
-				note, err = "NOT AS SENT", cli.Failuref("%s has %d values, but %d were sent", s.name, count, r.sentData.Values)
+			if count != r.sentDataManifest.Values {
+				note, err = "NOT AS SENT", cli.Failuref("%s has %d values, but %d were sent", s.name, count, r.sentDataManifest.Values)
 			}
 			r.reportResult("values_counted"+resultSuffixByServer[i], float64(count), "values", "%s", note)
 		}
@@ -267,8 +267,8 @@ func (r *fleetRun) checkValueCount(ctx context.Context) error {
 	return failure
 }
 
-// resultSuffixByServer is appended to the name of a result: nothing for the build under test, and
-// "_base" for the server that it is compared with.
+// resultSuffixByServer holds the suffix of a result's name for each server: none for the build
+// under test, and "_base" for the baseline server that it is compared with.
 var resultSuffixByServer = [...]string{"", "_base"}
 
 func (s *measuredServer) countValues(ctx context.Context, name string) (count uint64, err error) {
@@ -289,16 +289,16 @@ func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
 	if r.localCluster == nil {
 		return nil
 	}
-	points := float64(r.sentData.Points)
-	var used, pages, directory []serverResult
+	points := float64(r.sentDataManifest.Points)
+	var used, pages, directory []serverMeasurement
 	for _, s := range r.servers {
 		if s.isPrometheus() {
 			size, err := s.snapshotBytes(ctx)
 			if err != nil {
 				return err
 			}
-			pages = append(pages, serverResult{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
-			used, directory = append(used, serverResult{isMissing: true}), append(directory, serverResult{isMissing: true})
+			pages = append(pages, serverMeasurement{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
+			used, directory = append(used, serverMeasurement{isMissing: true}), append(directory, serverMeasurement{isMissing: true})
 			continue
 		}
 		m := s.cluster.members[0]
@@ -315,17 +315,17 @@ func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
 		}
 		used = append(used, diskBytesPerPoint(tables, points, "keys and values", func(t storage.TableSpace) int64 { return t.UsedBytes }))
 		pages = append(pages, diskBytesPerPoint(tables, points, "with page slack", func(t storage.TableSpace) int64 { return t.PageBytes }))
-		directory = append(directory, serverResult{value: float64(all) / points, note: cli.Size(all) + ", with free pages and the Raft log"})
+		directory = append(directory, serverMeasurement{value: float64(all) / points, note: cli.Size(all) + ", with free pages and the Raft log"})
 	}
-	r.reportComparison("stored_rows", "B/point", func(i int) serverResult { return used[i] })
-	r.reportComparison("stored_pages", "B/point", func(i int) serverResult { return pages[i] })
-	r.reportComparison("stored_directory", "B/point", func(i int) serverResult { return directory[i] })
+	r.reportComparison("stored_rows", "B/point", func(i int) serverMeasurement { return used[i] })
+	r.reportComparison("stored_pages", "B/point", func(i int) serverMeasurement { return pages[i] })
+	r.reportComparison("stored_directory", "B/point", func(i int) serverMeasurement { return directory[i] })
 	return nil
 }
 
 // diskBytesPerPoint returns the total size of all tables divided by the number of points. The
 // result's note lists the tables that make up at least 2 % of the total.
-func diskBytesPerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) serverResult {
+func diskBytesPerPoint(tables []storage.TableSpace, points float64, note string, size func(storage.TableSpace) int64) serverMeasurement {
 	slices.SortFunc(tables, func(a, b storage.TableSpace) int { return cmp.Compare(size(b), size(a)) })
 	var sum int64
 	for _, t := range tables {
@@ -337,5 +337,5 @@ func diskBytesPerPoint(tables []storage.TableSpace, points float64, note string,
 			largest = append(largest, t.Name+" "+formatResultValue(float64(size(t))/points))
 		}
 	}
-	return serverResult{value: float64(sum) / points, note: note + ": " + strings.Join(largest, ", ")}
+	return serverMeasurement{value: float64(sum) / points, note: note + ": " + strings.Join(largest, ", ")}
 }

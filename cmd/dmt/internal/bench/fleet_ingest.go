@@ -38,7 +38,7 @@ type ingestSnapshot struct {
 }
 
 func (r *fleetRun) takeIngestSnapshot(ctx context.Context) (ingestSnapshot, error) {
-	c := ingestSnapshot{takenAt: time.Now(), sentPointCount: r.sentData.Points}
+	c := ingestSnapshot{takenAt: time.Now(), sentPointCount: r.sentDataManifest.Points}
 	for _, s := range r.servers {
 		f, err := s.readFlushState(ctx)
 		if err != nil {
@@ -82,11 +82,11 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 	return r.waitUntilFlushedAndIdle(ctx)
 }
 
-// sendHistory sends the past data and waits until it is flushed, so that its cost is not attributed
-// to the real-time phase (--live). If that phase follows, it keeps sending in real time while it
-// waits.
+// sendHistory sends the scrapes of the past at full speed. It then waits until they are flushed, so
+// that their cost does not count towards the real-time phase (--live). If there is a real-time
+// phase, it keeps sending current scrapes while it waits.
 func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
-	if err := r.sendUntil(ctx, f, r.sentData.Begin+wholeSeconds(r.options.historyDuration)); err != nil {
+	if err := r.sendUntil(ctx, f, r.sentDataManifest.Begin+wholeSeconds(r.options.historyDuration)); err != nil {
 		return err
 	}
 	if r.options.liveDuration == 0 {
@@ -97,20 +97,20 @@ func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 			return err
 		}
 	}
-	if err := r.awaitFlushes(ctx, func() error { return r.sendUntil(ctx, f, r.sentData.End+sendRoundSeconds) }); err != nil {
+	if err := r.awaitFlushes(ctx, func() error { return r.sendUntil(ctx, f, r.sentDataManifest.End+sendRoundSeconds) }); err != nil {
 		return err
 	}
-	return r.sendUntil(ctx, f, r.sentData.End+wholeSeconds(r.opts.warmUp))
+	return r.sendUntil(ctx, f, r.sentDataManifest.End+wholeSeconds(r.opts.warmUp))
 }
 
-// measureRealTimeIngest measures ingest under a steady real-time load. The measurement includes the
-// flush of some earlier points, and excludes the flush of its own last points. The two errors
-// cancel if the measurement lasts a multiple of the flush interval.
+// measureRealTimeIngest measures the cost of ingest under a steady real-time load. The first flush
+// that it measures also writes earlier points, and its own last points are flushed after it ends.
+// These two effects cancel if the measurement lasts a multiple of the flush interval.
 func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) error {
 	live := r.options.liveDuration
 	r.printProgress("sending in real time for %v", live)
 	return r.runWithProfile(ctx, "live", live, func() error {
-		if err := r.measureIngest(ctx, "live", func() error { return r.sendUntil(ctx, f, r.sentData.End+wholeSeconds(live)) }); err != nil {
+		if err := r.measureIngest(ctx, "live", func() error { return r.sendUntil(ctx, f, r.sentDataManifest.End+wholeSeconds(live)) }); err != nil {
 			return err
 		}
 		r.reportResult("live_lag", r.sendLag().Seconds(), "s", "from the last scrape to its acknowledgement; more than a few mean that ingest did not keep up")
@@ -120,7 +120,7 @@ func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) er
 
 // sendLag returns the age of the newest scrape that has been sent.
 func (r *fleetRun) sendLag() time.Duration {
-	return r.logClockNow().Sub(time.Unix(r.sentData.End-1, 0))
+	return r.logClockNow().Sub(time.Unix(r.sentDataManifest.End-1, 0))
 }
 
 // measureIngest runs send, and reports the CPU time and bytes written per point sent.
@@ -141,17 +141,17 @@ func (r *fleetRun) measureIngest(ctx context.Context, phase string, send func() 
 	if !r.servers[0].hasProcessCounters {
 		return nil
 	}
-	r.reportComparison(phase+"_cpu", "us/point", func(i int) serverResult {
+	r.reportComparison(phase+"_cpu", "us/point", func(i int) serverMeasurement {
 		cpu := (after.countersByServer[i].cpuTime - before.countersByServer[i].cpuTime).Seconds()
-		return serverResult{value: cpu * 1e6 / points, note: fmt.Sprintf("%.2f cores", cpu/elapsed)}
+		return serverMeasurement{value: cpu * 1e6 / points, note: fmt.Sprintf("%.2f cores", cpu/elapsed)}
 	})
-	r.reportComparison(phase+"_written", "B/point", func(i int) serverResult {
+	r.reportComparison(phase+"_written", "B/point", func(i int) serverMeasurement {
 		written := after.countersByServer[i].writtenBytes - before.countersByServer[i].writtenBytes
 		note := "in write calls"
 		if !r.servers[i].isPrometheus() {
 			note += fmt.Sprintf("; %d flushes", after.flushCountByServer[i]-before.flushCountByServer[i])
 		}
-		return serverResult{value: float64(written) / points, note: note}
+		return serverMeasurement{value: float64(written) / points, note: note}
 	})
 	return nil
 }
@@ -161,19 +161,19 @@ func (r *fleetRun) measureIngest(ctx context.Context, phase string, send func() 
 // next starts, which keeps the points of each series in order.
 func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) error {
 	reported := time.Now()
-	for r.sentData.End < end {
-		to := min(r.sentData.End+min(sendRoundSeconds, r.sentData.IntervalSeconds), end)
-		requests := f.Scrape(r.sentData.End, to)
+	for r.sentDataManifest.End < end {
+		to := min(r.sentDataManifest.End+min(sendRoundSeconds, r.sentDataManifest.IntervalSeconds), end)
+		requests := f.Scrape(r.sentDataManifest.End, to)
 		if err := sleepUntil(ctx, time.Unix(to-1, 0).Add(-r.clockOffset)); err != nil {
 			return err
 		}
 		if err := r.sendToAllServers(ctx, requests); err != nil {
 			return err
 		}
-		r.sentData.End, r.sentData.Totals = to, f.Totals()
+		r.sentDataManifest.End, r.sentDataManifest.Totals = to, f.Totals()
 		if time.Since(reported) > progressInterval {
 			reported = time.Now()
-			r.printProgress("%s points sent, %v of data to go", cli.WithThousands(r.sentData.Points), time.Duration(end-to)*time.Second)
+			r.printProgress("%s points sent, %v of data to go", cli.WithThousands(r.sentDataManifest.Points), time.Duration(end-to)*time.Second)
 		}
 	}
 	return nil

@@ -15,15 +15,15 @@ import (
 
 // fleetOptions holds the flags of the fleet scenario.
 type fleetOptions struct {
-	seriesCount, podsPerService   int
-	scrapeInterval, podLifetime   time.Duration
-	historyDuration, liveDuration time.Duration
-	queryStep, settleTimeout      time.Duration
-	queryPattern                  string
-	maxRepeats                    int
-	baselineBinary                string
-	prometheusBinary              string
-	keepDir, reuseDir             string
+	seriesCount, podsPerService         int
+	scrapeInterval, podLifetime         time.Duration
+	historyDuration, liveDuration       time.Duration
+	queryStep, waitForIdleTimeout       time.Duration
+	queryPattern                        string
+	maxRepeats                          int
+	baselineBinary                      string
+	prometheusBinary                    string
+	dirToKeepDataIn, dirWithDataToReuse string
 
 	queryRegexp *regexp.Regexp // the --queries pattern, compiled by checkFleet
 }
@@ -40,13 +40,13 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	cli.DurationVar(f, &o.historyDuration, "history", 65*time.Minute, "in fleet: length of the past data, which is sent at full speed")
 	cli.DurationVar(f, &o.liveDuration, "live", 2*time.Minute, "in fleet: how long ingest is measured in real time after the history; 0 skips that")
 	cli.DurationVar(f, &o.queryStep, "step", 15*time.Second, "in fleet: step of the range queries, which have 240 points")
-	cli.DurationVar(f, &o.settleTimeout, "settle", 3*time.Minute, "in fleet: longest wait for flushes and background work before a measurement")
+	cli.DurationVar(f, &o.waitForIdleTimeout, "settle", 3*time.Minute, "in fleet: longest wait for flushes and background work before a measurement")
 	f.StringVar(&o.queryPattern, "queries", "", "in fleet: run only the queries whose name matches this `regexp`, or "+noQueries)
 	f.IntVar(&o.maxRepeats, "repeats", 5, "in fleet: maximum `number` of repeats of each query; repeats stop after 2s in total")
 	f.StringVar(&o.baselineBinary, "baseline", "", "in fleet, with --local: dmt binary `file` to compare with")
 	f.StringVar(&o.prometheusBinary, "baseline-prometheus", "", "in fleet, with --local: Prometheus binary `file` to compare with, version 3.9 or later")
-	f.StringVar(&o.keepDir, "keep", "", "in fleet, with --local: new `directory` in which the data is kept for --reuse")
-	f.StringVar(&o.reuseDir, "reuse", "", "in fleet, with --local: send nothing, and query the data that --keep left in this `directory`")
+	f.StringVar(&o.dirToKeepDataIn, "keep", "", "in fleet, with --local: new `directory` in which the data is kept for --reuse")
+	f.StringVar(&o.dirWithDataToReuse, "reuse", "", "in fleet, with --local: send nothing, and query the data that --keep left in this `directory`")
 	cli.Must(cmd.MarkFlagFilename("baseline"))
 	cli.Must(cmd.MarkFlagFilename("baseline-prometheus"))
 	cli.Must(cmd.MarkFlagDirname("keep"))
@@ -57,20 +57,20 @@ func (opts *options) checkFleet() error {
 	const day = 24 * time.Hour
 	o := &opts.fleet
 	switch {
-	case o.baselineBinary+o.prometheusBinary+o.keepDir+o.reuseDir != "" && (!opts.isLocal || !slices.Contains(opts.scenarioNames, "fleet")):
-		return cli.Usagef("--baseline, --baseline-prometheus, --keep, --reuse: can be used only in fleet with --local")
-	case o.prometheusBinary != "" && o.baselineBinary+o.keepDir+o.reuseDir != "":
+	case o.baselineBinary+o.prometheusBinary+o.dirToKeepDataIn+o.dirWithDataToReuse != "" && (!opts.startsOwnCluster || !slices.Contains(opts.scenarioNames, "fleet")):
+		return cli.Usagef("--baseline, --baseline-prometheus, --keep, --reuse: can be used only in the fleet scenario with --local")
+	case o.prometheusBinary != "" && o.baselineBinary+o.dirToKeepDataIn+o.dirWithDataToReuse != "":
 		return cli.Usagef("--baseline-prometheus: cannot be combined with --baseline, --keep or --reuse")
-	case o.keepDir != "" && o.reuseDir != "":
+	case o.dirToKeepDataIn != "" && o.dirWithDataToReuse != "":
 		return cli.Usagef("--keep: is not needed with --reuse, which leaves the data in place")
 	case o.seriesCount%fleet.SeriesPerPod != 0:
-		return cli.Usagef("--series: %d is not a multiple of %d, the series of one pod", o.seriesCount, fleet.SeriesPerPod)
+		return cli.Usagef("--series: %d is not a multiple of %d, the number of series per pod", o.seriesCount, fleet.SeriesPerPod)
 	}
 	if err := errors.Join(
 		checkRange("series", o.seriesCount, fleet.SeriesPerPod, 10_000_000), checkRange("pods", o.podsPerService, 1, 10_000), checkRange("repeats", o.maxRepeats, 0, 1000),
 		checkSeconds("interval", o.scrapeInterval, time.Second, time.Hour), checkSeconds("pod-lifetime", o.podLifetime, time.Second, 1000*day),
 		checkSeconds("history", o.historyDuration, 0, 1000*day), checkSeconds("live", o.liveDuration, 0, day),
-		checkSeconds("step", o.queryStep, time.Second, 7*day), checkSeconds("settle", o.settleTimeout, 0, day),
+		checkSeconds("step", o.queryStep, time.Second, 7*day), checkSeconds("settle", o.waitForIdleTimeout, 0, day),
 	); err != nil {
 		return err
 	}

@@ -29,9 +29,9 @@ type queryExecutions struct {
 	repeatCosts   []queryCost
 	totalWallTime time.Duration
 
-	firstResult     *fleet.Result
-	failure         *statusError // error of the last execution; a failed query is not repeated
-	overlappedFlush bool         // a flush ran during the first execution
+	firstResult             *fleet.Result
+	failure                 *statusError // error of the last execution; a failed query is not repeated
+	firstRunOverlappedFlush bool         // the server flushed its head during the first execution of the query
 }
 
 // runQueries measures the selected queries, and returns the names of those that failed on the build
@@ -39,8 +39,8 @@ type queryExecutions struct {
 func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) {
 	// Grafana aligns a graph to its step. A multiple of 30 s is aligned with both the default step
 	// and the 10 s buckets.
-	end := r.sentData.End - r.sentData.End%30
-	queries := slices.DeleteFunc(r.sentData.Queries(end, wholeSeconds(r.options.queryStep)), func(q fleet.Query) bool {
+	end := r.sentDataManifest.End - r.sentDataManifest.End%30
+	queries := slices.DeleteFunc(r.sentDataManifest.Queries(end, wholeSeconds(r.options.queryStep)), func(q fleet.Query) bool {
 		return !r.options.queryRegexp.MatchString(q.Name)
 	})
 	var differing []string
@@ -114,7 +114,7 @@ func (s *measuredServer) measureFirstExecution(ctx context.Context, q fleet.Quer
 	if err != nil {
 		return err
 	}
-	t.firstCost, t.totalWallTime, t.overlappedFlush = cost, cost.wallTime, after.isFlushing || after.flushCount != before.flushCount
+	t.firstCost, t.totalWallTime, t.firstRunOverlappedFlush = cost, cost.wallTime, after.isFlushing || after.flushCount != before.flushCount
 	if t.failure == nil {
 		t.firstResult, err = fleet.ParseResult(body)
 	}
@@ -153,26 +153,26 @@ func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 			r.reportResult(name+"_failed"+resultSuffixByServer[i], 1, "queries", "FAILED after %.1f s: %v", t.totalWallTime.Seconds(), t.failure)
 		}
 	}
-	compare := func(figure string, read func(queryExecutions) serverResult) {
-		r.reportComparison(name+figure, "ms", func(i int) serverResult {
+	compare := func(figure string, read func(queryExecutions) serverMeasurement) {
+		r.reportComparison(name+figure, "ms", func(i int) serverMeasurement {
 			v := read(results[i])
 			v.isMissing = v.isMissing || i == 0 && results[i].failure != nil
 			return v
 		})
 	}
 	if r.servers[0].hasProcessCounters {
-		compare("_first", func(t queryExecutions) serverResult {
+		compare("_first", func(t queryExecutions) serverMeasurement {
 			note := "CPU"
-			if t.overlappedFlush {
+			if t.firstRunOverlappedFlush {
 				note += ", including a flush"
 			}
-			return serverResult{value: milliseconds(t.firstCost.cpuTime), note: note}
+			return serverMeasurement{value: milliseconds(t.firstCost.cpuTime), note: note}
 		})
-		compare("_repeat", func(t queryExecutions) serverResult {
-			return serverResult{value: milliseconds(t.medianCost().cpuTime), note: fmt.Sprintf("CPU, median of %d", len(t.repeatCosts)), isMissing: len(t.repeatCosts) == 0}
+		compare("_repeat", func(t queryExecutions) serverMeasurement {
+			return serverMeasurement{value: milliseconds(t.medianCost().cpuTime), note: fmt.Sprintf("CPU, median of %d", len(t.repeatCosts)), isMissing: len(t.repeatCosts) == 0}
 		})
 	}
-	compare("_wall", func(t queryExecutions) serverResult {
+	compare("_wall", func(t queryExecutions) serverMeasurement {
 		note := "first"
 		if len(t.repeatCosts) > 0 {
 			note += ", then " + formatResultValue(milliseconds(t.medianCost().wallTime))
@@ -180,7 +180,7 @@ func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 		if t.firstResult != nil {
 			note += "; " + t.firstResult.Summary
 		}
-		return serverResult{value: milliseconds(t.firstCost.wallTime), note: note}
+		return serverMeasurement{value: milliseconds(t.firstCost.wallTime), note: note}
 	})
 }
 

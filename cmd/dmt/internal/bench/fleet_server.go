@@ -15,8 +15,9 @@ const (
 	// idle.
 	idleCoreFraction = 0.05
 
-	// A server must stay idle for idleWindowAfterIngest after ingest, because background work may
-	// pause between its steps. Between queries, idleWindowBetweenQueries is enough.
+	// idleWindowAfterIngest is how long a server must use no CPU after ingest to count as idle. It
+	// is long because background work may pause between its steps. Between queries, the shorter
+	// idleWindowBetweenQueries applies.
 	idleWindowAfterIngest    = 500 * time.Millisecond
 	idleWindowBetweenQueries = 20 * time.Millisecond
 )
@@ -116,7 +117,7 @@ func (s *measuredServer) readFlushState(ctx context.Context) (flushState, error)
 // awaitFlushes calls wait repeatedly until every local member has flushed the entries that it has
 // applied so far, or until the --settle timeout has passed.
 func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
-	deadline := time.Now().Add(r.options.settleTimeout)
+	deadline := time.Now().Add(r.options.waitForIdleTimeout)
 	applied := map[*measuredServer]uint64{}
 	for _, s := range r.servers {
 		if s.hasProcessCounters && !s.isPrometheus() {
@@ -137,7 +138,7 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
 				break
 			}
 			if !time.Now().Before(deadline) {
-				r.printProgress("%s has unflushed data after --settle %v; the flush will be included in the next results", s.name, r.options.settleTimeout)
+				r.printProgress("%s has unflushed data after --settle %v; the flush will be included in the next results", s.name, r.options.waitForIdleTimeout)
 				break
 			}
 			if err := wait(); err != nil {
@@ -165,7 +166,7 @@ func (r *fleetRun) waitUntilFlushedAndIdle(ctx context.Context) error {
 // awaitIdle waits until the server has been idle for the length of window, or until the --settle
 // timeout has passed.
 func (s *measuredServer) awaitIdle(ctx context.Context, window time.Duration) error {
-	limit := s.run.opts.fleet.settleTimeout
+	limit := s.run.opts.fleet.waitForIdleTimeout
 	if !s.hasProcessCounters || limit == 0 {
 		return nil
 	}

@@ -52,7 +52,7 @@ func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
 		t.Fatal(err)
 	}
 	own.run.results = newResultPrinter(cli.Streams{}, &cli.Output{Format: "json"})
-	r := &fleetRun{scenarioRun: own.run, options: o, servers: []*measuredServer{own, base}, sentData: fleetManifest{Config: o.config()}}
+	r := &fleetRun{scenarioRun: own.run, options: o, servers: []*measuredServer{own, base}, sentDataManifest: fleetManifest{Config: o.config()}}
 	failed, err := r.runQueries(t.Context())
 	if err != nil || fmt.Sprint(failed) != "[list_services]" {
 		t.Errorf("runQueries = %v, %v, want list_services to fail", failed, err)

@@ -68,14 +68,14 @@ func (b *scenarioRun) reportAckLatency(result *loadResult) {
 	b.reportResult("ack_p99", result.latencyMillis(0.99), "ms", "max %.1f ms, %d retries", result.latencyMillis(1), result.retryCount)
 }
 
-func (b *scenarioRun) singleSketchLoad() loadSpec {
+func (b *scenarioRun) oneSketchPerRequestLoad() loadSpec {
 	clients := cmp.Or(b.opts.clientCount, defaultSingleClients)
 	return loadSpec{duration: b.opts.duration, clientCount: clients, batchSize: 1, nodeCount: cmp.Or(b.opts.nodeCount, 100*clients), metricsPerNode: b.opts.metricsPerNode}
 }
 
-// runSingleScenario measures the throughput with one sketch per request.
-func (b *scenarioRun) runSingleScenario(ctx context.Context) error {
-	l := b.singleSketchLoad()
+// runOneSketchPerRequestScenario measures the throughput with one sketch per request.
+func (b *scenarioRun) runOneSketchPerRequestScenario(ctx context.Context) error {
+	l := b.oneSketchPerRequestLoad()
 	if err := b.warmUp(ctx, l); err != nil {
 		return err
 	}
@@ -94,10 +94,10 @@ func (b *scenarioRun) runSingleScenario(ctx context.Context) error {
 	return nil
 }
 
-// runPacedScenario measures the acknowledgement latency at a fixed rate that the cluster can
+// runFixedRateScenario measures the acknowledgement latency at a fixed rate that the cluster can
 // sustain.
-func (b *scenarioRun) runPacedScenario(ctx context.Context) error {
-	l := b.singleSketchLoad()
+func (b *scenarioRun) runFixedRateScenario(ctx context.Context) error {
+	l := b.oneSketchPerRequestLoad()
 	if l.sketchesPerSecond = b.opts.sketchesPerSecond; l.sketchesPerSecond == 0 {
 		full := l
 		full.duration = max(time.Second, l.duration/3)
@@ -207,8 +207,9 @@ func (b *scenarioRun) runDiskScenario(ctx context.Context) error {
 	return nil
 }
 
-// reportPreloadedDiskUsage reports the state file size of members whose data was written offline,
-// before they started. That data was applied in time order, and rolled up along the way.
+// reportPreloadedDiskUsage reports the state file size per row, for members whose data was written
+// into their files before they started. That data was written in time order, so the size includes
+// its rollups.
 func (b *scenarioRun) reportPreloadedDiskUsage() error {
 	state, _, err := b.localCluster.diskBytes()
 	if err != nil {

@@ -41,24 +41,24 @@ type scenarioRun struct {
 	baselineCluster *localCluster // the server that the fleet scenario compares with, or nil
 	client          *client.Client
 
-	metric           string
-	transport        *http.Transport
-	token            string        // access token; empty if none is needed
-	tlsConfig        *tls.Config   // nil if the connection does not use TLS
-	addrs            []string      // addresses of the members
-	writeTargets     []writeTarget // members to which writes are sent
-	clusterID        string
-	clockOffset      time.Duration // the cluster's log clock minus the local clock
-	sampleSketches   [][]byte
-	meanSketchBytes  float64  // mean size of an encoded sample sketch
-	preloadedData    *dataset // data that the members were preloaded with, or nil
-	retryCount       atomic.Uint64
-	startedLoadCount atomic.Int32
+	metric            string
+	transport         *http.Transport
+	token             string        // access token; empty if none is needed
+	tlsConfig         *tls.Config   // nil if the connection does not use TLS
+	addrs             []string      // addresses of the members
+	writeTargets      []writeTarget // members to which writes are sent
+	clusterID         string
+	clockOffset       time.Duration // the cluster's log clock minus the local clock
+	sampleSketches    [][]byte
+	meanSketchBytes   float64  // mean size of an encoded sample sketch
+	preloadedData     *dataset // data that the members were preloaded with, or nil
+	retryCount        atomic.Uint64
+	writeLoadsStarted atomic.Int32
 }
 
-// connectAndMakeSamples reads the cluster's ID, clock and precision, sets up the write targets, and
-// generates the sample sketches.
-func (b *scenarioRun) connectAndMakeSamples(ctx context.Context, addrs []string) error {
+// connectAndGenerateSketches reads the cluster's ID, clock and precision, sets up the write
+// targets, and generates the sample sketches.
+func (b *scenarioRun) connectAndGenerateSketches(ctx context.Context, addrs []string) error {
 	requestCtx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
 	st, err := b.client.Status(requestCtx)
@@ -80,12 +80,12 @@ func (b *scenarioRun) connectAndMakeSamples(ctx context.Context, addrs []string)
 	if b.opts.sendsOnlyToLeader && st.LeaderAddress != "" {
 		b.writeTargets = []writeTarget{b.newWriteTarget(st.LeaderAddress)}
 	}
-	b.makeSamples(st.Precision)
+	b.generateSampleSketches(st.Precision)
 	return nil
 }
 
-// makeSamples generates the sample sketches, unless they already exist.
-func (b *scenarioRun) makeSamples(precision int) {
+// generateSampleSketches generates the sample sketches, unless they already exist.
+func (b *scenarioRun) generateSampleSketches(precision int) {
 	if b.sampleSketches != nil {
 		return
 	}
@@ -197,7 +197,7 @@ func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, err
 	began, retriesBefore := time.Now(), b.retryCount.Load()
 	var numScheduled atomic.Int64 // number of calls scheduled so far, if the load has a fixed rate
 	var mu sync.Mutex             // guards total
-	l.firstMetricIndex = int(b.startedLoadCount.Add(1)-1) * l.metricsPerNode
+	l.firstMetricIndex = int(b.writeLoadsStarted.Add(1)-1) * l.metricsPerNode
 	total := &loadResult{ackLatency: new(sketch.Sketch), elapsed: l.duration}
 	var anyAcked atomic.Bool
 	var clients sync.WaitGroup
@@ -226,7 +226,7 @@ func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, err
 func (b *scenarioRun) runLoadClient(ctx context.Context, l loadSpec, i int, began time.Time, numScheduled *atomic.Int64, anyAcked *atomic.Bool, out *loadResult) error {
 	p := b.newProducer(i)
 	defer p.close()
-	cursor := b.newSeriesCursor(l, i)
+	cursor := b.newRoundRobinSeriesPicker(l, i)
 	var latency sketch.Recorder
 	defer func() { out.ackLatency = latency.Drain() }()
 	end := began.Add(l.duration)
@@ -254,23 +254,23 @@ func (b *scenarioRun) runLoadClient(ctx context.Context, l loadSpec, i int, bega
 	}
 }
 
-// seriesCursor chooses the node and metric of a client's next sketch. It goes through all nodes
-// with one metric before it moves to the next metric, and restarts with each bucket. A series thus
-// gets one sketch per bucket, as in real use.
-type seriesCursor struct {
+// roundRobinSeriesPicker chooses the node and metric of a client's next sketch. It goes through all
+// nodes with one metric before it moves to the next metric, and restarts with each bucket. A series
+// thus gets one sketch per bucket, as in real use.
+type roundRobinSeriesPicker struct {
 	metrics                []string
 	firstNode, nodeCount   int // the client's nodes are the nodeCount nodes that start at firstNode
 	bucketStart            int64
 	nodeIndex, metricIndex int // position of the next sketch within the current bucket
 }
 
-func (b *scenarioRun) newSeriesCursor(l loadSpec, client int) *seriesCursor {
+func (b *scenarioRun) newRoundRobinSeriesPicker(l loadSpec, client int) *roundRobinSeriesPicker {
 	own := max(l.nodeCount/l.clientCount, 1)
-	return &seriesCursor{metrics: b.metricNames(l.firstMetricIndex, max(l.metricsPerNode, 1)), firstNode: client * own, nodeCount: own}
+	return &roundRobinSeriesPicker{metrics: b.metricNames(l.firstMetricIndex, max(l.metricsPerNode, 1)), firstNode: client * own, nodeCount: own}
 }
 
 // fillBatch adds the next n sketches to the producer's batch.
-func (c *seriesCursor) fillBatch(p *producer, bucket int64, n int) {
+func (c *roundRobinSeriesPicker) fillBatch(p *producer, bucket int64, n int) {
 	if bucket != c.bucketStart {
 		c.bucketStart, c.nodeIndex, c.metricIndex = bucket, 0, 0
 	}

@@ -82,11 +82,11 @@ func (b *scenarioRun) startPreloadedCluster(ctx context.Context, spec preloadSpe
 
 // preload creates the data directory of member m, with the data that spec describes.
 func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, spec preloadSpec) (*dataset, error) {
-	b.makeSamples(b.opts.precision)
+	b.generateSampleSketches(b.opts.precision)
 	base := window.TenSeconds
 	from := base.Floor(time.Now().Unix()) - preloadAgeSeconds - int64(base)*int64(spec.bucketCount+queryWindowShifts)
 	source := memberProcess{name: m.name, addr: m.addr, dir: m.dir + "-source"}
-	if err := b.bootstrapInPast(ctx, &source, time.Unix(from, 0)); err != nil {
+	if err := b.bootstrapWithPastClock(ctx, &source, time.Unix(from, 0)); err != nil {
 		return nil, err
 	}
 	state := source.stateFile()
@@ -106,9 +106,9 @@ func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, spec preloa
 	return d, os.RemoveAll(source.dir)
 }
 
-// bootstrapInPast bootstraps a single-member cluster whose clock starts at the given time, and
-// stops it again.
-func (b *scenarioRun) bootstrapInPast(ctx context.Context, m *memberProcess, at time.Time) error {
+// bootstrapWithPastClock bootstraps a single-member cluster whose clock starts at the given time,
+// and stops it again.
+func (b *scenarioRun) bootstrapWithPastClock(ctx context.Context, m *memberProcess, at time.Time) error {
 	tiers, err := member.ReadRetention(b.opts.retention)
 	if err != nil {
 		return err

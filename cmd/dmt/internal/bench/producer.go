@@ -21,16 +21,16 @@ import (
 
 // writeTarget is a member to which a producer sends batches.
 type writeTarget struct {
-	directHostPort string // host:port for a raw HTTP connection; empty if the URL requires the RPC client
-	client         dmtv1connect.TrackerClient
+	rawHTTPAddr string // host:port for a raw HTTP connection; empty if the URL requires the RPC client
+	client      dmtv1connect.TrackerClient
 }
 
 func (b *scenarioRun) newWriteTarget(addr string) writeTarget {
-	t := writeTarget{directHostPort: addr, client: b.trackerClient(addr)}
+	t := writeTarget{rawHTTPAddr: addr, client: b.trackerClient(addr)}
 	if strings.Contains(addr, "://") {
-		t.directHostPort = ""
+		t.rawHTTPAddr = ""
 		if u, err := url.Parse(addr); err == nil && u.Scheme == "http" && b.tlsConfig == nil && u.Port() != "" && strings.Trim(u.Path, "/") == "" {
-			t.directHostPort = u.Host
+			t.rawHTTPAddr = u.Host
 		}
 	}
 	return t
@@ -136,8 +136,8 @@ func (p *producer) sendBatch(ctx context.Context) (int, error) {
 func (p *producer) attemptSend(ctx context.Context) (*dmtv1.IngestResponse, error) {
 	t := p.run.writeTargets[p.targetIndex]
 	res := &dmtv1.IngestResponse{}
-	if t.directHostPort != "" {
-		response, err := p.conn.post(ctx, t.directHostPort, p.encodedRequest)
+	if t.rawHTTPAddr != "" {
+		response, err := p.conn.post(ctx, t.rawHTTPAddr, p.encodedRequest)
 		if err == nil {
 			err = proto.Unmarshal(response, res)
 		}

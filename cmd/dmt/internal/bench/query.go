@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	// queryWindowShifts is the number of different end times, one bucket apart, that the
-	// repetitions of a query rotate through. The windows of real queries also move over time.
+	// queryWindowShifts is the number of different windows that the repetitions of a query cycle
+	// through. Each window is one bucket later than the previous one, as the windows of real
+	// queries also move over time.
 	queryWindowShifts = 6
 
 	minQueries, maxQueries = 5, 2000
@@ -23,10 +24,12 @@ const (
 
 // dataset describes data that was written for the query scenarios.
 type dataset struct {
-	metric               string
-	nodeCount            int
-	firstBucketStart     int64
-	bucketCount          int // buckets per node in a query window; queryWindowShifts more were written
+	metric           string
+	nodeCount        int
+	firstBucketStart int64
+	// length of a query window in buckets; the dataset has queryWindowShifts more, so that the
+	// window can move
+	bucketCount          int
 	requestedBucketCount int // number of buckets requested; exceeds bucketCount if writing timed out
 	sketchesPerSecond    float64
 }
@@ -88,7 +91,7 @@ func (b *scenarioRun) runQueryScenario(ctx context.Context) error {
 		name        string
 		d           *dataset
 		makeQuery   func(int) window.Query
-		sketchCount int // number of written sketches that each response must cover
+		sketchCount int // number of written sketches in the query's window, to check the count of each result
 	}
 	sixHours := min(long.bucketCount, 6*360)
 	for _, q := range []queryCase{
@@ -123,9 +126,9 @@ func largeFleetPreloadSpec(opts *options) preloadSpec {
 	return preloadSpec{cmp.Or(opts.nodeCount, 10_000), 360}
 }
 
-// runNodesScenario measures two queries on a large fleet: the median of all nodes, and the median
-// of each node.
-func (b *scenarioRun) runNodesScenario(ctx context.Context) error {
+// runManyNodesQueryScenario measures two queries on a large fleet: the median of all nodes, and the
+// median of each node.
+func (b *scenarioRun) runManyNodesQueryScenario(ctx context.Context) error {
 	d := b.preloadedData
 	all := d.nodeCount * d.bucketCount
 	fleet := func(i int) window.Query { return d.windowQuery(i, d.bucketCount) }
@@ -185,8 +188,8 @@ func (b *scenarioRun) measureQueryLatency(ctx context.Context, name string, d *d
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		// A result may have more values if its window was widened, which happens where only wide
-		// buckets are retained.
+		// The result must have all written values of the window. It may have more only if the
+		// cluster widened the window to whole buckets.
 		result, want := response.Count(), uint64(sketches)*valuesPerSketch
 		if result < want || result > want && response.Span == q.Span {
 			return cli.Failuref("%s: the result has %d values, but %d were written", name, result, want)

@@ -17,12 +17,14 @@ func (b *scenarioRun) reportRollupLag(ctx context.Context, began time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
 	for _, t := range b.writeTargets {
-		if t.directHostPort == "" {
-			return // the target is a URL, behind which a proxy may pick any member
+		if t.rawHTTPAddr == "" {
+			// The address is a URL that may lead to a proxy, so the metrics of one particular
+			// member cannot be read.
+			return
 		}
-		metrics, err := b.scrapeMetrics(ctx, b.memberURL(t.directHostPort))
+		metrics, err := b.scrapeMetrics(ctx, b.memberURL(t.rawHTTPAddr))
 		if err != nil {
-			b.printProgress("cannot read the rollup progress of %s: %v", t.directHostPort, err)
+			b.printProgress("cannot read the rollup progress of %s: %v", t.rawHTTPAddr, err)
 			return
 		}
 		upTo := int64(metrics[`dmt_store_sealed_timestamp_seconds{tier="1m"}`])

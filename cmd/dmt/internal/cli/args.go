@@ -77,12 +77,12 @@ func NameFlag(cmd *cobra.Command, err error) error {
 		}
 		refused.Field = name
 	}
-	return withFlagOrigin(cmd, err)
+	return addFlagSourceToError(cmd, err)
 }
 
-// withFlagOrigin extends an error about a flag with the environment variable or config line that set
-// the flag, if any.
-func withFlagOrigin(cmd *cobra.Command, err error) error {
+// addFlagSourceToError extends an error about a flag with the environment variable or config line
+// that set the flag, if any.
+func addFlagSourceToError(cmd *cobra.Command, err error) error {
 	name, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "--"), ":")
 	if f := cmd.Flags().Lookup(name); f != nil && strings.HasPrefix(err.Error(), "--") {
 		if _, place := flagSource(f); place != "" {

@@ -21,12 +21,12 @@ type Connection struct {
 	Certificates    Certificates
 	Token           Token
 	memberResponded bool            // a member responded to the last WaitForMember
-	positionalArgs  func() []string // returns the command's positional arguments
+	getCommandArgs  func() []string // returns the command's positional arguments
 }
 
 // Flags declares --addr, --timeout, and the certificate and token flags.
 func (c *Connection) Flags(cmd *cobra.Command) {
-	c.positionalArgs = cmd.Flags().Args
+	c.getCommandArgs = cmd.Flags().Args
 	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
 	DurationVar(cmd.Flags(), &c.Timeout, "timeout", RequestTimeout, "time to wait for the cluster before failing")
 	c.Certificates.Flags(cmd)
@@ -170,7 +170,7 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
-	for _, typed := range c.positionalArgs() {
+	for _, typed := range c.getCommandArgs() {
 		name, _, _ := strings.Cut(typed, "{")
 		if !slices.Contains(names, name) {
 			err = withSuggestions(err, name, names)

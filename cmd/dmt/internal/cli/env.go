@@ -21,17 +21,21 @@ type CommandKind string
 
 // The kinds of commands.
 const (
-	Runs     CommandKind = "runs"    // runs a service or ingests values; reads every flag from the environment
-	ReadOnly CommandKind = "asks"    // read-only; reads only connection and output flags from the environment
-	Changes  CommandKind = "changes" // changes or checks data; reads only connection and output flags from the environment
+	// the command runs a service or ingests values; it takes every flag from the environment
+	Runs CommandKind = "runs"
+	// the command only reads data; it takes only connection and output flags from the environment
+	ReadOnly CommandKind = "asks"
+	// the command changes or checks data; it takes only connection and output flags from the
+	// environment
+	Changes CommandKind = "changes"
 
 	// ChangesNamed is for a command that changes data if it has an argument, and only lists data
 	// otherwise.
 	ChangesNamed CommandKind = "changes what is named"
 )
 
-// SetKind sets the kind of each command. A subcommand without a kind inherits its parent's kind.
-// The default is Changes.
+// SetKind sets the CommandKind of each command, which determines the flags that it takes from the
+// environment. A subcommand without a kind inherits its parent's kind. The default is Changes.
 func SetKind(d CommandKind, commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
 		c.Annotations = map[string]string{"kind": string(d)}
@@ -53,37 +57,38 @@ func commandKind(cmd *cobra.Command, args []string) CommandKind {
 	return Changes
 }
 
-// flagEnvScope determines whether a query or admin command uses, ignores or rejects a flag's
+// flagEnvPolicy determines whether a query or admin command uses, ignores or rejects a flag's
 // environment variable.
-type flagEnvScope int
+type flagEnvPolicy int
 
 const (
 	// selectionFlag is a flag that selects the data to query or change, such as --node. Its
 	// environment variable may have been set for an agent or a member, so a query ignores the
 	// variable. A command that changes data fails instead, because it might otherwise affect more
 	// data than intended.
-	selectionFlag flagEnvScope = iota
-	// harmlessFlag is a flag whose environment variable is ignored with a warning, because omitting
-	// the flag never makes a command change more data.
+	selectionFlag flagEnvPolicy = iota
+	// harmlessFlag is a flag such as --yes or --force, which is safe to omit. Its environment
+	// variable is ignored with a warning.
 	harmlessFlag
 	// settingFlag is a flag that configures the connection or the output. Its environment variable
 	// is used.
 	settingFlag
 )
 
-// flagEnvScopes classifies the flags of query and admin commands. A flag that is not listed is a
-// selectionFlag.
-var flagEnvScopes = map[string]flagEnvScope{
+// flagEnvPolicies determines, for each flag of the query and admin commands, how its environment
+// variable is treated. A flag that is not listed is treated as selecting data (selectionFlag).
+var flagEnvPolicies = map[string]flagEnvPolicy{
 	"addr": settingFlag, "ca": settingFlag, "cert": settingFlag, "key": settingFlag, "every": settingFlag, "height": settingFlag, "json": settingFlag, "max-staleness": settingFlag, "save": settingFlag,
 	"output": settingFlag, "read": settingFlag, "timeout": settingFlag, "token-file": settingFlag, "utc": settingFlag, "width": settingFlag,
 
-	// Without these flags, a command changes less or prompts first.
+	// Ignoring these variables is safe: without these flags, a command changes no more data, or
+	// asks for confirmation first.
 	"accept-damage": harmlessFlag, "force": harmlessFlag, "yes": harmlessFlag,
 	"by": harmlessFlag, "ended": harmlessFlag, "reason": harmlessFlag,
 }
 
-// overriddenBy maps a flag to the conflicting flags that disable its environment variable when they
-// are on the command line.
+// overriddenBy maps a flag to the flags that conflict with it. If one of those is on the command
+// line, the first flag's environment variable is ignored.
 var overriddenBy = map[string][]string{
 	"json": {"output", "save"}, "output": {"json", "save"}, "save": {"json", "output"}, "max-staleness": {"read"},
 }
@@ -110,7 +115,7 @@ func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 	given := flagsSetByUser(flags)
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
-		name, kind := envName(f.Name), flagEnvScopes[f.Name]
+		name, kind := envName(f.Name), flagEnvPolicies[f.Name]
 		text := os.Getenv(name)
 		for _, old := range f.Annotations[oldNames] {
 			if text == "" {

@@ -65,7 +65,7 @@ func ExitCode(err error) int {
 		return ExitUsage
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ExitNoData
-	case isAtCapacity(err), IsDenied(err):
+	case isDiskFullOrOverloadError(err), IsDenied(err):
 		return ExitRefused
 	case errors.Is(err, client.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		return ExitUnavailable
@@ -77,9 +77,9 @@ func ExitCode(err error) int {
 	return ExitFailure
 }
 
-// isAtCapacity reports whether the cluster kept rejecting values because of a full disk or
-// overload.
-func isAtCapacity(err error) bool {
+// isDiskFullOrOverloadError reports whether the cluster kept rejecting values because of a full
+// disk or overload.
+func isDiskFullOrOverloadError(err error) bool {
 	d, _ := api.FromError(err)
 	return d.GetReason() == api.ReasonDiskFull || d.GetReason() == api.ReasonOverload
 }
@@ -141,7 +141,7 @@ func ReportError(w io.Writer, err error) {
 	case errors.As(err, new(ExitError)):
 	case errors.As(err, &leaderless):
 		Notef(w, "no leader: %s", leaderless.reason)
-	case isAtCapacity(err):
+	case isDiskFullOrOverloadError(err):
 		Notef(w, `"dmt status" shows the alarms, and "dmt members" the free disk space of each member.`)
 	case denialAdvice[authFailureReason(err)] != "":
 		Notef(w, "%s", denialAdvice[authFailureReason(err)])

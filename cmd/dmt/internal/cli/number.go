@@ -40,8 +40,8 @@ func (o *Output) Edge(n sketch.Number, towards int, open bool) string {
 	return o.Number(n, towards)
 }
 
-// Extremes formats the minimum and maximum. x is nil if they are exact; otherwise a table marks
-// them as bounds.
+// Extremes formats a minimum and a maximum. x is nil if both are exact. Otherwise only bounds on
+// them are known, and table output marks them as bounds.
 func (o *Output) Extremes(least, greatest sketch.Number, x *window.Extremes) (string, string) {
 	switch {
 	case x == nil:

@@ -29,7 +29,7 @@ type Output struct {
 
 // Flags declares --output, --json and --utc.
 func (o *Output) Flags(cmd *cobra.Command) {
-	choiceVarP(cmd, &o.Format, "output", "o", "output format; csv prefixes names like =A1 with an apostrophe", "table", "json", "csv")
+	addChoiceFlagWithShorthand(cmd, &o.Format, "output", "o", "output format; csv prefixes names like =A1 with an apostrophe", "table", "json", "csv")
 	cmd.Flags().Bool("json", false, "same as -o json") // ApplyDefaults translates this to --output
 	cmd.Flags().BoolVar(&o.UTC, "utc", false, "show times in tables in UTC instead of local time")
 }
@@ -105,8 +105,9 @@ func (t *Table) WriteCSV(w io.Writer) error {
 // untrustedColumns names the columns and fields that contain user-supplied text.
 var untrustedColumns = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member"}
 
-// WriteRows writes the rows as CSV, without the header. A name that a spreadsheet would run as a
-// formula is prefixed with an apostrophe, which "dmt load" removes again.
+// WriteRows writes the rows as CSV, without the header. If user-supplied text, such as a node name,
+// starts like a spreadsheet formula, it is prefixed with an apostrophe. "dmt load" removes that
+// apostrophe again.
 func (t *Table) WriteRows(w io.Writer) error {
 	c := csv.NewWriter(w)
 	for _, row := range t.Rows {

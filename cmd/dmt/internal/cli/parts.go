@@ -23,8 +23,8 @@ type PartWriter struct {
 	columnWidths  columnWidths
 }
 
-// Header sets the header to use if no rows follow. Rows replaces it with its table's header, which
-// may have more columns.
+// Header sets the column names to print if the list turns out to be empty. A later call of
+// PartWriter.Rows replaces them with the header of its table.
 func (w *PartWriter) Header(header []string) { w.bufferedRows.Header = header }
 
 // Rows writes more rows of a table.
@@ -62,7 +62,7 @@ func (w *PartWriter) Flush() error {
 	case w.Output.Format == "json":
 		end := "]}\n"
 		if !w.outputStarted {
-			end = w.nextJSONPrefix() + end
+			end = w.separatorBeforeJSONElement() + end
 		}
 		_, err := io.WriteString(w.To, end)
 		return err
@@ -78,13 +78,13 @@ func (w *PartWriter) JSON(m proto.Message) error {
 	if err != nil {
 		return err
 	}
-	_, err = w.To.Write(append([]byte(w.nextJSONPrefix()), b...))
+	_, err = w.To.Write(append([]byte(w.separatorBeforeJSONElement()), b...))
 	return err
 }
 
-// nextJSONPrefix returns the JSON text that precedes the next list element: the list's opening, or a
-// comma.
-func (w *PartWriter) nextJSONPrefix() string {
+// separatorBeforeJSONElement returns the JSON text that precedes the next list element: the list's
+// opening, or a comma.
+func (w *PartWriter) separatorBeforeJSONElement() string {
 	switch {
 	case w.outputStarted:
 		return ","

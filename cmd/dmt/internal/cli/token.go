@@ -19,7 +19,7 @@ const tokenVariable = "DMT_TOKEN"
 // Token locates the secret with which a command authenticates to members.
 type Token struct {
 	File                string
-	contentFromPipe     string // cached content of File, if it is a pipe that can be read only once
+	secretReadFromPipe  string // cached content of File, if it is a pipe that can be read only once
 	warnIfWorldReadable func() // warns once if all users may read File
 }
 
@@ -39,8 +39,8 @@ func (t *Token) Flags(cmd *cobra.Command) {
 func (t *Token) Secret() (string, error) {
 	value := os.Getenv(tokenVariable)
 	switch {
-	case t.contentFromPipe != "":
-		return t.contentFromPipe, nil
+	case t.secretReadFromPipe != "":
+		return t.secretReadFromPipe, nil
 	case t.File == "" && value == "":
 		return "", nil
 	case t.File == "":
@@ -60,15 +60,15 @@ func (t *Token) Secret() (string, error) {
 		t.warnIfWorldReadable()
 	}
 	if fileops.IsStream(t.File) {
-		t.contentFromPipe = secret
+		t.secretReadFromPipe = secret
 	}
 	return secret, nil
 }
 
-// configure sets the token in o: as a file that the client reloads if possible, and otherwise as a
-// fixed secret.
+// configure sets the token in the client options o. For a token file it sets the path, so that the
+// client can reload the file. For a token from a pipe or the environment it sets the secret itself.
 func (t *Token) configure(o *client.Options) (err error) {
-	if o.Token, err = t.Secret(); t.File != "" && t.contentFromPipe == "" {
+	if o.Token, err = t.Secret(); t.File != "" && t.secretReadFromPipe == "" {
 		o.Token, o.TokenFile = "", t.File
 	}
 	return err

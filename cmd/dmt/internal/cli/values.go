@@ -38,7 +38,7 @@ func DurationVar(f *pflag.FlagSet, p *time.Duration, name string, value time.Dur
 	*p = value
 	f.Var(&flagValue[time.Duration]{p, parseDuration, window.FormatDuration, "duration"}, name, usage)
 	if value == 0 {
-		f.Lookup(name).DefValue = "" // hide a zero default in the help
+		f.Lookup(name).DefValue = "" // keep the help from showing "(default 0s)"
 	}
 }
 
@@ -52,10 +52,10 @@ func parseDuration(s string) (time.Duration, error) {
 // ChoiceVar adds a flag that accepts one of words. The first word is the default; if it is empty,
 // the cluster's default applies.
 func ChoiceVar(cmd *cobra.Command, p *string, name, usage string, words ...string) {
-	choiceVarP(cmd, p, name, "", usage, words...)
+	addChoiceFlagWithShorthand(cmd, p, name, "", usage, words...)
 }
 
-func choiceVarP(cmd *cobra.Command, p *string, name, short, usage string, words ...string) {
+func addChoiceFlagWithShorthand(cmd *cobra.Command, p *string, name, short, usage string, words ...string) {
 	*p = words[0]
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "" })
 	parse := func(s string) (string, error) {

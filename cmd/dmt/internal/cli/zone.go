@@ -28,8 +28,8 @@ func (o *Output) Location() *time.Location {
 	return time.Local
 }
 
-// ReadQuery parses a query request, aligning daily steps to the zone of --tz. Without --tz, it uses
-// the local zone if --from has the local UTC offset.
+// ReadQuery parses a query request. Steps of whole days start at midnight in the zone of --tz.
+// Without --tz, the local zone is used if --from is written with the local UTC offset.
 func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query, err error) {
 	if o.tz != "" {
 		if o.zone, err = ParseLocation(o.tz); err != nil {
@@ -49,8 +49,8 @@ func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query
 	return q, err
 }
 
-// NoteZone prints a note if early steps use UTC days instead of the requested zone. JSON output has
-// a field for this instead.
+// NoteZone prints a note if the oldest steps of a result are UTC days instead of days in the
+// requested time zone. It prints nothing for JSON output, which has a field for this.
 func (o *Output) NoteZone(to io.Writer, answer window.Answer) {
 	if answer.UTCUntil != 0 && o.Format != "json" {
 		Notef(to, "steps until %s are UTC days: the buckets retained for that time are too wide to align with midnight in %s", o.Time(answer.UTCUntil), Cell(answer.Zone))

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// The usual names of the time, node and value columns, in the form that canonicalName returns.
-// A column spelled exactly like the first name of a list is always chosen. Otherwise, several
-// matching columns are an error.
+// These lists hold the column names by which the time, node and value are recognised, normalised by
+// canonicalName. If several columns match a list, a column that is spelled exactly like the list's
+// first name wins. Without such a column, the file is ambiguous.
 var (
 	timeNames  = []string{"timestamp", "time", "date", "datetime", "ts", "t", "epoch", "unixtime", "unix", "when", "at"}
 	nodeNames  = []string{"node", "nodename", "nodeid", "host", "hostname", "instance", "server", "servername", "machine", "computer", "series"}
@@ -20,15 +20,15 @@ var (
 	fallbackValueNames = []string{"metricvalue", "requesttime", "timetaken", "rt"}
 )
 
-func isUsualColumnName(name string) bool {
+func isWellKnownColumnName(name string) bool {
 	plain := canonicalName(name)
 	return slices.Contains(timeNames, plain) || slices.Contains(nodeNames, plain) || slices.Contains(valueNames, plain)
 }
 
-// isUnitOrMeasurementColumn reports whether the column name suggests that its cells give the unit
+// isUnitOrQuantityNameColumn reports whether the column name suggests that its cells give the unit
 // of each value, or the name of the measured quantity.
-func isUnitOrMeasurementColumn(name string) bool {
-	return measurementConfidenceOf(name) != notMeasurement || strings.TrimSuffix(canonicalName(name), "s") == "unit"
+func isUnitOrQuantityNameColumn(name string) bool {
+	return likelihoodThatColumnNamesQuantity(name) != notQuantityColumn || strings.TrimSuffix(canonicalName(name), "s") == "unit"
 }
 
 // noColumn is the value of --node-column or --time-column for a file that has no such column. The
@@ -39,9 +39,11 @@ const noColumn = "none"
 // index -1.
 type columnIndexes struct {
 	timeColumn, nodeColumn, valueColumn int
-	extraTimeColumns                    []int          // columns with further parts of the time: time of day, AM or PM, zone
-	nodeByColumn                        []string       // in a wide file, the node of each column, or "" if the column is not a node
-	unitByColumn                        []unitFromName // in a wide file, the unit stated in the name of each column
+	extraTimeColumns                    []int // columns with further parts of the time: time of day, AM or PM, zone
+	// if the file has one column per node, the node of each column, or "" for the other columns
+	nodeByColumn []string
+	// if the file has one column per node, the unit that each column's name states
+	unitByColumn []unitFromName
 }
 
 var noColumns = columnIndexes{timeColumn: -1, nodeColumn: -1, valueColumn: -1}
@@ -78,8 +80,8 @@ func (c *columnIndexes) timeText(cells []string) string {
 // a column that does not exist.
 func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, err error) {
 	c = noColumns
-	// Exclude two kinds of column from the search for the usual names: nested JSON keys, and, if
-	// --at is set, the column that --value-column names, which may be called "time".
+	// Blank the names of the columns that must not be recognised by name. These are nested JSON
+	// keys and, if --at is set, the column that --value-column names, which may be called "time".
 	candidates := slices.Clone(header)
 	for i, name := range header {
 		if d.isNestedKey[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
@@ -90,14 +92,15 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 		if requested != "" {
 			return findColumn(header, requested, flag)
 		}
-		return findUsualColumn(candidates, flag, names)
+		return findColumnByWellKnownName(candidates, flag, names)
 	}
 	if !d.hasNoTimeColumn {
 		if c.timeColumn, c.extraTimeColumns, err = findTimeColumns(header, candidates, d.TimeColumn); err != nil {
 			return noColumns, err
 		}
-		// With --at, also accept a name such as "Time (min)". Such a column holds small offsets,
-		// which detection by content would not recognise as times.
+		// With --at, also recognise a time column with a unit in its name, such as "Time (min)". It
+		// holds small offsets from --at, which would not be recognised as times from the cells
+		// alone.
 		if c.timeColumn < 0 && !d.At.IsZero() {
 			c.timeColumn = slices.IndexFunc(candidates, func(name string) bool { return slices.Contains(timeNames, nameWithoutUnitOrZone(name)) })
 		}
@@ -118,15 +121,18 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 	return c, err
 }
 
-// findTimeColumns returns the columns of header that requested, the value of --time-column, names.
-// Without that flag, it searches candidates for one of timeNames. candidates is header with the
-// names of ineligible columns blanked.
+// findTimeColumns returns the indexes of the columns that hold the time. requested is the value of
+// --time-column, which names columns of header. If it is empty, the names in candidates are
+// compared with timeNames. candidates is a copy of header in which the names that must not match
+// are blank.
 func findTimeColumns(header, candidates []string, requested string) (first int, rest []int, err error) {
 	if requested == "" {
-		if first, err = findUsualColumn(candidates, "--time-column", timeNames); err == nil {
+		if first, err = findColumnByWellKnownName(candidates, "--time-column", timeNames); err == nil {
 			if first >= 0 && canonicalName(candidates[first]) == "date" {
 				if clock := slices.IndexFunc(candidates, func(name string) bool { return nameWithoutUnitOrZone(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
-					return first, []int{clock}, nil // the time of day is in a column such as "Time (CET)"
+					// the first column holds only the date, and a column such as "Time (CET)" holds
+					// the time of day
+					return first, []int{clock}, nil
 				}
 			}
 			return first, nil, nil
@@ -163,12 +169,12 @@ func isJMeterHeader(header []string) bool {
 	return true
 }
 
-// findUsualColumn returns the index of the column that has one of the usual names, or -1.
-func findUsualColumn(header []string, flag string, usualNames []string) (int, error) {
-	if i, err := findUniqueColumn(header, flag, func(name string) bool { return name == usualNames[0] }); i >= 0 || err != nil {
+// findColumnByWellKnownName returns the index of the column whose name is in wellKnownNames, or -1.
+func findColumnByWellKnownName(header []string, flag string, wellKnownNames []string) (int, error) {
+	if i, err := findUniqueColumn(header, flag, func(name string) bool { return name == wellKnownNames[0] }); i >= 0 || err != nil {
 		return i, err
 	}
-	return findUniqueColumn(header, flag, func(name string) bool { return slices.Contains(usualNames, canonicalName(name)) })
+	return findUniqueColumn(header, flag, func(name string) bool { return slices.Contains(wellKnownNames, canonicalName(name)) })
 }
 
 // findColumn returns the index of the column that a flag refers to, by name or by 1-based number.
@@ -206,7 +212,7 @@ func findUniqueColumn(header []string, flag string, matches func(string) bool) (
 		return -1, nil
 	}
 	if second := slices.IndexFunc(header[first+1:], matches); second >= 0 {
-		return -1, ambiguousErrorf("the columns %.80q and %.80q both match: choose one with %s", header[first], header[first+1+second], flag)
+		return -1, ambiguousFormatErrorf("the columns %.80q and %.80q both match: choose one with %s", header[first], header[first+1+second], flag)
 	}
 	return first, nil
 }

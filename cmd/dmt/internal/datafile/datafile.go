@@ -33,9 +33,10 @@ import (
 // Options describe the format of a file. With the zero value, the whole format is detected from the
 // content.
 type Options struct {
-	// TimeColumn, NodeColumn and ValueColumn are names in the header, or 1-based column numbers. If
-	// empty, the usual names in columns.go are tried. TimeColumn may list several columns,
-	// separated by commas. With "none", the node is taken from Node and the time from At.
+	// TimeColumn, NodeColumn and ValueColumn select columns by their name in the header, or by
+	// 1-based number. An empty field means that the column is recognised by a common name; see
+	// columns.go. TimeColumn may list several columns, separated by commas. If NodeColumn is
+	// "none", all rows get the node Node. If TimeColumn is "none", all rows get the time At.
 	TimeColumn, NodeColumn, ValueColumn string
 
 	// LabelColumns have the form [LABEL=]COLUMN. Their cells become labels of Metric.
@@ -52,8 +53,8 @@ type Options struct {
 	// Node is the node of all rows in a file that has no node column.
 	Node string
 
-	// At is the time of all rows in a file that has no time column. If the time column holds small
-	// numbers, they are offsets from At. The zero time disables both uses.
+	// At is the value of --at, or the zero time if that is unset. If the file has no time column,
+	// At is the time of all rows. If the time column holds small numbers, they are offsets from At.
 	At time.Time
 
 	// Wide means that every column except the time holds the values of one node.
@@ -113,9 +114,9 @@ type RejectedRow struct {
 	Text string // the row's text in UTF-8, truncated if the row exceeds the size limit
 	Err  error
 
-	// Header is the header that applies to the row, if the file has several headers. It is empty if
-	// the header is the same as for the previous rejected row or, for the first rejected row, the
-	// same as in File.RejectedFileHeader.
+	// Header is the header above this row, if the file has several headers. It is set only if it
+	// differs from the header of the previous rejected row. For the first rejected row, it is
+	// compared with the header in File.RejectedFileHeader.
 	Header string
 }
 
@@ -142,11 +143,11 @@ func (e *AmbiguousError) Error() string {
 	return fmt.Sprintf("line %d: %s", e.Line, e.Text)
 }
 
-func ambiguousErrorf(format string, args ...any) error {
+func ambiguousFormatErrorf(format string, args ...any) error {
 	return &AmbiguousError{Text: fmt.Sprintf(format, args...)}
 }
 
-func isAmbiguous(err error) bool {
+func isAmbiguousFormatError(err error) bool {
 	_, ok := errors.AsType[*AmbiguousError](err)
 	return ok
 }

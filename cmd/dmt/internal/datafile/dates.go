@@ -13,7 +13,7 @@ import (
 // as written; which of them is the year, month and day is decided later.
 type parsedDate struct {
 	dateNumbers, digitCounts [3]int
-	monthNameIndex           int  // index in dateNumbers of the part that was written as a month name, or -1
+	positionOfMonthName      int  // index in dateNumbers of the part that was written as a month name, or -1
 	separator                byte // character after the first part of the date
 
 	hour, minute, second int
@@ -23,20 +23,20 @@ type parsedDate struct {
 	zoneName         string // zone abbreviation such as CET, or zone name such as Europe/Berlin
 }
 
-// year returns the largest part of the date, which must be the year.
+// year returns the year of the date, taken to be the largest of its three numbers.
 func (d *parsedDate) year() int { return max(d.dateNumbers[0], d.dateNumbers[1], d.dateNumbers[2]) }
 
-// inferOrder returns "ymd", "dmy" or "mdy" if the text alone determines the order of the parts, or
-// else "".
-func (d *parsedDate) inferOrder() string {
+// inferDayMonthYearOrder returns "ymd", "dmy" or "mdy" if the text alone determines the order of
+// the parts, or else "".
+func (d *parsedDate) inferDayMonthYearOrder() string {
 	switch {
 	case d.digitCounts[0] == 4:
 		return "ymd"
 	case d.digitCounts[2] != 4: // a two-digit year could be any of the three parts
 		return ""
-	case d.monthNameIndex == 0:
+	case d.positionOfMonthName == 0:
 		return "mdy"
-	case d.monthNameIndex == 1, d.separator == '.', d.dateNumbers[0] > 12, d.dateNumbers[0] == d.dateNumbers[1]:
+	case d.positionOfMonthName == 1, d.separator == '.', d.dateNumbers[0] > 12, d.dateNumbers[0] == d.dateNumbers[1]:
 		return "dmy"
 	case d.dateNumbers[1] > 12:
 		return "mdy"
@@ -44,7 +44,7 @@ func (d *parsedDate) inferOrder() string {
 	return ""
 }
 
-func (d *parsedDate) formatInOrder(order string) string {
+func (d *parsedDate) formatDateReadInOrder(order string) string {
 	t, err := d.toTime(order)
 	if err != nil {
 		return "an invalid date"
@@ -104,7 +104,7 @@ func parseCompactDate(s, order string) (d parsedDate, ok bool) {
 			s = s[2:]
 		}
 	}
-	d.monthNameIndex = -1
+	d.positionOfMonthName = -1
 	_, err := d.toTime(order)
 	return d, err == nil
 }
@@ -149,13 +149,13 @@ func parseDateParts(s string) (d parsedDate, err error) {
 			p.rest = s
 		}
 	}
-	d.monthNameIndex = -1
+	d.positionOfMonthName = -1
 	for i := range 3 {
 		if d.dateNumbers[i], d.digitCounts[i] = p.scanNumber(); d.digitCounts[i] == 0 {
-			if d.dateNumbers[i] = monthNumber(p.scanWord()); d.dateNumbers[i] == 0 || d.monthNameIndex >= 0 {
+			if d.dateNumbers[i] = monthNumber(p.scanWord()); d.dateNumbers[i] == 0 || d.positionOfMonthName >= 0 {
 				return d, errNotTime
 			}
-			d.monthNameIndex = i
+			d.positionOfMonthName = i
 		}
 		if i == 0 && p.rest != "" {
 			d.separator = p.rest[0]

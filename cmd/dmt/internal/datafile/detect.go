@@ -34,20 +34,20 @@ type formatDetector struct {
 	Options
 	fileName string
 	// original format, if the file holds rejected rows of an earlier load; otherwise nil
-	rejectedNotes *rejectedFileNotes
+	formatOfOriginalFile *originalFileFormat
 
-	hasNoTimeColumn       bool // the file has no timestamps, so all rows get the time Options.At
-	isAccessLog           bool
-	headerLacksUsualNames bool // the header has none of the usual names for the time or node column
+	hasNoTimeColumn           bool // the file has no timestamps, so all rows get the time Options.At
+	isAccessLog               bool
+	headerLacksWellKnownNames bool // the header names neither the time nor the node column in a recognised way
 
-	isNestedKey    map[string]bool // for each JSON key, whether it occurs only inside a nested object
-	hasTooManyKeys bool            // the limit on JSON keys was reached, so some keys were not collected
+	isNestedKey        map[string]bool // for each JSON key, whether it occurs only inside a nested object
+	hasTooManyJSONKeys bool            // the limit on JSON keys was reached, so some keys were not collected
 }
 
 // detectFormat detects the format of a file from a sample of its start. whole is true if the sample
 // is the entire file.
 func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat, error) {
-	notes, sample, err := cutRejectedFileNotes(sample)
+	notes, sample, err := cutOriginalFormatComments(sample)
 	if err != nil {
 		return fileFormat{}, err
 	}
@@ -55,13 +55,13 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	if hasNoTimeColumn {
 		o.TimeColumn = ""
 	}
-	d := formatDetector{Options: o, fileName: name, rejectedNotes: notes, hasNoTimeColumn: hasNoTimeColumn}
+	d := formatDetector{Options: o, fileName: name, formatOfOriginalFile: notes, hasNoTimeColumn: hasNoTimeColumn}
 	if notes != nil && notes.flagValues != nil {
 		d.hasNoTimeColumn = notes.hasNoTimeColumn && o.TimeColumn == ""
 		if d.Options, err = notes.applyToOptions(o, true); err != nil {
 			return fileFormat{}, err
 		}
-		if f, err := d.detectRejectedFileFormat(sample, whole); err == nil || notes.delimiter == 0 || notes.accessLogColumns != nil {
+		if f, err := d.detectFormatOfRejectedRowsFile(sample, whole); err == nil || notes.delimiter == 0 || notes.accessLogColumns != nil {
 			return f, err
 		}
 		if d.Options, err = notes.applyToOptions(o, false); err != nil {
@@ -76,13 +76,13 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	return f, err
 }
 
-// detectRejectedFileFormat detects the format of a file of rejected rows. It uses the dialect of
-// the original file, which is recorded in the comment lines at the top.
-func (d formatDetector) detectRejectedFileFormat(sample []byte, whole bool) (fileFormat, error) {
-	if d.rejectedNotes.delimiter == 0 {
+// detectFormatOfRejectedRowsFile detects the format of a file of rejected rows. It uses the dialect
+// of the original file, which is recorded in the comment lines at the top.
+func (d formatDetector) detectFormatOfRejectedRowsFile(sample []byte, whole bool) (fileFormat, error) {
+	if d.formatOfOriginalFile.delimiter == 0 {
 		return d.detectJSON(sample, whole, 0)
 	}
-	dia := dialect{delimiter: d.rejectedNotes.delimiter, quoteMode: d.Quotes, accessLogColumns: d.rejectedNotes.accessLogColumns}
+	dia := dialect{delimiter: d.formatOfOriginalFile.delimiter, quoteMode: d.Quotes, accessLogColumns: d.formatOfOriginalFile.accessLogColumns}
 	if requested, _ := d.parseDelimiter(); requested != 0 { // Options.Check has validated the delimiter
 		dia.delimiter = requested
 	}
@@ -137,14 +137,15 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 	candidates := []byte{',', ';', '\t', '|', ' '}
 	if requested != 0 {
 		candidates = []byte{requested}
-	} else if hint, ok := hintedDelimiter(top); ok {
+	} else if hint, ok := delimiterDeclaredInFile(top); ok {
 		candidates = []byte{hint}
 	}
 	var found []fileFormat
 	var bestErr error
 	mostFields := -1
 	for _, delimiter := range candidates {
-		// Try the space only as a last resort, because cells of other formats contain spaces too.
+		// Try a space as the delimiter only if no other delimiter splits the rows, because the
+		// cells of any file may contain spaces.
 		fallback := delimiter == ' ' && len(candidates) > 1
 		if fallback && mostFields > 1 {
 			break
@@ -160,14 +161,14 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 		f, fields, err := d.detectTable(rows, dia)
 		if err == nil {
 			found = append(found, f)
-		} else if bestErr == nil || fields > mostFields || fields == mostFields && fields > 1 { // On a tie, prefer the later delimiter's error, because the commas may be decimal marks.
+		} else if bestErr == nil || fields > mostFields || fields == mostFields && fields > 1 { // Keep the error of the delimiter that gave the most columns. On a tie, prefer a later delimiter to the comma, which may be a decimal mark.
 			bestErr = err
 		}
 		mostFields = max(mostFields, fields)
 	}
 	if len(found) > 0 && len(candidates) > 1 {
-		// Any delimiter can read a file as a single column. Accept that result only if no delimiter
-		// gives more columns.
+		// A delimiter that does not occur in the file yields a single column, which may look valid.
+		// Accept such a format only if no delimiter yields more columns.
 		single := found[:1]
 		if found = slices.DeleteFunc(slices.Clone(found), func(f fileFormat) bool { return f.fieldCount == 1 }); mostFields <= 1 {
 			found = single
@@ -179,14 +180,14 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 	case 1:
 		return found[0], nil
 	}
-	return fileFormat{}, ambiguousErrorf("fields could be separated by %s or %s: use --delimiter", delimiterName(found[0].delimiter), delimiterName(found[1].delimiter))
+	return fileFormat{}, ambiguousFormatErrorf("fields could be separated by %s or %s: use --delimiter", delimiterName(found[0].delimiter), delimiterName(found[1].delimiter))
 }
 
 var fieldsLinePattern = regexp.MustCompile(`(?m)^(#[Ff]ields[:\t].*)\n(?:#.*\n)*([^#\s].*)`)
 
-// hintedDelimiter returns the delimiter that the file declares, if any. It recognises Excel's
-// "sep=;" line, and a "#Fields:" line above tab- or space-separated rows.
-func hintedDelimiter(top []byte) (byte, bool) {
+// delimiterDeclaredInFile returns the delimiter that the file declares, if any. It recognises
+// Excel's "sep=;" line, and a "#Fields:" line above tab- or space-separated rows.
+func delimiterDeclaredInFile(top []byte) (byte, bool) {
 	line, _, _ := bytes.Cut(bytes.TrimLeft(top, " \t\r\n"), []byte("\n"))
 	line = bytes.Trim(line, "\"\r ")
 	if len(line) == 5 && bytes.EqualFold(line[:4], []byte("sep=")) {
@@ -209,7 +210,7 @@ func readSample(sample []byte, whole bool, d dialect) []sampleRow {
 	r := newRowSplitter(bytes.NewReader(sample), d)
 	for {
 		err := r.readRow()
-		if err != nil && !isRejectedRow(err) && !isAmbiguous(err) {
+		if err != nil && !isRejectedRow(err) && !isAmbiguousFormatError(err) {
 			break
 		}
 		if err == nil && !isSeparatorLine(r.text) {
@@ -239,32 +240,34 @@ func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat
 			completeRows = append(completeRows, r)
 		}
 	}
-	if f.columnNames == nil && d.rejectedNotes == nil && 2*len(completeRows) < len(rows) {
+	if f.columnNames == nil && d.formatOfOriginalFile == nil && 2*len(completeRows) < len(rows) {
 		return f, medianFieldCount(rows), fmt.Errorf("%w in any header, and most rows do not have the %d fields of line %d", errNoTimeColumn, f.fieldCount, data[0].lineNumber)
 	}
-	if f.columnIndexes, err = d.findColumnsByContent(f.columnIndexes, f.columnNames, rowsBeforeLaterHeader(completeRows, f.columnNames)); err != nil {
+	if f.columnIndexes, err = d.findColumnsByContent(f.columnIndexes, f.columnNames, rowsBeforeSecondHeader(completeRows, f.columnNames)); err != nil {
 		return f, f.fieldCount, err
 	}
-	if d.hasNoTimeColumn && d.rejectedNotes == nil && f.valueColumn >= 0 && !slices.ContainsFunc(completeRows, func(r sampleRow) bool { return isNumericCell(r.cells[f.valueColumn]) }) {
+	if d.hasNoTimeColumn && d.formatOfOriginalFile == nil && f.valueColumn >= 0 && !slices.ContainsFunc(completeRows, func(r sampleRow) bool { return isNumericCell(r.cells[f.valueColumn]) }) {
 		return f, f.fieldCount, fmt.Errorf("%s has no numbers", f.describeColumn(f.valueColumn))
 	}
 	if f.headerText != "" && len(completeRows) > 0 && completeRows[0].lineNumber == data[0].lineNumber && f.isUnitsRow(completeRows[0].cells) {
 		f.firstDataLine = completeRows[0].lineNumber + 1
 		f.setUnitsRow(completeRows[0].text, completeRows[0].cells)
 	}
-	f.checkRowsAboveData(above)
-	_, _, err = f.newRowProcessors() // fails if a flag names a column that exists only with another delimiter
+	f.recordDataLinesAboveHeader(above)
+	// this fails if --where or --label-column names a column that does not exist with this
+	// delimiter
+	_, _, err = f.newRowProcessors()
 	return f, f.fieldCount, err
 }
 
-// checkRowsAboveData examines the rows before the first data row. It records the rows that look
-// like data, and warns about a row that has a time and a number in other columns than the data
-// rows.
-func (f *fileFormat) checkRowsAboveData(above []sampleRow) {
+// recordDataLinesAboveHeader examines the rows before the first data row. It records the lines that
+// look like data, so that the Reader rejects them instead of skipping them. It warns about a
+// skipped row that has a time and a number, but different columns than the data rows.
+func (f *fileFormat) recordDataLinesAboveHeader(above []sampleRow) {
 	skipped := 0
 	for _, r := range above {
 		if trimToFieldCount(&r.cells, f.fieldCount) && !isCommentRow(r) && f.looksLikeData(r.cells) {
-			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
+			f.lineNumbersOfDataAboveHeader = append(f.lineNumbersOfDataAboveHeader, r.lineNumber)
 		} else if hasTimeAndNumber(r) && skipped == 0 {
 			skipped = r.lineNumber
 		}

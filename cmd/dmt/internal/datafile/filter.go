@@ -11,40 +11,47 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// rowFilter applies --where, and detects files that would mix different measurements in one metric.
+// rowFilter applies --where, and detects files that would mix different quantities, such as latency
+// and size, in one metric.
 type rowFilter struct {
-	conditions         []whereCondition
-	measurementColumns []measurementColumn // columns of the current header that name each row's measurement
-	// distinct values seen in each measurement column, keyed by its canonical name
-	measurementsByColumn map[string][]string
-	// measurement columns that had several values, but cause only a warning
-	columnsWithMixedMeasurements []measurementColumn
-	hasMatchedRow                bool // at least one row met all conditions
+	conditions []whereCondition
+	// columns of the current header, such as "metric", whose cells name the quantity that each row
+	// measures
+	quantityNameColumns []quantityNameColumn
+	// distinct quantity names seen so far in each column such as "metric", keyed by the column's
+	// canonical name
+	quantityNamesSeenByColumn map[string][]string
+	// columns such as "metric" that named several quantities, where that only causes a warning
+	columnsWithMixedQuantities []quantityNameColumn
+	hasMatchedRow              bool // at least one row met all conditions
 }
 
 // whereCondition combines all --where flags for one column.
 type whereCondition struct {
-	columnNameOrNumber string // name or number by which a flag selects the column
-	columnIndex        int    // column index, or -1 if the current header lacks the column
-	wantedValues       []string
-	excludedValues     []string
-	wasValueSeen       map[string]bool // for each wanted or excluded value, whether any row had it
-	otherSeenValues    []string        // some other values of the column, for use in warnings
+	columnNameOrNumber         string // name or number by which a flag selects the column
+	columnIndex                int    // column index, or -1 if the current header lacks the column
+	wantedValues               []string
+	excludedValues             []string
+	wasValueSeen               map[string]bool // for each wanted or excluded value, whether any row had it
+	exampleCellsNotInCondition []string        // some other values of the column, for use in warnings
 }
 
-// measurementColumn is a column that names the quantity measured in each row, such as "metric" or
+// quantityNameColumn is a column that names the quantity measured in each row, such as "metric" or
 // "_field".
-type measurementColumn struct {
+type quantityNameColumn struct {
 	columnIndex         int
 	name, canonicalName string
-	failsIfMixed        bool // a second distinct value fails the load; if false, it causes a warning
-	mayHoldURLs         bool // the column may hold URLs and paths, which do not count as measurement names
+	// the load fails if the column names more than one quantity; if false, that only causes a
+	// warning
+	failsIfMixed bool
+	// cells that are URLs or paths are ignored, because they do not name a measured quantity
+	mayHoldURLs bool
 }
 
-// rejectsMixedMeasurements reports whether a second distinct value in the column is an error, given
-// the column's first value. It returns false if the first value is a number, which may be a row
+// rejectsMixedQuantities reports whether the load fails if the column names a second quantity.
+// first is the column's first cell. The load never fails if first is a number, which may be a row
 // counter, or a JSON object, which may hold labels.
-func (c *measurementColumn) rejectsMixedMeasurements(first string) bool {
+func (c *quantityNameColumn) rejectsMixedQuantities(first string) bool {
 	return c.failsIfMixed && !isDigits(first) && !strings.HasPrefix(first, "{")
 }
 
@@ -56,7 +63,7 @@ func parseWhereCondition(text string) (column, value string, negated bool) {
 }
 
 func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
-	s := &rowFilter{measurementsByColumn: map[string][]string{}}
+	s := &rowFilter{quantityNamesSeenByColumn: map[string][]string{}}
 	header := headerOrEmptyNames(f.columnNames, f.fieldCount)
 	for _, text := range f.options.Where {
 		name, value, negated := parseWhereCondition(text)
@@ -79,7 +86,7 @@ func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
 			c.wantedValues = append(c.wantedValues, value)
 		}
 	}
-	s.findMeasurementColumns(f, labels)
+	s.findQuantityNameColumns(f, labels)
 	return s, nil
 }
 
@@ -89,74 +96,79 @@ func (s *rowFilter) resolveColumns(f *fileFormat, labels []labelColumn) {
 		// a missing column gets index -1 and is treated as empty
 		s.conditions[i].columnIndex, _ = findColumn(f.columnNames, s.conditions[i].columnNameOrNumber, "")
 	}
-	s.findMeasurementColumns(f, labels)
+	s.findQuantityNameColumns(f, labels)
 }
 
-// measurementConfidence is how strongly a column name suggests that the column names each row's
-// measurement.
-type measurementConfidence int
+// quantityColumnLikelihood rates, from a column's name, how likely its cells are to name the
+// quantity that each row measures. A column named "metric" is a certain case.
+type quantityColumnLikelihood int
 
 const (
-	notMeasurement      measurementConfidence = iota
-	possibleMeasurement                       // mixed values cause a warning if the value column has a generic name such as "value"
-	likelyMeasurement                         // mixed values fail the load if the value column has a generic name
-	plainNameColumn                           // the column "name" holds the measurement in InfluxDB 1, but the URL in k6
-	certainMeasurement
+	notQuantityColumn quantityColumnLikelihood = iota
+	// different cells in the column cause a warning, if the value column has a generic name such as
+	// "value"
+	possibleQuantityColumn
+	// different cells in the column fail the load, if the value column has a generic name such as
+	// "value"
+	likelyQuantityColumn
+	plainNameColumn // a column called "name" names the measured quantity in InfluxDB 1, but holds the URL in k6
+	certainQuantityColumn
 )
 
-func measurementConfidenceOf(name string) measurementConfidence {
+func likelihoodThatColumnNamesQuantity(name string) quantityColumnLikelihood {
 	switch canonicalName(name) {
 	case "metric", "metrics", "metricname", "field", "measurement":
-		return certainMeasurement
+		return certainQuantityColumn
 	case "name":
 		if strings.TrimSpace(name) == "__name__" {
-			return certainMeasurement
+			return certainQuantityColumn
 		}
 		return plainNameColumn
 	case "variable", "parameter", "measure", "measurename", "measurementname", "fieldname", "counter", "countername", "indicator", "statistic":
-		return likelyMeasurement
+		return likelyQuantityColumn
 	case "type", "kind", "key", "item", "sensor", "metrictype", "metricid", "sensortype", "sensorname", "itemname", "tagname", "entityid":
-		return possibleMeasurement
+		return possibleQuantityColumn
 	}
-	return notMeasurement
+	return notQuantityColumn
 }
 
 // genericValueNamePattern matches value column names, such as "value", that do not identify a
 // measurement.
 var genericValueNamePattern = regexp.MustCompile(`(?i)\b(value|val|state|reading|wert|messwert)\b`)
 
-func (s *rowFilter) findMeasurementColumns(f *fileFormat, labels []labelColumn) {
-	s.measurementColumns = nil
+func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn) {
+	s.quantityNameColumns = nil
 	value := ""
 	if f.valueColumn >= 0 && f.columnNames != nil {
 		value = f.columnNames[f.valueColumn]
 	}
 	generic := genericValueNamePattern.MatchString(strings.Join(splitWords(value), " "))
-	confidences := make([]measurementConfidence, len(f.columnNames))
+	confidences := make([]quantityColumnLikelihood, len(f.columnNames))
 	for i, name := range f.columnNames {
 		if !f.isNestedKey[name] {
-			confidences[i] = measurementConfidenceOf(name)
+			confidences[i] = likelihoodThatColumnNamesQuantity(name)
 		} else if leaf := lastKeyPathPart(name); strings.TrimSuffix(name, leaf) == strings.TrimSuffix(value, lastKeyPathPart(value)) || leaf == "__name__" {
-			confidences[i] = measurementConfidenceOf(leaf)
-		} else if measurementConfidenceOf(leaf) == certainMeasurement {
-			confidences[i] = possibleMeasurement
+			confidences[i] = likelihoodThatColumnNamesQuantity(leaf)
+		} else if likelihoodThatColumnNamesQuantity(leaf) == certainQuantityColumn {
+			confidences[i] = possibleQuantityColumn
 		}
 	}
-	// If the time, node and value columns all have exactly the names that the flags or the defaults
-	// give, assume that the user has seen the column "name" and wants all rows.
+	// Different cells in a column called "name" normally fail the load. They do not if the time,
+	// node and value columns have exactly the default names or the names in the flags. The user
+	// then probably knows the file's columns, and wants all rows.
 	o := &f.options
 	explicit := slices.Contains(f.columnNames, cmp.Or(o.TimeColumn, timeNames[0])) && slices.Contains(f.columnNames, cmp.Or(o.NodeColumn, nodeNames[0])) &&
 		slices.Contains(f.columnNames, cmp.Or(o.ValueColumn, valueNames[0]))
-	nameIsStrict := !explicit && !slices.Contains(confidences, certainMeasurement)
+	nameIsStrict := !explicit && !slices.Contains(confidences, certainQuantityColumn)
 	for i, r := range confidences {
-		if r == notMeasurement || r <= likelyMeasurement && !generic || i == f.nodeColumn || i == f.valueColumn || f.nodeByColumn != nil && f.nodeByColumn[i] != "" ||
+		if r == notQuantityColumn || r <= likelyQuantityColumn && !generic || i == f.nodeColumn || i == f.valueColumn || f.nodeByColumn != nil && f.nodeByColumn[i] != "" ||
 			slices.ContainsFunc(s.conditions, func(c whereCondition) bool { return c.columnIndex == i && c.wantedValues != nil }) ||
 			slices.ContainsFunc(labels, func(l labelColumn) bool { return l.columnIndex == i }) {
 			continue
 		}
-		strict := r == certainMeasurement || r == likelyMeasurement || r == plainNameColumn && nameIsStrict
-		s.measurementColumns = append(s.measurementColumns, measurementColumn{columnIndex: i, name: columnNameOrNumber(f.columnNames, i), canonicalName: canonicalName(f.columnNames[i]), failsIfMixed: strict,
-			mayHoldURLs: r == plainNameColumn && (!generic || slices.Contains(confidences, certainMeasurement))})
+		strict := r == certainQuantityColumn || r == likelyQuantityColumn || r == plainNameColumn && nameIsStrict
+		s.quantityNameColumns = append(s.quantityNameColumns, quantityNameColumn{columnIndex: i, name: columnNameOrNumber(f.columnNames, i), canonicalName: canonicalName(f.columnNames[i]), failsIfMixed: strict,
+			mayHoldURLs: r == plainNameColumn && (!generic || slices.Contains(confidences, certainQuantityColumn))})
 	}
 }
 
@@ -189,8 +201,8 @@ func (s *rowFilter) matchAndRecord(cells []string) bool {
 		cell := c.cellInRow(cells)
 		if occurs, named := c.wasValueSeen[cell]; named && !occurs {
 			c.wasValueSeen[cell] = true
-		} else if !named && len(c.otherSeenValues) < maxListedItems && !slices.Contains(c.otherSeenValues, cell) {
-			c.otherSeenValues = append(c.otherSeenValues, cell)
+		} else if !named && len(c.exampleCellsNotInCondition) < maxListedItems && !slices.Contains(c.exampleCellsNotInCondition, cell) {
+			c.exampleCellsNotInCondition = append(c.exampleCellsNotInCondition, cell)
 		}
 	}
 	ok := s.matches(cells)
@@ -198,17 +210,19 @@ func (s *rowFilter) matchAndRecord(cells []string) bool {
 	return ok
 }
 
-// mixedMeasurementsError reports that a row names a different measurement from the rows before it.
-type mixedMeasurementsError struct{ measurementColumn }
+// mixedQuantitiesError reports that the rows of a file measure different quantities, according to a
+// column such as "metric".
+type mixedQuantitiesError struct{ quantityNameColumn }
 
-func (e *mixedMeasurementsError) Error() string { return "different measurements in " + e.name }
+func (e *mixedQuantitiesError) Error() string { return "different measurements in " + e.name }
 
-// checkMeasurement records the measurement that a row names. It returns a *mixedMeasurementsError
-// if earlier rows named a different measurement.
-func (s *rowFilter) checkMeasurement(cells []string) (err error) {
-	for _, column := range s.measurementColumns {
-		cell, seen := strings.TrimSpace(cells[column.columnIndex]), s.measurementsByColumn[column.canonicalName]
-		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !column.rejectsMixedMeasurements(seen[0]) {
+// checkRowMeasuresSameQuantity records the quantity that a row names in a column such as "metric".
+// It returns a *mixedQuantitiesError if earlier rows named a different quantity and that must fail
+// the load.
+func (s *rowFilter) checkRowMeasuresSameQuantity(cells []string) (err error) {
+	for _, column := range s.quantityNameColumns {
+		cell, seen := strings.TrimSpace(cells[column.columnIndex]), s.quantityNamesSeenByColumn[column.canonicalName]
+		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !column.rejectsMixedQuantities(seen[0]) {
 			continue
 		}
 		if !slices.Contains(seen, cell) && len(seen) < maxListedItems {
@@ -216,44 +230,47 @@ func (s *rowFilter) checkMeasurement(cells []string) (err error) {
 				continue
 			}
 			seen = append(seen, cell)
-			s.measurementsByColumn[column.canonicalName] = seen
+			s.quantityNamesSeenByColumn[column.canonicalName] = seen
 		}
 		switch {
 		case len(seen) < 2:
-		case column.rejectsMixedMeasurements(seen[0]):
-			err = cmp.Or(err, error(&mixedMeasurementsError{column}))
-		case !slices.ContainsFunc(s.columnsWithMixedMeasurements, func(m measurementColumn) bool { return m.canonicalName == column.canonicalName }):
-			s.columnsWithMixedMeasurements = append(s.columnsWithMixedMeasurements, column)
+		case column.rejectsMixedQuantities(seen[0]):
+			err = cmp.Or(err, error(&mixedQuantitiesError{column}))
+		case !slices.ContainsFunc(s.columnsWithMixedQuantities, func(m quantityNameColumn) bool { return m.canonicalName == column.canonicalName }):
+			s.columnsWithMixedQuantities = append(s.columnsWithMixedQuantities, column)
 		}
 	}
 	return err
 }
 
-// adviceToSeparateMeasurements returns advice on how to load the measurements in a column
+// adviceToSeparateQuantities returns advice on how to load the quantities that a column names
 // separately.
-func (s *rowFilter) adviceToSeparateMeasurements(column measurementColumn) string {
+func (s *rowFilter) adviceToSeparateQuantities(column quantityNameColumn) string {
 	value := "VALUE"
-	for _, seen := range s.measurementsByColumn[column.canonicalName][:2] {
+	for _, seen := range s.quantityNamesSeenByColumn[column.canonicalName][:2] {
 		if seen != "" && len(seen) <= maxKeyPathBytes {
 			value = seen
 		}
 	}
-	if slices.Contains(s.measurementsByColumn[column.canonicalName], "http_req_duration") { // suggest k6's response time if the file has it
+	// in the output of the load tester k6, the response time is the most likely choice
+	if slices.Contains(s.quantityNamesSeenByColumn[column.canonicalName], "http_req_duration") {
 		value = "http_req_duration"
 	}
 	return fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(column.name+"="+value), shell.Quote(column.name))
 }
 
-// mixedMeasurementsMessage returns the message of the error that ends a load of mixed measurements.
-func (s *rowFilter) mixedMeasurementsMessage(e *mixedMeasurementsError) string {
-	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.measurementsByColumn[e.canonicalName]), s.adviceToSeparateMeasurements(e.measurementColumn))
+// mixedQuantitiesMessage returns the message of the error that ends a load because its rows measure
+// different quantities.
+func (s *rowFilter) mixedQuantitiesMessage(e *mixedQuantitiesError) string {
+	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.quantityNamesSeenByColumn[e.canonicalName]), s.adviceToSeparateQuantities(e.quantityNameColumn))
 }
 
-// mixedMeasurementWarnings returns a warning for each column that may name different measurements.
-func (s *rowFilter) mixedMeasurementWarnings() (warnings []string) {
-	for _, column := range s.columnsWithMixedMeasurements {
+// mixedQuantityWarnings returns a warning for each column that suggests that the rows measure
+// different quantities.
+func (s *rowFilter) mixedQuantityWarnings() (warnings []string) {
+	for _, column := range s.columnsWithMixedQuantities {
 		warnings = append(warnings, fmt.Sprintf("the column %.80q has %s, all ingested into one metric. If these are different measurements, %s",
-			column.name, quoteList(s.measurementsByColumn[column.canonicalName]), s.adviceToSeparateMeasurements(column)))
+			column.name, quoteList(s.quantityNamesSeenByColumn[column.canonicalName]), s.adviceToSeparateQuantities(column)))
 	}
 	return warnings
 }
@@ -281,7 +298,7 @@ func (s *rowFilter) unmatchedConditionWarnings() (warnings []string) {
 // describeSeenValues lists values that occur in the column, for use in a warning.
 func (c *whereCondition) describeSeenValues() string {
 	values := slices.DeleteFunc(slices.Concat(c.wantedValues, c.excludedValues), func(v string) bool { return !c.wasValueSeen[v] })
-	if values = append(values, c.otherSeenValues...); len(values) == 0 {
+	if values = append(values, c.exampleCellsNotInCondition...); len(values) == 0 {
 		return "there are no valid rows"
 	}
 	if len(values) >= maxListedItems {

@@ -23,7 +23,9 @@ type columnLayout struct {
 	// conversion from each column's unit to the unit in which values are ingested
 	unitConversionByColumn []unitConversion
 	hasUnit                bool // the header or --unit states the unit of the values
-	isAwaitingUnitsRow     bool // a row of units is expected next; unitConversionByColumn is unset until then
+	// the next row should list the unit of each column; unitConversionByColumn is unset until that
+	// row is read
+	isAwaitingUnitsRow bool
 }
 
 // fileFormat is the result of detection: everything needed to parse the rows of a file.
@@ -32,22 +34,24 @@ type fileFormat struct {
 	columnLayout
 	options Options
 	// original format, if the file holds rejected rows of an earlier load; otherwise nil
-	rejectedNotes *rejectedFileNotes
+	formatOfOriginalFile *originalFileFormat
 
-	firstDataLine        int             // 1-based line on which the data begins
-	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
-	isNestedKey          map[string]bool // for each JSON key, whether it occurs only inside a nested object
-	hasSketches          bool            // the file was written by "dmt export"
+	firstDataLine                int             // 1-based line on which the data begins
+	lineNumbersOfDataAboveHeader []int           // numbers of the lines before firstDataLine that look like data
+	isNestedKey                  map[string]bool // for each JSON key, whether it occurs only inside a nested object
+	hasSketches                  bool            // the file was written by "dmt export"
 
-	timeParser          timeParser
-	numberParser        numberParser
-	rejectsUnknownUnits bool // the unit column holds known units, so a row with an unknown unit is rejected
+	timeParser   timeParser
+	numberParser numberParser
+	// the sample had known units in the unit column, so a row with an unknown unit there is
+	// rejected
+	rejectsUnknownUnits bool
 
 	warnings []string
 }
 
 func (d *formatDetector) newFormat(dia dialect) fileFormat {
-	return fileFormat{dialect: dia, columnLayout: columnLayout{columnIndexes: noColumns, unitColumn: -1}, options: d.Options, rejectedNotes: d.rejectedNotes}
+	return fileFormat{dialect: dia, columnLayout: columnLayout{columnIndexes: noColumns, unitColumn: -1}, options: d.Options, formatOfOriginalFile: d.formatOfOriginalFile}
 }
 
 // newRowProcessors returns a new row filter and labeller. Both keep state across the rows of one
@@ -132,7 +136,7 @@ func (l *columnLayout) describeColumn(i int) string { return "the column " + l.q
 // only after all rows have been read.
 func (r *Reader) DescribeFormat() string {
 	f := r.format
-	f.columnLayout = r.firstHeader.columnLayout
+	f.columnLayout = r.firstHeaderOfFile.columnLayout
 	var b strings.Builder
 	switch {
 	case f.hasSketches:
@@ -153,8 +157,8 @@ func (r *Reader) DescribeFormat() string {
 			fmt.Fprintf(&b, " where %q is not %s", c.columnNameOrNumber, strings.Join(c.excludedValues, " or "))
 		}
 	}
-	for _, column := range r.filter.measurementColumns {
-		if seen := r.filter.measurementsByColumn[column.canonicalName]; column.failsIfMixed && !column.mayHoldURLs && len(seen) == 1 {
+	for _, column := range r.filter.quantityNameColumns {
+		if seen := r.filter.quantityNamesSeenByColumn[column.canonicalName]; column.failsIfMixed && !column.mayHoldURLs && len(seen) == 1 {
 			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(column.name, 80), intake.Shorten(seen[0], 80))
 		}
 	}
@@ -181,7 +185,7 @@ func (f *fileFormat) describeTime() string {
 	for _, i := range f.extraTimeColumns {
 		text += " and " + f.quoteName(i)
 	}
-	if unit := f.timeParser.offsetUnit.symbol; unit != "" {
+	if unit := f.timeParser.unitOfRelativeTimes.symbol; unit != "" {
 		return text + " (" + unit + " after --at)"
 	}
 	if f.timeParser.seenFormats == nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// columnGuesser identifies columns by their content when they have none of the usual names. It
-// accepts a column only if it is the only plausible candidate.
+// columnGuesser identifies the time, node and value columns from their cells, if their names are
+// not recognised. It accepts a column only if it is the only plausible candidate.
 type columnGuesser struct {
 	*formatDetector
 	columnIndexes
@@ -40,8 +40,8 @@ func (d *formatDetector) findColumnsByContent(c columnIndexes, header []string, 
 			return c, err
 		}
 	}
-	if header != nil && g.isWide() {
-		err = g.setWideColumns(header, g.nonNodeColumns())
+	if header != nil && g.hasColumnPerNode() {
+		err = g.assignNodesToColumns(header, g.markColumnsThatAreNotNodes())
 		return g.columnIndexes, err
 	}
 	if err := g.guessNodeColumn(); err != nil {
@@ -88,8 +88,9 @@ func (g *columnGuesser) isColumnAssigned(i int) bool {
 	return g.isTimeColumn(i) || i == g.nodeColumn || i == g.valueColumn || slices.ContainsFunc(g.labelColumns, func(l labelColumn) bool { return l.columnIndex == i })
 }
 
-// unassignedColumns returns the columns that have no role yet and satisfy matches. It considers
-// only nested JSON keys if nested is true, and only top-level columns otherwise.
+// unassignedColumns returns the columns that satisfy matches and are not yet used for the time,
+// node, value or a label. If nested is true, it considers only nested JSON keys, and otherwise only
+// top-level columns.
 func (g *columnGuesser) unassignedColumns(nested bool, matches func(i int) bool) (positions []int) {
 	for i := range g.columnKinds {
 		if !g.isColumnAssigned(i) && (g.header != nil && g.isNestedKey[g.header[i]]) == nested && matches(i) {
@@ -115,10 +116,10 @@ func (g *columnGuesser) guessTimeColumn() error {
 		case len(times) == 0:
 			return noTimeColumnError(g.headerOrFirstRow())
 		case len(times) > 1:
-			return ambiguousErrorf("the columns %s could all be the time: choose one with --time-column", g.listColumns(times))
+			return ambiguousFormatErrorf("the columns %s could all be the time: choose one with --time-column", g.listColumns(times))
 		case !g.At.IsZero() && g.columnKinds[times[0]] == kindUnixTime:
-			return ambiguousErrorf("%s could be Unix times or other large numbers: leave out --at if they are times, or use --time-column none", g.listColumns(times))
-		case g.hasTooManyKeys:
+			return ambiguousFormatErrorf("%s could be Unix times or other large numbers: if they are the times of the rows, leave out --at; if not, add --time-column none", g.listColumns(times))
+		case g.hasTooManyJSONKeys:
 			return fmt.Errorf("file has more than %d different keys: name the time with --time-column", maxJSONKeys)
 		}
 		g.timeColumn = times[0]
@@ -129,7 +130,7 @@ func (g *columnGuesser) guessTimeColumn() error {
 	for _, r := range g.rows[:min(len(g.rows), 10)] {
 		for _, i := range g.unassignedColumns(false, func(i int) bool { return strings.Contains(r.cells[i], ":") && classifyCell(r.cells[i]).isText() }) {
 			if _, err := parseDate(g.timeText(r.cells) + " " + normaliseCell(r.cells[i])); err == nil {
-				return ambiguousErrorf("times could be the dates of %.80q with the time of day in %.80q, or those dates alone: use --time-column %s or --time-column %s",
+				return ambiguousFormatErrorf("times could be the dates of %.80q with the time of day in %.80q, or those dates alone: use --time-column %s or --time-column %s",
 					g.columnName(g.timeColumn), g.columnName(i), shell.Quote(joinColumnNames(g.header, g.timeColumn, i)), shell.Quote(columnNameOrNumber(g.header, g.timeColumn)))
 			}
 		}
@@ -137,25 +138,25 @@ func (g *columnGuesser) guessTimeColumn() error {
 	return nil
 }
 
-// guessNodeColumn picks the only text column as the node. It does so only if the file has no
-// header, or the header has none of the usual names.
+// guessNodeColumn takes the only text column as the node column. It does so only if the file has no
+// header, or if no column was recognised as the time or node by its name.
 func (g *columnGuesser) guessNodeColumn() error {
 	if g.nodeColumn >= 0 || g.Node != "" {
 		return nil
 	}
 	texts := g.unassignedColumns(false, func(i int) bool { return g.columnKinds[i].isText() })
 	numbers := g.unassignedColumns(false, g.isNumberColumn)
-	if g.headerLacksUsualNames && g.valueColumn >= 0 && g.ValueColumn == "" {
+	if g.headerLacksWellKnownNames && g.valueColumn >= 0 && g.ValueColumn == "" {
 		numbers = append(numbers, g.valueColumn)
 	}
-	if (g.header == nil || g.headerLacksUsualNames) && len(texts) == 1 && len(numbers) == 1 && g.NodeColumn == "" {
+	if (g.header == nil || g.headerLacksWellKnownNames) && len(texts) == 1 && len(numbers) == 1 && g.NodeColumn == "" {
 		g.nodeColumn = texts[0]
 		return nil
 	}
 	wide := ""
 	if g.header != nil && g.isNestedKey == nil && !g.isAccessLog && g.valueColumn < 0 && len(g.valueColumnsByName(false)) == 0 {
 		if len(numbers) > 1 {
-			return ambiguousErrorf("the columns %s could be measurements of one node (--node NAME --value-column COLUMN) or nodes (--wide)", g.listColumns(numbers))
+			return ambiguousFormatErrorf("the columns %s could be measurements of one node (--node NAME --value-column COLUMN) or nodes (--wide)", g.listColumns(numbers))
 		}
 		wide = ", or use --wide if each column is a node"
 	}
@@ -171,22 +172,22 @@ func (g *columnGuesser) valueColumnsByName(nested bool) []int {
 			name = lastKeyPathPart(name)
 		}
 		stem := nameWithoutUnitOrZone(name)
-		return (g.isNumberColumn(i) || g.columnKinds[i] == kindQuantity) && !g.isExtraTimestampColumn(i) && (slices.Contains(valueNames, stem) || slices.Contains(fallbackValueNames, stem))
+		return (g.isNumberColumn(i) || g.columnKinds[i] == kindNumberWithUnit) && !g.isExtraTimestampColumn(i) && (slices.Contains(valueNames, stem) || slices.Contains(fallbackValueNames, stem))
 	})
 }
 
 func (g *columnGuesser) guessValueColumn() error {
 	if g.valueColumn >= 0 {
-		return g.checkValueFoundByName()
+		return g.checkValueColumnFitsMetric()
 	}
-	if g.hasTooManyKeys {
+	if g.hasTooManyJSONKeys {
 		return fmt.Errorf("file has more than %d different keys: name the value with --value-column", maxJSONKeys)
 	}
 	numbers, named := g.unassignedColumns(false, g.isNumberColumn), g.valueColumnsByName(false)
 	if len(named) == 0 && !slices.ContainsFunc(numbers, func(i int) bool { return !g.isIdentifierColumn(i) }) {
-		// If the only top-level numbers of a JSON line are identifiers such as "level", look at
-		// nested keys. Accept a specific key such as res.duration, but not a generic key such as
-		// battery.value.
+		// The top-level JSON keys hold no numbers except identifiers such as "level", so look for
+		// the value among the nested keys. If there are such identifiers, accept only a specific
+		// key such as res.duration, not a generic key such as battery.value.
 		named = slices.DeleteFunc(g.valueColumnsByName(true), func(i int) bool {
 			return len(numbers) > 0 && nameWithoutUnitOrZone(lastKeyPathPart(g.columnName(i))) == valueNames[0]
 		})
@@ -196,7 +197,7 @@ func (g *columnGuesser) guessValueColumn() error {
 		return nil
 	}
 	if len(numbers) == 0 {
-		numbers = g.unassignedColumns(false, func(i int) bool { return g.columnKinds[i] == kindQuantity })
+		numbers = g.unassignedColumns(false, func(i int) bool { return g.columnKinds[i] == kindNumberWithUnit })
 	}
 	if len(numbers) == 1 {
 		g.valueColumn = numbers[0]
@@ -206,13 +207,13 @@ func (g *columnGuesser) guessValueColumn() error {
 	if len(numbers) == 0 {
 		return fmt.Errorf("no column for the value in %s: name it with --value-column", quoteList(g.headerOrFirstRow()))
 	}
-	return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
+	return ambiguousFormatErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
 }
 
-// checkValueFoundByName guards against choosing the wrong value column because it has a duration
-// name such as "elapsed". It fails if the metric is not a duration and is named after another
-// column.
-func (g *columnGuesser) checkValueFoundByName() error {
+// checkValueColumnFitsMetric checks a value column that was recognised by a name such as "elapsed".
+// It reports an ambiguity if the metric is not a duration and its name matches another numeric
+// column, which may be the intended one.
+func (g *columnGuesser) checkValueColumnFitsMetric() error {
 	if g.ValueColumn != "" || canonicalName(g.columnName(g.valueColumn)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).knownUnit).dimension == dimensionDuration ||
 		slices.ContainsFunc(splitWords(g.metricName()), func(word string) bool { return isValueName(word) || isDurationWord(word) }) {
 		return nil
@@ -220,12 +221,12 @@ func (g *columnGuesser) checkValueFoundByName() error {
 	if others := g.unassignedColumns(false, func(i int) bool {
 		return g.isNumberColumn(i) && g.matchesMetricName(i) && !g.isIdentifierColumn(i)
 	}); len(others) > 0 {
-		return ambiguousErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(others, g.valueColumn)))
+		return ambiguousFormatErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(others, g.valueColumn)))
 	}
 	return nil
 }
 
-// checkGuessedValue returns an error if the only numeric column is unlikely to be the measurement.
+// checkGuessedValue returns an error if the only numeric column is unlikely to hold the values.
 func (g *columnGuesser) checkGuessedValue() error {
 	have := lookupUnit(unitInName(g.columnName(g.valueColumn)).knownUnit).dimension
 	want := lookupUnit(unitInName(g.metricName()).knownUnit).dimension
@@ -237,8 +238,8 @@ func (g *columnGuesser) checkGuessedValue() error {
 		objection = "looks like another time"
 	case have == dimensionSize && want == dimensionDuration, have == dimensionDuration && want == dimensionSize:
 		objection = "does not have the unit of the metric"
-	// Accept a column with a unit or a typical value name. For a duration metric, "v" is not
-	// enough, because it may be a version.
+	// Accept the column if it has a unit or a name that is typical of values. For a duration
+	// metric, a one-letter name such as "v" is not enough, because it may stand for "version".
 	case have != noDimension, isValueName(g.columnName(g.valueColumn)) && (len(g.columnName(g.valueColumn)) > 1 || want != dimensionDuration):
 		return nil
 	case g.isIdentifierColumn(g.valueColumn):
@@ -254,7 +255,7 @@ func (g *columnGuesser) checkGuessedValue() error {
 	if len(candidates) > 0 {
 		advice = "use --value-column " + shell.Quote(columnNameOrNumber(g.header, candidates[0]))
 	}
-	return ambiguousErrorf("%.80q is the only column of numbers, but %s: %s, or confirm it with --value-column %s",
+	return ambiguousFormatErrorf("%.80q is the only column of numbers, but %s: %s, or confirm it with --value-column %s",
 		g.columnName(g.valueColumn), objection, advice, shell.Quote(columnNameOrNumber(g.header, g.valueColumn)))
 }
 
@@ -264,7 +265,7 @@ func isValueName(name string) bool {
 	return slices.Contains(valueNames, stem) || slices.Contains([]string{"v", "val", "runtime", "took", "dur", "dauer", "wait", "exectime", "executiontime", "querytime", "totaltime"}, stem)
 }
 
-// otherValueCandidates returns the columns that could hold the measurement although they are nested
+// otherValueCandidates returns the columns that could hold the values although they are nested
 // or are not plain numbers.
 func (g *columnGuesser) otherValueCandidates() []int {
 	suggestsValue := func(name string) bool {
@@ -272,7 +273,7 @@ func (g *columnGuesser) otherValueCandidates() []int {
 	}
 	return append(
 		g.unassignedColumns(false, func(i int) bool {
-			return g.columnKinds[i] == kindQuantity && !hasIdentifierName(g.columnName(i)) ||
+			return g.columnKinds[i] == kindNumberWithUnit && !hasIdentifierName(g.columnName(i)) ||
 				!g.isNumberColumn(i) && g.columnKinds[i] != kindDate && lookupUnit(unitInName(g.columnName(i)).knownUnit).dimension == dimensionDuration && len(splitWords(g.columnName(i))) > 1
 		}),
 		g.unassignedColumns(true, func(i int) bool {

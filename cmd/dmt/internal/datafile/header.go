@@ -54,7 +54,7 @@ func isCommentRow(r sampleRow) bool {
 
 func isNumericCell(cell string) bool {
 	k := classifyCell(cell)
-	return k.isNumber() || k == kindQuantity
+	return k.isNumber() || k == kindNumberWithUnit
 }
 
 // findLayout locates the header. It sets the column names, the field count, the first data line and
@@ -71,18 +71,18 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 			f.extraTimeColumns = []int{zone}
 		}
 		return nil, rows, err
-	case d.rejectedNotes != nil && d.rejectedNotes.fieldCount > 0:
-		f.fieldCount = d.rejectedNotes.fieldCount
+	case d.formatOfOriginalFile != nil && d.formatOfOriginalFile.fieldCount > 0:
+		f.fieldCount = d.formatOfOriginalFile.fieldCount
 		if !slices.ContainsFunc(rows, func(r sampleRow) bool { return len(r.cells) > 1 || f.fieldCount == 1 }) {
-			return nil, nil, errors.New("no row contains the delimiter of the original file")
+			return nil, nil, errors.New("no row contains the delimiter of the file from which these rows were rejected")
 		}
 		f.columnIndexes, err = d.findColumnsByName(make([]string, f.fieldCount))
 		return nil, rows, err
 	}
 	header, err := d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
 	first := d.firstDataRow(rows)
-	// Accept the candidate as the header, unless it both lacks the columns that the flags name and
-	// is shorter than the data rows. Such a row is a title.
+	// Accept the row that findHeader chose, unless it looks like a title. A title lacks the columns
+	// that the flags name, and has fewer cells than the data rows.
 	if header >= 0 && (err == nil || first < 0 || len(headerNames(rows[header])) >= len(rows[first].cells)) {
 		f.setHeader(rows[header])
 		return rows[:header], rows[header+1:], err
@@ -91,7 +91,7 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 		// In a space-separated file, a title may happen to have one word per column. Require more
 		// evidence that the row is a header.
 		if header = findHeaderAbove(rows, first); header >= 0 && (f.delimiter != ' ' || d.hasColumnFlags() || strings.ContainsAny(rows[header].text, "([_")) {
-			d.headerLacksUsualNames = true
+			d.headerLacksWellKnownNames = true
 			f.setHeader(rows[header])
 			f.columnIndexes, err = d.findColumnsByName(f.columnNames)
 			return rows[:header], rows[header+1:], err
@@ -117,10 +117,11 @@ func (f *fileFormat) setHeader(r sampleRow) {
 	f.fieldCount, f.firstDataLine = len(f.columnNames), r.lineNumber+1
 }
 
-// isDataRow reports whether a row has a time. If --time-column is a column number, any number in
-// that column counts as a time. The row must then also have the usual number of fields, so that a
-// title is not mistaken for data.
-func (d *formatDetector) isDataRow(cells []string, usualFields int) bool {
+// looksLikeDataRow reports whether a row has a time and so is probably data. If --time-column is a
+// column number, any number in that column counts as a time, provided that the row has at least
+// usualFields cells. That condition excludes titles. In a file without a time column, any number
+// counts in the same way.
+func (d *formatDetector) looksLikeDataRow(cells []string, usualFields int) bool {
 	if d.hasNoTimeColumn {
 		return len(cells) >= usualFields && slices.ContainsFunc(cells, isNumericCell)
 	}
@@ -134,13 +135,13 @@ func (d *formatDetector) isDataRow(cells []string, usualFields int) bool {
 
 func (d *formatDetector) firstDataRow(rows []sampleRow) int {
 	usual := medianFieldCount(rows)
-	return slices.IndexFunc(rows, func(r sampleRow) bool { return d.isDataRow(r.cells, usual) && !isCommentRow(r) })
+	return slices.IndexFunc(rows, func(r sampleRow) bool { return d.looksLikeDataRow(r.cells, usual) && !isCommentRow(r) })
 }
 
-// findHeader returns the index of the header row, or -1. The header is a "#Fields:" line or the
-// first row that names all required columns. Failing that, it is the first row that names the time
-// or node column and precedes data. The error is set if a flag names a column that the returned row
-// lacks.
+// findHeader returns the index of the header row, or -1. The header is a "#Fields:" line, or the
+// first row that names the time, node and value columns. If there is no such row, it is the first
+// row that names the time or node column and is followed by data. findHeader also returns an error
+// if a flag names a column that the header lacks.
 func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, err error) {
 	best, usual := -1, medianFieldCount(rows)
 	for i, r := range rows {
@@ -148,29 +149,29 @@ func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, 
 		c, namedErr := d.findColumnsByName(names)
 		complete := namedErr == nil && d.hasAllColumns(c)
 		if _, declared := parseW3CFieldsLine(r.text); declared {
-			if d.rejectedNotes == nil && !startsWithData(rows[i+1:], len(names)) {
-				continue // no matching data follows, so this line is an ordinary comment
+			if d.formatOfOriginalFile == nil && !startsWithData(rows[i+1:], len(names)) {
+				continue // the rows below this "#Fields:" line do not match it, so treat it as an ordinary comment
 			}
 			f.columnIndexes = c
 			return i, namedErr
 		}
-		if d.isDataRow(names, usual) && !d.hasTimeColumnName(c, names) {
+		if d.looksLikeDataRow(names, usual) && !d.hasTimeColumnName(c, names) {
 			if complete && best < 0 {
 				return -1, nil // the flags select columns by number, and the file has no header
 			}
-			if i > 0 && areMeasurementRows(rows[i-1], r) && d.canParseRow(best, err, rows, i) {
+			if i > 0 && bothLookLikeDataRows(rows[i-1], r) && d.rowFitsHeaderFoundSoFar(best, err, rows, i) {
 				return best, nil // the data has begun, so any header further down belongs to a concatenated file
 			}
 			continue
 		}
-		if complete && !d.hasValueInNumberedColumn(c, names) {
+		if complete && !d.hasNumberInValueColumnGivenByIndex(c, names) {
 			f.columnIndexes = c
 			return i, nil
 		}
 		if complete || hasTime(names) || len(names) < 2 {
 			continue
 		}
-		c, ok := d.isPlausiblePartialHeader(c, namedErr, names, rows[i+1:], usual)
+		c, ok := d.acceptHeaderWithMissingColumns(c, namedErr, names, rows[i+1:], usual)
 		if ok && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
 			best, f.columnIndexes, err = i, c, namedErr
 		}
@@ -184,7 +185,7 @@ func (d *formatDetector) hasAllColumns(c columnIndexes) bool {
 	if c.timeColumn < 0 && !d.hasNoTimeColumn {
 		return false
 	}
-	return c.valueColumn >= 0 && (c.nodeColumn >= 0 || d.Node != "") || d.rejectedNotes != nil && d.Wide
+	return c.valueColumn >= 0 && (c.nodeColumn >= 0 || d.Node != "") || d.formatOfOriginalFile != nil && d.Wide
 }
 
 // hasTimeColumnName reports whether the row's cell in the time column is a name rather than a
@@ -196,30 +197,31 @@ func (d *formatDetector) hasTimeColumnName(c columnIndexes, cells []string) bool
 	return !isDigits(d.TimeColumn) || !strings.ContainsAny(cells[c.timeColumn], "0123456789")
 }
 
-// hasValueInNumberedColumn reports whether --value-column is a column number and the row has a
-// value in that column. Such a row is data with an invalid time, not a header.
-func (d *formatDetector) hasValueInNumberedColumn(c columnIndexes, cells []string) bool {
+// hasNumberInValueColumnGivenByIndex reports whether --value-column selects a column by its
+// position, and the row has a number in that column. Such a row is data with an invalid time, not a
+// header.
+func (d *formatDetector) hasNumberInValueColumnGivenByIndex(c columnIndexes, cells []string) bool {
 	return isDigits(d.ValueColumn) && c.valueColumn >= 0 && isNumericCell(cells[c.valueColumn]) && !slices.Contains(timeNames, canonicalName(cells[max(c.timeColumn, 0)]))
 }
 
-// isPlausiblePartialHeader reports whether a row that names only some of the columns can be the
-// header of the rows below it. A row that lacks a column named by a flag also qualifies, so that
-// the error about that flag is reported.
-func (d *formatDetector) isPlausiblePartialHeader(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
+// acceptHeaderWithMissingColumns reports whether a row can be the header of the rows below it,
+// although not all required columns were found in it. It also accepts a row that lacks a column
+// named by a flag, so that the user gets the error about that flag.
+func (d *formatDetector) acceptHeaderWithMissingColumns(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
 	if len(below) > 0 && len(below[0].cells) < len(names) {
 		return c, false
 	}
 	if namedErr != nil {
 		return c, c.timeColumn >= 0 || !slices.ContainsFunc(names, isNumericCell)
 	}
-	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && hasTimeThenOnlyNumbers(below[0].cells, len(names)) {
+	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && isTimeFollowedByNumbers(below[0].cells, len(names)) {
 		c.timeColumn = 0 // the first column is the time regardless of its name; pandas leaves its index unnamed
 	}
-	isData := func(r sampleRow) bool { return d.isDataRow(r.cells, usualFields) }
+	isData := func(r sampleRow) bool { return d.looksLikeDataRow(r.cells, usualFields) }
 	return c, c.timeColumn >= 0 || c.nodeColumn >= 0 && slices.ContainsFunc(below[:min(len(below), 2)], isData)
 }
 
-func areMeasurementRows(a, b sampleRow) bool {
+func bothLookLikeDataRows(a, b sampleRow) bool {
 	return len(a.cells) == len(b.cells) && hasTimeAndNumber(a) && hasTimeAndNumber(b)
 }
 
@@ -243,9 +245,9 @@ func hasTimeAndNumber(r sampleRow) bool {
 	return slices.ContainsFunc(r.cells[:at], isNumericCell) || slices.ContainsFunc(after, isNumericCell)
 }
 
-// canParseRow reports whether row i can be parsed with the best header found so far, or without a
-// header if none was found.
-func (d *formatDetector) canParseRow(best int, bestErr error, rows []sampleRow, i int) bool {
+// rowFitsHeaderFoundSoFar reports whether row i can be parsed with the best header found so far, or
+// without a header if none was found.
+func (d *formatDetector) rowFitsHeaderFoundSoFar(best int, bestErr error, rows []sampleRow, i int) bool {
 	if best >= 0 {
 		return bestErr == nil && len(headerNames(rows[best])) == len(rows[i].cells)
 	}
@@ -272,9 +274,9 @@ func findHeaderAbove(rows []sampleRow, first int) int {
 	return -1
 }
 
-// rowsBeforeLaterHeader truncates rows at the first header that differs from names. The rows below
+// rowsBeforeSecondHeader truncates rows at the first header that differs from names. The rows below
 // that header have other columns, and would mislead detection.
-func rowsBeforeLaterHeader(rows []sampleRow, names []string) []sampleRow {
+func rowsBeforeSecondHeader(rows []sampleRow, names []string) []sampleRow {
 	for i, r := range rows[:min(len(rows), kindSampleRows)] {
 		if i > 0 && !hasTime(r.cells) && !slices.ContainsFunc(r.cells, isNumericCell) && !slices.Equal(r.cells, names) &&
 			slices.ContainsFunc(r.cells, func(name string) bool { return slices.Contains(timeNames, canonicalName(name)) }) {
@@ -284,9 +286,9 @@ func rowsBeforeLaterHeader(rows []sampleRow, names []string) []sampleRow {
 	return rows
 }
 
-// hasTimeThenOnlyNumbers reports whether a row has a time followed only by numbers or missing
+// isTimeFollowedByNumbers reports whether a row has a time followed only by numbers or missing
 // values.
-func hasTimeThenOnlyNumbers(cells []string, fields int) bool {
+func isTimeFollowedByNumbers(cells []string, fields int) bool {
 	return trimToFieldCount(&cells, fields) && hasTime(cells[:1]) && !slices.ContainsFunc(cells[1:], func(c string) bool { return classifyCell(c) > kindUnixTime })
 }
 
@@ -300,7 +302,7 @@ func (l *columnLayout) isUnitsRow(cells []string) bool {
 		slices.ContainsFunc(cells, func(cell string) bool {
 			return !l.isNameOfColumn(l.timeColumn, cell) && parseUnitsRowCell(cell).unrecognisedText != ""
 		}) {
-		return false // the row is a second header
+		return false // the row repeats the name of the time column, so it is a second header and not a row of units
 	}
 	if l.nodeColumn >= 0 && normaliseCell(cells[l.nodeColumn]) != "" && len(normaliseCell(cells[l.valueColumn])) > 1 && isMissingValue(normaliseCell(cells[l.valueColumn])) {
 		return false // the row is data with a missing value, such as n/a

@@ -50,15 +50,16 @@ var (
 	// attachedUnitPattern matches a unit attached directly to a duration word, as in durationms or
 	// RTTMs. Other words are not split, so that "CPUs" does not yield "us".
 	attachedUnitPattern = regexp.MustCompile(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
-	// After one of the periodWords, a time unit names a period and not a unit, as in
-	// latency_business_hours.
+	// periodWords are words after which a word like "hours" describes a period of time, and is not
+	// the unit of the values. An example is the column name latency_business_hours.
 	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
 )
 
 func unitFromBracketedText(text string) unitFromName {
 	if above, below, isRate := strings.Cut(strings.Replace(text, " per ", "/", 1), "/"); isRate && !isDigits(above) {
 		if above = strings.TrimSpace(above); isUnit(above) && len(above) > 1 && !isUnit(strings.TrimSpace(below)) {
-			return unitFromName{knownUnit: above} // a unit per operation, such as ms/op
+			// in a unit per operation, such as ms/op, the first part is the unit of the values
+			return unitFromName{knownUnit: above}
 		}
 		return unitFromName{}
 	}
@@ -68,9 +69,11 @@ func unitFromBracketedText(text string) unitFromName {
 		switch {
 		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
 			return unitFromName{unrecognisedText: text}
-		case isSizeOrShortTimeUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
-			return unitFromName{ambiguousWord: text} // "10 ms" may be a sampling step or a window, and not the unit
-		case isSizeOrShortTimeUnit(word), isUnit(word) && len(words) == 1:
+		case isSizePercentOrAtMostSecondUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
+			// a number before the unit, as in "(10 ms)", may describe a sampling step instead of
+			// the values
+			return unitFromName{ambiguousWord: text}
+		case isSizePercentOrAtMostSecondUnit(word), isUnit(word) && len(words) == 1:
 			return unitFromName{knownUnit: word}
 		}
 	}
@@ -82,7 +85,7 @@ func unitFromBracketedText(text string) unitFromName {
 
 func unitFromNameWords(name string) (found unitFromName) {
 	words := splitWords(strings.ReplaceAll(attachedUnitPattern.ReplaceAllString(name, "$1 $2"), "/", " slash "))
-	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isSizeOrShortTimeUnit(words[n-2])); n-- {
+	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isSizePercentOrAtMostSecondUnit(words[n-2])); n-- {
 		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
 	}
 	word := func(i int) string {
@@ -97,16 +100,20 @@ func unitFromNameWords(name string) (found unitFromName) {
 		switch {
 		case u.dimension == noDimension:
 		case before == "per", before == "slash" && u.decimalExponent == 0 && !isDurationWord(word(i-2)):
-			return unitFromName{} // a rate such as Pages/sec has no known unit; "Latency / s" is not a rate
-		case after == "" && (isSizeOrShortTimeUnit(unit) || u.dimension >= dimensionTemperature):
+			// The name is a rate such as Pages/sec, whose unit is unknown. After a word for a
+			// duration, as in "Latency / s", the slash only introduces the unit.
+			return unitFromName{}
+		case after == "" && (isSizePercentOrAtMostSecondUnit(unit) || u.dimension >= dimensionTemperature):
 			return unitFromName{knownUnit: unit}
 		case !u.dimension.isTime() || isDigits(before) || slices.Contains(periodWords, before):
 		case after == "" && (spelledOut || before == "in"), i == 0 && spelledOut, (after == "per" || after == "slash") && len(unit) > 1:
-			return unitFromName{knownUnit: unit} // as in age_days, hours_worked or ns/op
+			// the word is clearly the unit, as in the names age_days, hours_worked and ns/op
+			return unitFromName{knownUnit: unit}
 		case after == "" && u.dimension == dimensionDuration:
 			return unitFromName{ambiguousWord: unit}
 		case spelledOut || word(i) == "ms" || word(i) == "ns":
-			found = unitFromName{unrecognisedText: unit} // a unit in the middle of the name, as in cpu_ns_default
+			// a unit in the middle of a name, as in cpu_ns_default, may not apply to the values
+			found = unitFromName{unrecognisedText: unit}
 		}
 	}
 	return found
@@ -133,7 +140,7 @@ func (l *columnLayout) headerUnit(i int) unitFromName {
 	stated := unitInName(l.columnNames[i])
 	if l.nodeByColumn != nil {
 		stated = l.unitByColumn[i]
-	} else if strings.EqualFold(stated.knownUnit+stated.ambiguousWord, "min") && l.minMeansMinimum(l.columnNames[i]) {
+	} else if strings.EqualFold(stated.knownUnit+stated.ambiguousWord, "min") && l.isMinimumRatherThanMinutes(l.columnNames[i]) {
 		stated = unitFromName{}
 	}
 	if l.unitsRow != nil {
@@ -144,9 +151,9 @@ func (l *columnLayout) headerUnit(i int) unitFromName {
 	return stated
 }
 
-// minMeansMinimum reports whether "min" in a column name means minimum rather than minutes. It does
-// if another column has the same name with "max" or "avg" in place of "min".
-func (l *columnLayout) minMeansMinimum(name string) bool {
+// isMinimumRatherThanMinutes reports whether "min" in a column name means minimum rather than
+// minutes. It does if another column has the same name with "max" or "avg" in place of "min".
+func (l *columnLayout) isMinimumRatherThanMinutes(name string) bool {
 	name = strings.ToLower(name)
 	at := strings.LastIndex(name, "min")
 	return at >= 0 && slices.ContainsFunc(l.columnNames, func(other string) bool {
@@ -155,8 +162,9 @@ func (l *columnLayout) minMeansMinimum(name string) bool {
 	})
 }
 
-// columnUnit returns the unit of the numbers in column i that are written without a unit, or "". An
-// ambiguous unit in the header is an error if it would change the values.
+// columnUnit returns the unit that --unit or the header states for column i, or "". It applies to
+// the cells that have no unit of their own. A header word that may or may not be a unit is an error
+// if converting from it would change the values.
 func (f *fileFormat) columnUnit(i int) (string, error) {
 	stated, flag := f.headerUnit(i), f.options.Unit
 	wanted := lookupUnit(unitInName(f.options.metricName()).knownUnit)
@@ -171,7 +179,9 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		}
 		return flag, nil
 	case wanted.dimension != noDimension && lookupUnit(stated.ambiguousWord+stated.unrecognisedText) == wanted:
-		return "", nil // the word names the metric's own unit, so no conversion is needed either way
+		// the doubtful word in the header equals the metric's unit, so the values need no
+		// conversion whether or not it is a unit
+		return "", nil
 	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern.MatchString(f.columnNames[i]):
 		f.warnf("%q in the header of %s is interpreted as the minimum; use --unit min if it is the unit", stated.ambiguousWord, f.describeColumn(i))
 	case stated.ambiguousWord != "" && wanted.dimension == dimensionDuration:
@@ -179,7 +189,7 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		if isUnit(stated.ambiguousWord) {
 			unit = stated.ambiguousWord
 		}
-		return "", ambiguousErrorf("%.40q in the header of %s may or may not be the unit: use --unit %s, or --unit none to ingest the numbers unchanged",
+		return "", ambiguousFormatErrorf("%.40q in the header of %s may or may not be the unit: use --unit %s, or --unit none to ingest the numbers unchanged",
 			stated.ambiguousWord, f.describeColumn(i), unit)
 	case stated.unrecognisedText != "" && wanted.dimension != noDimension:
 		f.warnf("%.40q in the header of %s is not recognised as a unit, so the numbers are ingested unchanged; see --unit", stated.unrecognisedText, f.describeColumn(i))
@@ -187,8 +197,8 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 	return stated.knownUnit, nil
 }
 
-// firstValueUnit returns the unit of the first value column that has a unit, or "".
-func (f *fileFormat) firstValueUnit() (string, error) {
+// firstUnitOfValueColumns returns the unit of the first value column that has a unit, or "".
+func (f *fileFormat) firstUnitOfValueColumns() (string, error) {
 	for _, i := range f.valueColumns() {
 		if unit, err := f.columnUnit(i); unit != "" || err != nil {
 			return unit, err
@@ -207,7 +217,7 @@ func (f *fileFormat) setUnitConversions(required bool) error {
 			return err
 		}
 		if unit == "" && required {
-			return ambiguousErrorf("%s has no unit, and other values have one: state it with --unit", f.describeColumn(i))
+			return ambiguousFormatErrorf("%s has no unit, and other values have one: state it with --unit", f.describeColumn(i))
 		}
 		var ok bool
 		if f.unitConversionByColumn[i], ok = findConversion(unit, f.numberParser.targetUnit); !ok {
@@ -217,9 +227,9 @@ func (f *fileFormat) setUnitConversions(required bool) error {
 	return nil
 }
 
-// findUnitColumn returns the index of the column that gives the unit of each value, or -1. With a
-// header, that column has a name such as unit or latency_unit. Without a header, it is the column
-// after the value, provided that it holds mostly units.
+// findUnitColumn returns the index of the column that gives the unit of each value, or -1. If the
+// file has a header, that column has a name such as unit or latency_unit. Otherwise it is the
+// column after the value column, provided that most of its cells are units.
 func (l *columnLayout) findUnitColumn(rows []sampleRow) int {
 	if l.valueColumn < 0 {
 		return -1

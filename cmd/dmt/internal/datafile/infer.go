@@ -40,8 +40,8 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	if err := f.inferTimeFormat(data); err != nil {
 		return err
 	}
-	if f.unitColumn = f.findUnitColumn(matching); f.rejectedNotes != nil && 0 < f.rejectedNotes.unitColumn && f.rejectedNotes.unitColumn <= f.fieldCount && f.unitColumn < 0 {
-		f.unitColumn = f.rejectedNotes.unitColumn - 1
+	if f.unitColumn = f.findUnitColumn(matching); f.formatOfOriginalFile != nil && 0 < f.formatOfOriginalFile.unitColumn && f.formatOfOriginalFile.unitColumn <= f.fieldCount && f.unitColumn < 0 {
+		f.unitColumn = f.formatOfOriginalFile.unitColumn - 1
 	}
 	f.inferDecimalMark(data)
 	return f.inferUnits(matching)
@@ -115,16 +115,16 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 		delete(inUnit, "")
 		f.numberParser.cellUnit = slices.MaxFunc(slices.Sorted(maps.Keys(inUnit)), func(a, b string) int { return inUnit[a] - inUnit[b] })
 	}
-	if f.rejectedNotes != nil {
-		f.numberParser.cellUnit = f.rejectedNotes.cellUnit
+	if f.formatOfOriginalFile != nil {
+		f.numberParser.cellUnit = f.formatOfOriginalFile.cellUnit
 	}
 	if isUnit(f.options.Unit) {
-		if bare == 0 && numbers > 0 && f.rejectedNotes == nil {
+		if bare == 0 && numbers > 0 && f.formatOfOriginalFile == nil {
 			f.warnf("--unit has no effect: each value has its own unit")
 		}
 		f.numberParser.cellUnit = "" // --unit applies to numbers without a unit, so those numbers are valid
 	}
-	stated, err := f.firstValueUnit()
+	stated, err := f.firstUnitOfValueColumns()
 	if err != nil {
 		return err
 	}
@@ -190,31 +190,31 @@ func (f *fileFormat) applyTimeColumnZoneAndUnit() {
 }
 
 func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
-	f.timeParser = timeParser{format: f.options.TimeFormat, offsetOrigin: f.options.At}
+	f.timeParser = timeParser{format: f.options.TimeFormat, originOfRelativeTimes: f.options.At}
 	f.applyTimeColumnZoneAndUnit()
 	if f.timeColumn < 0 {
 		return nil
 	}
-	if f.rejectedNotes != nil && f.rejectedNotes.flagValues != nil {
-		f.timeParser.offsetUnit = lookupUnit(f.rejectedNotes.timeOffsetUnit)
+	if f.formatOfOriginalFile != nil && f.formatOfOriginalFile.flagValues != nil {
+		f.timeParser.unitOfRelativeTimes = lookupUnit(f.formatOfOriginalFile.unitOfRelativeTimes)
 	} else if first := f.firstRowWithTime(data); first != nil {
-		if err := cmp.Or(f.checkDateColumn(first), f.inferTimeOffsets(first)); err != nil {
+		if err := cmp.Or(f.checkDateColumn(first), f.detectTimesRelativeToAtFlag(first)); err != nil {
 			return err
 		}
 	}
 	seen := map[string]int{}
 	for _, r := range data {
-		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.monthNameIndex < 0 && d.dateNumbers[0] != d.dateNumbers[1] {
-			seen[d.inferOrder()]++
+		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.positionOfMonthName < 0 && d.dateNumbers[0] != d.dateNumbers[1] {
+			seen[d.inferDayMonthYearOrder()]++
 		}
 	}
 	if f.timeParser.format == "" && seen["dmy"] != seen["mdy"] {
 		f.timeParser.format = moreFrequentKey(seen, "dmy", "mdy")
 	}
-	if err := f.checkAnyTimeUnambiguous(data); err != nil {
+	if err := f.checkSampleHasUnambiguousTime(data); err != nil {
 		return err
 	}
-	return f.checkTimeSuffix(data[:min(len(data), kindSampleRows)])
+	return f.checkForSeparateZoneOrAMPMColumn(data[:min(len(data), kindSampleRows)])
 }
 
 // firstRowWithTime returns the first row whose time cell is a number, a date or a time of day, or
@@ -237,44 +237,44 @@ func (f *fileFormat) checkDateColumn(r *sampleRow) error {
 	}
 	for i, cell := range r.cells {
 		if _, err := parseDate(normaliseCell(cell) + " " + f.timeText(r.cells)); err == nil && i != f.timeColumn && classifyCell(cell) == kindDate {
-			return ambiguousErrorf("%s has only the time of day: use --time-column %s", f.describeColumn(f.timeColumn), shell.Quote(joinColumnNames(f.columnNames, i, f.timeColumn)))
+			return ambiguousFormatErrorf("%s has only the time of day: use --time-column %s", f.describeColumn(f.timeColumn), shell.Quote(joinColumnNames(f.columnNames, i, f.timeColumn)))
 		}
 	}
 	return nil
 }
 
-// inferTimeOffsets decides whether the times are offsets from --at. They are offsets if the first
-// time, read as a duration, is below maxOffsetSeconds.
-func (f *fileFormat) inferTimeOffsets(first *sampleRow) error {
+// detectTimesRelativeToAtFlag decides whether the times are offsets from --at. They are offsets if
+// the first time, read as a duration, is below maxOffsetSeconds.
+func (f *fileFormat) detectTimesRelativeToAtFlag(first *sampleRow) error {
 	if f.options.At.IsZero() || f.options.TimeFormat != "" && unitsPerSecond[f.options.TimeFormat] == 0 {
 		return nil
 	}
 	text := f.timeText(first.cells)
 	trial := f.timeParser
-	trial.offsetUnit = cmp.Or(lookupUnit(f.options.TimeFormat), f.timeParser.headerUnit)
-	if _, isInterval := parseElapsed(text); isInterval && trial.offsetUnit.dimension != dimensionDuration {
-		trial.offsetUnit = unitBySpelling["s"]
+	trial.unitOfRelativeTimes = cmp.Or(lookupUnit(f.options.TimeFormat), f.timeParser.headerUnit)
+	if _, isInterval := parseElapsed(text); isInterval && trial.unitOfRelativeTimes.dimension != dimensionDuration {
+		trial.unitOfRelativeTimes = unitBySpelling["s"]
 	}
-	if trial.offsetUnit.dimension != dimensionDuration {
+	if trial.unitOfRelativeTimes.dimension != dimensionDuration {
 		if classifyCell(text) == kindNumber {
 			return &AmbiguousError{first.lineNumber, fmt.Sprintf("time %.40s is an offset from --at in an unknown unit: use --time-format s, ms, us or ns", text)}
 		}
 		return nil
 	}
-	if _, err := trial.parseOffset(text); err == nil {
+	if _, err := trial.parseRelativeTime(text); err == nil {
 		f.timeParser = trial
 	}
 	return nil
 }
 
-// checkAnyTimeUnambiguous returns nil if at least one time in the sample parses unambiguously.
-// Otherwise it returns the first *AmbiguousError, if any.
-func (f *fileFormat) checkAnyTimeUnambiguous(data []sampleRow) (first error) {
-	f.timeParser.hasUnambiguousTimes = f.rejectedNotes != nil && f.rejectedNotes.flagValues != nil
+// checkSampleHasUnambiguousTime returns nil if at least one time in the sample parses
+// unambiguously. Otherwise it returns the first *AmbiguousError, if any.
+func (f *fileFormat) checkSampleHasUnambiguousTime(data []sampleRow) (first error) {
+	f.timeParser.sampleHasUnambiguousTime = f.formatOfOriginalFile != nil && f.formatOfOriginalFile.flagValues != nil
 	for _, r := range data {
 		_, err := f.timeParser.parseTime(f.timeText(r.cells))
 		if err == nil {
-			f.timeParser.hasUnambiguousTimes = true
+			f.timeParser.sampleHasUnambiguousTime = true
 			return nil
 		}
 		if ambiguous, ok := errors.AsType[*AmbiguousError](err); ok && first == nil {
@@ -284,10 +284,10 @@ func (f *fileFormat) checkAnyTimeUnambiguous(data []sampleRow) (first error) {
 	return first
 }
 
-// checkTimeSuffix returns an error if another column holds AM/PM markers or time zones that would
-// change the times. It examines the column after the time, and columns with a name such as
-// "timezone".
-func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
+// checkForSeparateZoneOrAMPMColumn returns an error if another column holds AM/PM markers or time
+// zones that would change the times. It examines the column after the time, and columns with a name
+// such as "timezone".
+func (f *fileFormat) checkForSeparateZoneOrAMPMColumn(data []sampleRow) error {
 	parts := append([]int{f.timeColumn}, f.extraTimeColumns...)
 	zoneIsUnknown := f.options.Location == nil && f.headerZone() == ""
 	for i := range f.fieldCount {
@@ -298,14 +298,14 @@ func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
 		}
 		for _, r := range data {
 			suffix, orFlag := normaliseCell(r.cells[i]), ""
-			// A cell such as -1200 counts as a zone only in a column that is named like a zone, or
-			// in a file without a header.
+			// A cell such as -1200 could be a UTC offset or a plain number. Take it as an offset
+			// only if the column has a name such as "timezone", or the file has no header.
 			if zoneIsUnknown && isZone(suffix) && (named || f.columnNames == nil && len(suffix) > len("+02") || !classifyCell(suffix).isNumber()) {
 				orFlag = ", or name the zone of all times with --tz"
 			} else if !strings.EqualFold(suffix, "am") && !strings.EqualFold(suffix, "pm") {
 				continue
 			}
-			if f.timeParser.isChangedBySuffix(f.timeText(r.cells), suffix) {
+			if f.timeParser.wouldSuffixChangeTime(f.timeText(r.cells), suffix) {
 				return &AmbiguousError{r.lineNumber, fmt.Sprintf("%.40q in %s may belong to the time: use --time-column %s%s",
 					suffix, f.describeColumn(i), shell.Quote(joinColumnNames(f.columnNames, append(parts, i)...)), orFlag)}
 			}
@@ -314,10 +314,10 @@ func (f *fileFormat) checkTimeSuffix(data []sampleRow) error {
 	return nil
 }
 
-// isChangedBySuffix reports whether appending suffix to a time without a zone changes the instant
-// that it denotes.
-func (p *timeParser) isChangedBySuffix(text, suffix string) bool {
-	if p.offsetUnit.dimension == dimensionDuration {
+// wouldSuffixChangeTime reports whether the time in text denotes a different instant once suffix is
+// appended. The suffix is AM, PM or a time zone. The result is false if text already has a zone.
+func (p *timeParser) wouldSuffixChangeTime(text, suffix string) bool {
+	if p.unitOfRelativeTimes.dimension == dimensionDuration {
 		alone, _ := parseElapsed(text) // 0 for an invalid time, whose row is rejected later
 		joined, ok := parseElapsed(text + " " + suffix)
 		return ok && joined != alone

@@ -67,5 +67,5 @@ func toSeconds(decimal string, u unit) *big.Rat {
 	for range -u.decimalExponent {
 		per *= 10
 	}
-	return n.Mul(n, big.NewRat(u.secondsFactor, per))
+	return n.Mul(n, big.NewRat(u.secondsMantissa, per))
 }

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxJSONKeys is the number of JSON keys that are examined to find the columns. Memory use is
-	// proportional to maxJSONKeys × kindSampleRows. Keys beyond the limit are found only by a usual
-	// name or a flag.
+	// maxJSONKeys limits the distinct JSON keys that format detection collects. Its memory use is
+	// proportional to maxJSONKeys × kindSampleRows. Beyond the limit, a key is collected only if a
+	// flag names it or it has a well-known name such as "time".
 	maxJSONKeys = 500
 
 	// maxSampleCells limits the memory of the sample rows from which time and number formats are
@@ -99,9 +99,9 @@ func (r *jsonCellReader) readCells(line string) ([]string, error) {
 	return r.cells, nil
 }
 
-// isK6Declaration reports whether a JSON line is the declaration that k6 writes before the first
-// value of each metric.
-func isK6Declaration(line string) bool {
+// isK6MetricDeclarationLine reports whether a JSON line is the declaration that k6 writes before
+// the first value of each metric.
+func isK6MetricDeclarationLine(line string) bool {
 	return gjson.Get(line, "type").Str == "Metric" && gjson.Get(line, "data.contains").Exists() && !gjson.Get(line, "data.value").Exists()
 }
 
@@ -126,9 +126,9 @@ func firstJSONObjectLine(sample []byte) (first int) {
 	return 0
 }
 
-// collectKeys returns the sorted JSON keys of the first kindSampleRows rows. From later rows it
-// adds only the keys that flags name, and the keys that give the unit or the name of the
-// measurement.
+// collectKeys returns the sorted JSON keys that occur in the first kindSampleRows rows. From later
+// rows it adds only the keys that a flag names, and keys such as "unit" or "metric" that describe
+// each row's value.
 func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 	flagged := map[string]bool{}
 	for _, name := range d.columnsNamedByFlags() {
@@ -146,20 +146,21 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 			case known:
 				d.isNestedKey[path] = wasNested && nested
 			case len(d.isNestedKey) >= 3*maxJSONKeys:
-				d.hasTooManyKeys = true
-			case flagged[strings.ToLower(path)], !nested && isUnitOrMeasurementColumn(path):
+				d.hasTooManyJSONKeys = true
+			case flagged[strings.ToLower(path)], !nested && isUnitOrQuantityNameColumn(path):
 				d.isNestedKey[path] = nested
 			case i >= kindSampleRows:
-			case len(d.isNestedKey) < maxJSONKeys, !nested && isUsualColumnName(path):
+			case len(d.isNestedKey) < maxJSONKeys, !nested && isWellKnownColumnName(path):
 				d.isNestedKey[path] = nested
 			case !nested:
-				d.hasTooManyKeys = true
+				d.hasTooManyJSONKeys = true
 			}
 			return true
 		})
 	}
-	if d.rejectedNotes != nil && len(d.isNestedKey) > 0 {
-		// Add the keys that flags name, because such a key may be missing from every rejected row.
+	if d.formatOfOriginalFile != nil && len(d.isNestedKey) > 0 {
+		// The file holds only rejected rows, all of which may lack a key that a flag names. Add
+		// such keys anyway.
 		for _, name := range d.columnsNamedByFlags() {
 			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return strings.EqualFold(key, name) }) {
 				d.isNestedKey[name] = true
@@ -207,7 +208,7 @@ func (d formatDetector) detectJSON(sample []byte, whole bool, first int) (fileFo
 	}
 	for _, r := range rows {
 		if r.lineNumber < first && strings.HasSuffix(r.text, "}") && r.text[0] != '#' {
-			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
+			f.lineNumbersOfDataAboveHeader = append(f.lineNumbersOfDataAboveHeader, r.lineNumber)
 		}
 	}
 	return f, f.inferCellFormats(objects)

@@ -14,13 +14,13 @@ const (
 	kindNumber
 	kindUnixTime // a number large enough to be a Unix time
 	kindDate
-	kindQuantity // text that may be a measurement: a duration, or a number with an unusual unit
+	kindNumberWithUnit // text that may be a measurement: a duration, or a number with an unusual unit
 	kindText
 )
 
 func (k cellKind) isNumber() bool { return k == kindNumber || k == kindUnixTime }
 func (k cellKind) isTime() bool   { return k == kindUnixTime || k == kindDate }
-func (k cellKind) isText() bool   { return k >= kindQuantity }
+func (k cellKind) isText() bool   { return k >= kindNumberWithUnit }
 
 // quantityPattern matches "12 parsecs", "1.5x", "21°", "<5" and "$12", but not the IDs "5xx" and "3f".
 var quantityPattern = regexp.MustCompile(`^(?:[<>~$€£] ?-?\d[\d.,]*|-?\d[\d.,]* [^\d\s]{1,12}|-?\d+[.,]\d+[^\d\s.,]{1,12}|-?\d+[^\w\s.,:-]\pL{0,12}|\d+:\d\d(?:\.\d+)?)$`)
@@ -43,14 +43,14 @@ func classifyCell(cell string) cellKind {
 		return kindDate
 	}
 	if unit := unitSuffix(cell); unit != "" {
-		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && isSizeOrShortTimeUnit(unit) {
+		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && isSizePercentOrAtMostSecondUnit(unit) {
 			return k
 		} else if k.isNumber() {
-			return kindQuantity
+			return kindNumberWithUnit
 		}
 	}
 	if _, ok := parseInterval(cell); ok || len(cell) < maxIntervalBytes && quantityPattern.MatchString(cell) {
-		return kindQuantity
+		return kindNumberWithUnit
 	}
 	return kindText
 }
@@ -88,11 +88,11 @@ func inferColumnKinds(rows []sampleRow) []cellKind {
 	}
 	kinds := make([]cellKind, len(cells))
 	for i, n := range cells {
-		numbers, texts := n[kindNumber]+n[kindUnixTime], n[kindQuantity]+n[kindText]
+		numbers, texts := n[kindNumber]+n[kindUnixTime], n[kindNumberWithUnit]+n[kindText]
 		switch {
 		case numbers+n[kindDate]+texts == 0:
-		case texts > numbers+n[kindDate] && n[kindQuantity] > n[kindText]:
-			kinds[i] = kindQuantity
+		case texts > numbers+n[kindDate] && n[kindNumberWithUnit] > n[kindText]:
+			kinds[i] = kindNumberWithUnit
 		case texts > numbers+n[kindDate]:
 			kinds[i] = kindText
 		case n[kindDate] >= numbers:

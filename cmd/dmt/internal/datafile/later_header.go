@@ -9,7 +9,7 @@ import (
 
 // A file made by concatenating several files has further headers between its rows. The rows below
 // such a later header are parsed according to that header. If the header lacks a required column or
-// names a different measurement, its rows are rejected, because parsing them by position would
+// names a different quantity, its rows are rejected, because parsing them by position would
 // ingest the wrong column.
 
 // errNotHeader reports that a line is not a header.
@@ -19,9 +19,10 @@ var errNotHeader = errors.New("line is not a header")
 // headers.
 type firstHeaderInfo struct {
 	columnLayout
-	headerWords     map[string]bool // a line that contains none of these words cannot be a header
-	isNodeColumn    map[string]bool // in a wide file, whether the column with each name is a node
-	exampleNodeName string          // in a wide file, the name of one node column
+	headerWords map[string]bool // a line that contains none of these words cannot be a header
+	// if the file has one column per node, whether each column name stands for a node
+	isNodeColumn    map[string]bool
+	exampleNodeName string // if the file has one column per node, the name of one of those columns
 }
 
 func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
@@ -43,8 +44,8 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 	return h
 }
 
-// mayBeHeader reports whether names contains a word that a header would have. It is a cheap check
-// that rules out most invalid data rows.
+// mayBeHeader reports whether the cells in names include a word that is typical of this file's
+// headers. It is a cheap first check of whether a line that failed to parse is another header.
 func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool {
 		words := splitWords(name)
@@ -53,8 +54,9 @@ func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	})
 }
 
-// isSimilarHeader reports whether names resembles the first header. names must contain two of the
-// time, node and value columns, or one of them at the same position as in the first header.
+// isSimilarHeader reports whether names could be a variant of the file's first header. Of that
+// header's time, node and value columns, names must contain at least two, or one at the same
+// position.
 func (h *firstHeaderInfo) isSimilarHeader(names []string) bool {
 	found := 0
 	for _, i := range []int{h.timeColumn, h.nodeColumn, h.valueColumn} {
@@ -67,15 +69,15 @@ func (h *firstHeaderInfo) isSimilarHeader(names []string) bool {
 	return found > 1
 }
 
-// tryLaterHeader parses the current line as a header and switches to its layout. It returns
-// errNotHeader if the line is not a header, and another error if the rows below it cannot be
-// parsed.
-func (r *Reader) tryLaterHeader() error {
+// tryParseMidFileHeader parses the current line as a further header, such as concatenated files
+// have, and uses its columns for the following rows. It returns errNotHeader if the line is not a
+// header, and another error if the header is unusable.
+func (r *Reader) tryParseMidFileHeader() error {
 	line, f := sampleRow{r.splitter.lineNumber, r.splitter.text, r.splitter.cells}, &r.format
 	_, declared := parseW3CFieldsLine(line.text)
 	// A comment line can be a header only if the first header was a comment too, as in the output
 	// of sadf.
-	if f.delimiter == 0 || f.accessLogColumns != nil || line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeader.headerText, "#") {
+	if f.delimiter == 0 || f.accessLogColumns != nil || line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeaderOfFile.headerText, "#") {
 		return errNotHeader
 	}
 	names := headerNames(line)
@@ -83,25 +85,25 @@ func (r *Reader) tryLaterHeader() error {
 		r.headerErr, r.isAfterHeader = nil, true
 		return nil
 	}
-	if !declared && (len(names) < min(2, f.fieldCount) || len(names) > maxColumns || !r.firstHeader.mayBeHeader(names) || hasTime(names) ||
-		slices.ContainsFunc(names, isNumericCell) && (f.nodeByColumn == nil || r.firstHeader.findMatchingColumn(r.firstHeader.timeColumn, names) < 0)) {
+	if !declared && (len(names) < min(2, f.fieldCount) || len(names) > maxColumns || !r.firstHeaderOfFile.mayBeHeader(names) || hasTime(names) ||
+		slices.ContainsFunc(names, isNumericCell) && (f.nodeByColumn == nil || r.firstHeaderOfFile.findMatchingColumn(r.firstHeaderOfFile.timeColumn, names) < 0)) {
 		return errNotHeader
 	}
 	next := *f
 	next.columnLayout = columnLayout{columnNames: names, fieldCount: len(names), headerText: line.text}
-	err := next.resolveLaterColumns(&r.firstHeader)
+	err := next.findColumnsOfMidFileHeader(&r.firstHeaderOfFile)
 	if err == nil {
 		r.switchFormat(next)
 		r.isAfterHeader = true
 		return nil
 	}
-	if !declared && (!r.firstHeader.isSimilarHeader(names) || line.text[0] == '#' && r.firstHeader.findMatchingColumn(r.firstHeader.timeColumn, names) < 0) {
+	if !declared && (!r.firstHeaderOfFile.isSimilarHeader(names) || line.text[0] == '#' && r.firstHeaderOfFile.findMatchingColumn(r.firstHeaderOfFile.timeColumn, names) < 0) {
 		return errNotHeader
 	}
 	// Do not wrap err. It may be an *AmbiguousError, which would fail the whole file instead of
 	// rejecting these rows.
-	r.headerErr, r.lastRejectedHeader = fmt.Errorf("row is below the unusable header in line %d: %s", line.lineNumber, err.Error()), line.text
-	return fmt.Errorf("later header cannot be used: %s", err.Error())
+	r.headerErr, r.headerOfLastRejectedRow = fmt.Errorf("row is below the unusable header in line %d: %s", line.lineNumber, err.Error()), line.text
+	return fmt.Errorf("header in the middle of the file cannot be used: %s", err.Error())
 }
 
 // tryUnitsRow parses the line after a header as a row of units, and reports whether that succeeded.
@@ -110,13 +112,13 @@ func (r *Reader) tryUnitsRow() bool {
 	if !trimToFieldCount(&cells, next.fieldCount) || !next.isUnitsRow(cells) || r.isCommentLine() {
 		return false
 	}
-	if r.firstHeader.unitsRow == nil && !slices.ContainsFunc(cells, func(cell string) bool { return parseUnitsRowCell(cell).knownUnit != "" || isZone(normaliseCell(cell)) }) {
+	if r.firstHeaderOfFile.unitsRow == nil && !slices.ContainsFunc(cells, func(cell string) bool { return parseUnitsRowCell(cell).knownUnit != "" || isZone(normaliseCell(cell)) }) {
 		return false
 	}
 	next.headerText, _, _ = strings.Cut(next.headerText, "\n")
 	next.setUnitsRow(r.splitter.text, cells)
-	if err := next.applyLaterHeaderZoneAndUnits(&r.firstHeader); err != nil {
-		r.headerErr = fmt.Errorf("row is below the unusable units in line %d: %s", r.splitter.lineNumber, err.Error())
+	if err := next.applyZoneAndUnitsOfMidFileHeader(&r.firstHeaderOfFile); err != nil {
+		r.headerErr = fmt.Errorf("row is below the row of units in line %d, which cannot be used: %s", r.splitter.lineNumber, err.Error())
 		return false
 	}
 	r.switchFormat(next)
@@ -155,9 +157,10 @@ func (l *columnLayout) findMatchingColumn(i int, names []string) int {
 	return found
 }
 
-// resolveLaterColumns finds the columns of a later header. It tries the names of the first header,
-// and then the usual names.
-func (f *fileFormat) resolveLaterColumns(first *firstHeaderInfo) (err error) {
+// findColumnsOfMidFileHeader finds the time, node and value columns in a header that appears in the
+// middle of the file. It tries the column names of the file's first header, and then the well-known
+// names.
+func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err error) {
 	f.columnIndexes = noColumns
 	if first.timeColumn >= 0 {
 		f.timeColumn = first.findMatchingColumn(first.timeColumn, f.columnNames)
@@ -171,7 +174,7 @@ func (f *fileFormat) resolveLaterColumns(first *firstHeaderInfo) (err error) {
 		}
 	}
 	if first.nodeByColumn != nil {
-		err = f.resolveWideColumns(first)
+		err = f.findNodeColumnsOfMidFileHeader(first)
 	} else {
 		err = f.resolveNodeAndValueColumns(first)
 	}
@@ -179,16 +182,18 @@ func (f *fileFormat) resolveLaterColumns(first *firstHeaderInfo) (err error) {
 		return err
 	}
 	f.unitColumn = f.findUnitColumn(nil)
-	if first.unitsRow != nil { // the first header had a row of units, so this header should have such a row too
+	// the file's first header was followed by a row of units, so expect such a row here too
+	if first.unitsRow != nil {
 		f.isAwaitingUnitsRow = true
 		return nil
 	}
-	return f.applyLaterHeaderZoneAndUnits(first)
+	return f.applyZoneAndUnitsOfMidFileHeader(first)
 }
 
 func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
 	if f.nodeColumn = first.findMatchingColumn(first.nodeColumn, f.columnNames); f.nodeColumn < 0 && f.options.NodeColumn != noColumn {
-		f.nodeColumn, _ = findUsualColumn(f.columnNames, "", nodeNames) // an ambiguous match counts as no match
+		// if several columns match, the index is -1, as if none matched
+		f.nodeColumn, _ = findColumnByWellKnownName(f.columnNames, "", nodeNames)
 	}
 	if f.nodeColumn < 0 && f.options.Node == "" {
 		return errors.New("header has no column for the node")
@@ -196,16 +201,17 @@ func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
 	if f.valueColumn = first.findMatchingColumn(first.valueColumn, f.columnNames); f.valueColumn >= 0 {
 		return nil
 	}
-	// The generic name "value" is compatible with any measurement, but two specific names such as
-	// latency and duration may be different measurements.
-	f.valueColumn, _ = findUsualColumn(f.columnNames, "", valueNames)
+	// The header lacks the first header's value column. Accept another name only if one of the two
+	// is the generic "value". Two specific names, such as latency and duration, may be different
+	// quantities.
+	f.valueColumn, _ = findColumnByWellKnownName(f.columnNames, "", valueNames)
 	if f.valueColumn < 0 || first.columnNames != nil && nameWithoutUnitOrZone(f.columnNames[f.valueColumn]) != valueNames[0] && nameWithoutUnitOrZone(first.columnNames[first.valueColumn]) != valueNames[0] {
-		return fmt.Errorf("no column like %s for the value; load these rows with another --metric or --value-column", first.describeColumn(first.valueColumn))
+		return fmt.Errorf("header has no value column that matches %s; load these rows with another --metric or --value-column", first.describeColumn(first.valueColumn))
 	}
 	return nil
 }
 
-func (f *fileFormat) resolveWideColumns(first *firstHeaderInfo) error {
+func (f *fileFormat) findNodeColumnsOfMidFileHeader(first *firstHeaderInfo) error {
 	skip := make([]bool, f.fieldCount)
 	var nodes []string
 	unknown := false
@@ -217,23 +223,24 @@ func (f *fileFormat) resolveWideColumns(first *firstHeaderInfo) error {
 	}
 	if unknown && !f.options.Wide {
 		if example := first.exampleNodeName; !slices.ContainsFunc(nodes, func(name string) bool {
-			return name == example || nodeFromLabel(name) != "" && nodeFromLabel(name) == nodeFromLabel(example) && measurementInName(name) == measurementInName(example)
+			return name == example || nodeFromLabelInColumnName(name) != "" && nodeFromLabelInColumnName(name) == nodeFromLabelInColumnName(example) && quantityInColumnName(name) == quantityInColumnName(example)
 		}) {
 			nodes = append(nodes, example)
 		}
 		if !looksLikeNodes(nodes) {
-			return errors.New("the new columns do not look like nodes; use --wide if they are")
+			return errors.New("header has new columns that do not look like node names; use --wide if each column is a node")
 		}
 	}
-	return f.setWideColumns(f.columnNames, skip)
+	return f.assignNodesToColumns(f.columnNames, skip)
 }
 
-// applyLaterHeaderZoneAndUnits applies the time zone and the units that a later header states.
-func (f *fileFormat) applyLaterHeaderZoneAndUnits(first *firstHeaderInfo) error {
+// applyZoneAndUnitsOfMidFileHeader applies the time zone and the units that a header in the middle
+// of the file states.
+func (f *fileFormat) applyZoneAndUnitsOfMidFileHeader(first *firstHeaderInfo) error {
 	f.isAwaitingUnitsRow = false
 	f.applyTimeColumnZoneAndUnit()
-	if f.timeParser.offsetUnit.dimension == dimensionDuration && f.timeParser.headerUnit.dimension == dimensionDuration && f.options.TimeFormat == "" {
-		f.timeParser.offsetUnit = f.timeParser.headerUnit
+	if f.timeParser.unitOfRelativeTimes.dimension == dimensionDuration && f.timeParser.headerUnit.dimension == dimensionDuration && f.options.TimeFormat == "" {
+		f.timeParser.unitOfRelativeTimes = f.timeParser.headerUnit
 	}
 	return f.setUnitConversions(first.hasUnit)
 }

@@ -31,7 +31,7 @@ func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigi
 // responsetime.
 func canonicalName(name string) string {
 	words := strings.FieldsFunc(strings.ToLower(name), isPunctuation)
-	if last := len(words) - 1; last > 0 && (isSizeOrShortTimeUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
+	if last := len(words) - 1; last > 0 && (isSizePercentOrAtMostSecondUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
 		words = words[:last]
 	}
 	return strings.Join(words, "")

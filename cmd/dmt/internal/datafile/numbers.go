@@ -12,9 +12,11 @@ import (
 
 // numberParser parses the value cells of a file.
 type numberParser struct {
-	decimalMark         string // decimal mark, "point" or "comma"; empty until a value reveals it
-	assumesDecimalPoint bool   // a lone point is a decimal point, because the file is comma-separated, JSON or a log
-	sawPointOrComma     bool   // at least one number contained a point or a comma
+	decimalMark string // decimal mark, "point" or "comma"; empty until a value reveals it
+	// read the point in a number such as 1.234 as a decimal point; set for comma-separated files,
+	// JSON and logs
+	assumesDecimalPoint       bool
+	sawNumberWithPointOrComma bool // at least one number contained a point or a comma
 
 	cellUnit   string // unit written after most of the numbers, or empty
 	targetUnit string // unit to which values are converted for ingestion, or empty
@@ -23,7 +25,7 @@ type numberParser struct {
 // parseNumber parses the text of a number that has no unit.
 func (p *numberParser) parseNumber(s string) (sketch.Number, error) {
 	point := strings.IndexByte(s, '.')
-	p.sawPointOrComma = p.sawPointOrComma || point >= 0 || strings.IndexByte(s, ',') >= 0
+	p.sawNumberWithPointOrComma = p.sawNumberWithPointOrComma || point >= 0 || strings.IndexByte(s, ',') >= 0
 	if point >= 0 && (p.decimalMark == "point" || p.assumesDecimalPoint && p.decimalMark == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
 		if v, err := strconv.ParseFloat(s, 64); err == nil {
 			return sketch.Float(v) // fast path: skips the attempt of sketch.ParseNumber to parse an integer
@@ -50,7 +52,7 @@ func (p *numberParser) parseNumber(s string) (sketch.Number, error) {
 		plain = normaliseNumber(s, '.', ',')
 	default:
 		if plain = normaliseNumber(s, '.', ','); plain != "" && plain != normaliseNumber(s, ',', '.') {
-			return sketch.Number{}, ambiguousErrorf("value %.40s could be %.40s or %.40s: use --decimal point or comma", s, plain, normaliseNumber(s, ',', '.'))
+			return sketch.Number{}, ambiguousFormatErrorf("value %.40s could be %.40s or %.40s: use --decimal point or comma", s, plain, normaliseNumber(s, ',', '.'))
 		}
 	}
 	if plain == "" {

@@ -19,26 +19,30 @@ import (
 
 // Reader reads the rows of a file, from the first to the last.
 type Reader struct {
-	format         fileFormat // the file's format, with the layout of the most recent header
-	firstHeader    firstHeaderInfo
-	decodedText    *textReader
-	splitter       *rowSplitter
-	jsonReader     *jsonCellReader // extracts the cells from JSON lines; nil for other formats
-	filter         *rowFilter
-	labeller       *rowLabeller
-	nodeNameByCell map[string]string // cache of validated node names, keyed by cell text
-	pendingRows    []Row             // unreturned rows of the current line; only a file with a column per node has several
+	format            fileFormat // the file's format, with the layout of the most recent header
+	firstHeaderOfFile firstHeaderInfo
+	decodedText       *textReader
+	splitter          *rowSplitter
+	jsonReader        *jsonCellReader // extracts the cells from JSON lines; nil for other formats
+	filter            *rowFilter
+	labeller          *rowLabeller
+	nodeNameByCell    map[string]string // cache of validated node names, keyed by cell text
+	// rows of the current line that Read has yet to return; a line yields several rows if the file
+	// has one column per node
+	pendingRows []Row
 
-	headerErr          error  // why the rows below the latest header are rejected, or nil
-	isAfterHeader      bool   // whether the previous line was a header
-	lastRejectedHeader string // header that applied to the last rejected row
-	unknownUnits       []string
+	// error with which all rows are rejected while the latest header is unusable; otherwise nil
+	headerErr     error
+	isAfterHeader bool // whether the previous line was a header
+	// text of the header above the last rejected row, to detect when RejectedRow.Header must be set
+	headerOfLastRejectedRow string
+	unknownUnits            []string
 }
 
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
 // written to progress.
 func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
-	r := &Reader{format: f.format, firstHeader: newFirstHeaderInfo(f.format.columnLayout), lastRejectedHeader: f.format.headerText, nodeNameByCell: map[string]string{}}
+	r := &Reader{format: f.format, firstHeaderOfFile: newFirstHeaderInfo(f.format.columnLayout), headerOfLastRejectedRow: f.format.headerText, nodeNameByCell: map[string]string{}}
 	r.format.timeParser.seenFormats = slices.Clone(f.format.timeParser.seenFormats)
 	if r.filter, r.labeller, err = r.format.newRowProcessors(); err != nil {
 		return nil, err
@@ -60,7 +64,7 @@ func (r *Reader) usedColumns() []int {
 	for _, c := range r.filter.conditions {
 		used = append(used, c.columnIndex)
 	}
-	for _, column := range r.filter.measurementColumns {
+	for _, column := range r.filter.quantityNameColumns {
 		used = append(used, column.columnIndex)
 	}
 	for _, c := range r.labeller.columns {
@@ -74,7 +78,7 @@ func (r *Reader) Close() error { return r.decodedText.Close() }
 
 // Unterminated reports whether the row that Read last returned had no line ending. Such a row may
 // be incomplete, because another program may still have been writing it.
-func (r *Reader) Unterminated() bool { return r.splitter.isUnterminated }
+func (r *Reader) Unterminated() bool { return r.splitter.rowLacksLineEnding }
 
 // Read returns the next row, or io.EOF after the last one. For an invalid row the error is a
 // *RejectedRow, and reading can continue. For a row with two interpretations it is an
@@ -84,17 +88,17 @@ func (r *Reader) Read() (Row, error) {
 	if err == nil {
 		return row, nil
 	}
-	if rejected, ok := errors.AsType[*RejectedRow](err); ok && r.lastRejectedHeader != r.format.headerText && r.headerErr == nil {
-		rejected.Header, r.lastRejectedHeader = r.format.headerText, r.format.headerText
+	if rejected, ok := errors.AsType[*RejectedRow](err); ok && r.headerOfLastRejectedRow != r.format.headerText && r.headerErr == nil {
+		rejected.Header, r.headerOfLastRejectedRow = r.format.headerText, r.format.headerText
 	}
-	if mixed, ok := errors.AsType[*mixedMeasurementsError](err); ok {
+	if mixed, ok := errors.AsType[*mixedQuantitiesError](err); ok {
 		line := r.splitter.lineNumber
-		for range kindSampleRows { // read on, so that the error can list more than the first two measurements
-			if _, err := r.readRow(); err != nil && !isRejectedRow(err) && !errors.As(err, new(*mixedMeasurementsError)) {
+		for range kindSampleRows { // read on, so that the error can list more than the first two quantities
+			if _, err := r.readRow(); err != nil && !isRejectedRow(err) && !errors.As(err, new(*mixedQuantitiesError)) {
 				break
 			}
 		}
-		return Row{}, &AmbiguousError{line, r.filter.mixedMeasurementsMessage(mixed)}
+		return Row{}, &AmbiguousError{line, r.filter.mixedQuantitiesMessage(mixed)}
 	}
 	return Row{}, err
 }
@@ -102,14 +106,14 @@ func (r *Reader) Read() (Row, error) {
 func (r *Reader) readRow() (Row, error) {
 	for len(r.pendingRows) == 0 {
 		err := r.splitter.readRow()
-		if err != nil && !isRejectedRow(err) && !isAmbiguous(err) {
+		if err != nil && !isRejectedRow(err) && !isAmbiguousFormatError(err) {
 			if !errors.Is(err, io.EOF) {
 				err = fmt.Errorf("line %d: %w", r.splitter.consumedLineCount+1, err)
 			}
 			return Row{}, err
 		}
-		if r.splitter.lineNumber < r.format.firstDataLine && !isAmbiguous(err) {
-			if slices.Contains(r.format.dataLinesAboveHeader, r.splitter.lineNumber) {
+		if r.splitter.lineNumber < r.format.firstDataLine && !isAmbiguousFormatError(err) {
+			if slices.Contains(r.format.lineNumbersOfDataAboveHeader, r.splitter.lineNumber) {
 				return Row{}, r.splitter.rejectRow(errors.New("row looks like data, but comes before the header or the first valid row"))
 			}
 			continue
@@ -125,8 +129,8 @@ func (r *Reader) readRow() (Row, error) {
 				continue
 			}
 			if r.format.isAwaitingUnitsRow {
-				if err := r.format.applyLaterHeaderZoneAndUnits(&r.firstHeader); err != nil {
-					r.headerErr = fmt.Errorf("row is below a later header that cannot be used: %s", err.Error())
+				if err := r.format.applyZoneAndUnitsOfMidFileHeader(&r.firstHeaderOfFile); err != nil {
+					r.headerErr = fmt.Errorf("row is below a header in the middle of the file that cannot be used: %s", err.Error())
 				}
 			}
 		}
@@ -151,18 +155,18 @@ var tableFooterPattern = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows?
 // classifyLineError returns the error to report for a line that failed to parse. It returns nil if
 // the line is not data: a header, a comment, a footer or a filtered row.
 func (r *Reader) classifyLineError(err error) error {
-	if errors.As(err, new(*mixedMeasurementsError)) {
+	if errors.As(err, new(*mixedQuantitiesError)) {
 		return err
 	}
 	if errors.Is(err, errTooManyLabelSets) {
 		return fmt.Errorf("line %d: %w", r.splitter.lineNumber, err)
 	}
-	if headerErr := r.tryLaterHeader(); headerErr == nil {
+	if headerErr := r.tryParseMidFileHeader(); headerErr == nil {
 		return nil
 	} else if !errors.Is(headerErr, errNotHeader) {
 		return r.splitter.rejectRow(headerErr)
 	}
-	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooterPattern.MatchString(r.splitter.text) || r.jsonReader != nil && isK6Declaration(r.splitter.text) {
+	if errors.Is(err, errFilteredInvalid) || r.isCommentLine() || tableFooterPattern.MatchString(r.splitter.text) || r.jsonReader != nil && isK6MetricDeclarationLine(r.splitter.text) {
 		return nil
 	}
 	if ambiguous, ok := errors.AsType[*AmbiguousError](err); ok {
@@ -195,7 +199,7 @@ func (r *Reader) currentCells() ([]string, error) {
 		}
 	}
 	if n := len(r.splitter.cells); n > f.fieldCount {
-		if number := f.findSplitNumber(cells); number != "" {
+		if number := f.findNumberSplitAtComma(cells); number != "" {
 			return nil, fmt.Errorf("row has %d fields, the header has %d: if %.40q is one number, put it in quotes; if it is two, use --delimiter comma", n, f.fieldCount, number)
 		}
 	}
@@ -206,7 +210,8 @@ func (r *Reader) currentCells() ([]string, error) {
 // is not rejected, but must still be checked for being a header.
 var errFilteredInvalid = errors.New("row is invalid and excluded by --where")
 
-// parseRow parses the current line. For a wide file it stores one row per node in r.pendingRows.
+// parseRow parses the current line. If the file has one column per node, it stores a row for each
+// node in r.pendingRows.
 func (r *Reader) parseRow() (row Row, err error) {
 	f := &r.format
 	switch {
@@ -236,14 +241,14 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if !r.filter.matchAndRecord(cells) {
 		return row, errFiltered
 	}
-	if err := r.filter.checkMeasurement(cells); err != nil {
+	if err := r.filter.checkRowMeasuresSameQuantity(cells); err != nil {
 		return row, err
 	}
 	if row.Metric, err = r.labeller.metricForRow(cells); err != nil {
 		return row, err
 	}
 	if f.nodeByColumn != nil {
-		return row, r.parseWideRow(row, cells)
+		return row, r.parseRowWithColumnPerNode(row, cells)
 	}
 	if row.Node, err = r.parseNode(cells); err != nil {
 		return row, err
@@ -273,9 +278,9 @@ func (r *Reader) parseNode(cells []string) (string, error) {
 		if gjson.Get(cell, "name").Exists() {
 			key = "name"
 		}
-		return "", fmt.Errorf("node %.40q is an object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnNameOrNumber(f.columnNames, f.nodeColumn)+"."+key))
+		return "", fmt.Errorf("node %.40q is a JSON object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnNameOrNumber(f.columnNames, f.nodeColumn)+"."+key))
 	}
-	if r.splitter.hasLiteralQuotes && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
+	if r.splitter.readsQuotesAsPlainText && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
 		return "", fmt.Errorf("node %.40q has a stray quote", cell)
 	}
 	return r.cachedNodeName(cell)
@@ -298,10 +303,10 @@ func (r *Reader) cachedNodeName(cell string) (string, error) {
 	return node, err
 }
 
-// findSplitNumber looks for a number that was split at its own comma, in a row that had too many
-// cells. It returns the rejoined number, or "". Such a row would otherwise be accepted if its last
-// column is empty, and its value would be misread.
-func (f *fileFormat) findSplitNumber(cells []string) string {
+// findNumberSplitAtComma looks for a number that was split at its own comma, in a row that had too
+// many cells. It returns the rejoined number, or "". Such a row would otherwise be accepted if its
+// last column is empty, and its value would be misread.
+func (f *fileFormat) findNumberSplitAtComma(cells []string) string {
 	if f.delimiter != ',' || f.options.Delimiter != "" {
 		return ""
 	}
@@ -310,7 +315,7 @@ func (f *fileFormat) findSplitNumber(cells []string) string {
 		if i == f.timeColumn || i == f.nodeColumn || !commaNumberPattern.MatchString(both) {
 			continue
 		}
-		// the digits after the comma may be so many that they look like a Unix time
+		// The part after the comma is a number. With many digits, it is classified as a Unix time.
 		if k := classifyCell(cells[i+1]); k == kindNumber || k == kindUnixTime && i+1 != f.timeColumn {
 			return both
 		}
@@ -322,9 +327,9 @@ func (f *fileFormat) findSplitNumber(cells []string) string {
 // separator.
 var commaNumberPattern = regexp.MustCompile(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
 
-// parseWideRow queues one row for each non-empty value cell. One invalid cell rejects the whole
-// line, so that the corrected line can be loaded again without duplicating values.
-func (r *Reader) parseWideRow(row Row, cells []string) (err error) {
+// parseRowWithColumnPerNode queues one row for each non-empty value cell. One invalid cell rejects
+// the whole line, so that the corrected line can be loaded again without duplicating values.
+func (r *Reader) parseRowWithColumnPerNode(row Row, cells []string) (err error) {
 	r.pendingRows = r.pendingRows[:0]
 	for i, node := range r.format.nodeByColumn {
 		cell := normaliseCell(cells[i])

@@ -23,27 +23,27 @@ import (
 // The format cannot be detected from the rejected rows alone: rows that were rejected for using
 // another unit or decimal mark would all agree on the wrong unit or mark. The second note is a URL
 // query, which has no delimiter or quote that a spreadsheet could change. Its keys are flag names,
-// and the further keys that rejectedFileNotes.decode reads. Files from older releases have only the
-// first note.
+// and the further keys that originalFileFormat.decode reads. Files from older releases have only
+// the first note.
 const (
 	unitNotePrefix = "#unit="
 	readNotePrefix = "#read="
 	noUnit         = "none"
 )
 
-// rejectedFileNotes holds the decoded comment lines at the top of a file of rejected rows. They
+// originalFileFormat holds the decoded comment lines at the top of a file of rejected rows. They
 // record how the original file was parsed.
-type rejectedFileNotes struct {
-	cellUnit         string
-	delimiter        byte
-	fieldCount       int      // number of fields, if the original file had no header
-	accessLogColumns []string // column names, if the original file was an access log
-	unitColumn       int      // 1-based number of the unit column, or 0 if there is none
-	timeOffsetUnit   string
-	hasNoTimeColumn  bool
-	isWide           bool
-	nonNodeColumns   []int // if the original file had a column per node, the indexes of its other columns
-	flagValues       url.Values
+type originalFileFormat struct {
+	cellUnit            string
+	delimiter           byte
+	fieldCount          int      // number of fields, if the original file had no header
+	accessLogColumns    []string // column names, if the original file was an access log
+	unitColumn          int      // 1-based number of the unit column, or 0 if there is none
+	unitOfRelativeTimes string
+	hasNoTimeColumn     bool
+	hasColumnPerNode    bool
+	nonNodeColumns      []int // if the original file had a column per node, the indexes of its other columns
+	flagValues          url.Values
 }
 
 // RejectedFileHeader returns the first lines for a file of rows rejected from f: comment lines that
@@ -51,7 +51,7 @@ type rejectedFileNotes struct {
 func (f *File) RejectedFileHeader() string {
 	top := unitNotePrefix + cmp.Or(f.format.numberParser.cellUnit, noUnit) + "\n"
 	if !f.format.hasSketches {
-		top += readNotePrefix + f.format.encodeRejectedFileNotes() + "\n"
+		top += readNotePrefix + f.format.encodeOriginalFormatComments() + "\n"
 	}
 	if f.format.headerText != "" {
 		top += f.format.headerText + "\n"
@@ -60,9 +60,9 @@ func (f *File) RejectedFileHeader() string {
 }
 
 // HasRejectedRows reports whether the file holds rows that an earlier load rejected.
-func (f *File) HasRejectedRows() bool { return f.format.rejectedNotes != nil }
+func (f *File) HasRejectedRows() bool { return f.format.formatOfOriginalFile != nil }
 
-func (f *fileFormat) encodeRejectedFileNotes() string {
+func (f *fileFormat) encodeOriginalFormatComments() string {
 	o := &f.options
 	v := url.Values{"where": o.Where, "label-column": o.LabelColumns, "log": f.accessLogColumns}
 	set := func(key, value string) {
@@ -73,7 +73,7 @@ func (f *fileFormat) encodeRejectedFileNotes() string {
 	set("delimiter", strconv.Itoa(int(f.delimiter)))
 	set("decimal", f.numberParser.decimalMark)
 	set("time-format", f.timeParser.format)
-	set("offset-unit", f.timeParser.offsetUnit.symbol)
+	set("offset-unit", f.timeParser.unitOfRelativeTimes.symbol)
 	set("quotes", o.Quotes)
 	set("unit", o.Unit)
 	set("node", o.Node)
@@ -107,15 +107,15 @@ func (f *fileFormat) encodeRejectedFileNotes() string {
 	return v.Encode()
 }
 
-// cutRejectedFileNotes decodes the comment lines that record the original format at the top of a
-// file of rejected rows. It returns nil if the sample has no such lines. It also returns the sample
-// with those lines emptied, which preserves line numbers.
-func cutRejectedFileNotes(sample []byte) (_ *rejectedFileNotes, rest []byte, err error) {
+// cutOriginalFormatComments decodes the comment lines that record the original format at the top of
+// a file of rejected rows. It returns nil if the sample has no such lines. It also returns the
+// sample with those lines emptied, which preserves line numbers.
+func cutOriginalFormatComments(sample []byte) (_ *originalFileFormat, rest []byte, err error) {
 	unit, rest, ok := cutPrefixedLine(sample, unitNotePrefix)
 	if !ok {
 		return nil, sample, nil
 	}
-	n := &rejectedFileNotes{}
+	n := &originalFileFormat{}
 	if unit != noUnit {
 		n.cellUnit = unit
 	}
@@ -125,7 +125,7 @@ func cutRejectedFileNotes(sample []byte) (_ *rejectedFileNotes, rest []byte, err
 		return n, rest, nil
 	}
 	if err := n.decode(query); err != nil {
-		return nil, nil, fmt.Errorf("line 2: the format note %s is corrupt: remove the line, and give the flags of the original load: %.200w", readNotePrefix, err)
+		return nil, nil, fmt.Errorf("line 2: the comment %s, which records the file's format, is corrupt: remove the line, and give the flags of the original load: %.200w", readNotePrefix, err)
 	}
 	return n, slices.Concat(rest[:len(rest)-len(second)], after), nil
 }
@@ -143,7 +143,7 @@ func cutPrefixedLine(text []byte, prefix string) (note string, rest []byte, ok b
 	return strings.TrimRight(string(text[len(prefix):end]), ",;|\t "), text[end:], true
 }
 
-func (n *rejectedFileNotes) decode(query string) (err error) {
+func (n *originalFileFormat) decode(query string) (err error) {
 	if n.flagValues, err = url.ParseQuery(query); err != nil {
 		return err
 	}
@@ -156,24 +156,27 @@ func (n *rejectedFileNotes) decode(query string) (err error) {
 	}
 	v := n.flagValues
 	n.delimiter, n.fieldCount = byte(number(v.Get("delimiter"), 127)), number(v.Get("fields"), maxColumns)
-	n.accessLogColumns, n.timeOffsetUnit, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
-	n.hasNoTimeColumn, n.isWide = !v.Has("time-column"), !v.Has("value-column")
+	n.accessLogColumns, n.unitOfRelativeTimes, n.unitColumn = v["log"], v.Get("offset-unit"), number(v.Get("unit-column"), maxColumns)
+	n.hasNoTimeColumn, n.hasColumnPerNode = !v.Has("time-column"), !v.Has("value-column")
 	for _, text := range v["skip"] {
 		n.nonNodeColumns = append(n.nonNodeColumns, number(text, maxColumns))
 	}
 	return err
 }
 
-// applyToOptions fills in the options that no flag has set. The recorded --at time always wins,
-// because a relative time such as "now" would have changed. sameDelimiter is false if a spreadsheet
-// saved the file with another delimiter. The spreadsheet may then also have rewritten numbers and
-// dates, so their recorded formats are ignored.
-func (n *rejectedFileNotes) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
+// applyToOptions fills in the options that no flag has set, from the format of the file whose rows
+// were rejected. The recorded --at time even overrides the flag, because a relative time such as
+// "now" has changed since.
+//
+// sameDelimiter is false if a spreadsheet has saved the rejected rows with another delimiter. The
+// spreadsheet may then also have rewritten numbers and dates, so their recorded formats are
+// ignored.
+func (n *originalFileFormat) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
 	v := n.flagValues
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {
 		*option = cmp.Or(*option, v.Get(key))
 	}
-	if o.Wide = o.Wide || n.isWide && o.ValueColumn == ""; !o.Wide {
+	if o.Wide = o.Wide || n.hasColumnPerNode && o.ValueColumn == ""; !o.Wide {
 		o.NodeColumn, o.ValueColumn = cmp.Or(o.NodeColumn, v.Get("node-column")), cmp.Or(o.ValueColumn, v.Get("value-column"))
 	}
 	if sameDelimiter {
@@ -196,7 +199,7 @@ func (n *rejectedFileNotes) applyToOptions(o Options, sameDelimiter bool) (_ Opt
 		o.At = time.Unix(at, 0)
 	}
 	if err = cmp.Or(err, o.Check()); err != nil {
-		return o, fmt.Errorf("line 2: the format note %s is corrupt: %.200w", readNotePrefix, err)
+		return o, fmt.Errorf("line 2: the comment %s, which records the file's format, is corrupt: %.200w", readNotePrefix, err)
 	}
 	return o, nil
 }

@@ -82,8 +82,8 @@ func (s *fileSource) Size() int64 { return s.sizeBytes }
 // textReader reads the content of a file, decompressed and converted to UTF-8.
 type textReader struct {
 	io.Reader
-	closeFuncs       []func() error
-	usedEncodingFlag bool // --encoding was applied; false if the first bytes of the file determined the encoding
+	closeFuncs              []func() error
+	decodedWithEncodingFlag bool // --encoding was applied; false if the first bytes of the file determined the encoding
 }
 
 func (t *textReader) Close() error {
@@ -186,7 +186,7 @@ func (t *textReader) decode(in io.Reader, name, encoding string) error {
 		if err != nil {
 			return err
 		}
-		t.Reader, t.usedEncodingFlag = transform.NewReader(b, e.NewDecoder()), true
+		t.Reader, t.decodedWithEncodingFlag = transform.NewReader(b, e.NewDecoder()), true
 	}
 	return nil
 }

@@ -46,9 +46,11 @@ type rowSplitter struct {
 	text       string // text of the current row
 	cells      []string
 
-	hasLiteralQuotes    bool // quotes in the current row were read as literal text
-	isUnterminated      bool // the current row has no line ending
-	firstStrayQuoteLine int  // first line whose opening quote would have enclosed other data rows in one cell, or 0
+	readsQuotesAsPlainText bool // quotes in the current row were read as literal text
+	rowLacksLineEnding     bool // the current row has no line ending
+	// first line in which a quote was read as plain text, because a quoted cell would have
+	// swallowed the rows below; 0 if there is none
+	firstStrayQuoteLine int
 }
 
 func newRowSplitter(in io.Reader, d dialect) *rowSplitter {
@@ -111,7 +113,7 @@ func (r *rowSplitter) findLineEnd(i int) (end, width int) {
 func (r *rowSplitter) consume(n, width int) {
 	r.isAfterCR = width == 1 && r.buf[r.unreadOffset+n] == '\r'
 	r.unreadOffset += n + width
-	r.isUnterminated = width == 0
+	r.rowLacksLineEnding = width == 0
 	if width > 0 {
 		r.consumedLineCount++
 	}
@@ -138,11 +140,11 @@ func (r *rowSplitter) readRow() error {
 		return r.readErr // a read error truncated the row
 	}
 	line := string(r.buf[r.unreadOffset : r.unreadOffset+end])
-	r.text, r.hasLiteralQuotes = line, false
+	r.text, r.readsQuotesAsPlainText = line, false
 	err := r.splitCells()
 	if errors.Is(err, errOpenQuote) {
 		if last, lastWidth := r.extendMultilineRow(end); last >= 0 {
-			if r.quoteMode == quotesCSV || !r.quotedCellContainsRow(line, r.text[end:]) {
+			if r.quoteMode == quotesCSV || !r.quotedTextLooksLikeDataRows(line, r.text[end:]) {
 				r.consumedLineCount += countLineEndings(r.text[end:])
 				r.consume(last, lastWidth)
 				return nil
@@ -156,20 +158,20 @@ func (r *rowSplitter) readRow() error {
 	if err == nil || r.splitIgnoringQuotes() {
 		return nil
 	}
-	if isAmbiguous(err) {
+	if isAmbiguousFormatError(err) {
 		return err
 	}
 	return r.rejectRow(err)
 }
 
-// extendMultilineRow continues a row whose first line ends at offset end inside a quoted cell. It
-// returns the end of the row's last line, or -1 if the row is invalid. It may stop early if the
-// quoted cell contains something that looks like another row.
+// extendMultilineRow finds the end of a row that has a line break inside a quoted cell. end is the
+// offset at which the row's first line ends. It returns the end of the row's last line, or -1 if
+// the row is invalid. It may stop early if the quoted text looks like further rows of data.
 func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 	first := string(r.buf[r.unreadOffset : r.unreadOffset+end])
 	for range maxMultilineCells {
 		previous := end
-		if end, width = r.findClosingQuoteLine(end); end < 0 {
+		if end, width = r.endOfLineWithClosingQuote(end); end < 0 {
 			break
 		}
 		// Split only the added lines, as the continuation of a quoted cell. Splitting the whole row
@@ -177,7 +179,7 @@ func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 		added := string(r.buf[r.unreadOffset+previous : r.unreadOffset+end])
 		r.text = string(r.delimiter) + `"` + added
 		err := r.splitCells()
-		if errors.Is(err, errOpenQuote) && !(r.mayLackQuoting() && r.quotedCellContainsRow(first, added)) {
+		if errors.Is(err, errOpenQuote) && !(r.mayHaveQuotesAsPlainText() && r.quotedTextLooksLikeDataRows(first, added)) {
 			continue
 		}
 		if errors.Is(err, errTextAfterQuote) {
@@ -192,11 +194,14 @@ func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 	return -1, 0
 }
 
-// quotedCellContainsRow reports whether any line of rest, the continuation of a quoted cell, looks
-// like a data row. first is the line on which the cell begins. If first has a time, a data row
-// needs a time too, and either the header's field count or a number in a column in which first has
-// a number. If first has no time, a data row needs both the field count and such a number.
-func (r *rowSplitter) quotedCellContainsRow(first, rest string) bool {
+// quotedTextLooksLikeDataRows reports whether a multi-line quoted cell seems to have swallowed data
+// rows, because its opening quote was a stray. first is the line on which the cell begins, and rest
+// holds the following lines.
+//
+// A line of rest has two possible signs of being a data row: it has as many fields as the header,
+// or it has a number in the same column as first. If both lines have a time, one sign is enough. If
+// first has no time, both signs are needed.
+func (r *rowSplitter) quotedTextLooksLikeDataRows(first, rest string) bool {
 	firstCells := r.splitLeniently(first)
 	for line := range strings.FieldsFuncSeq(rest, func(c rune) bool { return c == '\n' || c == '\r' }) {
 		cells := r.splitLeniently(line)
@@ -231,19 +236,19 @@ func (r *rowSplitter) splitLeniently(line string) (cells []string) {
 	}
 }
 
-// mayLackQuoting reports whether quotes may be literal text. Databases write tab- and
+// mayHaveQuotesAsPlainText reports whether quotes may be literal text. Databases write tab- and
 // pipe-separated output without quoting.
-func (d *dialect) mayLackQuoting() bool {
+func (d *dialect) mayHaveQuotesAsPlainText() bool {
 	return d.quoteMode != quotesCSV && (d.delimiter == '\t' || d.delimiter == '|')
 }
 
 // splitIgnoringQuotes splits the current row again with quotes as literal text, if the dialect
 // allows that. It reports whether it succeeded.
 func (r *rowSplitter) splitIgnoringQuotes() bool {
-	if !r.mayLackQuoting() || strings.ContainsAny(r.text, "\r\n") {
+	if !r.mayHaveQuotesAsPlainText() || strings.ContainsAny(r.text, "\r\n") {
 		return false
 	}
-	r.hasLiteralQuotes = true
+	r.readsQuotesAsPlainText = true
 	return r.splitCells() == nil
 }
 
@@ -267,9 +272,9 @@ func (r *rowSplitter) skipLongLine() error {
 	return r.rejectRow(fmt.Errorf("row is longer than %d bytes", maxRowBytes))
 }
 
-// findClosingQuoteLine finds the quote that closes the cell that is open at offset i. It returns
-// the end of that quote's line, or -1.
-func (r *rowSplitter) findClosingQuoteLine(i int) (end, width int) {
+// endOfLineWithClosingQuote finds the quote that closes the cell that is open at offset i. It
+// returns the end of that quote's line, or -1.
+func (r *rowSplitter) endOfLineWithClosingQuote(i int) (end, width int) {
 	for {
 		n := bytes.IndexByte(r.buf[r.unreadOffset+i:r.end], '"')
 		if n < 0 {
@@ -315,7 +320,7 @@ func (r *rowSplitter) splitCells() error {
 		r.cells = append(r.cells, strings.Fields(rest)...)
 		return nil
 	}
-	if r.hasLiteralQuotes || r.quoteMode == quotesNone || strings.IndexByte(rest, '"') < 0 {
+	if r.readsQuotesAsPlainText || r.quoteMode == quotesNone || strings.IndexByte(rest, '"') < 0 {
 		for {
 			i := strings.IndexByte(rest, r.delimiter)
 			if i < 0 {
@@ -339,7 +344,8 @@ func (r *rowSplitter) splitCells() error {
 	}
 }
 
-// splitSingleCellRow splits a row that a spreadsheet saved as one quoted cell.
+// splitSingleCellRow handles a row that consists of one quoted cell with delimiters inside, as a
+// spreadsheet saves it after using the wrong delimiter. It splits that cell into the real cells.
 func (r *rowSplitter) splitSingleCellRow() error {
 	if len(r.cells) > 1 || strings.IndexByte(r.cells[0], r.delimiter) < 0 {
 		return nil

@@ -25,18 +25,21 @@ var timeFormatDescriptions = map[string]string{
 // unitsPerSecond maps each unit of Unix time to the number of such units in a second.
 var unitsPerSecond = map[string]int64{"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}
 
-// timeParser parses the cells of the time column.
+// timeParser converts the text in a file's time column to Unix seconds.
 type timeParser struct {
-	format              string // value of --time-format, or "dmy" or "mdy" if inferred from the sample
-	loc                 *time.Location
-	hasUnambiguousTimes bool // other rows have unambiguous times, so an ambiguous time rejects only its row
+	format string // value of --time-format, or "dmy" or "mdy" if inferred from the sample
+	loc    *time.Location
+	// the sample has times that can be read in only one way, so a doubtful time rejects its row
+	// instead of the whole file
+	sampleHasUnambiguousTime bool
 
-	unknownZoneErr error          // error to return if the header states a time zone that could not be resolved
+	// set if the header states an unknown time zone; returned for each time that needs that zone
+	unknownZoneErr error
 	lastCellZone   *time.Location // cache of the last time zone that a cell named
 
-	offsetOrigin time.Time // time given by --at
-	offsetUnit   unit      // unit of the times if they are offsets from --at; otherwise zero
-	headerUnit   unit      // unit stated in the name of the time column
+	originOfRelativeTimes time.Time // time given by --at
+	unitOfRelativeTimes   unit      // unit of the times if they are offsets from --at; otherwise zero
+	headerUnit            unit      // unit stated in the name of the time column
 
 	seenFormats         []string // formats of the times parsed so far
 	sawTimeWithoutZone  bool     // at least one time had no zone
@@ -57,8 +60,8 @@ func (p *timeParser) parseTime(s string) (int64, error) {
 }
 
 func (p *timeParser) parseAnyFormat(s string) (int64, error) {
-	if p.offsetUnit.dimension == dimensionDuration {
-		return p.parseOffset(s)
+	if p.unitOfRelativeTimes.dimension == dimensionDuration {
+		return p.parseRelativeTime(s)
 	}
 	n, ok := parseDecimal(s)
 	if !ok {
@@ -66,8 +69,8 @@ func (p *timeParser) parseAnyFormat(s string) (int64, error) {
 		if err != nil && classifyCell(s) == kindNumber {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
 		}
-		if _, relative := parseElapsed(s); relative && !p.hasUnambiguousTimes {
-			return 0, ambiguousErrorf("time %.40q has no date: give the start time for such offsets with --at TIME", s)
+		if _, relative := parseElapsed(s); relative && !p.sampleHasUnambiguousTime {
+			return 0, ambiguousFormatErrorf("time %.40q has no date: give the start time for such offsets with --at TIME", s)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("time %.40q: %w", s, err)
@@ -94,8 +97,8 @@ func (p *timeParser) parseAnyFormat(s string) (int64, error) {
 			return 0, err
 		}
 		format = inferUnixUnit(n.integerPart)
-		if u := p.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !p.hasUnambiguousTimes {
-			return 0, ambiguousErrorf("time %.40s is in %s, and too small for Unix time: give the start time for such offsets with --at TIME", s, u.symbol)
+		if u := p.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !p.sampleHasUnambiguousTime {
+			return 0, ambiguousFormatErrorf("time %.40s is in %s, and too small for Unix time: give the start time for such offsets with --at TIME", s, u.symbol)
 		}
 	}
 	p.recordFormat(format)
@@ -126,11 +129,11 @@ func inferUnixUnit(n int64) string {
 // further evidence.
 const minPlausibleUnixTime = 5e8
 
-// parseOffset parses a cell as an offset from --at, and returns Unix seconds.
-func (p *timeParser) parseOffset(s string) (int64, error) {
-	u := p.offsetUnit
+// parseRelativeTime parses a cell as an offset from --at, and returns Unix seconds.
+func (p *timeParser) parseRelativeTime(s string) (int64, error) {
+	u := p.unitOfRelativeTimes
 	n, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
-	seconds := n * float64(u.secondsFactor) / math.Pow10(-u.decimalExponent)
+	seconds := n * float64(u.secondsMantissa) / math.Pow10(-u.decimalExponent)
 	if err != nil {
 		var ok bool
 		if seconds, ok = parseElapsed(s); !ok {
@@ -140,7 +143,7 @@ func (p *timeParser) parseOffset(s string) (int64, error) {
 	if !(math.Abs(seconds) < maxOffsetSeconds) {
 		return 0, fmt.Errorf("time %.40q is more than three years from --at", s)
 	}
-	return p.offsetOrigin.Unix() + int64(math.Floor(seconds)), nil
+	return p.originOfRelativeTimes.Unix() + int64(math.Floor(seconds)), nil
 }
 
 // parseElapsed returns the length of a duration in seconds. For a time of day with AM or PM, it
@@ -165,16 +168,16 @@ const maxSpreadsheetDay = 2_958_465
 
 // checkUnixTimeUnambiguous rejects a Unix time that could also be a spreadsheet day number or a date
 // without separators.
-func (p *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) error {
-	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && p.hasUnambiguousTimes {
-		return fmt.Errorf("time %.40s is too small, it could be a day of a spreadsheet: see --time-format", s)
+func (p *timeParser) checkUnixTimeUnambiguous(s string, n integerPartOfNumber) error {
+	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && p.sampleHasUnambiguousTime {
+		return fmt.Errorf("time %.40s is too small for a Unix time, and could be a spreadsheet's day number: see --time-format", s)
 	}
 	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay {
 		days, err := p.parseSpreadsheetDay(s)
 		if err != nil {
 			return err
 		}
-		return ambiguousErrorf("time %.40s could be an offset from the start of a run (use --at TIME --time-format s, ms, us or ns), "+
+		return ambiguousFormatErrorf("time %.40s could be an offset from the start of a run (use --at TIME --time-format s, ms, us or ns), "+
 			"a day of a spreadsheet (%s: --time-format excel) or unix seconds (%s: --time-format s)",
 			s, time.Unix(days, 0).In(p.loc).Format("2006-01-02 15:04"), time.Unix(n.integerPart, 0).UTC().Format("2006-01-02 15:04 UTC"))
 	}
@@ -183,7 +186,7 @@ func (p *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) erro
 	}
 	if d, ok := parseCompactDate(s, "ymd"); ok && d.year() >= 1900 && d.year() < 2100 {
 		unit := inferUnixUnit(n.integerPart)
-		return ambiguousErrorf("time %s could be a date (%04d-%02d-%02d) or %s (%s): use --time-format ymd or %s",
+		return ambiguousFormatErrorf("time %s could be a date (%04d-%02d-%02d) or %s (%s): use --time-format ymd or %s",
 			s, d.dateNumbers[0], d.dateNumbers[1], d.dateNumbers[2], timeFormatDescriptions[unit], time.Unix(n.toSeconds(unitsPerSecond[unit]), 0).UTC().Format("2006-01-02 15:04 UTC"), unit)
 	}
 	return nil
@@ -200,16 +203,16 @@ func (p *timeParser) parseSpreadsheetDay(s string) (int64, error) {
 	return time.Date(1899, 12, 30+int(whole), 0, 0, seconds, 0, p.loc).Unix(), nil
 }
 
-// truncatedDecimal is the integer part of a decimal number, with its sign and whether it had a
-// fraction.
-type truncatedDecimal struct {
+// integerPartOfNumber is a decimal number without its fraction. It records the sign, and whether a
+// fraction was dropped.
+type integerPartOfNumber struct {
 	integerPart int64
 	isNegative  bool
 	hasFraction bool // the digits after the decimal mark are not all zero
 }
 
 // parseDecimal parses an integer that is optionally followed by a point or comma and a fraction.
-func parseDecimal(s string) (d truncatedDecimal, ok bool) {
+func parseDecimal(s string) (d integerPartOfNumber, ok bool) {
 	digits := strings.TrimPrefix(s, "-")
 	d.isNegative = len(digits) < len(s)
 	i := 0
@@ -255,7 +258,7 @@ func expandExponent(s string) string {
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
 // toSeconds converts the number to whole seconds, rounding down.
-func (d truncatedDecimal) toSeconds(perSecond int64) int64 {
+func (d integerPartOfNumber) toSeconds(perSecond int64) int64 {
 	s := d.integerPart / perSecond
 	if d.isNegative && (d.hasFraction || d.integerPart%perSecond != 0) {
 		s--
@@ -264,16 +267,16 @@ func (d truncatedDecimal) toSeconds(perSecond int64) int64 {
 }
 
 func (p *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
-	order := d.inferOrder()
+	order := d.inferDayMonthYearOrder()
 	switch {
-	// the text determines the order, so --time-format is not needed
-	case order == "ymd", d.monthNameIndex >= 0 && order != "":
+	// the date itself shows the order of year, month and day, so ignore --time-format
+	case order == "ymd", d.positionOfMonthName >= 0 && order != "":
 	case len(p.format) == 3:
 		order = p.format
 	case order == "" && d.digitCounts[2] != 4:
-		return 0, ambiguousErrorf("time %.40q has a year of two digits: use --time-format ymd, dmy or mdy", s)
+		return 0, ambiguousFormatErrorf("time %.40q has a year of two digits: use --time-format ymd, dmy or mdy", s)
 	case order == "":
-		return 0, ambiguousErrorf("time %.40q could be %s or %s: use --time-format dmy or mdy", s, d.formatInOrder("dmy"), d.formatInOrder("mdy"))
+		return 0, ambiguousFormatErrorf("time %.40q could be %s or %s: use --time-format dmy or mdy", s, d.formatDateReadInOrder("dmy"), d.formatDateReadInOrder("mdy"))
 	}
 	t, err := d.toTime(order)
 	if err != nil {
@@ -290,9 +293,10 @@ func (p *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
 	return t.Unix() - int64(d.utcOffsetSeconds), nil
 }
 
-// resolveWallTime interprets the date and time of day of wall, which is given in UTC, as a local
-// time, and returns that instant. A zone abbreviation such as CET or CEST must be in effect at that
-// instant.
+// resolveWallTime returns the instant at which clocks in the file's time zone show a given date and
+// time. wall holds that date and time, as if they were in UTC. zone is the zone name or
+// abbreviation in the cell, if any. An abbreviation such as CET or CEST must be in effect at the
+// returned instant.
 func (p *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, error) {
 	loc := p.loc
 	if strings.Contains(zone, "/") {

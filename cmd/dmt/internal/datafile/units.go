@@ -24,12 +24,12 @@ const (
 	dimensionPercentage
 )
 
-// unit is a unit of measurement. A unit of duration equals secondsFactor × 10^decimalExponent
+// unit is a unit of measurement. A unit of duration equals secondsMantissa × 10^decimalExponent
 // seconds.
 type unit struct {
 	symbol          string // canonical spelling of the unit
 	dimension       unitDimension
-	secondsFactor   int64
+	secondsMantissa int64
 	decimalExponent int
 }
 
@@ -64,7 +64,7 @@ var unitBySpelling = func() map[string]unit {
 }()
 
 func lookupUnit(s string) unit {
-	if s == "H" || s == "D" { // upper-case H and D are not units; "3D" is not three days
+	if s == "H" || s == "D" { // upper-case H and D do not mean hours and days: "3D" is not three days
 		return unit{}
 	}
 	return unitBySpelling[strings.ToLower(s)]
@@ -72,12 +72,12 @@ func lookupUnit(s string) unit {
 
 func isUnit(s string) bool { return lookupUnit(s).dimension != noDimension }
 
-// isSizeOrShortTimeUnit reports whether s is a unit of size, a percent sign, or a time unit of at
-// most one second. Larger time units are excluded, because they are also common in columns such as
-// "age" or "window" that are not measurements.
-func isSizeOrShortTimeUnit(s string) bool {
+// isSizePercentOrAtMostSecondUnit reports whether s is a unit of size, a percent sign, or a time
+// unit of at most one second. Larger time units are excluded, because they are also common in
+// columns such as "age" or "window" that are not measurements.
+func isSizePercentOrAtMostSecondUnit(s string) bool {
 	u := lookupUnit(s)
-	return u.secondsFactor == 1 || u.dimension == dimensionSize || s == "%"
+	return u.secondsMantissa == 1 || u.dimension == dimensionSize || s == "%"
 }
 
 // unitSuffix returns the known unit that follows the number in s, as in "12 ms", or "".
@@ -92,11 +92,11 @@ func unitSuffix(s string) string {
 	return ""
 }
 
-// unitConversion converts a number between two units by multiplying it by fromFactor/toFactor ×
+// unitConversion converts a number between two units by multiplying it by numerator/denominator ×
 // 10^exponent. The zero value leaves numbers unchanged.
 type unitConversion struct {
-	fromFactor, toFactor int64
-	exponent             int
+	numerator, denominator int64
+	exponent               int
 }
 
 // findConversion returns the conversion between two units, and false if they are incompatible. A
@@ -109,7 +109,7 @@ func findConversion(from, to string) (unitConversion, bool) {
 	case a.dimension != dimensionDuration || b.dimension != dimensionDuration:
 		return unitConversion{}, false
 	}
-	return unitConversion{a.secondsFactor, b.secondsFactor, a.decimalExponent - b.decimalExponent}, true
+	return unitConversion{a.secondsMantissa, b.secondsMantissa, a.decimalExponent - b.decimalExponent}, true
 }
 
 // apply converts v in decimal arithmetic, because a float64 product would turn 0.07 s into
@@ -119,19 +119,20 @@ func (c unitConversion) apply(v sketch.Number) (sketch.Number, error) {
 		return v, nil
 	}
 	text := strconv.FormatFloat(v.Float64(), 'f', -1, 64) + "e" + strconv.Itoa(c.exponent)
-	if c.fromFactor == c.toFactor {
+	if c.numerator == c.denominator {
 		return sketch.ParseNumber(text)
 	}
 	exact, _ := new(big.Rat).SetString(text) // cannot fail: text was just formatted as a decimal number
-	f, _ := exact.Mul(exact, big.NewRat(c.fromFactor, c.toFactor)).Float64()
+	f, _ := exact.Mul(exact, big.NewRat(c.numerator, c.denominator)).Float64()
 	return sketch.Float(f)
 }
 
-// chooseTargetUnit chooses the unit in which values are ingested. It prefers the unit in the metric
-// name if the values can be converted to it, then the column's unit, then the unit of most cells.
+// chooseTargetUnit chooses the unit in which values are ingested. It uses the unit in the metric's
+// name, if the values can be converted to that unit. Otherwise it uses the unit of the value column
+// or, failing that, the unit that most cells state.
 func (p *numberParser) chooseTargetUnit(column, metric string) error {
 	if lookupUnit(p.cellUnit) == lookupUnit(column) {
-		p.cellUnit = "" // the header states the same unit, so numbers without a unit are valid too
+		p.cellUnit = "" // the header states the same unit as the cells, so a cell may omit its unit
 	}
 	p.targetUnit = cmp.Or(column, p.cellUnit)
 	wanted := unitInName(metric).knownUnit

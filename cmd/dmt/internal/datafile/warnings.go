@@ -11,9 +11,9 @@ import (
 // The list is complete only after all rows have been read.
 func (r *Reader) Warnings() []string {
 	f := r.format
-	f.columnLayout = r.firstHeader.columnLayout
+	f.columnLayout = r.firstHeaderOfFile.columnLayout
 	if !f.hasSketches {
-		for _, text := range r.filter.mixedMeasurementWarnings() {
+		for _, text := range r.filter.mixedQuantityWarnings() {
 			f.warnf("%s", text)
 		}
 		if line := r.splitter.firstStrayQuoteLine; line > 0 {
@@ -23,10 +23,12 @@ func (r *Reader) Warnings() []string {
 			f.warnf("the column of units has %s, which cannot be converted, so the numbers are ingested unchanged; see --where", quoteList(units))
 		}
 	}
-	if f.rejectedNotes != nil { // skip the warnings about flags, which were meant for the original file
+	// In a file of rejected rows, the options come from the original load, so do not warn that they
+	// have no effect.
+	if f.formatOfOriginalFile != nil {
 		return f.warnings
 	}
-	if f.options.Encoding != "" && !r.decodedText.usedEncodingFlag && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
+	if f.options.Encoding != "" && !r.decodedText.decodedWithEncodingFlag && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
 		f.warnf("--encoding has no effect: the file declares its encoding")
 	}
 	if f.options.Quotes != "" && (f.delimiter == 0 || f.accessLogColumns != nil) {
@@ -35,7 +37,7 @@ func (r *Reader) Warnings() []string {
 	f.warnAboutTimeFlags()
 	if !f.hasSketches {
 		f.warnAboutColumnFlags()
-		if f.options.Decimal != "" && !f.numberParser.sawPointOrComma {
+		if f.options.Decimal != "" && !f.numberParser.sawNumberWithPointOrComma {
 			f.warnf("--decimal has no effect: no value has a point or a comma")
 		}
 		for _, c := range r.labeller.columns {
@@ -64,25 +66,25 @@ func (f *fileFormat) warnAboutColumnFlags() {
 			f.warnf("%s has no effect with --wide: each column is a node", flag[0])
 		}
 	}
-	if i, _ := findUsualColumn(f.columnNames, "", nodeNames); i >= 0 { // an ambiguous match counts as no match
+	if i, _ := findColumnByWellKnownName(f.columnNames, "", nodeNames); i >= 0 { // an ambiguous match counts as no match
 		f.warnf("--wide ignores the nodes in %s: each other column is treated as a node", f.describeColumn(i))
 	}
 }
 
 func (f *fileFormat) warnAboutTimeFlags() {
 	o, t := &f.options, &f.timeParser
-	relative := !f.hasSketches && (f.timeColumn < 0 || t.offsetUnit.dimension == dimensionDuration)
+	relative := !f.hasSketches && (f.timeColumn < 0 || t.unitOfRelativeTimes.dimension == dimensionDuration)
 	if !relative && !f.hasSketches && t.seenFormats == nil {
-		return // no time was parsed, so the effect of the flags is unknown
+		return // no time was parsed, so it is unknown whether --at, --time-format and --tz have an effect
 	}
 	if !o.At.IsZero() && !relative {
 		f.warnf("--at has no effect: the rows have their own times in %s", f.describeColumn(f.timeColumn))
 	}
-	if o.TimeFormat != "" && !slices.Contains(t.seenFormats, o.TimeFormat) && t.offsetUnit.symbol != o.TimeFormat {
+	if o.TimeFormat != "" && !slices.Contains(t.seenFormats, o.TimeFormat) && t.unitOfRelativeTimes.symbol != o.TimeFormat {
 		f.warnf("--time-format %s has no effect: no time is written that way", o.TimeFormat)
 	}
 	switch stated := f.headerZone(); {
-	case o.Location == nil || relative: // no warning: --tz is unset, or still applies to the time given with --at
+	case o.Location == nil || relative: // do not warn: --tz is not set, or it has an effect on the time in --at
 	case !t.sawTimeWithoutZone && !t.sawZoneAbbreviation:
 		f.warnf("--tz has no effect: all times are Unix times or state their zone")
 	case o.Location != time.Local && isDifferentZone(stated, o.Location):

@@ -10,9 +10,9 @@ import (
 
 // A wide file has one column of values for each node.
 
-// isWide reports whether each numeric column is a node. Without --wide, the file must have no text
-// columns, and the column names must look like node names.
-func (g *columnGuesser) isWide() bool {
+// hasColumnPerNode reports whether each numeric column is a node. Without --wide, the file must
+// have no text columns, and the column names must look like node names.
+func (g *columnGuesser) hasColumnPerNode() bool {
 	if g.Wide {
 		return true
 	}
@@ -20,38 +20,38 @@ func (g *columnGuesser) isWide() bool {
 		return false
 	}
 	var names []string
-	for _, i := range g.unassignedColumns(false, func(i int) bool { return g.isNumberColumn(i) || g.columnKinds[i] == kindQuantity }) {
+	for _, i := range g.unassignedColumns(false, func(i int) bool { return g.isNumberColumn(i) || g.columnKinds[i] == kindNumberWithUnit }) {
 		names = append(names, g.header[i])
 	}
-	return looksLikeNodes(names) && (len(names) > 1 || nodeFromLabel(names[0]) != "")
+	return looksLikeNodes(names) && (len(names) > 1 || nodeFromLabelInColumnName(names[0]) != "")
 }
 
-// nonNodeColumns reports, for each column of a wide file, whether it is something other than a
-// node's values.
-func (g *columnGuesser) nonNodeColumns() []bool {
+// markColumnsThatAreNotNodes is for a file with one column per node. It returns true for each
+// column that does not hold a node's values, such as the time.
+func (g *columnGuesser) markColumnsThatAreNotNodes() []bool {
 	skip := make([]bool, len(g.header))
 	for i, name := range g.header {
 		skip[i] = g.isColumnAssigned(i) || g.columnKinds[i] == kindText || name == "" && g.columnKinds[i] == kindMissing
-		// Use the columns recorded for the original file, because the invalid cells of rejected
-		// rows can make a node's column look like text.
-		if g.rejectedNotes != nil && g.rejectedNotes.isWide {
-			skip[i] = g.isColumnAssigned(i) || slices.Contains(g.rejectedNotes.nonNodeColumns, i)
+		// In a file of rejected rows, use the node columns of the original file. Detection would
+		// fail, because invalid cells can make a node's column look like text.
+		if g.formatOfOriginalFile != nil && g.formatOfOriginalFile.hasColumnPerNode {
+			skip[i] = g.isColumnAssigned(i) || slices.Contains(g.formatOfOriginalFile.nonNodeColumns, i)
 		}
 	}
 	return skip
 }
 
 // looksLikeNodes reports whether the column names identify nodes. Either all are host names, or all
-// name the same measurement with a different node label, as in up{instance="web-1"}.
+// name the same quantity with a different node label, as in up{instance="web-1"}.
 func looksLikeNodes(names []string) bool {
 	labels, stems := map[string]bool{}, map[string]int{}
 	for _, name := range names {
-		labels[nodeFromLabel(name)] = true
+		labels[nodeFromLabelInColumnName(name)] = true
 		stems[strings.TrimRight(trimUnitSuffix(name), "0123456789")]++
 	}
 	if len(names) == 0 || !labels[""] {
 		return len(names) > 0 && len(labels) == len(names) &&
-			!slices.ContainsFunc(names, func(name string) bool { return measurementInName(name) != measurementInName(names[0]) })
+			!slices.ContainsFunc(names, func(name string) bool { return quantityInColumnName(name) != quantityInColumnName(names[0]) })
 	}
 	return !slices.ContainsFunc(names, func(name string) bool { return !isHostName(trimUnitSuffix(name), stems) })
 }
@@ -103,9 +103,10 @@ func trimUnitSuffix(name string) string {
 	return name
 }
 
-// setWideColumns assigns a node to each column that is not skipped. If every column name has a
-// distinct node label, the label's value is the node. Otherwise the column name is the node.
-func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
+// assignNodesToColumns sets the node of each column that is not skipped, in a file with one column
+// per node. The node is normally the column's name. If all names carry distinct labels such as
+// instance="web-1", the label's value is the node instead.
+func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error {
 	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]unitFromName, len(header))
 	labelValues := make([]string, len(header))
 	seen, labels, allHaveUnits := map[string]int{}, map[string]bool{}, true
@@ -114,12 +115,12 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 			continue
 		}
 		if first, again := seen[name]; again {
-			return ambiguousErrorf("the columns %d and %d are both %.80q: choose one with --value-column %d --node NAME, without --wide", first+1, i+1, name, first+1)
+			return ambiguousFormatErrorf("the columns %d and %d are both %.80q: choose one with --value-column %d --node NAME, without --wide", first+1, i+1, name, first+1)
 		}
 		seen[name] = i
-		c.nodeByColumn[i], labelValues[i] = name, nodeFromLabel(name)
+		c.nodeByColumn[i], labelValues[i] = name, nodeFromLabelInColumnName(name)
 		labels[labelValues[i]] = true
-		c.unitByColumn[i] = unitInName(measurementInName(name))
+		c.unitByColumn[i] = unitInName(quantityInColumnName(name))
 		allHaveUnits = allHaveUnits && c.unitByColumn[i].knownUnit != ""
 	}
 	if len(seen) == 0 {
@@ -131,15 +132,16 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 	}
 	assignedNodes := map[string]bool{}
 	for _, i := range c.valueColumns() {
-		// Unless all columns have units, the "us" in web-us or "web (us)" is a region and not
-		// microseconds.
+		// The end of a column name may look like a unit but be part of the node's name: in web-us,
+		// "us" is a region. Unless all columns have units, accept only a unit in brackets, and
+		// never "us".
 		if !allHaveUnits && (strings.EqualFold(c.unitByColumn[i].knownUnit, "us") || trimUnitSuffix(header[i]) == strings.TrimSpace(header[i])) {
 			c.unitByColumn[i] = unitFromName{}
 		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {
 			c.nodeByColumn[i] = name
 		}
 		if assignedNodes[c.nodeByColumn[i]] {
-			return ambiguousErrorf("two columns are for the node %.80q: choose one with --value-column %d --node NAME, without --wide", c.nodeByColumn[i], i+1)
+			return ambiguousFormatErrorf("two columns are for the node %.80q: choose one with --value-column %d --node NAME, without --wide", c.nodeByColumn[i], i+1)
 		}
 		assignedNodes[c.nodeByColumn[i]] = true
 	}
@@ -151,7 +153,7 @@ func (c *columnIndexes) setWideColumns(header []string, skip []bool) error {
 // Bytes.
 var nodeLabelPattern = regexp.MustCompile(`[{,]\s*(?:instance|node|host|hostname)\s*[=:]\s*"?([^",}]+)"?|^\\\\([^\\]+)\\`)
 
-func nodeFromLabel(name string) string {
+func nodeFromLabelInColumnName(name string) string {
 	if m := nodeLabelPattern.FindStringSubmatch(name); m != nil {
 		return m[1] + m[2]
 	}
@@ -160,13 +162,13 @@ func nodeFromLabel(name string) string {
 
 var nameLabelPattern = regexp.MustCompile(`__name__="([^"]*)"`)
 
-// measurementInName returns the part of a column name that identifies the measurement, without the
-// node label.
-func measurementInName(name string) string {
+// quantityInColumnName returns the part of a column name that identifies the measured quantity,
+// without the node label.
+func quantityInColumnName(name string) string {
 	switch m := nameLabelPattern.FindStringSubmatch(name); {
 	case m != nil:
 		return m[1]
-	case nodeFromLabel(name) == "":
+	case nodeFromLabelInColumnName(name) == "":
 		return name
 	case strings.HasPrefix(name, `\\`):
 		_, counter, _ := strings.Cut(name[2:], `\`)

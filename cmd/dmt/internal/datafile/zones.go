@@ -37,7 +37,7 @@ func zoneInName(name string) string {
 		}
 	}
 	if plain := canonicalName(name); plain != "utc" && (strings.HasPrefix(plain, "utc") || strings.HasSuffix(plain, "utc")) && len(splitWords(name)) == 1 {
-		return "UTC" // a single word such as UTCTime
+		return "UTC" // the column name is a single word that starts or ends with "utc", such as UTCTime
 	}
 	for i, word := range splitWords(name) {
 		// As the first word, an abbreviation must be upper case, UTC or GMT. "Est. Time" and
@@ -102,7 +102,7 @@ func (p *timeParser) setZone(flag *time.Location, stated string) {
 	if loc, err := loadZone(stated); err == nil {
 		p.loc = loc
 	} else if flag == nil && !usesAbbreviation(time.Local, stated) {
-		p.unknownZoneErr = ambiguousErrorf("the header states the time zone %.40q, which is ambiguous or unknown: name the zone with --tz, as in --tz Europe/Berlin or --tz +01:00", stated)
+		p.unknownZoneErr = ambiguousFormatErrorf("the header states the time zone %.40q, which is ambiguous or unknown: name the zone with --tz, as in --tz Europe/Berlin or --tz +01:00", stated)
 	}
 }
 

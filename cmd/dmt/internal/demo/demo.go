@@ -189,7 +189,8 @@ func (d *demo) runSimulation(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// On a slow machine the duration may end before the failover does.
+		// Keep running until the killed leader has been restarted, which on a slow machine may be
+		// after --duration.
 		if done := revived && elapsed >= d.args.duration; done || time.Since(compared) >= every {
 			if err := d.compareWithExactMedian(ctx); err != nil {
 				return err

@@ -24,11 +24,13 @@ type fleet struct {
 }
 
 type simulatedNode struct {
-	handle               *client.Handle
-	valuesPerSecond      float64
-	center               float64
-	spread               float64
-	fractionalValueCarry float64 // fraction of a value carried over to the next step
+	handle          *client.Handle
+	valuesPerSecond float64
+	meanValue       float64
+	valueStdDev     float64
+	// number of values that are due but not yet generated; a fraction carries over to the next
+	// simulation step
+	valuesDue float64
 }
 
 // newFleet creates nodes with random rates and distributions. The average rate is 100 values per
@@ -39,10 +41,10 @@ func newFleet(a *options) *fleet {
 	for i := range f.nodes {
 		n := &f.nodes[i]
 		n.valuesPerSecond = math.Exp(f.random.NormFloat64() * 1.2)
-		n.center = math.Exp(8 + f.random.NormFloat64()*1.5)
-		n.spread = n.center * (0.05 + 0.3*f.random.Float64())
+		n.meanValue = math.Exp(8 + f.random.NormFloat64()*1.5)
+		n.valueStdDev = n.meanValue * (0.05 + 0.3*f.random.Float64())
 		if f.random.Float64() < 0.3 {
-			n.center = -n.center
+			n.meanValue = -n.meanValue
 		}
 		sum += n.valuesPerSecond
 	}
@@ -67,8 +69,8 @@ func (f *fleet) advance(now time.Duration) {
 	drift := 1 + 0.2*math.Sin(now.Seconds()/5)
 	for i := range f.nodes {
 		n := &f.nodes[i]
-		for n.fractionalValueCarry += n.valuesPerSecond * seconds; n.fractionalValueCarry >= 1; n.fractionalValueCarry-- {
-			v := int64(n.center*drift + n.spread*f.random.NormFloat64())
+		for n.valuesDue += n.valuesPerSecond * seconds; n.valuesDue >= 1; n.valuesDue-- {
+			v := int64(n.meanValue*drift + n.valueStdDev*f.random.NormFloat64())
 			n.handle.AddInt(v)
 			f.unsortedValues = append(f.unsortedValues, v)
 		}

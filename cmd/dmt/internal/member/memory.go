@@ -51,7 +51,8 @@ func limitMemory(o *server.Options, cgroupLimit func() (uint64, error)) {
 		o.Logger.Warn("large requests may exceed the memory limit; raise it", "limit_bytes", limit, "minimum_bytes", minMemoryBytes)
 	}
 	if limit < fullMemoryBytes {
-		limit = max(limit, minMemoryBytes/2) // smaller buffers would permanently reject valid requests
+		// never shrink the request buffers so far that a valid request cannot fit
+		limit = max(limit, minMemoryBytes/2)
 		o.MemoryScale = float64(limit) / fullMemoryBytes
 		o.Raft.Storage.HeadLimit = limit / headsPerLimit
 	}

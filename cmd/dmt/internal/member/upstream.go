@@ -63,8 +63,8 @@ func (u *UpstreamFlags) CheckFileModes(log *slog.Logger) error {
 	return nil
 }
 
-// urlValue and headersValue are flags that print without their secrets. Set accepts
-// every text, because the error for an invalid flag quotes its value.
+// urlValue and headersValue are flag values that hide their secrets when printed. Their Set methods
+// never fail, because pflag's error message would quote the value, secrets included.
 type (
 	urlValue     string
 	headersValue []string

@@ -56,7 +56,7 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 			line := append(slices.Clone(head), strconv.FormatFloat(e.Q, 'g', -1, 64))
 			line = append(append(line, o.Estimate(e.Estimate)...), Bound(o, e))
 			if r.Votes != nil {
-				line = append(line, weightingCells(o, r.Votes, i)...)
+				line = append(line, formatVoteColumns(o, r.Votes, i)...)
 			}
 			t.Add(line...)
 		}
@@ -101,8 +101,8 @@ func WarnUnits(to io.Writer, answer window.Answer) {
 	}
 }
 
-// maxMissingNames is the number of missing nodes listed in the note below a table. JSON output
-// lists more.
+// maxMissingNames limits the names in the note about nodes that stopped reporting, which is printed
+// below a table. JSON output lists more names.
 const maxMissingNames = 3
 
 // missingNodesNote returns a one-line note about nodes that stopped reporting, and their possible effect

@@ -13,18 +13,18 @@ import (
 // histograms produce. The zero value is ready to use.
 type CoarseNotes struct {
 	widths             display.Widths
-	hasInexactExtremes bool // at least one min or max is a bound, not an exact value
+	hasInexactMinOrMax bool // at least one min or max is a bound, not an exact value
 }
 
 // Add includes results in the notes.
 func (n *CoarseNotes) Add(results []window.Result) {
 	n.widths.AddResults(results)
-	n.hasInexactExtremes = n.hasInexactExtremes || slices.ContainsFunc(results, func(r window.Result) bool { return r.Extremes != nil })
+	n.hasInexactMinOrMax = n.hasInexactMinOrMax || slices.ContainsFunc(results, func(r window.Result) bool { return r.Extremes != nil })
 }
 
 // Write prints the notes, if there are any. It omits those that the output format already conveys.
 func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
-	if n.hasInexactExtremes && o.Format == "csv" {
+	if n.hasInexactMinOrMax && o.Format == "csv" {
 		cli.Notef(to, "min and max are only bounds in some or all rows; --json shows which")
 	}
 	ExplainWideIntervals(to, o, &n.widths)

@@ -18,8 +18,9 @@ func NodeFlags(cmd *cobra.Command, nodes *[]string, syntax *string) {
 		window.AutoNodes.String(), window.LiteralNodes.String(), window.PatternNodes.String())
 }
 
-// NoteMatches prints one line per match: the nodes that a pattern matched, or a warning that
-// nothing matched. flag names the flag in messages, except for matches from --exclude.
+// NoteMatches prints one line for each node argument in matches: the nodes that its pattern
+// matched, or a warning that it matched no node. The line attributes the argument to flag, or to
+// --exclude if it came from there.
 func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 	for _, m := range matches {
 		given := shell.Join(flag, m.Text)

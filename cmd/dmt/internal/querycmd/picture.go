@@ -31,10 +31,11 @@ type Picture struct {
 	Save  string // image file name; empty to draw in the terminal
 	Scale string // auto, linear or log
 
-	// Rows reports whether --height also applies to terminal output.
+	// Rows is set if the command applies --height to a drawing in the terminal, and not only to an
+	// image file.
 	Rows bool
-	// Data reports whether the result is printed as JSON or CSV, so that the width does not limit
-	// the number of steps.
+	// Data is set if the result is printed as JSON or CSV instead of being drawn. The number of
+	// steps is then not limited by the width.
 	Data bool
 
 	width, height int
@@ -107,7 +108,7 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 		return window.Answer{}, 0, err
 	}
 	answer, err := c.Query(ctx, q)
-	if base, ok := requiredBaseWidth(err); auto && ok {
+	if base, ok := finestBucketWidthFromError(err); auto && ok {
 		q.Step = plot.Step(q.Span, base, p.maxPoints()).Duration()
 		answer, err = c.Query(ctx, q)
 	}
@@ -117,7 +118,8 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	return answer, window.Width(q.Step / time.Second), err
 }
 
-// coveredSpan returns a result whose Span is the part of q's unbounded span that has data.
+// coveredSpan finds the time range in which the metric of q has data, for a query without a start.
+// The Span of the returned result is that range, limited to the span of q.
 func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.Answer, error) {
 	requested := q.Span
 	q.Span, q.Step, q.Quantiles = window.All(), 0, nil
@@ -153,9 +155,9 @@ func (p *Picture) checkFits(q window.Query) error {
 		window.FormatDuration(q.Step), points, capacity, plot.Step(q.Span, window.TenSeconds, capacity), points+plot.Margin)
 }
 
-// requiredBaseWidth extracts the cluster's finest bucket width from an error that rejects a step
-// for not being a multiple of it.
-func requiredBaseWidth(err error) (window.Width, bool) {
+// finestBucketWidthFromError extracts the cluster's finest bucket width from an error that rejects
+// a step for not being a multiple of it.
+func finestBucketWidthFromError(err error) (window.Width, bool) {
 	var refused *client.RefusedError
 	if !errors.As(err, &refused) || refused.Field != "step" || refused.Reason != window.ReasonRange {
 		return 0, false

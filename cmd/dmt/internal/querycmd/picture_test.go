@@ -13,7 +13,7 @@ import (
 func TestRequiredBaseWidth_ParsesStepErrors(t *testing.T) {
 	f := func(err error, want window.Width, wanted bool) {
 		t.Helper()
-		if got, ok := requiredBaseWidth(err); ok != wanted || ok && got != want {
+		if got, ok := finestBucketWidthFromError(err); ok != wanted || ok && got != want {
 			t.Errorf("requiredBaseWidth(%v) = %v, %v, want %v, %v", err, got, ok, want, wanted)
 		}
 	}

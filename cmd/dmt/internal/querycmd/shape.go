@@ -74,7 +74,7 @@ func formatShare(o *cli.Output, r sketch.Ranks, n uint64) string {
 
 // Percent formats count as a percentage of n, with three decimals.
 func Percent(count, n uint64, mode big.RoundingMode) string {
-	const parts = 100_000 // thousandths of a percent in the whole
+	const parts = 100_000 // 100 % in units of 0.001 %
 	z, rest := new(big.Int).QuoRem(new(big.Int).Mul(new(big.Int).SetUint64(count), big.NewInt(parts)), new(big.Int).SetUint64(n), new(big.Int))
 	rest.Lsh(rest, 1)
 	if mode == big.AwayFromZero && rest.Sign() > 0 || mode == big.ToNearestEven && rest.Cmp(new(big.Int).SetUint64(n)) >= 0 {

@@ -18,8 +18,9 @@ type StreamWriter struct {
 	jsonSuffix []byte      // JSON text that follows the list of results
 }
 
-// WriteAll writes all parts and returns the first one, which has only metadata. If the stream
-// fails, the output is left unterminated.
+// WriteAll writes all parts of a streamed query result. It returns the first part, which has the
+// metadata but no results. If the stream fails, the output is left incomplete, such as JSON without
+// its closing brackets.
 func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (head window.Answer, err error) {
 	started := false
 	for part, err := range parts {
@@ -51,7 +52,8 @@ func (w *StreamWriter) writeHeader(a window.Answer) error {
 	if err != nil {
 		return err
 	}
-	const results = `"results":[` // cannot occur inside a JSON string, where its quotes would be escaped
+	// searching for this text finds the real key: inside a JSON string, the quotes would be escaped
+	const results = `"results":[`
 	at := bytes.Index(b, []byte(results)) + len(results)
 	w.jsonSuffix = append(b[at:], '\n')
 	_, err = w.To.Write(b[:at:at])

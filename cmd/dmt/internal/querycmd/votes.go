@@ -17,8 +17,8 @@ func VoteFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 // voteColumns are the extra table columns of a result with weighted nodes.
 var voteColumns = []string{"pooled", "top_node", "value_share", "vote_share"}
 
-// weightingCells returns the cells of voteColumns for the i-th quantile of a result.
-func weightingCells(o *cli.Output, v *window.Votes, i int) []string {
+// formatVoteColumns returns the cells of voteColumns for the i-th quantile of a result.
+func formatVoteColumns(o *cli.Output, v *window.Votes, i int) []string {
 	pooled := ""
 	if i < len(v.Pooled) {
 		pooled = o.Estimate(v.Pooled[i].Estimate)[0]

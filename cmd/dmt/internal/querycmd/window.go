@@ -45,7 +45,8 @@ func OffsetFlags(cmd *cobra.Command, exclude *[]string, offset *string) {
 	cmd.Flags().StringVar(offset, "offset", "", "move the window this `duration` into the past")
 }
 
-// ByFlag declares --by. output names the thing produced per node, for the help text.
+// ByFlag declares --by. The help text reads "<output> per node", where output is a noun phrase for
+// the command's result.
 func ByFlag(cmd *cobra.Command, by *string, output string) {
 	cli.ChoiceVar(cmd, by, "by", output+" per node", "", "node")
 }

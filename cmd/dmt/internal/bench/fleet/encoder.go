@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	// pointsPerRequest is Prometheus' default max_samples_per_send. A request is closed once it has
-	// this many points, but never in the middle of a pod's points.
+	// pointsPerRequest is the number of points at which a request is complete, and equals
+	// Prometheus' default max_samples_per_send. A request may exceed it, because the points of one
+	// pod are never split.
 	pointsPerRequest = 2000
 
 	// zeroThreshold is the width of a native histogram's zero bucket, as in the defaults of
@@ -26,22 +27,23 @@ type seriesID struct{ name, pod, route, service, status string }
 //	Histogram    { 1: count, 3: sum, 4: schema, 5: zero threshold, 6: zero count,
 //	               11: Span { 1: offset, 2: length }, 12: deltas, 15: milliseconds }
 type remoteWriteEncoder struct {
-	finishedRequests [][]byte // each is compressed with Snappy
-	openRequest      []byte
-	openPointCount   int
+	finishedRequests  [][]byte // each is compressed with Snappy
+	requestBeingBuilt []byte
+	openPointCount    int
 
-	seriesBuf, pointBuf, nestedBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
+	seriesBuf, pointBuf, labelOrSpanBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
 }
 
-// addPoint appends a point to the open request. firstBin is the index of h.bins[0].
+// addPoint appends one histogram point to the request that is being built. firstBin is the native
+// histogram index of h.bins[0].
 func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, unixMs int64) {
 	e.seriesBuf = e.seriesBuf[:0]
 	for _, label := range [...][2]string{
 		{"__name__", id.name}, {"instance", id.pod}, {"route", id.route}, {"service", id.service}, {"status", id.status},
 	} {
-		e.nestedBuf = protowire.AppendString(protowire.AppendTag(e.nestedBuf[:0], 1, protowire.BytesType), label[0])
-		e.nestedBuf = protowire.AppendString(protowire.AppendTag(e.nestedBuf, 2, protowire.BytesType), label[1])
-		e.seriesBuf = appendBytes(e.seriesBuf, 1, e.nestedBuf)
+		e.labelOrSpanBuf = protowire.AppendString(protowire.AppendTag(e.labelOrSpanBuf[:0], 1, protowire.BytesType), label[0])
+		e.labelOrSpanBuf = protowire.AppendString(protowire.AppendTag(e.labelOrSpanBuf, 2, protowire.BytesType), label[1])
+		e.seriesBuf = appendBytes(e.seriesBuf, 1, e.labelOrSpanBuf)
 	}
 	e.pointBuf = appendVarint(e.pointBuf[:0], 1, h.count)
 	e.pointBuf = appendDouble(e.pointBuf, 3, h.sum)
@@ -51,7 +53,7 @@ func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, u
 	e.appendBins(h, firstBin)
 	e.pointBuf = appendVarint(e.pointBuf, 15, uint64(unixMs))
 	e.seriesBuf = appendBytes(e.seriesBuf, 4, e.pointBuf)
-	e.openRequest = appendBytes(e.openRequest, 1, e.seriesBuf)
+	e.requestBeingBuilt = appendBytes(e.requestBeingBuilt, 1, e.seriesBuf)
 	e.openPointCount++
 }
 
@@ -70,9 +72,9 @@ func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 			continue
 		}
 		if length > 0 {
-			e.nestedBuf = appendVarint(e.nestedBuf[:0], 1, protowire.EncodeZigZag(int64(gap)))
-			e.nestedBuf = appendVarint(e.nestedBuf, 2, uint64(length))
-			e.pointBuf = appendBytes(e.pointBuf, 11, e.nestedBuf)
+			e.labelOrSpanBuf = appendVarint(e.labelOrSpanBuf[:0], 1, protowire.EncodeZigZag(int64(gap)))
+			e.labelOrSpanBuf = appendVarint(e.labelOrSpanBuf, 2, uint64(length))
+			e.pointBuf = appendBytes(e.pointBuf, 11, e.labelOrSpanBuf)
 			gap, length = 0, 0
 		}
 		gap++
@@ -89,8 +91,8 @@ func (e *remoteWriteEncoder) closeRequestIfFull() {
 }
 
 func (e *remoteWriteEncoder) closeRequest() {
-	e.finishedRequests = append(e.finishedRequests, snappy.Encode(nil, e.openRequest))
-	e.openRequest, e.openPointCount = e.openRequest[:0], 0
+	e.finishedRequests = append(e.finishedRequests, snappy.Encode(nil, e.requestBeingBuilt))
+	e.requestBeingBuilt, e.openPointCount = e.requestBeingBuilt[:0], 0
 }
 
 // drain closes the open request and returns all requests built since the last call.

@@ -30,8 +30,9 @@ const (
 	nativeSchema          = 3
 	binsPerNaturalLogUnit = (1 << nativeSchema) / math.Ln2
 
-	// binCount covers five standard deviations on each side of the median. About one latency in a
-	// million lies beyond that, and is clamped. Each bin costs 4 bytes per series.
+	// binCount is the number of bins of each simulated histogram. They cover five standard
+	// deviations on each side of the median; about one latency in a million lies beyond that, and
+	// is clamped. Each bin costs 4 bytes per series.
 	binCount = 82
 
 	// rolloutGapSeconds is the time between the replacements of two pods of a service.
@@ -65,9 +66,10 @@ func (c Config) Pod(service, replica int, at int64) string {
 	return fmt.Sprintf("%s-g%d-%d", Service(service), c.secondsSinceFirstDeploy(service, replica, at)/c.LifetimeSeconds, replica)
 }
 
-// secondsSinceFirstDeploy returns the time since the first pod of a service's replica started. The
-// start times of the services are offset by multiples of the golden ratio, which spreads the
-// rollouts of any number of services evenly over a pod lifetime.
+// secondsSinceFirstDeploy returns how long before the Unix time at a replica of a service got its
+// first pod. Each service starts at a different fraction of the pod lifetime. The fractions are
+// multiples of the golden ratio, which spreads the pod replacements of any number of services
+// evenly.
 func (c Config) secondsSinceFirstDeploy(service, replica int, at int64) int64 {
 	head := math.Mod(0.3+math.Phi*float64(service), 1) * float64(c.LifetimeSeconds)
 	return at - c.Begin + int64(head) + int64(replica)*rolloutGapSeconds
@@ -82,11 +84,11 @@ type Totals struct {
 
 // Fleet holds the state of all pods, about 350 bytes per series. It is not safe for concurrent use.
 type Fleet struct {
-	config  Config
-	random  *rand.Rand
-	pods    []*pod // an element is nil until that pod's first scrape
-	totals  Totals
-	encoder remoteWriteEncoder
+	config          Config
+	random          *rand.Rand
+	pods            []*pod // an element is nil until that pod's first scrape
+	generatedTotals Totals
+	encoder         remoteWriteEncoder
 }
 
 type pod struct {
@@ -101,11 +103,12 @@ func New(c Config) *Fleet {
 }
 
 // Totals returns the totals of all scrapes so far.
-func (f *Fleet) Totals() Totals { return f.totals }
+func (f *Fleet) Totals() Totals { return f.generatedTotals }
 
-// Scrape returns the compressed remote write 1.0 requests for the Unix times [from, to). Successive
-// calls must cover consecutive spans, starting at Config.Begin. If the span is at most one scrape
-// interval long, the requests share no series, and may be sent in any order.
+// Scrape simulates the scrapes in the Unix times [from, to), and returns them as compressed remote
+// write 1.0 requests. Successive calls must cover consecutive spans, starting at Config.Begin. If
+// the span is at most one scrape interval long, no series occurs twice, so the requests may be sent
+// in any order.
 func (f *Fleet) Scrape(from, to int64) [][]byte {
 	interval := f.config.IntervalSeconds
 	for at := from; at < to; at++ {
@@ -138,21 +141,21 @@ func (f *Fleet) scrapePod(i int, at int64) {
 		}
 		h.observeRequests(f.random, t, c.IntervalSeconds)
 		if h.count == 0 {
-			continue // client libraries create a series with its first value
+			continue // omit a series without values, as Prometheus' client libraries do
 		}
 		id.route, id.status = routeNames[route], statusShares[status].code
 		if !isNew {
-			f.totals.Values += h.count - before
+			f.generatedTotals.Values += h.count - before
 			if before == 0 {
-				// Send an empty point first. dmt releases differ on whether they ingest the first
-				// point of a series that appears after its pod's first scrape, but all ingest it
-				// after an empty point.
+				// This series has just got its first values, after its pod's first scrape. Some dmt
+				// releases would take that point as a baseline and not ingest it. Sending an empty
+				// point first makes all releases ingest it.
 				f.encoder.addPoint(id, new(histogram), 0, at*1000-1)
-				f.totals.Points++
+				f.generatedTotals.Points++
 			}
 		}
 		f.encoder.addPoint(id, h, t.firstBinIndex(), at*1000)
-		f.totals.Points++
+		f.generatedTotals.Points++
 	}
 	f.encoder.closeRequestIfFull()
 }
@@ -180,8 +183,8 @@ func trafficOf(service, replica, route, status int) trafficModel {
 	}
 }
 
-// firstBinIndex returns the native histogram index of histogram.bins[0]. The bin with index i ends
-// at exp(i/binsPerNaturalLogUnit).
+// firstBinIndex returns the native histogram index of the lowest simulated bin, chosen so that the
+// median latency lies in the middle bin. The bin with index i ends at exp(i/binsPerNaturalLogUnit).
 func (t trafficModel) firstBinIndex() int {
 	return int(math.Ceil(t.logMedianSeconds*binsPerNaturalLogUnit)) - binCount/2
 }

@@ -102,8 +102,8 @@ func TestEncoder_AgreesWithTheTestEncoder(t *testing.T) {
 	want := bytes.Replace(series, []byte{9<<3 | 2, 0}, nil, 1)
 	// shorten the encoded length of the histogram by the two removed bytes
 	want[bytes.Index(want, []byte("200"))+4] -= 2
-	if want := writetest.Request(want); !bytes.Equal(e.openRequest, want) {
-		t.Errorf("request is\n%x, want\n%x", e.openRequest, want)
+	if want := writetest.Request(want); !bytes.Equal(e.requestBeingBuilt, want) {
+		t.Errorf("request is\n%x, want\n%x", e.requestBeingBuilt, want)
 	}
 }
 

@@ -17,18 +17,18 @@ type Result struct {
 	// Summary is a one-line description of the response.
 	Summary string
 
-	numberByKey map[numberKey]float64
+	numbersByPosition map[positionInResult]float64
 }
 
-// numberKey identifies one number in a query result.
-type numberKey struct {
-	seriesLabels  string // labels of the series, or a value from a list of label values
-	timestamp     string
-	histogramPart string // for a histogram, "count", "sum" or the range of a bin; otherwise empty
+// positionInResult identifies one number in a query result.
+type positionInResult struct {
+	seriesLabels   string // labels of the series, or a value from a list of label values
+	timestamp      string
+	histogramField string // for a histogram, "count", "sum" or the range of a bin; otherwise empty
 }
 
-func (k numberKey) String() string {
-	return strings.TrimSpace(k.seriesLabels + " " + k.timestamp + " " + k.histogramPart)
+func (k positionInResult) String() string {
+	return strings.TrimSpace(k.seriesLabels + " " + k.timestamp + " " + k.histogramField)
 }
 
 // rawSample is the JSON of a timestamp and of its value, which is a number or a histogram.
@@ -49,7 +49,7 @@ func ParseResult(body []byte) (*Result, error) {
 	if err := json.Unmarshal(body, &response); err != nil {
 		return nil, fmt.Errorf("decode response: %w", err)
 	}
-	r := &Result{numberByKey: map[numberKey]float64{}}
+	r := &Result{numbersByPosition: map[positionInResult]float64{}}
 	read := r.readSeries
 	if strings.HasPrefix(string(response.Data), "[") {
 		read = r.readLabelValues
@@ -69,7 +69,7 @@ func (r *Result) readLabelValues(data []byte) error {
 		return err
 	}
 	for _, v := range values {
-		r.numberByKey[numberKey{seriesLabels: v}]++
+		r.numbersByPosition[positionInResult{seriesLabels: v}]++
 	}
 	r.Summary = fmt.Sprintf("%d label values", len(values))
 	return nil
@@ -91,7 +91,7 @@ func (r *Result) readSeries(data []byte) error {
 		// fmt prints map keys in sorted order, so the text is canonical
 		labels := "{" + strings.TrimSuffix(strings.TrimPrefix(fmt.Sprint(s.Metric), "map["), "]") + "}"
 		for k, one := range samples {
-			v, err := r.readSample(numberKey{seriesLabels: labels, timestamp: string(one[0])}, one[1])
+			v, err := r.readSample(positionInResult{seriesLabels: labels, timestamp: string(one[0])}, one[1])
 			if err != nil {
 				return err
 			}
@@ -106,7 +106,7 @@ func (r *Result) readSeries(data []byte) error {
 }
 
 // readSample stores a number or a histogram, and returns the number or the histogram's count.
-func (r *Result) readSample(at numberKey, value json.RawMessage) (float64, error) {
+func (r *Result) readSample(at positionInResult, value json.RawMessage) (float64, error) {
 	if !strings.HasPrefix(string(value), "{") {
 		return r.readNumber(at, "", value)
 	}
@@ -128,10 +128,10 @@ func (r *Result) readSample(at numberKey, value json.RawMessage) (float64, error
 	return r.readNumber(at, "count", h.Count)
 }
 
-func (r *Result) readNumber(at numberKey, part string, quoted json.RawMessage) (float64, error) {
-	at.histogramPart = part
+func (r *Result) readNumber(at positionInResult, part string, quoted json.RawMessage) (float64, error) {
+	at.histogramField = part
 	v, err := strconv.ParseFloat(strings.Trim(string(quoted), `"`), 64)
-	r.numberByKey[at] = v
+	r.numbersByPosition[at] = v
 	return v, err
 }
 
@@ -140,9 +140,9 @@ func (r *Result) readNumber(at numberKey, part string, quoted json.RawMessage) (
 func (r *Result) Diff(other *Result) string {
 	var shared, unequal int
 	var worst float64
-	var worstAt numberKey
-	for at, x := range r.numberByKey {
-		y, ok := other.numberByKey[at]
+	var worstAt positionInResult
+	for at, x := range r.numbersByPosition {
+		y, ok := other.numbersByPosition[at]
 		if !ok {
 			continue
 		}
@@ -158,7 +158,7 @@ func (r *Result) Diff(other *Result) string {
 	if unequal > 0 {
 		parts = append(parts, fmt.Sprintf("%d of %d numbers differ, by up to %.3g %% at %v", unequal, shared, 100*worst, worstAt))
 	}
-	if unpaired := len(r.numberByKey) + len(other.numberByKey) - 2*shared; unpaired > 0 {
+	if unpaired := len(r.numbersByPosition) + len(other.numbersByPosition) - 2*shared; unpaired > 0 {
 		parts = append(parts, fmt.Sprintf("%d numbers are in only one result", unpaired))
 	}
 	return strings.Join(parts, "; ")
