@@ -24,8 +24,8 @@ linters:
         - fmt.Fprintf(*strings.Builder)
         - fmt.Fprintln(*strings.Builder)
         # These record the loss themselves; only callers that return an error use the result.
-        - (*github.com/distributed-median-tracker/dmt/client.Handle).unlockAndReject
-        - (*github.com/distributed-median-tracker/dmt/client.Handle).unlockAndRejectWith
+        - (*github.com/distributed-median-tracker/dmt/client.Handle).unlockAndRejectValues
+        - (*github.com/distributed-median-tracker/dmt/client.Handle).unlockAndRejectValuesWithError
     govet:
       enable:
         - nilness
