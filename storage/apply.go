@@ -66,7 +66,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	case KindMarked:
 		outcomes = make([]Outcome, len(e.Marked))
 		for i := range e.Marked {
-			outcomes[i] = db.applyMarkedEntry(&e.Marked[i], e.Index)
+			outcomes[i] = db.applyWriteWithMarks(&e.Marked[i], e.Index)
 		}
 	}
 	db.setAppliedIndex(e.Index, e.Term)
@@ -155,7 +155,7 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 	if !db.ingestDeltas(b.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	s := appliedBatch{producerID: b.Producer, seq: b.Seq, producerActivityMs: db.appliedState.producerActivityMs(b), expiryClockMs: db.appliedState.expiryClockMs, batchRecord: batchRecord{b.Hash, b.Refused}}
+	s := appliedBatch{producerID: b.Producer, seq: b.Seq, producerLastActiveMs: db.appliedState.producerLastActiveMs(b), expiryClockMs: db.appliedState.expiryClockMs, batchRecord: batchRecord{b.Hash, b.Refused}}
 	if b.Producer.SharedByRequests() && db.producers[b.Producer] == nil {
 		db.idempotencyProducerCount++
 	}
@@ -164,10 +164,10 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 	db.currentHead.sizeBytes += deltaOverheadBytes
 	for i := range b.Sums {
 		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {
-			continue // this precomputed merge may include deltas that are quarantined
+			continue // the leader's merge of the batch may include deltas that are now quarantined
 		}
 		m, _ := db.catalogue.ensureMetric(b.Sums[i].Metric)
-		db.currentHead.attachBatchMerge(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
+		db.currentHead.attachPremergedBatch(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
 	return Outcome{Status: Applied, Refused: rejected, Index: index}
 }

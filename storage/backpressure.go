@@ -10,9 +10,10 @@ const (
 	blockingFactor = 4
 )
 
-// isHeadBackedUp reports whether the head is larger than times its limit while a running flush,
-// compaction or maintenance transaction delays the next flush. DB.mu is held.
-func (db *DB) isHeadBackedUp(times int64) bool {
+// isHeadOverLimitWhileFlushBlocked reports whether the head exceeds the given multiple of its size
+// limit while the next flush cannot start. A running flush, compaction or maintenance transaction
+// blocks the next flush. DB.mu is held.
+func (db *DB) isHeadOverLimitWhileFlushBlocked(times int64) bool {
 	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.sizeBytes > times*db.headLimitBytes
 }
 
@@ -22,14 +23,14 @@ func (db *DB) isHeadBackedUp(times int64) bool {
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.isHeadBackedUp(overloadFactor)
+	return db.isHeadOverLimitWhileFlushBlocked(overloadFactor)
 }
 
 // waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
 func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
-		if db.checkUsable() != nil || !db.isHeadBackedUp(blockingFactor) {
+		if db.checkUsable() != nil || !db.isHeadOverLimitWhileFlushBlocked(blockingFactor) {
 			db.mu.Unlock()
 			return
 		}

@@ -18,7 +18,8 @@ type catalogue struct {
 	familiesByName  map[string]*metricFamily // keyed by metric name without labels
 	nodeNumbersByID keyIndex[string]
 	nodeTimeBounds  nodeTimeBounds
-	// nodes that ever had a value; after a restart, not those whose values were all deleted
+	// nodesWithValues holds the nodes that ever had a value. A restart removes the nodes whose
+	// values were all deleted.
 	nodesWithValues rows.NodeSet
 
 	// Totals are not replicated: each member builds its own. See totals.go.
@@ -34,13 +35,13 @@ type catalogue struct {
 	appliedIndexAtOpen, lastChangeLogIndex uint64
 }
 
-// metric is a metric in the catalogue.
+// metric is the catalogue's in-memory record of one name and label set.
 type metric struct {
-	name             string
-	number           uint32
-	holdsQuarantined bool // this hidden metric holds the quarantined values of another metric
+	name                   string
+	number                 uint32
+	holdsQuarantinedValues bool // this hidden metric holds the quarantined values of another metric
 
-	family        *metricFamily // the metrics with the same name; nil if this metric is a total
+	family        *metricFamily // family of all metrics with this name; nil if this metric is a total
 	indexInFamily uint32
 
 	asTotal          *total   // non-nil if this metric is a total
@@ -48,9 +49,9 @@ type metric struct {
 
 	unit string // unit of the values; see window.Metric.Unit
 
-	// valueSpan encloses the start of every base bucket in which the metric has values, and every
-	// span in which a delete reduced its resolution. It only grows while the file is open, so it
-	// may differ between members. DB.mu guards it.
+	// valueSpan bounds the time in which the metric has values. It contains the start of every base
+	// bucket with values, and every span in which a delete reduced the time resolution. The span
+	// only grows while the file is open, so it may differ between members. DB.mu guards it.
 	valueSpan window.Span
 
 	// liveSpan covers the time in which any series of the metric was live. It only grows. DB.mu
@@ -72,21 +73,21 @@ type metric struct {
 	nodesWithValues   runLengthSet
 	nodeSetIncomplete bool
 
-	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read. DB.mu
-	// guards it.
+	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read.
+	// DB.mu guards it.
 	hasCorruptSeries bool
 
-	// livenessOnlyNodeGroups helps readers find liveness rows. It lists the node groups (node
-	// number / 64) in which the metric may have a liveness row for a node that is in neither
-	// nodesWithValues nor activity. DB.mu guards it.
-	livenessOnlyNodeGroups runLengthSet
+	// nodeGroupsWithOnlyLiveness helps readers find the liveness rows of nodes that are in neither
+	// nodesWithValues nor recentSeries. It holds node number / 64 for each such node, because 64
+	// nodes share a row. DB.mu guards it.
+	nodeGroupsWithOnlyLiveness runLengthSet
 
-	// activity holds the metric's recently written series, as part of catalogue.recentSeries. DB.mu
-	// guards it.
-	activity metricActivity
+	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
+	// DB.mu guards it.
+	recentSeries metricRecentSeries
 
-	// mergeCacheMu guards the cached merges in all head buckets of the metric. No other lock is taken
-	// while it is held.
+	// mergeCacheMu guards the cached merges in all head buckets of the metric. No other lock is
+	// taken while it is held.
 	mergeCacheMu sync.Mutex
 }
 
@@ -100,7 +101,7 @@ func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	if m, ok := c.metricsByName[name]; ok {
 		return m, false
 	}
-	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), holdsQuarantined: strings.HasPrefix(name, rows.ShadowMark)}
+	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), holdsQuarantinedValues: strings.HasPrefix(name, rows.ShadowMark)}
 	c.metrics = append(c.metrics, m)
 	c.metricsByName[m.name] = m
 	c.addToFamily(m)
@@ -123,10 +124,10 @@ func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
 	return c.nodeNumbersByID.find(id, c.nodes.id)
 }
 
-// ChangedAt returns the index of the last entry that ingested, deleted or quarantined values of the
-// metric, with any resource labels. If that entry precedes the opening or installation of the file,
-// it returns the applied index at that moment. An empty metric means any metric. Expiry does not
-// count as a change.
+// ChangedAt returns the index of the last log entry that ingested, deleted or quarantined values of
+// the metric, with any resource labels. The result is at least the applied index at which the state
+// file was opened or installed. An empty metric means any metric. Expiry does not count as a
+// change.
 func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -137,7 +138,7 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 		return db.catalogue.lastChangeLogIndex, nil
 	}
 	changed := db.catalogue.appliedIndexAtOpen
-	for _, m := range db.catalogue.resourceVariantsAndQuarantined(metric) {
+	for _, m := range db.catalogue.selectedAndQuarantinedMetrics(metric) {
 		changed = max(changed, m.lastChangeLogIndex)
 	}
 	return changed, nil
@@ -145,7 +146,7 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 
 // recordMetricChange records that the entry at index changed the values of a metric.
 func (c *catalogue) recordMetricChange(metric string, index uint64) {
-	for _, m := range c.resourceVariantsAndQuarantined(window.Metric(metric)) {
+	for _, m := range c.selectedAndQuarantinedMetrics(window.Metric(metric)) {
 		m.lastChangeLogIndex, c.lastChangeLogIndex = index, index
 	}
 }
@@ -167,8 +168,8 @@ func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
 
 // addSeries records that a metric has values from a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
-	// Check m.activity first, because it finds a live series faster than nodesWithValues does.
-	if s := m.activity.find(node); s != nil && s.hasValues || !m.nodesWithValues.add(node) {
+	// Check the recently written series first, because that lookup is faster than nodesWithValues.
+	if s := m.recentSeries.find(node); s != nil && s.hasValues || !m.nodesWithValues.add(node) {
 		return
 	}
 	c.nodesWithValues.Add(node)
@@ -181,11 +182,13 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 
 // dropSeries records that all values of a metric were deleted. The metric keeps its number.
 func (c *catalogue) dropSeries(m *metric) {
-	if !m.holdsQuarantined {
+	if !m.holdsQuarantinedValues {
 		var groups rows.NodeSet
 		m.addLivenessNodeGroups(&groups)
-		for _, group := range groups.AppendTo(nil) { // queries on an older view may still read these liveness rows
-			m.livenessOnlyNodeGroups.add(group)
+		// Remember where the metric has liveness rows, because queries on an older snapshot may
+		// still read them.
+		for _, group := range groups.AppendTo(nil) {
+			m.nodeGroupsWithOnlyLiveness.add(group)
 		}
 		m.nodesWithValues, m.nodeSetIncomplete, m.hasCorruptSeries = runLengthSet{}, true, false
 	}

@@ -23,32 +23,35 @@ type metricFamily struct {
 	name    string
 	metrics []*metric // sorted by metric number
 
-	// resourceVariants holds the metrics that have resource labels, keyed by their text without those
-	// labels.
-	resourceVariants map[window.Metric][]*metric
+	// metricsByNonResourceLabels holds the metrics that have resource labels. The key is the metric
+	// with its resource labels removed.
+	metricsByNonResourceLabels map[window.Metric][]*metric
 	// resourceLabels holds the names of the family's resource labels, without the prefix.
 	resourceLabels map[string]bool
 
 	// labelIndexes holds one index per label name, as returned by selectableLabels. It is nil if
 	// the family has fewer than minMetricsForLabelIndex metrics.
 	labelIndexes map[string]*labelIndex
-	// positionsByLabelName maps each label name, as stored, to the positions in metrics of the
-	// metrics that have the label. positionsByEmptyLabel lists the metrics in which a label has an
-	// empty value, keyed by the names from selectableLabels. Listings use both maps. They are nil
-	// if labelIndexes is nil.
-	positionsByLabelName, positionsByEmptyLabel map[string][]uint32
-	// coarsenedMetrics lists the metrics in which a delete or quarantine has reduced, or is about to
-	// reduce, the resolution of fleet rows.
+	// These two maps serve listings of labels. Their values are indexes into the metrics field.
+	// Both maps are nil if labelIndexes is nil.
+	//
+	// metricIndexesByLabelName lists the metrics that have a label, keyed by its stored name.
+	// metricIndexesByEmptyLabel lists the metrics in which a label is empty, keyed by the names
+	// that selectableLabels returns.
+	metricIndexesByLabelName, metricIndexesByEmptyLabel map[string][]uint32
+	// coarsenedMetrics lists the metrics in which a delete or quarantine has reduced, or is about
+	// to reduce, the resolution of fleet rows.
 	coarsenedMetrics []*metric
 
 	livenessNodeGroups runLengthSet // groups of 64 nodes in which a metric of the family may have a liveness row
-	unendedMetricCount int          // number of metrics with a recently written series that has not ended
+	// number of metrics with an open series: one that was written recently and has not ended
+	numMetricsWithOpenSeries int
 
-	totalGroupings  []*totalGrouping // the family's groups of totals, including those no longer in use
+	totalGroupings  []*totalGrouping // this name's sets of totals, including the sets no longer in use
 	needsTotalsPlan bool             // the family is listed in catalogue.familiesAwaitingTotalsPlan
 
-	// These fields count the nodes and series that the family ever had. Their ratio decides whether
-	// the family's total gets node rows.
+	// These fields track the nodes and series that this metric name ever had. The number of series
+	// per node decides whether the name's total gets node rows.
 	nodes                  runLengthSet
 	seriesCount, nodeCount int
 }
@@ -63,7 +66,8 @@ func compareMetricNumbers(a, b *metric) int { return cmp.Compare(a.number, b.num
 
 func compareMetricTexts(a, b *metric) int { return strings.Compare(a.name, b.name) }
 
-// addToFamily adds a new metric to its family, its label index and its totals.
+// addToFamily registers a new metric under its name, in the label index, and in the totals that
+// must include it.
 func (c *catalogue) addToFamily(m *metric) {
 	if c.familiesByName == nil {
 		c.familiesByName = make(map[string]*metricFamily)
@@ -84,10 +88,10 @@ func (c *catalogue) addToFamily(m *metric) {
 	if plain == m.nameWithLabels() {
 		return
 	}
-	if f.resourceVariants == nil {
-		f.resourceVariants, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
+	if f.metricsByNonResourceLabels == nil {
+		f.metricsByNonResourceLabels, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
 	}
-	f.resourceVariants[plain] = append(f.resourceVariants[plain], m)
+	f.metricsByNonResourceLabels[plain] = append(f.metricsByNonResourceLabels[plain], m)
 	for _, l := range m.nameWithLabels().Labels() {
 		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok {
 			f.resourceLabels[short] = true
@@ -104,20 +108,20 @@ func (c *catalogue) metricsNamed(name string) []*metric {
 	return nil
 }
 
-// resourceVariants returns the metrics that equal text apart from additional resource labels,
-// sorted by number. If mark is rows.ShadowMark, it returns the hidden metrics that hold their
-// quarantined values instead. DB.mu is held.
-func (c *catalogue) resourceVariants(mark string, text window.Metric) []*metric {
-	f := c.familiesByName[mark+text.Name()]
+// metricsWithAnyResourceLabels returns the metrics that equal text or add only resource labels to
+// it, sorted by number. If prefix is rows.ShadowMark, it instead returns the hidden metrics that
+// hold their quarantined values. DB.mu is held.
+func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metric) []*metric {
+	f := c.familiesByName[prefix+text.Name()]
 	if f == nil {
 		return nil
 	}
 	var found []*metric
 	lookUp := func(plain window.Metric) {
-		if m := c.metricsByName[mark+string(plain)]; m != nil {
+		if m := c.metricsByName[prefix+string(plain)]; m != nil {
 			found = append(found, m)
 		}
-		found = append(found, f.resourceVariants[plain]...)
+		found = append(found, f.metricsByNonResourceLabels[plain]...)
 	}
 	plain := text.WithoutResource()
 	var ambiguous []string
@@ -137,16 +141,16 @@ func (c *catalogue) resourceVariants(mark string, text window.Metric) []*metric 
 		slices.SortFunc(found, compareMetricNumbers)
 	}
 	if plain == text && len(ambiguous) == 0 {
-		return found // the text mentions no resource label
+		return found // the requested metric has no resource label to filter by
 	}
 	sel := parseSelector(text)
 	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 }
 
-// resourceVariantsAndQuarantined returns the metrics that a metric text selects, and the hidden
-// metrics that hold their quarantined values. DB.mu is held.
-func (c *catalogue) resourceVariantsAndQuarantined(text window.Metric) []*metric {
-	return append(c.resourceVariants("", text), c.resourceVariants(rows.ShadowMark, text)...)
+// selectedAndQuarantinedMetrics returns the given metric with any resource labels. It also returns
+// the hidden metrics that hold the quarantined values of those metrics. DB.mu is held.
+func (c *catalogue) selectedAndQuarantinedMetrics(text window.Metric) []*metric {
+	return append(c.metricsWithAnyResourceLabels("", text), c.metricsWithAnyResourceLabels(rows.ShadowMark, text)...)
 }
 
 // withoutLabels returns m without some of the named labels: bit i of subset removes names[i].
@@ -208,12 +212,13 @@ func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
 			m.extendValueSpan(h.Span)
 		}
 	}
-	// The counters do not include the rows that a quarantine or release has yet to move.
+	// Widen the bounds for rows that a pending quarantine or release will move. The stored counters
+	// do not include those rows yet.
 	for _, r := range s.pendingRemovals {
-		if r.movesRowsToTarget && int(r.targetMetric) < len(c.metrics) {
+		if r.isQuarantineOrRelease && int(r.destinationMetric) < len(c.metrics) {
 			span := window.Span{From: r.span.From, To: min(r.span.To, r.affectedRowsEnd)}
-			c.metrics[r.targetMetric].extendValueSpan(span)
-			c.metrics[r.targetMetric].nodeSetIncomplete = true
+			c.metrics[r.destinationMetric].extendValueSpan(span)
+			c.metrics[r.destinationMetric].nodeSetIncomplete = true
 			c.extendNodeTimeBounds(r.nodeSet, span)
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// minMetricsForLabelIndex is the number of metrics that a name needs to get a label index. Smaller
-// families are matched one by one, which is as fast and saves some KiB for each name.
+// minMetricsForLabelIndex is the number of metrics that a name needs to get a label index. With
+// fewer metrics, matching each metric is as fast, and saves some KiB per name.
 const minMetricsForLabelIndex = 8
 
 // labelIndex lists the metrics of a family by their value of one label. Empty values are not
@@ -62,7 +62,7 @@ func withUnprefixedLabelNames(labels []window.Label) []window.Label {
 	return labels
 }
 
-// indexLabels adds the metrics that are not in the label index yet. DB.mu is held.
+// indexLabels brings the label index up to date with f.metrics. DB.mu is held.
 func (f *metricFamily) indexLabels() {
 	if len(f.metrics) < minMetricsForLabelIndex {
 		return
@@ -70,16 +70,16 @@ func (f *metricFamily) indexLabels() {
 	next := len(f.metrics) - 1
 	if f.labelIndexes == nil {
 		f.labelIndexes, next = make(map[string]*labelIndex), 0
-		f.positionsByLabelName, f.positionsByEmptyLabel = make(map[string][]uint32), make(map[string][]uint32)
+		f.metricIndexesByLabelName, f.metricIndexesByEmptyLabel = make(map[string][]uint32), make(map[string][]uint32)
 	}
 	for ; next < len(f.metrics); next++ {
 		labels := f.metrics[next].nameWithLabels().Labels()
 		for _, l := range labels {
-			f.positionsByLabelName[l.Name] = append(f.positionsByLabelName[l.Name], uint32(next))
+			f.metricIndexesByLabelName[l.Name] = append(f.metricIndexesByLabelName[l.Name], uint32(next))
 		}
 		for _, l := range withUnprefixedLabelNames(labels) {
 			if l.Value == "" {
-				f.positionsByEmptyLabel[l.Name] = append(f.positionsByEmptyLabel[l.Name], uint32(next))
+				f.metricIndexesByEmptyLabel[l.Name] = append(f.metricIndexesByEmptyLabel[l.Name], uint32(next))
 				continue
 			}
 			index := f.labelIndexes[l.Name]
@@ -107,20 +107,20 @@ func (x *labelIndex) add(value string, position uint32) {
 type labelFilter struct {
 	LabelCondition
 	index *labelIndex // nil if no metric has the label
-	// matchesAbsent is the condition's result for metrics without the label. oppositeValueIndexes
-	// lists, in ascending order, the positions in index.values of the values that give the opposite
-	// result.
-	matchesAbsent        bool
-	oppositeValueIndexes []int
+	// matchesAbsent is true if a metric without the label meets the condition.
+	// exceptionValueIndexes lists the label values for which the result differs from matchesAbsent,
+	// as ascending indexes into index.values.
+	matchesAbsent         bool
+	exceptionValueIndexes []int
 }
 
-// accepts reports whether a value that was in the index when the filter was made meets the
-// condition. DB.mu is held.
+// accepts reports whether a label value meets the condition. The value must have been in the label
+// index when the filter was built. DB.mu is held.
 func (f *labelFilter) accepts(value string) bool {
 	if f.index == nil || value == "" {
 		return f.matchesAbsent
 	}
-	_, exception := slices.BinarySearch(f.oppositeValueIndexes, f.index.indexByValue[value])
+	_, exception := slices.BinarySearch(f.exceptionValueIndexes, f.index.indexByValue[value])
 	return exception != f.matchesAbsent
 }
 
@@ -131,7 +131,7 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 	var filters []labelFilter
 	for _, c := range conditions {
 		filter := labelFilter{LabelCondition: c, matchesAbsent: c.Match("")}
-		var values []string // the values are matched after unlocking, because a pattern may be slow
+		var values []string // label values to match after unlocking, because a regular expression may be slow
 		var distinct int
 		var onAll bool
 		db.mu.RLock()
@@ -140,7 +140,7 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 			if value, ok := c.Equals(); !ok || value == "" {
 				values = filter.index.values
 			} else if n, ok := filter.index.indexByValue[value]; ok {
-				filter.oppositeValueIndexes = []int{n}
+				filter.exceptionValueIndexes = []int{n}
 			}
 		}
 		db.mu.RUnlock()
@@ -149,12 +149,12 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 				return nil, ctx.Err()
 			}
 			if c.Match(value) != filter.matchesAbsent {
-				filter.oppositeValueIndexes = append(filter.oppositeValueIndexes, n)
+				filter.exceptionValueIndexes = append(filter.exceptionValueIndexes, n)
 			}
 		}
-		metByAll := len(filter.oppositeValueIndexes) == 0
+		metByAll := len(filter.exceptionValueIndexes) == 0
 		if !filter.matchesAbsent {
-			metByAll = onAll && len(filter.oppositeValueIndexes) == distinct
+			metByAll = onAll && len(filter.exceptionValueIndexes) == distinct
 		}
 		if !metByAll {
 			filters = append(filters, filter)
@@ -163,13 +163,13 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 	return filters, nil
 }
 
-// matchingPositions returns an iterator over the positions below n that pass all filters, in
-// ascending order. The caller holds DB.mu; the iterator needs no lock.
-func matchingPositions(filters []labelFilter, n int) iter.Seq[int] {
+// matchingMetricIndexes iterates, in ascending order, over the indexes of the first n metrics of a
+// name that pass all filters. The caller holds DB.mu; the iterator needs no lock.
+func matchingMetricIndexes(filters []labelFilter, n int) iter.Seq[int] {
 	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
 	for _, f := range filters {
 		clear(listed)
-		for _, value := range f.oppositeValueIndexes {
+		for _, value := range f.exceptionValueIndexes {
 			for _, p := range f.index.postings[value] {
 				if int(p) < n {
 					listed[p/64] |= 1 << (p % 64)

@@ -20,9 +20,9 @@ type nodeGroupTimeBounds struct {
 	latestTimeByNode [rows.GroupSize]uint32
 }
 
-// nodeBoundSeconds is the resolution of a node's upper time bound. With a smaller value, the range
-// of valid times would not fit in 32 bits. With a larger value, listings would read the counters of
-// more nodes that stopped just before the listed span.
+// nodeBoundSeconds is the unit in which the time of each node's latest data is kept. With a smaller
+// unit, valid times would not fit in 32 bits. With a larger unit, listings would examine more nodes
+// that stopped just before the listed span.
 const nodeBoundSeconds = 80
 
 // widenBounds widens the time bounds of a node to include [first, last].
@@ -41,8 +41,8 @@ func (x *nodeTimeBounds) widenBounds(node uint32, first, last int64) {
 	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/nodeBoundSeconds+1))
 }
 
-// selectNodes returns the nodes below limit whose time bounds satisfy accepts. If accepts is true
-// for some bounds, it must be true for all wider bounds.
+// selectNodes returns the node numbers below limit whose first and last time satisfy accepts. If
+// accepts returns true for a time range, it must also return true for every wider range.
 func (x nodeTimeBounds) selectNodes(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
 	nodes := new(rows.NodeSet)
 	for group, g := range x {
@@ -58,9 +58,9 @@ func (x nodeTimeBounds) selectNodes(limit uint32, accepts func(first, last int64
 	return nodes
 }
 
-// loadSeriesAndTimeBounds loads the nodes of each metric, and the time bounds of metrics and nodes,
-// from the file. If a record is corrupt or missing, no node is ruled out, so that a reader of the
-// metric encounters the corruption.
+// loadSeriesAndTimeBounds reads from the file which nodes each metric has, and when each metric and
+// node has data. If a series record is corrupt or missing, the catalogue treats every node as a
+// possible match. A query then reaches the corrupt record and reports it.
 func (c *catalogue) loadSeriesAndTimeBounds(tx *bbolt.Tx) {
 	missing := c.loadMetricTimeBounds(tx)
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.len())

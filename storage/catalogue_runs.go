@@ -25,46 +25,46 @@ type numberRun struct{ first, last uint32 }
 // lookups slower.
 type runLengthChunk struct {
 	lowestNumber uint32 // first number of the lowest run
-	topRun       numberRun
+	highestRun   numberRun
 
-	// The last usedBytes bytes of encodedLowerRuns hold the runs below topRun, in descending order.
+	// The last usedBytes bytes of encodedRunsBelowHighest hold the runs below highestRun, in descending order.
 	// Each run is encoded as follows, where long is 1 for a run of more than one number:
 	//
 	//	uvarint ((first of the run above - last) * 2 + long) . if long, uvarint (last - first)
-	usedBytes        uint8
-	encodedLowerRuns [51]byte
+	usedBytes               uint8
+	encodedRunsBelowHighest [51]byte
 }
 
 func newRunLengthChunk(r numberRun) runLengthChunk {
-	return runLengthChunk{lowestNumber: r.first, topRun: r}
+	return runLengthChunk{lowestNumber: r.first, highestRun: r}
 }
 
 // appendRun adds a run above all existing runs, and reports whether it fitted.
 func (c *runLengthChunk) appendRun(r numberRun) bool {
-	if r.first == c.topRun.last+1 {
-		c.topRun.last = r.last
+	if r.first == c.highestRun.last+1 {
+		c.highestRun.last = r.last
 		return true
 	}
 	var buf [2 * binary.MaxVarintLen32]byte
 	var b []byte
-	if gap := uint64(r.first-c.topRun.last) * 2; c.topRun.first == c.topRun.last {
+	if gap := uint64(r.first-c.highestRun.last) * 2; c.highestRun.first == c.highestRun.last {
 		b = binary.AppendUvarint(buf[:0], gap)
 	} else {
-		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.topRun.last-c.topRun.first))
+		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.highestRun.last-c.highestRun.first))
 	}
-	at := len(c.encodedLowerRuns) - int(c.usedBytes) - len(b)
+	at := len(c.encodedRunsBelowHighest) - int(c.usedBytes) - len(b)
 	if at < 0 {
 		return false
 	}
-	c.usedBytes += uint8(copy(c.encodedLowerRuns[at:], b))
-	c.topRun = r
+	c.usedBytes += uint8(copy(c.encodedRunsBelowHighest[at:], b))
+	c.highestRun = r
 	return true
 }
 
 // runs yields the runs, descending.
 func (c *runLengthChunk) runs() iter.Seq[numberRun] {
 	return func(yield func(numberRun) bool) {
-		r, b := c.topRun, c.encodedLowerRuns[len(c.encodedLowerRuns)-int(c.usedBytes):]
+		r, b := c.highestRun, c.encodedRunsBelowHighest[len(c.encodedRunsBelowHighest)-int(c.usedBytes):]
 		for yield(r) && len(b) > 0 {
 			gap, n := binary.Uvarint(b)
 			r.last = r.first - uint32(gap/2)
@@ -104,8 +104,8 @@ func (s *runLengthSet) add(n uint32) bool {
 	}
 	single, i := numberRun{n, n}, max(0, s.findChunk(n))
 	switch {
-	case !s.empty() && n > s.chunks[i].topRun.last && s.chunks[i].appendRun(single):
-	case s.empty() || n > s.chunks[len(s.chunks)-1].topRun.last:
+	case !s.empty() && n > s.chunks[i].highestRun.last && s.chunks[i].appendRun(single):
+	case s.empty() || n > s.chunks[len(s.chunks)-1].highestRun.last:
 		s.insertChunk(len(s.chunks), newRunLengthChunk(single))
 	default:
 		runs := append(make([]numberRun, 0, 64), single)
@@ -179,8 +179,8 @@ func (s *runLengthSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 		if s.empty() {
 			return
 		}
-		// n is the greatest number of other that may still be in both sets.
-		n := other.Floor(int64(s.chunks[len(s.chunks)-1].topRun.last))
+		// n is the next candidate: the greatest element of other that may also be in s.
+		n := other.Floor(int64(s.chunks[len(s.chunks)-1].highestRun.last))
 		for n >= int64(s.chunks[0].lowestNumber) {
 			c := &s.chunks[s.findChunk(uint32(n))]
 			for r := range c.runs() {

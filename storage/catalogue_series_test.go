@@ -66,7 +66,7 @@ func TestCensus_IsAFunctionOfTheLog(t *testing.T) {
 // nextSeq returns the sequence number of a producer's next batch.
 func (db *DB) nextSeq(id ProducerID) uint64 {
 	if p := db.producers[id]; p != nil {
-		return p.contiguousSeq + 1
+		return p.lastContiguousSeq + 1
 	}
 	return 1
 }

@@ -9,12 +9,12 @@ import (
 )
 
 // The cardinality limits count live series. recentSeriesIndex holds the series that were written in
-// the last hour of log clock. It counts them, their metrics and their nodes by the time of their
-// last value or report, so the census for any data time is a short sum.
+// the last hour of log clock. It counts series, metrics and nodes by the time of their last value
+// or liveness report. The number that is live at any timestamp is then a short sum.
 //
-// The leader uses the index for admission and for NeededReports. Readers use it to find the
-// liveness rows of series without values. Replicated state does not depend on it, and members may
-// differ slightly. Open rebuilds it from the file.
+// The leader uses the index to enforce the limits and to skip redundant liveness reports. Readers
+// use it to find the liveness rows of series without values. Replicated state does not depend on
+// the index, so members may differ slightly. Open rebuilds the index from the file.
 const (
 	// aliveSeconds is how long a series without new values or reports still counts towards the
 	// cardinality limits. With a larger value, replaced pods use up the limits for longer. A
@@ -33,41 +33,43 @@ func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSec
 
 // Census holds the counts that the cardinality limits apply to.
 //
-// A series, which is a pair of a metric and a node, is alive if it has had values, has not
-// ended, and had a value or report in the last hour that has not expired. A metric or node is
-// alive while it has such a series. When a series ends, its metric and node may count for up
-// to an hour more if they have other series that are silent.
+// A series counts as live if it has had values, has not ended, and had an unexpired value or
+// liveness report in the last hour. A metric or node is live while it has a live series. After its
+// last live series ends, a metric or node that has other, silent series may count for up to another
+// hour.
 type Census struct {
-	Producers int // excludes the producers of idempotency keys; expired producers may count for another hour
+	Producers int // number of client producers; an expired producer may count for another hour
 	Metrics   int // live metrics
 	Nodes     int // live nodes
 	Series    int // live series
 }
 
-// Census returns the current counts. For an hour after a backfill has added a series, it returns
-// CensusAt for the time of that backfill, so that status and alarms show a limit that rejects old
-// data.
+// Census returns the current numbers of producers and of live metrics, nodes and series. For an
+// hour after a backfill has added a series, it returns the numbers at the timestamp of the
+// backfilled data. Status and alarms then show when a limit rejects old data.
 func (db *DB) Census() Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.census()
 }
 
-// CensusAt returns the counts against which a new series with data from time t, in Unix seconds, is
-// admitted. They cover the series that were written in the last hour of log clock, have not ended,
-// and had a value or report no more than an hour before t. The counts never rise with t.
+// CensusAt returns the numbers of metrics, nodes and series that were live at t, in Unix seconds.
+// The cardinality limits use them to admit a new series whose data has that timestamp.
+//
+// A series counts if it was written in the last hour of log clock, has not ended, and had a value
+// or liveness report at most an hour before t, or later. A later t never gives higher counts.
 func (db *DB) CensusAt(t int64) Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.censusAt(t)
 }
 
-func (db *DB) census() Census { return db.censusAt(db.censusDataTime()) }
+func (db *DB) census() Census { return db.censusAt(db.censusReferenceTime()) }
 
-// censusDataTime returns the time that Census passes to CensusAt: the data time of a recent
-// backfill, or else window.MaxTime.
-func (db *DB) censusDataTime() int64 {
-	if b := db.catalogue.recentSeries.lastBackfill; b.minute != 0 && isRecentlyWritten(b.minute, db.appliedState.clockMs/60_000) {
+// censusReferenceTime returns the time for which Census reports its counts. That is the timestamp
+// of recently backfilled data, or else window.MaxTime.
+func (db *DB) censusReferenceTime() int64 {
+	if b := db.catalogue.recentSeries.lastBackfilledSeries; b.minute != 0 && isRecentlyWritten(b.minute, db.appliedState.clockMs/60_000) {
 		return b.dataTime
 	}
 	return window.MaxTime
@@ -86,18 +88,19 @@ func (db *DB) censusAt(t int64) Census {
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
 
 func (db *DB) oldestTimeCountedAsLive(t int64) int64 {
-	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.livenessEventClock().retentionCutoff)
+	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.currentLivenessLogTime().retentionCutoff)
 }
 
-// Labelled returns how many of the metrics that Census counts have the name.
+// Labelled returns the number of live label sets of a metric name, as counted by Census.
 func (db *DB) Labelled(name string) int {
 	db.mu.RLock()
-	t := db.censusDataTime()
+	t := db.censusReferenceTime()
 	db.mu.RUnlock()
 	return db.LabelledAt(name, t)
 }
 
-// LabelledAt returns how many of the metrics that CensusAt counts have the name.
+// LabelledAt returns the number of label sets of a metric name that were live at time t, as counted
+// by CensusAt.
 func (db *DB) LabelledAt(name string, t int64) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -111,7 +114,7 @@ func (db *DB) LabelledAt(name string, t int64) int {
 func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	from := db.oldestTimeCountedAsLive(db.censusDataTime())
+	from := db.oldestTimeCountedAsLive(db.censusReferenceTime())
 	for n, counts := range db.catalogue.recentSeries.lastActiveTimesByName {
 		if count := counts.countSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
@@ -124,65 +127,67 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 type recentSeriesIndex struct {
 	baseWidth                                                         window.Width
 	seriesLastActiveTimes, metricLastActiveTimes, nodeLastActiveTimes timeMultiset
-	// times of the last value or report of the live metrics, per name
+	// for each metric name, the times at which its live metrics last had a value or liveness report
 	lastActiveTimesByName map[string]*timeMultiset
 	// indexed by node number / 64; nil for a group with no series in the census
-	activityByNodeGroup []*nodeGroupActivity
-	lastEvictionMinute  int64 // log clock of the last eviction pass, in minutes
+	censusByNodeGroup  []*nodeGroupCensus
+	lastEvictionMinute int64 // log clock of the last eviction pass, in minutes
 
-	unendedCounts unendedSeriesCounts
-	metricsByNode livenessIndex
+	openSeriesCounts openSeriesCounts
+	metricsByNode    livenessIndex
 
-	// lastBackfill describes the latest arrival of a series whose data was more than an hour old.
-	// minute is the log clock at its arrival, in minutes. dataTime is the newest timestamp of such
-	// data within that minute.
-	lastBackfill struct{ minute, dataTime int64 }
+	// lastBackfilledSeries records the last time that a new series arrived with data more than an
+	// hour old. minute is the log clock at the arrival, in minutes. dataTime is the newest
+	// timestamp among the backfilled series that arrived in that minute.
+	lastBackfilledSeries struct{ minute, dataTime int64 }
 }
 
-// seriesActivity summarises the series of a metric or node that count towards the census.
-type seriesActivity struct {
+// liveSeriesSummary summarises the series of a metric or node that count towards the census.
+type liveSeriesSummary struct {
 	seriesCount         int
-	lastValueOrReportAt int64 // time of the newest value or report since seriesCount was last 0
+	lastValueOrReportAt int64 // newest value or liveness report of these series; reset when seriesCount drops to 0
 }
 
-// nodeGroupActivity holds the activity of 64 consecutive nodes.
-type nodeGroupActivity struct {
-	seriesCount int // number of the group's series that the census counts
-	nodes       [rows.GroupSize]seriesActivity
+// nodeGroupCensus summarises the live series of 64 consecutive nodes.
+type nodeGroupCensus struct {
+	seriesCount int // number of live series of these 64 nodes
+	nodes       [rows.GroupSize]liveSeriesSummary
 }
 
-// metricActivity is the part of recentSeriesIndex that belongs to one metric.
-type metricActivity struct {
-	seriesActivity
-	unendedSeriesCount   int // number of recently written series that have not ended
-	valuelessSeriesCount int // number of recently written series that never had a value
-	// the name's entry in lastActiveTimesByName; nil if the census counts no series of the metric
-	nameLastActiveTimes *timeMultiset
-	seriesByNodeGroup   map[uint32]*recentSeriesGroup // keyed by node number / 64; empty groups are removed
+// metricRecentSeries is the part of recentSeriesIndex that belongs to one metric.
+type metricRecentSeries struct {
+	liveSeriesSummary
+	openSeriesCount        int // number of recently written series that have not ended
+	numSeriesWithoutValues int // number of recently written series that never had a value
+	// lastActiveTimesOfSameName is shared by all live metrics of this name, through
+	// recentSeriesIndex.lastActiveTimesByName. It is nil while this metric has no live series.
+	lastActiveTimesOfSameName *timeMultiset
+	seriesByNodeGroup         map[uint32]*nodeGroupRecentSeries // keyed by node number / 64; empty groups are removed
 }
 
-// recentSeriesGroup holds a metric's recently written series for one group of 64 consecutive nodes.
-type recentSeriesGroup struct {
+// nodeGroupRecentSeries holds a metric's recently written series for one group of 64 consecutive
+// nodes.
+type nodeGroupRecentSeries struct {
 	nodeMask uint64
 	series   []recentSeries // one element per set bit of nodeMask
 }
 
-func (g *recentSeriesGroup) indexOfNode(slot uint32) int {
+func (g *nodeGroupRecentSeries) indexOfNode(slot uint32) int {
 	return bits.OnesCount64(g.nodeMask & (1<<slot - 1))
 }
 
 type recentSeries struct {
-	rows.LiveSpan   // the newest span in which the series was live; its Reported field is not maintained
+	rows.LiveSpan   // the series' newest period of liveness; LiveSpan.Reported is unused here
 	lastWriteMinute int32
 	hasValues       bool // false for a series with only reports, which the census omits
 }
 
-func (s *recentSeries) isUnended() bool { return s.Signal != rows.SignalEnd }
+func (s *recentSeries) hasNotEnded() bool { return s.Signal != rows.SignalEnd }
 
-func (s *recentSeries) countsInCensus() bool { return s.hasValues && s.isUnended() }
+func (s *recentSeries) isCountedInCensus() bool { return s.hasValues && s.hasNotEnded() }
 
 // find returns the node's series if it was written recently, or else nil.
-func (a *metricActivity) find(node uint32) *recentSeries {
+func (a *metricRecentSeries) find(node uint32) *recentSeries {
 	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
 	if g == nil || g.nodeMask&(1<<slot) == 0 {
 		return nil
@@ -191,13 +196,13 @@ func (a *metricActivity) find(node uint32) *recentSeries {
 }
 
 // insert adds the series of a node, which must not be present yet.
-func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *recentSeries {
+func (a *metricRecentSeries) insert(node uint32, span rows.LiveSpan) *recentSeries {
 	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
 	if g == nil {
 		if a.seriesByNodeGroup == nil {
-			a.seriesByNodeGroup = make(map[uint32]*recentSeriesGroup)
+			a.seriesByNodeGroup = make(map[uint32]*nodeGroupRecentSeries)
 		}
-		g = new(recentSeriesGroup)
+		g = new(nodeGroupRecentSeries)
 		a.seriesByNodeGroup[node/rows.GroupSize] = g
 	}
 	at := g.indexOfNode(slot)
@@ -205,22 +210,22 @@ func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *recentSeries {
 	return &g.series[at]
 }
 
-// recordWrite records that a series was written at the given minute of log clock. If the series is
-// already in the index, span must be a single bucket, which is merged into the series' newest live
-// span by the rules of addLivenessSignal.
+// recordWrite records that a series was written at the given minute of log clock. For a series that
+// is already in the index, span must be a single bucket. That bucket extends or replaces the
+// series' newest period of liveness, by the rules of addLivenessSignal.
 func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64) {
-	s := m.activity.find(node)
-	wasTracked := s != nil && s.isUnended()
+	s := m.recentSeries.find(node)
+	wasTracked := s != nil && s.hasNotEnded()
 	if s == nil {
-		s = m.activity.insert(node, span)
-		m.activity.valuelessSeriesCount++
+		s = m.recentSeries.insert(node, span)
+		m.recentSeries.numSeriesWithoutValues++
 		m.family.livenessNodeGroups.add(node / rows.GroupSize)
 		x.metricsByNode.add(node, m.number)
 	}
 	before, at := *s, span.Last
 	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.has(node)
 	if s.hasValues && !before.hasValues {
-		m.activity.valuelessSeriesCount--
+		m.recentSeries.numSeriesWithoutValues--
 	}
 	switch {
 	case at < s.First && isWithinLiveGap(at, s.First, x.baseWidth):
@@ -234,22 +239,22 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 		s.LiveSpan = span
 	}
 	switch {
-	case s.isUnended() && !wasTracked:
-		x.unendedCounts.add(m, node)
-	case wasTracked && !s.isUnended():
-		x.unendedCounts.remove(m, node)
+	case s.hasNotEnded() && !wasTracked:
+		x.openSeriesCounts.add(m, node)
+	case wasTracked && !s.hasNotEnded():
+		x.openSeriesCounts.remove(m, node)
 	}
 	switch {
-	case before.countsInCensus() && s.countsInCensus():
+	case before.isCountedInCensus() && s.isCountedInCensus():
 		if s.Last != before.Last {
 			x.seriesLastActiveTimes.replaceTime(before.Last, s.Last)
 			x.advanceLastActiveTime(m, node, s.Last)
 		}
-	case before.countsInCensus():
+	case before.isCountedInCensus():
 		x.removeFromCensus(m, node, before.Last)
-	case s.countsInCensus():
+	case s.isCountedInCensus():
 		x.addToCensus(m, node, s.Last)
-		if b := &x.lastBackfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.dataTime) {
+		if b := &x.lastBackfilledSeries; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.dataTime) {
 			b.minute, b.dataTime = minute, s.Last
 		}
 	}
@@ -262,7 +267,7 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecentlyWritten(s.WrittenMinute, now) {
 			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
 		} else if !m.nodesWithValues.has(node) {
-			m.livenessOnlyNodeGroups.add(group)
+			m.nodeGroupsWithOnlyLiveness.add(group)
 		}
 	}
 }
@@ -271,35 +276,35 @@ func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.Li
 func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 	x.seriesLastActiveTimes.add(last, 1)
 	group := node / rows.GroupSize
-	if more := int(group) + 1 - len(x.activityByNodeGroup); more > 0 {
-		x.activityByNodeGroup = append(x.activityByNodeGroup, make([]*nodeGroupActivity, more)...)
+	if more := int(group) + 1 - len(x.censusByNodeGroup); more > 0 {
+		x.censusByNodeGroup = append(x.censusByNodeGroup, make([]*nodeGroupCensus, more)...)
 	}
-	if x.activityByNodeGroup[group] == nil {
-		x.activityByNodeGroup[group] = new(nodeGroupActivity)
+	if x.censusByNodeGroup[group] == nil {
+		x.censusByNodeGroup[group] = new(nodeGroupCensus)
 	}
-	x.activityByNodeGroup[group].seriesCount++
-	if n := x.nodeActivity(node); n.seriesCount == 0 {
+	x.censusByNodeGroup[group].seriesCount++
+	if n := x.liveSeriesOfNode(node); n.seriesCount == 0 {
 		n.lastValueOrReportAt = last
 		x.nodeLastActiveTimes.add(last, 1)
 	}
-	if a := &m.activity; a.seriesCount == 0 {
-		if a.nameLastActiveTimes = x.lastActiveTimesByName[metricName(m)]; a.nameLastActiveTimes == nil {
-			a.nameLastActiveTimes = new(timeMultiset)
-			x.setLastActiveTimesOfName(metricName(m), a.nameLastActiveTimes)
+	if a := &m.recentSeries; a.seriesCount == 0 {
+		if a.lastActiveTimesOfSameName = x.lastActiveTimesByName[metricName(m)]; a.lastActiveTimesOfSameName == nil {
+			a.lastActiveTimesOfSameName = new(timeMultiset)
+			x.setLastActiveTimesOfName(metricName(m), a.lastActiveTimesOfSameName)
 		}
 		a.lastValueOrReportAt = last
-		a.nameLastActiveTimes.add(last, 1)
+		a.lastActiveTimesOfSameName.add(last, 1)
 		x.metricLastActiveTimes.add(last, 1)
 	}
-	x.nodeActivity(node).seriesCount++
-	m.activity.seriesCount++
+	x.liveSeriesOfNode(node).seriesCount++
+	m.recentSeries.seriesCount++
 	x.advanceLastActiveTime(m, node, last)
 }
 
-// nodeActivity returns the activity of a node. The census must count at least one series in the
-// node's group of 64.
-func (x *recentSeriesIndex) nodeActivity(n uint32) *seriesActivity {
-	return &x.activityByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
+// liveSeriesOfNode returns the summary of a node's live series. At least one of the 64 nodes in its
+// group must have a live series.
+func (x *recentSeriesIndex) liveSeriesOfNode(n uint32) *liveSeriesSummary {
+	return &x.censusByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
 
 func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *timeMultiset) {
@@ -309,16 +314,16 @@ func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *timeMu
 	x.lastActiveTimesByName[name] = counts
 }
 
-// advanceLastActiveTime updates the time of the last value or report of a metric and a node that
-// the census counts.
+// advanceLastActiveTime raises the time at which a live metric and a live node were last active,
+// unless that time is already later than last.
 func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last int64) {
-	if n := x.nodeActivity(node); last > n.lastValueOrReportAt {
+	if n := x.liveSeriesOfNode(node); last > n.lastValueOrReportAt {
 		x.nodeLastActiveTimes.replaceTime(n.lastValueOrReportAt, last)
 		n.lastValueOrReportAt = last
 	}
-	if a := &m.activity; last > a.lastValueOrReportAt {
+	if a := &m.recentSeries; last > a.lastValueOrReportAt {
 		x.metricLastActiveTimes.replaceTime(a.lastValueOrReportAt, last)
-		a.nameLastActiveTimes.replaceTime(a.lastValueOrReportAt, last)
+		a.lastActiveTimesOfSameName.replaceTime(a.lastValueOrReportAt, last)
 		a.lastValueOrReportAt = last
 	}
 }
@@ -326,27 +331,27 @@ func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last i
 // removeFromCensus removes a series from the census counts.
 func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64) {
 	x.seriesLastActiveTimes.add(last, -1)
-	n, a := x.nodeActivity(node), &m.activity
+	n, a := x.liveSeriesOfNode(node), &m.recentSeries
 	if n.seriesCount--; n.seriesCount == 0 {
 		x.nodeLastActiveTimes.add(n.lastValueOrReportAt, -1)
 	}
 	group := node / rows.GroupSize
-	if x.activityByNodeGroup[group].seriesCount--; x.activityByNodeGroup[group].seriesCount == 0 {
-		x.activityByNodeGroup[group] = nil
+	if x.censusByNodeGroup[group].seriesCount--; x.censusByNodeGroup[group].seriesCount == 0 {
+		x.censusByNodeGroup[group] = nil
 	}
 	if a.seriesCount--; a.seriesCount > 0 {
 		return
 	}
 	x.metricLastActiveTimes.add(a.lastValueOrReportAt, -1)
-	if a.nameLastActiveTimes.add(a.lastValueOrReportAt, -1); len(a.nameLastActiveTimes.pages) == 0 {
+	if a.lastActiveTimesOfSameName.add(a.lastValueOrReportAt, -1); len(a.lastActiveTimesOfSameName.pages) == 0 {
 		delete(x.lastActiveTimesByName, metricName(m))
 	}
-	a.nameLastActiveTimes = nil
+	a.lastActiveTimesOfSameName = nil
 }
 
 // removeSeries removes a metric's series for the nodes in mask, within one group of 64 nodes.
 func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
-	g := m.activity.seriesByNodeGroup[group]
+	g := m.recentSeries.seriesByNodeGroup[group]
 	if g == nil || g.nodeMask&mask == 0 {
 		return
 	}
@@ -357,22 +362,22 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			remaining = append(remaining, s)
 			continue
 		}
-		if !s.hasValues { // remember the group, so that readers still find the liveness row
-			m.activity.valuelessSeriesCount--
-			m.livenessOnlyNodeGroups.add(group)
+		if !s.hasValues { // record the node group, so that readers still find this series' liveness row
+			m.recentSeries.numSeriesWithoutValues--
+			m.nodeGroupsWithOnlyLiveness.add(group)
 		}
-		if s.isUnended() {
-			x.unendedCounts.remove(m, node)
+		if s.hasNotEnded() {
+			x.openSeriesCounts.remove(m, node)
 		}
-		if s.countsInCensus() {
+		if s.isCountedInCensus() {
 			x.removeFromCensus(m, node, s.Last)
 		}
 	}
 	if g.nodeMask, g.series = g.nodeMask&^mask, remaining; g.nodeMask == 0 {
-		delete(m.activity.seriesByNodeGroup, group)
+		delete(m.recentSeries.seriesByNodeGroup, group)
 	}
-	if len(m.activity.seriesByNodeGroup) == 0 {
-		m.activity.seriesByNodeGroup = nil // an empty map would keep its memory
+	if len(m.recentSeries.seriesByNodeGroup) == 0 {
+		m.recentSeries.seriesByNodeGroup = nil // release the memory of the empty map
 	}
 }
 
@@ -385,7 +390,7 @@ func (db *DB) evictInactiveSeries() {
 	}
 	x.lastEvictionMinute = now
 	for _, m := range db.catalogue.metrics {
-		for number, g := range m.activity.seriesByNodeGroup {
+		for number, g := range m.recentSeries.seriesByNodeGroup {
 			var old uint64
 			for slot := range rows.SetBits(g.nodeMask) {
 				s := &g.series[g.indexOfNode(uint32(slot))]
@@ -397,85 +402,88 @@ func (db *DB) evictInactiveSeries() {
 			x.removeSeries(m, number, old)
 		}
 	}
-	x.metricsByNode.evict(now, x.unendedCounts.hasNode)
+	x.metricsByNode.evict(now, x.openSeriesCounts.hasNode)
 }
 
 // The Census omits series that never had a value, so that they cannot displace series with values.
-// A liveness report that would add such a series is checked against a second set of counts, which
-// Tracked returns. These counts include every series in recentSeriesIndex that has not ended, with
-// or without values. Like the census, they are not replicated.
+// Such series come from liveness reports, and are limited separately by the counts in Tracked. Like
+// the census, these counts are not replicated.
 
-// Tracked counts the series that were written in about the last hour of log clock and have
-// not ended, with or without values, and their metrics and nodes.
+// Tracked holds the numbers of open series, and of the metrics and nodes that have an open series.
+// A series is open if it was written in about the last hour of log clock and has not ended. It need
+// not have values.
 type Tracked struct{ Metrics, Nodes, Series int }
 
-// Tracked returns the counts against which reports of new series are admitted.
+// Tracked returns the counts that limit how many new series liveness reports may create.
 func (db *DB) Tracked() Tracked {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	t := &db.catalogue.recentSeries.unendedCounts
+	t := &db.catalogue.recentSeries.openSeriesCounts
 	return Tracked{Metrics: t.metricCount, Nodes: len(t.seriesCountByNode), Series: t.seriesCount}
 }
 
-// TrackedLabelled returns how many of the metrics that Tracked counts have the name of a metric.
+// TrackedLabelled returns how many metrics with the same name as metric have an open series; see
+// Tracked.
 func (db *DB) TrackedLabelled(metric window.Metric) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if f := db.catalogue.familiesByName[metric.Name()]; f != nil {
-		return f.unendedMetricCount
+		return f.numMetricsWithOpenSeries
 	}
 	return 0
 }
 
-// Tracks reports whether Tracked counts a metric, a node and their series. All three are true
-// for a series that ever had values, because the limits always accept it.
+// Tracks reports whether the metric, the node and their series are already included in the counts
+// of Tracked. It returns true for all three if the series ever had values, because the limits
+// always accept such a series.
 func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	m := db.catalogue.metricsByName[metricName]
 	n, named := db.catalogue.nodeNumber(nodeID)
 	if m != nil && named {
-		if s := m.activity.find(n); s != nil && s.isUnended() || m.nodesWithValues.has(n) {
+		if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() || m.nodesWithValues.has(n) {
 			return true, true, true
 		}
 	}
-	return m != nil && m.activity.unendedSeriesCount > 0, named && db.catalogue.recentSeries.unendedCounts.hasNode(n), false
+	return m != nil && m.recentSeries.openSeriesCount > 0, named && db.catalogue.recentSeries.openSeriesCounts.hasNode(n), false
 }
 
-// unendedSeriesCounts counts the recently written series that have not ended, with or without values.
+// openSeriesCounts counts the recently written series that have not ended, with or without values.
 // DB.mu guards it.
-type unendedSeriesCounts struct {
+type openSeriesCounts struct {
 	seriesCount, metricCount int
 	seriesCountByNode        map[uint32]int32 // zero counts are removed
 }
 
-func (t *unendedSeriesCounts) hasNode(node uint32) bool { return t.seriesCountByNode[node] > 0 }
+func (t *openSeriesCounts) hasNode(node uint32) bool { return t.seriesCountByNode[node] > 0 }
 
-func (t *unendedSeriesCounts) add(m *metric, node uint32) {
+func (t *openSeriesCounts) add(m *metric, node uint32) {
 	if t.seriesCountByNode == nil {
 		t.seriesCountByNode = make(map[uint32]int32)
 	}
 	t.seriesCount++
 	t.seriesCountByNode[node]++
-	if m.activity.unendedSeriesCount++; m.activity.unendedSeriesCount == 1 {
+	if m.recentSeries.openSeriesCount++; m.recentSeries.openSeriesCount == 1 {
 		t.metricCount++
-		m.family.unendedMetricCount++
+		m.family.numMetricsWithOpenSeries++
 	}
 }
 
-func (t *unendedSeriesCounts) remove(m *metric, node uint32) {
+func (t *openSeriesCounts) remove(m *metric, node uint32) {
 	t.seriesCount--
 	if t.seriesCountByNode[node]--; t.seriesCountByNode[node] == 0 {
 		delete(t.seriesCountByNode, node)
 	}
-	if m.activity.unendedSeriesCount--; m.activity.unendedSeriesCount == 0 {
+	if m.recentSeries.openSeriesCount--; m.recentSeries.openSeriesCount == 0 {
 		t.metricCount--
-		m.family.unendedMetricCount--
+		m.family.numMetricsWithOpenSeries--
 	}
 }
 
-// timePageBits makes a page of timeMultiset cover 4.5 hours. Two years then have about as many
-// pages as a page has buckets of 10 s, which minimises the cost of an operation.
+// timePageBits sets the time that one page of a timeMultiset covers: 2^14 seconds, or 4.5 hours.
+// For two years of data, the number of pages is then close to the number of 10 s buckets per page.
+// That balance minimises the cost of an operation.
 const timePageBits = 14
 
 // timeMultiset is a multiset of times in seconds. It has two levels, so that a backfill with
@@ -487,10 +495,10 @@ type timeMultiset struct {
 type timeMultisetPage struct {
 	pageNumber int64 // time >> timePageBits
 	numTimes   int
-	times      []timeCount // sorted by time; zero counts are removed
+	times      []timeWithCount // sorted by time; zero counts are removed
 }
 
-type timeCount struct {
+type timeWithCount struct {
 	time  int64
 	count int
 }
@@ -515,7 +523,7 @@ func (c *timeMultiset) add(t int64, n int) {
 		j--
 	}
 	if j == len(p.times) || p.times[j].time != t {
-		p.times = slices.Insert(p.times, j, timeCount{time: t})
+		p.times = slices.Insert(p.times, j, timeWithCount{time: t})
 	}
 	if p.times[j].count += n; p.times[j].count == 0 {
 		p.times = slices.Delete(p.times, j, j+1)

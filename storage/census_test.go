@@ -84,10 +84,10 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		tracked, trackedMetrics, trackedNodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		for _, m := range db.catalogue.metrics {
 			for n := range db.catalogue.nodes.len() {
-				if s := m.activity.find(n); s != nil && s.isUnended() {
+				if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() {
 					tracked, trackedMetrics[m.number], trackedNodes[n] = tracked+1, true, true
 				}
-				if s := m.activity.find(n); s != nil && s.countsInCensus() {
+				if s := m.recentSeries.find(n); s != nil && s.isCountedInCensus() {
 					metrics[m.number], nodes[n] = true, true
 					if s.Last >= AliveFrom(at) {
 						series++

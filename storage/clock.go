@@ -12,16 +12,17 @@ import (
 // given while the clock was ahead must still hold, so three things do not move back:
 //
 //   - Retention cutoffs, because older rows may already be deleted.
-//   - Rollup watermarks. Current values are then merged into every tier that is already
+//   - Rollup watermarks. New values are then merged into every tier that is already
 //     rolled up, like late values.
-//   - peakClockMs and peakExpiryClockMs, which deduplication uses. A producer that expired
-//     while the clock was ahead stays expired, and its batches are too old to deduplicate.
-//     A batch that was numbered while the clock was ahead keeps its producer until 7 d + 1 h
-//     after that time.
+//   - The highest clock values before the rewind (peakClockMs and peakExpiryClockMs), which
+//     deduplication uses. A producer that expired while the clock was ahead stays expired.
+//     If a batch was created while the clock was ahead, its producer is kept until seven days
+//     and one hour after that future time.
 //
-// If the expiry clock were 7 d or more ahead, every new producer would look expired, so such a
-// rewind is rejected. So is a rewind to a time that has expired even in the coarsest tier. A jump
-// of more than an hour suspends expiry for a day, and neither case can occur within that day.
+// Two kinds of rewind are rejected. The first leaves the expiry clock seven days or more ahead, so
+// that every new producer would look expired. The second goes back to a time that has expired even
+// in the coarsest tier. Neither can occur within a day of a jump, because a jump of more than an
+// hour suspends expiry for a day.
 
 // maxClockRewind is how far the expiry clock may be ahead of the time to which the clock is
 // rewound. It is a day less than SeenHorizon, to allow for clients whose last known log clock is
@@ -52,11 +53,11 @@ func (db *DB) checkSetClock(ms int64) error {
 		expiryMs = max(expiryMs, db.appliedState.peakExpiryClockMs)
 	}
 	if expiryMs-ms > maxClockRewind.Milliseconds() {
-		return fmt.Errorf("deduplication records have expired up to %s, more than %v after the requested time: a new producer would be indistinguishable from an expired one", at(expiryMs), maxClockRewind)
+		return fmt.Errorf("the expiry clock has reached %s, more than %v after the requested time: deduplication would mistake new producers for expired ones", at(expiryMs), maxClockRewind)
 	}
 	cutoffs := db.appliedState.cutoffs
 	if last := len(cutoffs.nodeRows) - 1; max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000 >= ms {
-		return fmt.Errorf("everything before %s has expired, so current values would not be visible", at(max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000))
+		return fmt.Errorf("everything before %s has expired, so values written at the requested time would not be visible", at(max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000))
 	}
 	return nil
 }
@@ -69,7 +70,7 @@ func (db *DB) setClock(ms int64) {
 	s := &db.appliedState
 	// Producers that have expired must stay expired on every member. Some may still be in memory,
 	// so remove them from both the live and the stored table.
-	expiry := appliedBatch{onlyExpiresProducers: true, expiryClockMs: s.expiryClockMs}
+	expiry := appliedBatch{isProducerExpiryMarker: true, expiryClockMs: s.expiryClockMs}
 	db.producers.dropExpired(s.expiryClockMs)
 	db.idempotencyProducerCount = db.producers.countIdempotencyProducers()
 	db.currentHead.appliedBatches = append(db.currentHead.appliedBatches, expiry)
@@ -103,10 +104,11 @@ func (s *state) dedupCutoffMs() int64 {
 	return expiryMs - SeenHorizon.Milliseconds()
 }
 
-// producerActivityMs returns the time from which a producer's expiry is measured after batch b.
-// This is normally the log clock. After a clock rewind it is b.SeenMs if that is later, but at most
+// producerLastActiveMs returns the time to record as the producer's last activity when batch b is
+// applied. The producer's expiry is measured from that time. It is normally the log clock. After a
+// clock rewind, the producer may have seen a later clock. The result is then b.SeenMs, capped at
 // the highest log clock before the rewind.
-func (s *state) producerActivityMs(b *Batch) int64 {
+func (s *state) producerLastActiveMs(b *Batch) int64 {
 	if s.peakClockMs == 0 {
 		return s.clockMs
 	}

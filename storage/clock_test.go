@@ -154,7 +154,7 @@ func TestSetClock_ExpiredProducersStayExpired(t *testing.T) {
 		c.apply(&Entry{ClockMs: ms, Kind: KindTick})
 	}
 	back := now + 6*testDay
-	if err := c.CheckSetClock(now + 5*testDay); err == nil || !strings.Contains(err.Error(), "indistinguishable from an expired one") {
+	if err := c.CheckSetClock(now + 5*testDay); err == nil || !strings.Contains(err.Error(), "mistake new producers for expired ones") {
 		t.Errorf("CheckSetClock a week back = %v, want it rejected because producers have expired", err)
 	}
 	c.apply(&Entry{ClockMs: now + 12*testDay, Kind: KindSetClock, SetMs: back})

@@ -19,9 +19,9 @@ func finestTierInCoarsenedSpans(coarsened []rows.Coarsened, t int64) int {
 	return 0
 }
 
-// addCoarsenedSpan adds h to a list of spans of reduced resolution, replacing the parts that h
-// overlaps. Node rows only get coarser with age, so h never has a finer tier than the parts that it
-// replaces.
+// addCoarsenedSpan adds h to a list of spans in which deletes or quarantines reduced the time
+// resolution. Where h overlaps an existing span, h replaces it. That never restores a finer tier,
+// because the retained node rows only get coarser with age.
 func addCoarsenedSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
 	var out []rows.Coarsened
 	for _, o := range coarsened {
@@ -63,8 +63,8 @@ func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	var both []rows.Coarsened
 	for i := 0; i+1 < len(ends); i++ {
 		tier := max(finestTierInCoarsenedSpans(a, ends[i]), finestTierInCoarsenedSpans(b, ends[i]))
-		// Join adjacent pieces of one tier: the bounds of a finer span may lie inside a bucket of a
-		// coarser one, which must not be split.
+		// Join adjacent spans with the same tier. Otherwise the boundary between them could split a
+		// bucket of that tier.
 		if n := len(both); n > 0 && both[n-1].Tier == tier && both[n-1].Span.To == ends[i] {
 			both[n-1].Span.To = ends[i+1]
 		} else if tier > 0 {
@@ -74,9 +74,9 @@ func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	return both
 }
 
-// tierResolver determines the finest tier that is available at each time. It considers the
+// finestTierFinder determines the finest tier that is available at each time. It considers the
 // retention cutoffs and the spans in which a delete or quarantine reduced the resolution.
-type tierResolver struct {
+type finestTierFinder struct {
 	tiers          window.Tiers
 	cutoffs        []int64
 	coarsenedSpans []rows.Coarsened
@@ -84,13 +84,13 @@ type tierResolver struct {
 }
 
 // finestTier returns the finest tier available at time t, or the last tier if t has expired in all.
-func (s *tierResolver) finestTier(t int64) int {
+func (s *finestTierFinder) finestTier(t int64) int {
 	return max(s.tiers.Finest(t, s.cutoffs), finestTierInCoarsenedSpans(s.coarsenedSpans, t))
 }
 
 // alignOutward clips a span to the retention and widens it to whole buckets of the finest available
 // tier at each end. It also widens the span so that no bucket of coarse values is split.
-func (s *tierResolver) alignOutward(span window.Span) window.Span {
+func (s *finestTierFinder) alignOutward(span window.Span) window.Span {
 	retained := s.tiers.Kept(span, s.cutoffs)
 	if len(s.coarsenedSpans) == 0 && len(s.coarseSpans) == 0 || retained.Empty() {
 		return retained
@@ -119,7 +119,7 @@ func (s *tierResolver) alignOutward(span window.Span) window.Span {
 
 // alignInward returns the whole buckets within span, or the zero Span if there are none. outer is
 // alignOutward(span).
-func (s *tierResolver) alignInward(span, outer window.Span) window.Span {
+func (s *finestTierFinder) alignInward(span, outer window.Span) window.Span {
 	inner := outer
 	if outer.From < span.From {
 		inner.From = s.alignOutward(window.Span{From: span.From, To: span.From + 1}).To
@@ -134,22 +134,22 @@ func (s *tierResolver) alignInward(span, outer window.Span) window.Span {
 }
 
 // splitsBucket reports whether t lies strictly inside a bucket that has no finer representation.
-func (s *tierResolver) splitsBucket(t int64) bool {
+func (s *finestTierFinder) splitsBucket(t int64) bool {
 	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarseSpans, func(c Coarse) bool { return c.splitsBucket(t) })
 }
 
-// tierLimitedSpan is a span together with the finest tier that deletes and quarantines have left in
-// it.
-type tierLimitedSpan struct {
+// spanWithFinestTier is a span of time and the finest tier that is still usable there after deletes
+// and quarantines.
+type spanWithFinestTier struct {
 	span       window.Span
 	finestTier int
 }
 
-// splitAtCoarsenedSpans splits a span wherever a span of reduced resolution (s.coarsenedSpans)
-// begins or ends. The reduction is ignored before the retention cutoff of the next finer tier,
-// because the remaining buckets there may be wider and must not be split. If s.cutoffs is empty, no
-// reduction is ignored.
-func (s *tierResolver) splitAtCoarsenedSpans(span window.Span) (list []tierLimitedSpan) {
+// splitAtCoarsenedSpans splits a span at the points where deletes or quarantines changed the finest
+// usable tier (see s.coarsenedSpans). It ignores such a change where the next finer tier has
+// expired anyway, because the remaining buckets there may be wider and must not be split. If
+// s.cutoffs is empty, it ignores no change.
+func (s *finestTierFinder) splitAtCoarsenedSpans(span window.Span) (list []spanWithFinestTier) {
 	for _, h := range s.coarsenedSpans {
 		in := window.Span{From: max(span.From, h.Span.From), To: min(span.To, h.Span.To)}
 		if len(s.cutoffs) > 0 {
@@ -159,20 +159,20 @@ func (s *tierResolver) splitAtCoarsenedSpans(span window.Span) (list []tierLimit
 			continue
 		}
 		if span.From < in.From {
-			list = append(list, tierLimitedSpan{span: window.Span{From: span.From, To: in.From}})
+			list = append(list, spanWithFinestTier{span: window.Span{From: span.From, To: in.From}})
 		}
-		list = append(list, tierLimitedSpan{in, h.Tier})
+		list = append(list, spanWithFinestTier{in, h.Tier})
 		span.From = in.To
 	}
 	if span.From < span.To {
-		list = append(list, tierLimitedSpan{span: span})
+		list = append(list, spanWithFinestTier{span: span})
 	}
 	return list
 }
 
-// cutoffsExcludingFinerTiers returns a copy of the per-tier cutoffs in which the tiers finer than
-// s.finestTier have no rows.
-func (s tierLimitedSpan) cutoffsExcludingFinerTiers(from []int64) []int64 {
+// cutoffsHidingFinerTiers returns a copy of the retention cutoffs in which every tier finer than
+// s.finestTier appears fully expired.
+func (s spanWithFinestTier) cutoffsHidingFinerTiers(from []int64) []int64 {
 	from = slices.Clone(from)
 	for i := range s.finestTier {
 		from[i] = window.MaxTime
@@ -182,21 +182,21 @@ func (s tierLimitedSpan) cutoffsExcludingFinerTiers(from []int64) []int64 {
 
 // tierSpan is a span together with the finest tier that is available throughout it.
 type tierSpan struct {
-	tierLimitedSpan
+	spanWithFinestTier
 	tier int
 }
 
 // tierSpans divides the retained time by the finest available tier, oldest first.
-func (s *tierResolver) tierSpans() (list []tierSpan) {
+func (s *finestTierFinder) tierSpans() (list []tierSpan) {
 	for _, c := range s.splitAtCoarsenedSpans(allTime) {
-		cutoffs := c.cutoffsExcludingFinerTiers(s.cutoffs)
+		cutoffs := c.cutoffsHidingFinerTiers(s.cutoffs)
 		for tier := len(cutoffs) - 1; tier >= c.finestTier; tier-- {
 			span := window.Span{From: max(c.span.From, cutoffs[tier]), To: c.span.To}
 			if tier > c.finestTier {
 				span.To = min(span.To, cutoffs[tier-1])
 			}
 			if span.From < span.To {
-				list = append(list, tierSpan{tierLimitedSpan{span, c.finestTier}, tier})
+				list = append(list, tierSpan{spanWithFinestTier{span, c.finestTier}, tier})
 			}
 		}
 	}

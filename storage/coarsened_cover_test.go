@@ -118,19 +118,19 @@ func (c *coarsenedCase) check(t *rapid.T, description string, span window.Span, 
 func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := genCoarsenedCase(t)
-		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, visibleState: &c.shown}
+		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, snapshotState: &c.shown}
 		s := &queryExecution{view: v, readsFleetRows: true}
 		for _, list := range c.coarsened {
 			s.coarsenedSpans = unionCoarsenedSpans(s.coarsenedSpans, list)
 		}
 		from := c.now - rapid.Int64Range(0, 12_000).Draw(t, "from")
-		s.span = s.newTierResolver().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
+		s.span = s.newFinestTierFinder().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
 		s.step = time.Duration(rapid.SampledFrom([]int64{0, 10, 70, 600}).Draw(t, "step")) * time.Second
 		if s.planCover(); !s.span.Empty() {
 			c.check(t, "together", s.span, s.cover, slices.Concat(c.coarsened...))
 		}
 		for _, list := range c.coarsened {
-			w := &walker{queryExecution: queryExecution{view: v, readsFleetRows: true, coarsenedSpans: list}}
+			w := &rowWalker{queryExecution: queryExecution{view: v, readsFleetRows: true, coarsenedSpans: list}}
 			at := c.shown.cutoffs.fleetRows[len(c.tiers)-1]
 			err := w.eachTier(func(tier int) error {
 				if w.span.From != at {

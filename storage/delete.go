@@ -37,14 +37,14 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	return result
 }
 
-// metricsAffectedByRemoval returns the metrics that a delete or quarantine of a metric text applies
-// to, sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their
-// quarantined values. DB.mu is held.
-func (db *DB) metricsAffectedByRemoval(mark, text string) []*metric {
+// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine of the given
+// metric applies to, sorted by number. If prefix is rows.ShadowMark, it instead returns the hidden
+// metrics that hold their quarantined values. DB.mu is held.
+func (db *DB) metricsAffectedByRemoval(prefix, text string) []*metric {
 	if db.cluster.Format >= ClusterFormat2 {
-		return db.catalogue.resourceVariants(mark, window.Metric(text))
+		return db.catalogue.metricsWithAnyResourceLabels(prefix, window.Metric(text))
 	}
-	if m := db.catalogue.metricsByName[mark+text]; m != nil {
+	if m := db.catalogue.metricsByName[prefix+text]; m != nil {
 		return []*metric{m}
 	}
 	return nil
@@ -69,8 +69,8 @@ func (db *DB) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 	return result
 }
 
-// queueRemovals queues a delete in the head for each of the metrics, and returns the queued
-// removals. The caller turns them into a quarantine or release by setting movesRowsToTarget.
+// queueRemovals queues one delete per metric in the head, and returns the queued deletes. For a
+// quarantine or release, the caller then sets isQuarantineOrRelease on each of them.
 func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
 	if len(metrics) == 0 {
 		return nil
@@ -94,7 +94,7 @@ func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span w
 }
 
 // encodeMatchingNodes returns the encoded set of the nodes that match patterns, and whether any
-// match. An empty set means all nodes. DB.mu is held.
+// node matches. If the patterns select all nodes, it returns nil and true. DB.mu is held.
 func (db *DB) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
 	nodes, err := window.CompileNodes(patterns)
 	if err != nil || nodes.All() { // checkEntry has already validated the patterns
@@ -119,7 +119,7 @@ func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
 	if len(cutoffs) == 0 {
 		return s
 	}
-	resolution := tierResolver{tiers: db.cluster.Tiers, cutoffs: cutoffs, coarseSpans: db.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
+	resolution := finestTierFinder{tiers: db.cluster.Tiers, cutoffs: cutoffs, coarseSpans: db.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
 	if s = resolution.alignOutward(s); s.Empty() {
 		return s
@@ -205,7 +205,7 @@ func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool)
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
 	db.mu.RLock()
-	for _, m := range db.catalogue.resourceVariantsAndQuarantined(name) {
+	for _, m := range db.catalogue.selectedAndQuarantinedMetrics(name) {
 		numbers = append(numbers, m.number)
 	}
 	db.mu.RUnlock()
@@ -230,11 +230,13 @@ type Removal struct {
 	// Refused is true if the entry was rejected and changed nothing: its span splits a bucket or
 	// exceeds the retention of node rows, or Full is set.
 	Refused bool
-	// Aligned is the affected span. If Refused is set, it is the smallest acceptable span around
-	// the requested one, and is empty if all node rows there have expired.
+	// Aligned is the span that the entry affected. If the entry was rejected, Aligned is the
+	// smallest span that contains the requested one and would be accepted. It is empty if all node
+	// rows there have expired.
 	Aligned window.Span
 	// Full is true if a quarantine was rejected because MaxQuarantines rules are active. Known is
-	// true if the active rules already implied the quarantine or release.
+	// true if the quarantine or release was redundant, because the active rules already had its
+	// effect.
 	Full, Known bool
 
 	db                 *DB

@@ -28,7 +28,7 @@ type modelCounters struct {
 }
 
 func (m *tierModel) finest(metric string, fleet bool) func(int64) int {
-	cutoffs := m.kept.forRows(fleet)
+	cutoffs := m.kept.forRowKind(fleet)
 	return func(t int64) int {
 		tier := len(cutoffs) - 1
 		for i := range cutoffs {
@@ -124,7 +124,8 @@ func (m *tierModel) removeFromVariants(d Deletion, span window.Span, from string
 	return sum
 }
 
-// removeDeltas removes deltas from a metric, and moves them to the metric into unless that is empty.
+// removeDeltas removes deltas from a metric, and moves them to the metric into unless that is
+// empty.
 func (m *tierModel) removeDeltas(d Deletion, span window.Span, whole bool, into string) (removed Removed) {
 	match, _ := window.CompileNodes(d.Nodes)
 	var deleted, left []modelDelta

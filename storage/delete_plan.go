@@ -21,7 +21,7 @@ type counterDecrement struct{ valueCount, bucketCount uint64 }
 // resolution. It reads only rows that every member has, so the result does not depend on flush
 // timing. executeRemovals deletes the rows later.
 func (f *flusher) planRemoval(r *removal) error {
-	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.movesRowsToTarget && n == r.targetMetric }) {
+	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.isQuarantineOrRelease && n == r.destinationMetric }) {
 		// finish the earlier delete, or its rows would be subtracted twice
 		if err := f.executeRemovals(math.MaxInt); err != nil {
 			return err
@@ -41,8 +41,8 @@ func (f *flusher) planRemoval(r *removal) error {
 	if err := f.invalidateTotals(r.metric, r); err != nil {
 		return err
 	}
-	if r.movesRowsToTarget {
-		if err := f.invalidateTotals(r.targetMetric, r); err != nil {
+	if r.isQuarantineOrRelease {
+		if err := f.invalidateTotals(r.destinationMetric, r); err != nil {
 			return err
 		}
 	}
@@ -64,7 +64,7 @@ func (f *flusher) planRemoval(r *removal) error {
 			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(f.tiers[i].Width))
 		}
 	}
-	r.currentTier, r.doneBefore = 0, window.MinTime
+	r.currentTier, r.rewrittenUntil = 0, window.MinTime
 	if err := f.applyRemovalToEdgeBuckets(r, t.metric); err != nil {
 		return err
 	}
@@ -73,8 +73,8 @@ func (f *flusher) planRemoval(r *removal) error {
 	return nil
 }
 
-// plannedRemoval is a delete, quarantine or release whose first phase ran in the current
-// transaction.
+// plannedRemoval is a delete, quarantine or release for which the current transaction has updated
+// the counters. Its rows are rewritten later.
 type plannedRemoval struct {
 	metric  *metric
 	removal *removal
@@ -83,9 +83,9 @@ type plannedRemoval struct {
 // logMessage returns "deleted", "quarantined" or "released", for the log.
 func (t *plannedRemoval) logMessage() string {
 	switch {
-	case !t.removal.movesRowsToTarget:
+	case !t.removal.isQuarantineOrRelease:
 		return "deleted"
-	case t.metric.holdsQuarantined:
+	case t.metric.holdsQuarantinedValues:
 		return "released"
 	}
 	return "quarantined"
@@ -149,11 +149,12 @@ type removalPlanner struct {
 func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
 	t := &removalPlanner{flusher: f, removal: r, metric: f.db.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
 	var err error
-	if t.metricRecord, err = f.metricRow(t.metric); err != nil || !r.movesRowsToTarget {
+	if t.metricRecord, err = f.metricRow(t.metric); err != nil || !r.isQuarantineOrRelease {
 		return t, err
 	}
-	t.destinationMetric = f.db.metricByNumber(r.targetMetric)
-	t.destinationRecord, err = f.metricRow(t.destinationMetric) // also makes the flush store the record if it is new
+	t.destinationMetric = f.db.metricByNumber(r.destinationMetric)
+	// loading the destination's catalogue record also makes the flush store it if it is new
+	t.destinationRecord, err = f.metricRow(t.destinationMetric)
 	return t, err
 }
 
@@ -274,7 +275,8 @@ func (p *removalPlanner) countRemovedValues(tier int) error {
 	if !p.removal.selectsAllNodes() {
 		p.addCoarsenedSpan(p.metric, p.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
-	if p.destinationMetric != nil { // the destination receives no rows finer than this tier
+	// The moved rows have no finer tier, so the destination metric loses time resolution too.
+	if p.destinationMetric != nil {
 		p.addCoarsenedSpan(p.destinationMetric, p.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
 	return nil
@@ -292,10 +294,10 @@ func (p *removalPlanner) decrementOf(node uint32) *counterDecrement {
 // addCoarsenedSpan records that a metric loses its finer fleet rows in a span. It also reports the
 // loss in the result, unless the metric holds quarantined values.
 func (p *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
-	before := tierResolver{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
+	before := finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
 	for _, c := range before.tierSpans() {
 		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
-		if m.holdsQuarantined || c.tier >= h.Tier || span.From >= span.To {
+		if m.holdsQuarantinedValues || c.tier >= h.Tier || span.From >= span.To {
 			continue
 		}
 		lost := &p.removal.result.removed.Lost
@@ -307,14 +309,16 @@ func (p *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows
 	}
 	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, p.removal.cutoffs.fleetRows), h)
 	p.db.mu.Lock()
-	m.markCoarsened() // set the flag before the commit, so that every view that has the span also sees the flag
+	// Flag the metric before the commit, so that every snapshot with the reduced resolution also
+	// sees the flag.
+	m.markCoarsened()
 	p.db.mu.Unlock()
 }
 
-// countRemovedBuckets counts the base buckets that each series loses, and returns how many the metric
-// loses. It can count only buckets whose base fleet row is retained.
+// countRemovedBuckets counts the base buckets that each series loses, and returns how many the
+// metric loses. It can count only buckets whose base fleet row is retained.
 func (p *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
-	for _, c := range (&tierResolver{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}).splitAtCoarsenedSpans(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
+	for _, c := range (&finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}).splitAtCoarsenedSpans(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
 		if c.finestTier > 0 {
 			continue
 		}
@@ -372,8 +376,8 @@ func (p *removalPlanner) decrementCounters(buckets uint64) error {
 	return p.updateMetricBounds()
 }
 
-// decrementCounters subtracts l from c. Removed buckets that had expired from the base tier could
-// not be counted, so c.Buckets still includes them.
+// decrementCounters subtracts the deleted values and buckets from c. c.Buckets may stay too high,
+// because deleted buckets cannot be counted once they have expired from the base tier.
 func decrementCounters(c *rows.Counters, l counterDecrement) {
 	c.Count -= min(l.valueCount, c.Count)
 	c.Buckets = min(c.Buckets-min(l.bucketCount, c.Buckets), c.Count)
@@ -414,7 +418,7 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &tierResolver{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}
+	shown := &finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}
 	spans := shown.tierSpans()
 	err := p.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)
@@ -429,7 +433,9 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 		return err
 	}
 	for n, c := range left {
-		if lasts[n] { // all remaining values have expired, so use the latest possible time
+		// The series' remaining values have all expired, so assume the latest time that they can
+		// have.
+		if lasts[n] {
 			c.Last = max(c.First, min(span.From, p.removal.cutoffs.fleetRows[len(p.tiers)-1])-base)
 		}
 		if firsts[n] {

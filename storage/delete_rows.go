@@ -19,11 +19,11 @@ func (f *flusher) executeRemovals(budget int) error {
 			}
 			if !done {
 				f.hasMaintenanceBacklog = true
-				return f.writeMovedRows()
+				return f.flushQuarantineMoveBuffer()
 			}
-			r.advanceTo(r.currentTier+1, window.MinTime)
+			r.advanceProgressTo(r.currentTier+1, window.MinTime)
 		}
-		if err := f.writeMovedRows(); err != nil {
+		if err := f.flushQuarantineMoveBuffer(); err != nil {
 			return err
 		}
 		f.fileState.pendingRemovals = f.fileState.pendingRemovals[1:]
@@ -39,19 +39,19 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 	if err != nil {
 		return false, err
 	}
-	span := window.Span{From: max(r.doneBefore, w.Floor(r.span.From)), To: min(r.affectedRowsEnd, r.span.To)}
+	span := window.Span{From: max(r.rewrittenUntil, w.Floor(r.span.From)), To: min(r.affectedRowsEnd, r.span.To)}
 	for row, err := range f.fleetTable(r.currentTier).Rows(r.metric, record.Ends[r.currentTier].Clip(span)) {
 		if err != nil {
 			return false, f.rowError(r.currentTier, m, fleetRowNodeNumber, row.Start, err)
 		}
-		if !r.isDoneInBucket(r.currentTier, row.Start, w) {
+		if !r.hasRewrittenBucket(r.currentTier, row.Start, w) {
 			if err := f.applyRemovalToBucket(r, m, r.currentTier, row.Start); err != nil {
 				return false, err
 			}
 		}
-		r.advanceTo(r.currentTier, row.Start+int64(w))
-		if f.movedRows.rowCount >= moveBatchRows {
-			if err := f.writeMovedRows(); err != nil {
+		r.advanceProgressTo(r.currentTier, row.Start+int64(w))
+		if f.quarantineMoveBuffer.rowCount >= moveBatchRows {
+			if err := f.flushQuarantineMoveBuffer(); err != nil {
 				return false, err
 			}
 		}
@@ -63,14 +63,14 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 }
 
 // applyRemovalToEdgeBuckets applies a delete or quarantine to the buckets that its span covers only
-// partly, finest tier first. Their remaining values are rebuilt from finer rows, which are certain
-// to exist only during planRemoval.
+// partly, finest tier first. The values that stay in such a bucket are rebuilt from finer rows.
+// This must happen during planRemoval, because the finer rows may expire afterwards.
 func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 	for tier := range f.tiers {
 		w := f.tiers[tier].Width
 		for _, edge := range []int64{r.span.From, r.span.To} {
 			start := w.Floor(edge)
-			if start == edge || r.isDoneInBucket(tier, start, w) {
+			if start == edge || r.hasRewrittenBucket(tier, start, w) {
 				continue
 			}
 			if err := f.applyRemovalToBucket(r, m, tier, start); err != nil {
@@ -83,16 +83,17 @@ func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 }
 
 // applyRemovalsBeforeWrite applies pending deletes and quarantines to the buckets that are about to
-// be written, so that the newer values are not removed too. For a quarantine it also covers the
-// base buckets of the target metric: the moved rows must arrive before late values, because only
-// the first write counts the bucket as new.
+// be written, so that the new values are not removed too.
+//
+// It also does so before a write to a base bucket of a quarantine's destination metric. The moved
+// rows must arrive there before late values, because only the first write counts the bucket as new.
 func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 	for i := range f.fileState.pendingRemovals {
 		r := &f.fileState.pendingRemovals[i]
 		for j := range parts {
 			p := &parts[j]
-			isSource, isTarget := p.metric.number == r.metric, r.movesRowsToTarget && p.metric.number == r.targetMetric && p.tier == 0
-			if !isSource && !isTarget || r.isDoneInBucket(p.tier, p.start, f.tiers[p.tier].Width) {
+			isSource, isTarget := p.metric.number == r.metric, r.isQuarantineOrRelease && p.metric.number == r.destinationMetric && p.tier == 0
+			if !isSource && !isTarget || r.hasRewrittenBucket(p.tier, p.start, f.tiers[p.tier].Width) {
 				continue
 			}
 			if err := f.applyRemovalToBucket(r, f.db.metricByNumber(r.metric), p.tier, p.start); err != nil {
@@ -100,7 +101,7 @@ func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 			}
 			r.markBucketDone(p.tier, p.start)
 		}
-		if err := f.writeMovedRows(); err != nil {
+		if err := f.flushQuarantineMoveBuffer(); err != nil {
 			return err
 		}
 	}
@@ -167,12 +168,12 @@ func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, i
 		if err != nil {
 			return nil, false, err
 		}
-		if err := f.queueMovedRow(r, tier, start, n, row); err != nil {
+		if err := f.bufferRowForQuarantineMove(r, tier, start, n, row); err != nil {
 			return nil, false, f.rowError(tier, m, n, start, err)
 		}
 		var outside [][]byte
 		if !inside {
-			if outside, err = f.rowsOutsideSpan(r, m, tier, start, n); err != nil {
+			if outside, err = f.finerRowsSurvivingRemoval(r, m, tier, start, n); err != nil {
 				return nil, false, err
 			}
 		}
@@ -190,9 +191,10 @@ func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, i
 	return left, changed, f.writer.Err
 }
 
-// rowsOutsideSpan returns a node's rows in the next finer tier that lie in the bucket but not
-// entirely in the deleted span.
-func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
+// finerRowsSurvivingRemoval returns the sketches from which a node's row in a partly deleted bucket
+// is rebuilt. These are the node's rows in the next finer tier, except the rows entirely inside the
+// deleted span.
+func (f *flusher) finerRowsSurvivingRemoval(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
 	w, finer := f.tiers[tier].Width, f.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}
 	err = f.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {

@@ -215,7 +215,7 @@ func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 	// A snapshot opened during the delete shows the state after it.
 	mustApply(t, db, batches(5, 1000, batch(1, 3, 0, newDelta("m", "a", 0, 1, 1))))
 	mustFlush(t, db)
-	db.onViewStep = once(func() { mustDelete(t, db, deletion(6, 1000, "m", allTime, "a")) })
+	db.testHookOpenView = once(func() { mustDelete(t, db, deletion(6, 1000, "m", allTime, "a")) })
 	_, err = db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", ByNode: true}))
 	if !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("query that overlaps a delete = %v", err)

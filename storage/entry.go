@@ -180,7 +180,7 @@ func (s Status) String() string {
 	return statusNames[s]
 }
 
-// Outcome is the result of one batch, Marked, delete or quarantine.
+// Outcome is the result of applying one batch, write with marks (see Marked), delete or quarantine.
 type Outcome struct {
 	Status Status
 	// Refused is the number of entries that were rejected when the batch was first applied. It is 0

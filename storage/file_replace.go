@@ -132,7 +132,8 @@ func (db *DB) CoveredBy(path string) error {
 	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
 		s, err := readState(tx)
 		if err == nil {
-			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs) // clock at which that file expired its producers
+			// the other file has dropped the producers that had expired at this time
+			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs)
 			later, err = readProducers(tx)
 		}
 		return err
@@ -142,7 +143,7 @@ func (db *DB) CoveredBy(path string) error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	for id, p := range db.producers {
-		if missing := p.countMissingIn(later.producers[id]); missing > 0 && !p.isExpired(clockMs) {
+		if missing := p.countBatchesMissingIn(later.producers[id]); missing > 0 && !p.isExpired(clockMs) {
 			return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, id)
 		}
 	}

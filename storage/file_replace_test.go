@@ -131,7 +131,7 @@ func TestView_UsesCutoffsOfALaterFlush(t *testing.T) {
 	if a := mustQuery(t, db, q); a.Count() != 1 || a.Span != q.Span {
 		t.Errorf("%d values in %v, want the one of the bucket", a.Count(), a.Span)
 	}
-	db.onViewStep = once(func() {
+	db.testHookOpenView = once(func() {
 		mustApply(t, db, &Entry{Index: 3, Term: 1, ClockMs: 200_000, Kind: KindTick})
 		mustFlush(t, db)
 	})

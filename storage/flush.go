@@ -98,25 +98,28 @@ type flusher struct {
 	tiers         window.Tiers
 	precision     int
 
-	acc     *sketch.Accumulator
-	writer  *rows.Writer
-	slab    rows.Slab // holds values that bbolt references until the commit, and merges for the next tier
+	acc    *sketch.Accumulator
+	writer *rows.Writer
+	// memory for values that bbolt references until the commit, and for sketches that the next tier
+	// reuses
+	slab    rows.Slab
 	yielder yielder
 
 	fileState     state // state of the file, including the rollup progress of this transaction
 	newState      state // state that this transaction stores
 	metricRows    map[*metric]*rows.MetricRow
 	seriesChanges []seriesChange
-	// changed records of groups of totals, keyed by grouping number
+	// records of the sets of totals that this transaction changed, keyed by totalGrouping.number
 	changedGroupings map[uint32]*storedTotalGrouping
 
-	flushRowBudget                         int // rows that maintenance may process until the next flush
-	txRowBudget                            int // rows that maintenance may process in this transaction
+	flushRowBudget int // rows that maintenance may process until the next flush
+	// number of rows that rollups, deletes and expiry may process in this transaction
+	txRowBudget                            int
 	rowsWritten, rowsRolledUp, rowsDropped int // row counts of this transaction; rowsRolledUp counts rows read
 	rowsPacked                             int // fleet rows moved from the recent table to the packed table
 	rowsScanned                            int // rows examined while executing deletes
 	plannedRemovals                        []plannedRemoval
-	movedRows                              movedRows
+	quarantineMoveBuffer                   quarantineMoveBuffer
 	hasMaintenanceBacklog                  bool  // maintenance work remains after this transaction
 	nextRollupAt                           int64 // new value of DB.nextRollupAt
 
@@ -155,8 +158,8 @@ func (f *flusher) run(file *boltfile.File) error {
 	if err := f.write(); err != nil {
 		return err
 	}
-	if f.db.onCommit != nil && !f.isMaintenance {
-		f.db.onCommit()
+	if f.db.testHookBeforeCommit != nil && !f.isMaintenance {
+		f.db.testHookBeforeCommit()
 	}
 	if err := tx.Commit(); err != nil {
 		return err
@@ -187,7 +190,8 @@ func (f *flusher) write() error {
 // flushLoop flushes periodically and on request, and builds totals in between.
 func (db *DB) flushLoop() {
 	var staggered, tick <-chan time.Time
-	var buildUntil int64 // totalsBuilderTxCount at which building stops until the next tick
+	// the totals builder pauses until the next tick once totalsBuilderTxCount reaches this value
+	var buildUntil int64
 	if db.flushInterval > 0 {
 		staggered = time.After(cmp.Or(db.firstFlushDelay, db.flushInterval))
 	}
@@ -237,17 +241,17 @@ func (db *DB) hasDataToFlush() bool {
 		db.appliedState.index > db.lastFlushIndex && db.cluster.ID != "" && db.appliedState.clockMs/1000 >= db.nextRollupAt
 }
 
-// A stream's checkpoint and counters are many times the size of a point, and a flush writes them
-// once however often they have changed. A head with many streams therefore waits for more points
-// per stream. The Raft log keeps the data durable meanwhile.
+// A flush is deferred while the head has many streams with few points each. A flush writes each
+// stream's checkpoint and counters once, and they are many times the size of a point. Waiting
+// spreads that cost over more points. The Raft log keeps the data durable meanwhile.
 const (
-	// minMarksToDefer is the minimum number of changed marks for which a flush is deferred. This
-	// many marks fill about one page.
+	// minMarksToDefer is the number of changed marks below which a flush is never deferred. This
+	// many marks fill about one page of the file.
 	minMarksToDefer = 64
 
-	// pointsPerMarkToFlush is the average number of points per changed mark at which a flush is no
-	// longer deferred. A larger value writes less, but enlarges the head and the replay after a
-	// crash.
+	// pointsPerMarkToFlush is the average number of points per changed stream checkpoint that ends
+	// the deferral of a flush. A larger value writes less, but enlarges the head and the replay
+	// after a crash.
 	pointsPerMarkToFlush = 4
 
 	// maxDeferredFlushes is how many periodic flushes in a row may be skipped. With the default
@@ -260,7 +264,9 @@ func (db *DB) shouldDeferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	h := db.currentHead
-	points := max(h.markUpdateCount, int(h.deltaCount)) // a request with many points of a stream changes its mark once
+	// Estimate the points by the deltas too, because a request updates a stream's checkpoint only
+	// once for many points.
+	points := max(h.markUpdateCount, int(h.deltaCount))
 	if len(h.changedMarks) < minMarksToDefer || points >= pointsPerMarkToFlush*len(h.changedMarks) || h.skippedFlushCount >= maxDeferredFlushes || len(db.flushedState.pendingRemovals) > 0 {
 		return false
 	}
@@ -268,8 +274,9 @@ func (db *DB) shouldDeferFlush() bool {
 	return true
 }
 
-// premergeLargeBuckets caches merges of the current head's large buckets, so that a deferred flush
-// does not leave queries more deltas to merge. The flush reuses these merges.
+// premergeLargeBuckets merges the deltas of each head bucket that has many, and caches the result.
+// It runs when a flush is deferred, so that the delay does not slow down queries. The next flush
+// reuses the cached sketches.
 func (db *DB) premergeLargeBuckets() {
 	db.mu.RLock()
 	h, names, precision := db.currentHead, db.catalogue, db.cluster.Precision
@@ -287,7 +294,7 @@ func (db *DB) premergeLargeBuckets() {
 		db.mu.RUnlock()
 		m.mergeCacheMu.Lock()
 		// ignore the error: the flush will hit it too, and report it
-		_, _ = b.mergePrefix(deltas, maxUnmergedDeltas, acc, precision, &y)
+		_, _ = b.mergeAndCacheDeltas(deltas, maxUnmergedDeltas, acc, precision, &y)
 		m.mergeCacheMu.Unlock()
 	}
 }

@@ -123,8 +123,8 @@ func (f *flusher) writeMeta() {
 	}
 }
 
-// FlushedState describes the file without the head, which is the state after a restart. It returns
-// false if nothing has been flushed yet.
+// FlushedState describes the state file alone, without the unflushed data in the head. A restart
+// would begin from this state. It returns false if nothing has been flushed yet.
 func (db *DB) FlushedState() (FlushedState, bool) {
 	db.mu.RLock()
 	file := db.file

@@ -55,8 +55,8 @@ func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 	return f.writer.Err
 }
 
-// deleteFleetRow deletes a fleet row. If it was the metric's first or last row, the catalogue record
-// is updated.
+// deleteFleetRow deletes a fleet row. If it was the metric's first or last row, the catalogue
+// record is updated.
 func (f *flusher) deleteFleetRow(tier int, m *metric, start int64) error {
 	record, err := f.metricRow(m)
 	if err != nil {
@@ -115,8 +115,9 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	return nil
 }
 
-// checkNoRowSkipped returns rows.ErrMissing if a scan has passed over the metric's recorded first
-// or last fleet row, and sets row.Start to that row. It ignores the part of span in which expired
+// checkNoRowSkipped detects a lost fleet row. The catalogue records each metric's first and last
+// row. If a scan of span should have returned one of them before row, checkNoRowSkipped sets
+// row.Start to the lost row's start and returns rows.ErrMissing. It ignores times at which expired
 // rows may have been dropped.
 func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, f.fileState.rowDropCutoff(tier, true))
@@ -127,9 +128,9 @@ func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, 
 	return nil
 }
 
-// mergeIntoFleetSketch sets f.fleetSketch to the merge of the stored sketch and p's pending data.
-// It saves the merge of the pending data alone in p.pendingBuckets[0], so that the next tier can
-// reuse it.
+// mergeIntoFleetSketch sets f.fleetSketch to the merge of the stored sketch and the new data in p.
+// It also saves the merged new data, without the stored sketch, in p.pendingBuckets[0] for the next
+// tier to reuse.
 func (f *flusher) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
 	f.sketchesToMerge = f.sketchesToMerge[:0]
 	for i := range p.pendingBuckets {
@@ -154,13 +155,13 @@ func (f *flusher) fleetSketchOf(c *pendingBucket) ([]byte, error) {
 	}
 	c.metric.mergeCacheMu.Lock()
 	defer c.metric.mergeCacheMu.Unlock()
-	merged, err := b.mergePrefix(b.deltas, 0, f.acc, f.precision, &f.yielder)
+	merged, err := b.mergeAndCacheDeltas(b.deltas, 0, f.acc, f.precision, &f.yielder)
 	return merged.sketch, err
 }
 
-// mergeWithStoredSketch returns the merge of sketches, which the next tier reuses, and the new row,
-// which also includes stored. row is valid until the next call. A single sketch is already
-// canonical and is not re-encoded.
+// mergeWithStoredSketch returns two sketches. merged combines the new sketches, and the next tier
+// reuses it. row also includes the stored sketch, and is valid until the next call. A single sketch
+// is already canonical and is not re-encoded.
 func (f *flusher) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
 		if err := f.mergeSketches(&f.mergedSketch, sketches...); err != nil {
@@ -194,8 +195,8 @@ func describeRow(metric, node string, b window.Bucket) string {
 	return fmt.Sprintf("metric %q, node %q, bucket %v", metric, node, b)
 }
 
-// writeNodeRows writes the node rows of one bucket, and leaves one merged delta per node for the next
-// tier. A single delta for a new row is stored without re-encoding.
+// writeNodeRows writes the node rows of one bucket, and leaves one merged delta per node for the
+// next tier. A single delta for a new row is stored without re-encoding.
 func (f *flusher) writeNodeRows(p *bucketWrite) error {
 	deltas := p.pendingBuckets[0].deltas
 	merged := deltas[:0]
@@ -203,14 +204,14 @@ func (f *flusher) writeNodeRows(p *bucketWrite) error {
 	for i := 0; len(deltas) > 0; i++ {
 		f.yielder.maybeYield(i, deltasPerYield)
 		node, n := deltas[0].nodeNumber, 1
-		if p.rolledUpNodeLimit > 0 && node >= p.rolledUpNodeLimit {
+		if p.firstNodeNotRolledUp > 0 && node >= p.firstNodeNotRolledUp {
 			break // the rollup will read the remaining nodes from the finer tier
 		}
 		for n < len(deltas) && deltas[n].nodeNumber == node {
 			n++
 		}
 		var isStored bool
-		if stored, isStored = seekInSortedSet(stored, node); p.rolledUpNodeLimit > 0 {
+		if stored, isStored = seekInSortedSet(stored, node); p.firstNodeNotRolledUp > 0 {
 			var err error
 			if isStored, err = f.hasNodeRow(p, node); err != nil {
 				return err
@@ -235,7 +236,8 @@ func (f *flusher) hasNodeRow(p *bucketWrite, node uint32) (bool, error) {
 	return value != nil, nil
 }
 
-// writeNodeRow merges the deltas of one node into its row, and returns the merge of the deltas alone.
+// writeNodeRow merges the deltas of one node into its row, and returns the merge of the deltas
+// alone.
 func (f *flusher) writeNodeRow(p *bucketWrite, deltas []delta, isStored bool) (merged delta, err error) {
 	merged = deltas[0]
 	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.nodeNumber}

@@ -9,14 +9,15 @@ import (
 )
 
 const (
-	// defaultRowsPerTx is the maintenance budget of one transaction, in rows. A flush as a whole
-	// may process this many plus twice the rows that it wrote. With a large backlog, a larger value
-	// means longer transactions and more memory, and a smaller one more transactions.
+	// defaultRowsPerTx is how many rows one transaction may roll up, delete or expire. Across all
+	// its transactions, a flush may process this many rows plus twice the number that it wrote.
+	// With a large backlog, a larger value means longer transactions and more memory, and a smaller
+	// value means more transactions.
 	defaultRowsPerTx = 1 << 16
 
-	// smallHeadRows is the size, in rows, of the largest head whose flush transaction also does
-	// maintenance. It is also the row budget for that maintenance. Small stores thus need only one
-	// transaction, while a large head is released from memory quickly.
+	// If a flush writes at most smallHeadRows rows, the same transaction also rolls up, deletes or
+	// expires up to that many rows. A small store thus needs only one transaction per flush. A
+	// larger head is committed first, which releases its memory sooner.
 	smallHeadRows = 1 << 12
 
 	// maxRollupLagSeconds is how far, in seconds, rollups may lag the log clock while the head is
@@ -97,27 +98,27 @@ func (db *DB) isHeadFillingUp() bool {
 	return due-db.flushedState.rolledUpUntil[1] < maxRollupLagSeconds
 }
 
-// maxPackDelaySeconds is how long, in seconds, the packing of a finished span's fleet rows is
-// postponed while the span still receives late rows. Prometheus sends at most two hours of backlog
-// after an outage. A row that arrives after packing forces a rewrite of the packed record, which
-// leaves its page less full. A longer delay would cost queries more seeks.
+// maxPackDelaySeconds limits how long late fleet rows can postpone packing, which regroups a
+// completed span's rows by metric. A row that arrives after packing forces a rewrite, which leaves
+// a page less full. Prometheus sends at most two hours of backlog after an outage. A longer delay
+// would cost queries more seeks.
 const maxPackDelaySeconds = 2 * 3600
 
-// packFinishedSpans moves the fleet rows of finished spans from the recent table, which is ordered
-// by time, to the packed table, which keeps a metric's rows together. It stays within the
+// packCompletedFleetRows moves the fleet rows of finished spans from the recent table, which is
+// ordered by time, to the packed table, which keeps a metric's rows together. It stays within the
 // transaction's row budget, and stops at a corrupt block.
-func (f *flusher) packFinishedSpans() {
+func (f *flusher) packCompletedFleetRows() {
 	d := &f.db.fileCache
-	if !f.isMaintenance || d.oldestUnpackedByTier == nil {
-		d.oldestUnpackedByTier = make([]int64, len(f.tiers))
+	if !f.isMaintenance || d.oldestFlushedFleetRowByTier == nil {
+		d.oldestFlushedFleetRowByTier = make([]int64, len(f.tiers))
 		for tier := range f.tiers {
-			d.oldestUnpackedByTier[tier] = f.fleetTable(tier).OldestRecent
+			d.oldestFlushedFleetRowByTier[tier] = f.fleetTable(tier).OldestRecent
 		}
 	}
 	for tier, t := range f.tiers {
 		closed := f.newState.closedToNewDataBefore(tier)
 		abandoned := closed - maxPackDelaySeconds
-		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestUnpackedByTier[tier])), f.txRowBudget-f.rowsPacked)
+		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestFlushedFleetRowByTier[tier])), f.txRowBudget-f.rowsPacked)
 		f.rowsPacked += moved
 		if err != nil {
 			f.db.logCorruptionOnce(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))

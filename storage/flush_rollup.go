@@ -25,12 +25,12 @@ func (f *flusher) rollUpDueBuckets() error {
 				return nil
 			}
 			if err := f.runRollupStep(tier, target, f.txRowBudget-f.rowsRolledUp); err != nil {
-				return f.tolerateCorruption(err)
+				return f.logAndIgnoreCorruption(err)
 			}
 		}
 		start, ok, err := f.nextBucketStart(tier-1, f.fileState.rolledUpUntil[tier])
 		if err != nil {
-			return f.tolerateCorruption(err)
+			return f.logAndIgnoreCorruption(err)
 		}
 		if ok {
 			f.nextRollupAt = min(f.nextRollupAt, w.Floor(start)+int64(w)+int64(window.SealGrace.Seconds()))
@@ -39,8 +39,8 @@ func (f *flusher) rollUpDueBuckets() error {
 	return f.writer.Err
 }
 
-// tolerateCorruption logs and suppresses a *DamagedError. It returns any other error.
-func (f *flusher) tolerateCorruption(err error) error {
+// logAndIgnoreCorruption logs and suppresses a *DamagedError. It returns any other error.
+func (f *flusher) logAndIgnoreCorruption(err error) error {
 	if !errors.As(err, new(*DamagedError)) {
 		return err
 	}
@@ -62,8 +62,8 @@ func (f *flusher) rollupTargetTime(tier int) int64 {
 	return target
 }
 
-// runRollupStep performs one rollup step. It rolls up the next metric of the current bucket, reading
-// about budget rows at most, or advances to the next bucket that has rows.
+// runRollupStep performs one rollup step. It rolls up the next metric of the current bucket,
+// reading about budget rows at most, or advances to the next bucket that has rows.
 func (f *flusher) runRollupStep(tier int, target int64, budget int) error {
 	w := f.tiers[tier].Width
 	rolledUp, progress := &f.fileState.rolledUpUntil[tier], &f.fileState.rollupProgress[tier]
@@ -131,9 +131,9 @@ func (f *flusher) nextMetricWithRows(tier int, start, end int64, from uint32) (l
 	return least, found, nil
 }
 
-// nextTotalWithRows returns the lowest number, at or above from, of a total that has rows in
-// [start, end) of a tier. It reads fleet rows, because some totals have no node rows. It also
-// returns a total whose rows cannot be read, so that the rollup reports the error.
+// nextTotalWithRows finds the next total that has rows in [start, end) of a tier, beginning at the
+// number from. It reads fleet rows, because some totals have no node rows. A total with unreadable
+// rows is returned too, so that the rollup reports the error.
 func (f *flusher) nextTotalWithRows(tier int, start, end int64, from uint32) (uint32, bool) {
 	for n := max(from, rows.FirstTotal); f.frozenHead.stateAtFreeze.hasMetricRecord(n); n++ {
 		m := f.db.metricByNumber(n)
@@ -141,7 +141,7 @@ func (f *flusher) nextTotalWithRows(tier int, start, end int64, from uint32) (ui
 		if f.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
 			return n, true
 		}
-		if !changed { // the total's record is unchanged and need not be written
+		if !changed { // reading the rows loaded the total's catalogue record, which need not be written back
 			delete(f.metricRows, m)
 		}
 	}
@@ -162,9 +162,9 @@ type finerBucket struct {
 	remainingNodes []uint32 // nodes that have not been rolled up yet
 }
 
-// rollUpMetric continues the rollup of one bucket of one metric. It writes node rows until it has
-// read about budget finer rows, and writes the fleet row together with the last node. All reads
-// precede the first write.
+// rollUpMetric continues the rollup of one bucket of one metric, and stops after reading about
+// budget rows of the finer tier. It writes node rows first, and the fleet row once the last node is
+// done. All reads precede the first write.
 func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) error {
 	progress := &f.fileState.rollupProgress[tier]
 	finer, fleets, err := f.finerBuckets(tier, start, m, progress.Node)
@@ -199,8 +199,8 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 	return f.writer.Err
 }
 
-// rollUpNodeRows returns the merged rows for a prefix of nodes. It stops after reading about budget
-// finer rows, but always merges at least one node.
+// rollUpNodeRows merges the finer rows of each node in turn, and returns the merged rows. It stops
+// early after reading about budget rows, but always merges at least one node.
 func (f *flusher) rollUpNodeRows(tier int, start int64, m *metric, finer []finerBucket, nodes []uint32, budget int) ([][]byte, error) {
 	rows := make([][]byte, 0, min(len(nodes), budget))
 	var sketches [][]byte

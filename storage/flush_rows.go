@@ -63,21 +63,21 @@ func (f *flusher) writeTiers() error {
 			f.txRowBudget = min(f.flushRowBudget, smallHeadRows)
 		}
 	}
-	// After a large head, txRowBudget is 0, so this work moves to a later transaction. Newly
-	// written rows are in pages that bbolt splits only at commit, and deleting a row from such a
-	// page would move all later rows.
+	// If this transaction wrote many rows, txRowBudget is 0, and deletes and expiry wait for a
+	// later transaction. bbolt splits pages only at commit, so the new rows are still in oversized
+	// pages. Deleting a row from such a page would move all later rows.
 	if err := f.executeRemovals(f.txRowBudget); err != nil {
 		return err
 	}
 	noRemovals := len(f.fileState.pendingRemovals) == 0
-	if noRemovals { // a pending delete must not have its rows rolled up or dropped
+	if noRemovals { // rollups and expiry wait until no delete or quarantine is pending
 		if err := f.rollUpDueBuckets(); err != nil {
 			return err
 		}
 	}
 	f.newState.rolledUpUntil, f.newState.rollupProgress, f.newState.pendingRemovals = f.fileState.rolledUpUntil, f.fileState.rollupProgress, f.fileState.pendingRemovals
 	if noRemovals {
-		f.packFinishedSpans()
+		f.packCompletedFleetRows()
 		f.dropExpiredRows()
 	}
 	return f.writeCounters()
@@ -90,7 +90,7 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 	parts := make([]bucketWrite, 0, len(pending))
 	for tier := range f.tiers {
 		var err error
-		parts, err = f.groupByTierBucket(parts[:0], tier, pending)
+		parts, err = f.planBucketWrites(parts[:0], tier, pending)
 		if err == nil {
 			err = f.applyRemovalsBeforeWrite(parts)
 		}
@@ -98,7 +98,7 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 			return err
 		}
 		for i := range parts {
-			if parts[i].rolledUpNodeLimit > 0 {
+			if parts[i].firstNodeNotRolledUp > 0 {
 				continue
 			}
 			if err := f.writeFleetRow(&parts[i]); err != nil {
@@ -116,14 +116,14 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 		from := f.fileState.rowDropCutoffs(false)[tier]
 		for i := range parts {
 			p := &parts[i]
-			p.joinPendingBuckets()
+			p.concatenatePendingDeltas()
 			if p.pendingBuckets[0].start < from || !p.metric.hasNodeRows() {
 				continue
 			}
 			if err := f.writeNodeRows(p); err != nil {
 				return err
 			}
-			if p.rolledUpNodeLimit > 0 {
+			if p.firstNodeNotRolledUp > 0 {
 				p.pendingBuckets[0] = pendingBucket{} // coarser tiers have no rows for this bucket yet
 			}
 		}
@@ -132,16 +132,16 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 	return nil
 }
 
-// pendingBucket holds the head's data for one metric and bucket during a flush. The pendingBuckets
-// that are merged for one tier become a single pendingBucket for the next, so each delta is merged
-// once rather than once per tier.
+// pendingBucket holds the head's data for one metric and bucket during a flush. The flush writes
+// the tiers from finest to coarsest, and passes each tier's merged result on to the next tier. Each
+// delta is therefore merged once, not once per tier.
 type pendingBucket struct {
 	metric *metric
 	start  int64 // start of the first base bucket that contributed data
-	// deltas is sorted by node if the metric has node rows. The deltas of the next pendingBucket
-	// follow in the same array.
+	// deltas is sorted by node if the metric has node rows. All pending buckets keep their deltas
+	// consecutively in one backing array.
 	deltas      []delta
-	headBucket  *headBucket // source of the fleet sketch
+	headBucket  *headBucket // head bucket whose deltas are merged to compute fleetSketch
 	fleetSketch []byte      // merged fleet sketch; nil until needed
 }
 
@@ -184,21 +184,21 @@ type bucketWrite struct {
 	storedNodes    []uint32 // numbers of the nodes in the existing fleet row
 	isNewBucket    bool     // true if the file has no fleet row for the bucket
 
-	// rolledUpNodeLimit, if not 0, marks a partly rolled-up bucket. It has rows only for nodes below
-	// rolledUpNodeLimit, and no fleet row.
-	rolledUpNodeLimit uint32
+	// firstNodeNotRolledUp, if not 0, marks a partly rolled-up bucket. It has rows only for nodes
+	// below firstNodeNotRolledUp, and no fleet row.
+	firstNodeNotRolledUp uint32
 }
 
-// joinPendingBuckets moves the deltas of all of p.pendingBuckets into the first one, and drops the
-// others. It does not merge their fleet sketches.
-func (p *bucketWrite) joinPendingBuckets() {
+// concatenatePendingDeltas moves the deltas of all of p.pendingBuckets into the first one, and
+// drops the others. It does not merge their fleet sketches.
+func (p *bucketWrite) concatenatePendingDeltas() {
 	first := &p.pendingBuckets[0]
 	if len(p.pendingBuckets) == 1 {
 		return
 	}
 	for i := 1; i < len(p.pendingBuckets); i++ {
-		// All deltas share one array. This append moves them towards its front, and overwrites only
-		// deltas that are no longer needed.
+		// The pending buckets share one backing array, so this append works in place. It overwrites
+		// only deltas that are no longer needed.
 		first.deltas = append(first.deltas, p.pendingBuckets[i].deltas...)
 		p.pendingBuckets[i] = pendingBucket{}
 	}
@@ -208,10 +208,10 @@ func (p *bucketWrite) joinPendingBuckets() {
 	}
 }
 
-// groupByTierBucket groups the pending data by the buckets of a tier. It skips buckets that have
+// planBucketWrites groups the pending data by the buckets of a tier. It skips buckets that have
 // been dropped. It also skips buckets that are not rolled up yet, because their rollup will read
 // the data from the finer tier.
-func (f *flusher) groupByTierBucket(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
+func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := f.tiers[tier].Width
 	from := f.fileState.rowDropCutoffs(true)[tier]
@@ -230,11 +230,11 @@ func (f *flusher) groupByTierBucket(parts []bucketWrite, tier int, pending []pen
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {
 			p := &parts[n-1]
-			// the pending data of one bucket is adjacent in the slice
+			// c directly follows p.pendingBuckets in pending, so extending the slice includes it.
 			p.pendingBuckets = p.pendingBuckets[:len(p.pendingBuckets)+1]
 			continue
 		}
-		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, pendingBuckets: pending[i : i+1], rolledUpNodeLimit: upTo})
+		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, pendingBuckets: pending[i : i+1], firstNodeNotRolledUp: upTo})
 	}
 	return parts, nil
 }
@@ -256,7 +256,7 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 // the base tier.
 func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) error {
 	if n := slices.IndexFunc(pending, func(c pendingBucket) bool { return c.metric.asTotal != nil }); n >= 0 {
-		pending = pending[:n] // totals come last, and have no counters
+		pending = pending[:n] // drop the totals, which sort after the metrics and have no counters
 	}
 	most := 0
 	for i := range pending {

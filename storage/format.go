@@ -34,8 +34,8 @@ const (
 	// ClusterFormat4 allows totals in the file, and so in snapshots. It adds no log entries.
 	ClusterFormat4 ClusterFormat = 4
 
-	// ClusterFormat5 guarantees that all members read state files, and so snapshots, of the
-	// packed layout. It adds no log entries.
+	// ClusterFormat5 guarantees that all members can read state files and snapshots with the
+	// current table layout (layout 2). It adds no log entries.
 	ClusterFormat5 ClusterFormat = 5
 
 	// ClusterFormat6 lets a liveness report add its metric and its node to the catalogue, so that a

@@ -51,7 +51,8 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	d := contentHasher{Hash: sha256.New()}
 	d.writeBytes([]byte("dmt content 1"))
 	d.writeBytes(v.cluster.append(nil))
-	if v.cluster.Format > 0 { // at format 0, the hash must match that of older members
+	// Omit format 0, so that the hash matches the hash of releases that predate cluster formats.
+	if v.cluster.Format > 0 {
 		d.writeNumber(uint64(v.cluster.Format))
 	}
 	d.writeNumber(uint64(v.appliedState.clockMs))

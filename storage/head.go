@@ -16,9 +16,9 @@ type delta struct {
 	indexInHead        uint32 // number of deltas that the head had before this one
 	arrivedAfterExpiry bool   // true if the base bucket's fleet row had expired when the delta arrived
 
-	// batchMerge, if not nil, is the leader's merge of this delta and the following deltas of the
-	// same batch.
-	batchMerge *mergedDeltas
+	// premergedBatch, if not nil, is a sketch that the leader has already merged. It combines this
+	// delta with the later deltas of the same batch, metric and bucket.
+	premergedBatch *mergedDeltas
 }
 
 // mergedDeltas is the encoded merge of consecutive deltas.
@@ -56,7 +56,7 @@ type head struct {
 	segmentsBeforeRemovals []headSegment
 	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetricNumber
 	lastMetricNumber       uint32
-	sequenceNumber         uint64 // counts the heads since the file was opened
+	sequenceNumber         uint64 // ordinal of this head among the heads created since the file was opened
 	slab                   rows.Slab
 	encodeBuf              []byte
 	largeBuckets           []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
@@ -68,14 +68,14 @@ type head struct {
 	skippedFlushCount int                // number of periodic flushes that were skipped
 	liveness          livenessLog
 	appliedBatches    []appliedBatch
-	needsFlush        bool // the head contains more than clock ticks
+	needsFlush        bool // true if the head has changes other than an advanced log clock
 
 	// stateAtFreeze, cluster and raftConfig are copies taken when the head was frozen.
 	stateAtFreeze state
 	cluster       Cluster
 	raftConfig    raftConfiguration
-	// changedGroupings lists the groups of totals that were activated or retired when the head was
-	// frozen.
+	// changedGroupings lists the sets of totals that were switched on or off when this head was
+	// frozen for a flush.
 	changedGroupings []*totalGrouping
 }
 
@@ -119,8 +119,8 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 	h.sizeBytes += int64(len(compact))
 }
 
-// copyAsCompactSketch returns a copy of a sketch in compact encoding. An undecodable sketch is copied
-// unchanged, because Apply must not fail; the first merge reports the error.
+// copyAsCompactSketch returns a copy of a sketch in compact encoding. An undecodable sketch is
+// copied unchanged, because Apply must not fail; the first merge reports the error.
 func (h *head) copyAsCompactSketch(encoded []byte) []byte {
 	compact, err := sketch.AppendCompact(h.encodeBuf[:0], encoded)
 	if err != nil {
@@ -155,22 +155,22 @@ func appendWithDoubledCapacity[T any](list []T, v T) []T {
 	return append(list, v)
 }
 
-// attachBatchMerge attaches the leader's precomputed merge of a batch to the deltas that were last
-// added to a bucket. The totals that include the metric reuse it, unless they received other deltas
-// in between.
-func (h *head) attachBatchMerge(m *metric, start int64, s *Sum) {
+// attachPremergedBatch stores the sketch that the leader merged from a batch's deltas for one
+// bucket. It is attached to the first of those deltas, which must be the last ones added. Each
+// total that includes the metric shares the sketch too, unless other deltas are interleaved there.
+func (h *head) attachPremergedBatch(m *metric, start int64, s *Sum) {
 	b := h.ensureBucket(m.number, start)
 	from := len(b.deltas) - s.Deltas
 	if from < 0 || s.Deltas <= 0 {
 		return
 	}
 	first := &b.deltas[from]
-	first.batchMerge = &mergedDeltas{h.copyAsCompactSketch(s.Sketch), s.Deltas}
+	first.premergedBatch = &mergedDeltas{h.copyAsCompactSketch(s.Sketch), s.Deltas}
 	h.sizeBytes += int64(len(s.Sketch)) + deltaOverheadBytes
 	for _, t := range m.containingTotals {
 		deltas := h.ensureBucket(t.number, start).deltas
 		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].indexInHead == first.indexInHead {
-			deltas[from].batchMerge = first.batchMerge
+			deltas[from].premergedBatch = first.premergedBatch
 		}
 	}
 }
@@ -229,10 +229,10 @@ func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// mergePrefix merges the deltas and caches the result. It skips that work if a cached merge leaves
-// at most slack deltas unmerged, and returns the cached merge, which may be empty.
-// metric.mergeCacheMu is held.
-func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
+// mergeAndCacheDeltas returns a sketch that merges all of the deltas, or all but the last slack at
+// most. It returns a cached merge if that is complete enough, and may return an empty one.
+// Otherwise it merges all deltas and caches the result. metric.mergeCacheMu is held.
+func (b *headBucket) mergeAndCacheDeltas(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.cachedMerges)
 	for at > 0 && b.cachedMerges[at-1].deltaCount > len(deltas) {
 		at--
@@ -254,7 +254,7 @@ func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumula
 	for i := 0; len(rest) > 0; i++ {
 		y.maybeYield(i, deltasPerYield)
 		next, n := rest[0].sketch, 1
-		if s := rest[0].batchMerge; s != nil && s.deltaCount <= len(rest) {
+		if s := rest[0].premergedBatch; s != nil && s.deltaCount <= len(rest) {
 			next, n = s.sketch, s.deltaCount
 		}
 		if err := acc.MergeCompact(next); err != nil {

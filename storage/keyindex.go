@@ -2,12 +2,12 @@ package storage
 
 import "hash/maphash"
 
-// keyIndex maps keys to numbers. The keys are stored elsewhere, by number, and each method takes a
-// function that reads them. Every number must be less than the highest count of keys so far, which
-// holds if numbers are assigned in order or reused. The zero value is empty.
+// keyIndex maps keys to numbers without storing the keys. Each method takes a function that returns
+// the key of a number. Numbers must be assigned consecutively from 0, or reused after a removal.
+// The zero value is empty.
 //
-// It is a hash table with linear probing, and uses 5 to 11 bytes per key. A map uses 30 to 50, and
-// grows further when keys are replaced, because it marks deleted slots instead of freeing them.
+// It is a hash table with linear probing, and uses 5 to 11 bytes per key. A Go map uses 30 to 50,
+// and grows further when keys are replaced, because it does not free deleted slots.
 type keyIndex[K comparable] struct {
 	seed  maphash.Seed
 	count int
@@ -20,7 +20,7 @@ type keyIndex[K comparable] struct {
 
 func (x *keyIndex[K]) mask() uint32 { return uint32(len(x.slots) - 1) }
 
-// hash returns the hash of a key. Its bits within mask give the first slot to probe.
+// hash returns the hash of a key. The low bits of the hash select the first slot to probe.
 func (x *keyIndex[K]) hash(key K) uint32 { return uint32(maphash.Comparable(x.seed, key)) }
 
 // findSlot returns the slot that holds a key, or else the free slot where it belongs.

@@ -24,13 +24,13 @@ func TestLayout_IsPinned(t *testing.T) {
 	s.peakClockMs, s.peakExpiryClockMs = 2000, 1500
 	f("state with peaks", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817")
 	s.pendingRemovals = []removal{{
-		logIndex: 300, metric: 0, span: window.Span{From: -10, To: 50}, affectedRowsEnd: 20, currentTier: 1, doneBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
-		nodeRowCutoffs: []int64{60, 0}, bucketsDoneEarly: []tierBucket{{1, 120}},
+		logIndex: 300, metric: 0, span: window.Span{From: -10, To: 50}, affectedRowsEnd: 20, currentTier: 1, rewrittenUntil: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
+		nodeRowCutoffs: []int64{60, 0}, bucketsRewrittenOutOfOrder: []tierBucket{{1, 120}},
 	}}
 	f("state with a delete", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817"+
 		"01"+"ac02"+"00"+"13"+"3c"+"28"+"01"+"78"+"020001"+"02"+"7800"+"01"+"01f001")
 	withDelete := s.append(nil)
-	s.pendingRemovals[0].movesRowsToTarget, s.pendingRemovals[0].targetMetric, s.pendingRemovals[0].cutoffs = true, 0, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}
+	s.pendingRemovals[0].isQuarantineOrRelease, s.pendingRemovals[0].destinationMetric, s.pendingRemovals[0].cutoffs = true, 0, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}
 	s.quarantineRules = quarantineRuleList{{
 		Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Nodes: []string{"a*"}, Span: window.Span{From: -10, To: 50}}, Release: true, Reason: "why", By: "me"},
 		Index:      300, AtMs: 1000, Ended: 301, EndedMs: 1500,
@@ -50,7 +50,7 @@ func TestLayout_IsPinned(t *testing.T) {
 	f("configuration", conf.append(nil), "ac02"+"7879")
 	table := producers{}
 	for i, seq := range []uint64{1, 2, 4} {
-		table.recordApplied(appliedBatch{producerID: ProducerID{15: 9}, seq: seq, producerActivityMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
+		table.recordApplied(appliedBatch{producerID: ProducerID{15: 9}, seq: seq, producerLastActiveMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
 	}
 	f("producers", table.append(nil, 1000), "01"+"00000000000000000000000000000009"+"02"+"d00f"+"01"+
 		"0100000000000000ac02"+"0200000000000000ac02"+"01"+"0300000000000000ac02")
@@ -59,7 +59,7 @@ func TestLayout_IsPinned(t *testing.T) {
 func FuzzProducers(f *testing.F) {
 	table := producers{}
 	for seq := range uint64(12) {
-		table.recordApplied(appliedBatch{producerID: ProducerID{1}, seq: seq*seq + 1, producerActivityMs: 1000, batchRecord: batchRecord{seq, 1}})
+		table.recordApplied(appliedBatch{producerID: ProducerID{1}, seq: seq*seq + 1, producerLastActiveMs: 1000, batchRecord: batchRecord{seq, 1}})
 	}
 	f.Add(table.append(nil, 1000))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -95,9 +95,9 @@ func FuzzMeta(f *testing.F) {
 	m.Coarsened = []rows.Coarsened{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))
 	s.metricCount, s.nodeCount = 1, 2
-	s.pendingRemovals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodeRowCutoffs: []int64{60}, bucketsDoneEarly: []tierBucket{{0, 120}}}}
+	s.pendingRemovals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodeRowCutoffs: []int64{60}, bucketsRewrittenOutOfOrder: []tierBucket{{0, 120}}}}
 	f.Add(s.append(nil))
-	s.pendingRemovals[0].movesRowsToTarget, s.pendingRemovals[0].cutoffs.fleetRows = true, []int64{60}
+	s.pendingRemovals[0].isQuarantineOrRelease, s.pendingRemovals[0].cutoffs.fleetRows = true, []int64{60}
 	f.Add(s.append(nil))
 	s.pendingRemovals, s.peakClockMs = nil, 0
 	s.quarantineRules = quarantineRuleList{{Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Span: allTime}, Reason: "why"}, Index: 9}}

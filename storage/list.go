@@ -31,27 +31,27 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 	}
 	return db.listMetrics(ctx, f, func(l *listingEvaluator) ([]*metric, error) {
 		db.mu.RLock()
-		metrics := l.catalogue.resourceVariants("", text)
+		metrics := l.catalogue.metricsWithAnyResourceLabels("", text)
 		db.mu.RUnlock()
 		slices.SortFunc(metrics, compareMetricTexts)
-		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.visibility.includes(m) }), nil
+		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.metricVisibility.includes(m) }), nil
 	})
 }
 
-// FirstMetrics returns the first entries that Metrics would list, up to the number most, and the
-// total number of metrics per name. It reads only the counters of the returned metrics, so it is
-// fast enough for search-as-you-type with 100,000 metrics.
+// FirstMetrics returns the alphabetically first metrics, limited to the number most. It also
+// returns the total number of metrics per name. It reads only the counters of the returned metrics,
+// so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	var metrics []*metric // metrics that have values
 	db.mu.RLock()
 	retained := db.appliedState.retainedSpan(true)
 	for _, m := range db.catalogue.metrics {
-		if (!m.nodesWithValues.empty() || m.hasCorruptSeries) && !m.holdsQuarantined && m.valueSpan.Overlaps(retained) {
+		if (!m.nodesWithValues.empty() || m.hasCorruptSeries) && !m.holdsQuarantinedValues && m.valueSpan.Overlaps(retained) {
 			metrics = append(metrics, m)
 		}
 	}
 	db.mu.RUnlock()
-	visible := visibilityOf(ctx)
+	visible := metricVisibilityOf(ctx)
 	all = make(map[string]int)
 	var chosen []string // the alphabetically first metrics so far, sorted
 	for _, m := range metrics {
@@ -70,7 +70,8 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 		db.mu.RLock()
 		defer db.mu.RUnlock()
 		for _, name := range chosen {
-			if m := l.catalogue.metricsByName[name]; m != nil { // a snapshot may have replaced the catalogue
+			// the metric may be gone if a Raft snapshot was installed meanwhile
+			if m := l.catalogue.metricsByName[name]; m != nil {
 				metrics = append(metrics, m)
 			}
 		}
@@ -96,7 +97,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEva
 			if err != nil {
 				return err
 			}
-			if row.Count == 0 || row.Last < l.visibleState.oldestRetainedTime(true) {
+			if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(true) {
 				continue // the metric was deleted, has expired, or is newer than the snapshot
 			}
 			infos = append(infos, MetricInfo{
@@ -122,7 +123,7 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	if len(headBuckets) == 0 {
 		return row, nil
 	}
-	record := row // unmodified copy of the stored record
+	record := row // keep an unmodified copy, because the loop adds the head's deltas to row
 	var headNodes rows.NodeSet
 	for len(headBuckets) > 0 {
 		n := countBucketsWithSameStart(headBuckets)
@@ -152,12 +153,12 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	return row, nil
 }
 
-// Nodes returns the nodes that have unexpired rows of the metric, with any resource labels, sorted
-// by ID, and the applied index of the list. It returns window.ErrUnknownMetric if Metrics lists no
-// such metric.
+// Nodes returns the nodes that have unexpired rows of the metric, sorted by ID, and the applied
+// index of the list. It returns window.ErrUnknownMetric if Metrics lists no such metric.
 //
-// A node's counters are summed over these metrics. A bucket that several of them have counts once
-// for each, up to the number of buckets in the node's span.
+// All metrics that add only resource labels to name are included, and a node's counters are summed
+// over them. A bucket may thus be counted several times, but the count never exceeds the number of
+// buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
 	return db.listNodes(ctx, name, false)
 }
@@ -179,8 +180,8 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 				return err
 			}
 			for _, c := range series {
-				known = known || expired || c.Last >= v.visibleState.oldestRetainedTime(true)
-				if expired || c.Last >= v.visibleState.oldestRetainedTime(false) {
+				known = known || expired || c.Last >= v.snapshotState.oldestRetainedTime(true)
+				if expired || c.Last >= v.snapshotState.oldestRetainedTime(false) {
 					all = append(all, c)
 				}
 			}
@@ -223,7 +224,7 @@ func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
 // openMetricView opens a snapshot for a metric, with any resource labels.
 func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, error) {
 	if _, err := window.ParseMetric(string(name)); err != nil {
-		return nil, err // accept only a metric, not a general selector
+		return nil, err // name must be a single metric, not a selector with * or operators
 	}
 	sel, err := window.ParseSelector(string(name))
 	if err != nil {

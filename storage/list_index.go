@@ -12,11 +12,12 @@ import (
 )
 
 // The listings in this file return a few strings, such as label values, about many metrics. Reading
-// the counters of every metric would be too slow. The in-memory catalogue only grows: it has every
-// metric of a snapshot, and also deleted, expired and later ones. It therefore supplies candidates,
-// newest first. A string is listed once the snapshot's counters show that a candidate with that
-// string has values. If no candidate has values, the string is listed if a candidate was live; see
-// list_live.go.
+// the counters of every metric would be too slow, so the in-memory catalogue supplies candidate
+// metrics, newest first. The catalogue only grows: it has every metric of a snapshot, and also
+// deleted, expired and later ones.
+//
+// A string is listed as soon as one candidate metric with that string has values in the snapshot.
+// If no candidate has values, the string is still listed if a candidate was live; see list_live.go.
 
 // Filter selects the metrics and nodes of a listing. The zero Filter selects all that have
 // values or were live, have not expired and are visible in the context.
@@ -28,13 +29,13 @@ type Filter struct {
 	// Node selects nodes by id, and with them the metrics that have such a node. Nil
 	// selects all.
 	Node func(id string) bool
-	// Span selects the metrics and nodes whose time from the first to the last bucket
-	// overlaps it, or that had a live series in it, as defined by LiveGroups.
-	// The zero Span is all time. It must not be relative.
+	// Span restricts the listing in time. A metric or node is selected if Span overlaps the time
+	// from its first to its last bucket, or if it had a live series in Span (see LiveGroups). The
+	// zero Span is all time. Span must not be relative.
 	Span window.Span
-	// PendingSince, if not 0, is a time from which it is too early to tell whether a silent series
-	// has stopped. A series that has not ended, and whose last value or report is at or after that
-	// time, counts as live for a further 150 s. Span must not begin after PendingSince.
+	// PendingSince, if not 0, gives recently active series a grace period, because their next data
+	// may still arrive. If a series has not ended and had a value or liveness report at or after
+	// this time, it counts as live for a further 150 s. Span must not begin after PendingSince.
 	PendingSince int64
 }
 
@@ -58,7 +59,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 	names := make(map[string][]string)
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		units := make(map[string]bool)
-		err := l.collectSelectedKeys(l.valuePostings(window.UnitLabel), units)
+		err := l.collectSelectedLabelStrings(l.valuePostings(window.UnitLabel), units)
 		listed := len(units) > 0
 		if err == nil && !listed {
 			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
@@ -77,13 +78,13 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 // LabelNames returns the sorted names of the labels of the selected metrics. Resource
 // labels have their prefix.
 func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	return db.listSelectedPostingKeys(ctx, f, (*familyLister).namePostings)
+	return db.listLabelNamesOrValues(ctx, f, (*familyLister).namePostings)
 }
 
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.listSelectedPostingKeys(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
+	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
 }
 
 // NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
@@ -157,11 +158,11 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 	return series, nil
 }
 
-// listSelectedPostingKeys returns, sorted, the label names or values that postings yields and that
+// listLabelNamesOrValues returns, sorted, the label names or values that postings yields and that
 // at least one selected metric has.
-func (db *DB) listSelectedPostingKeys(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
+func (db *DB) listLabelNamesOrValues(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
-	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectSelectedKeys(postings(l), found) }); err != nil {
+	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectSelectedLabelStrings(postings(l), found) }); err != nil {
 		return nil, err
 	}
 	return slices.Sorted(maps.Keys(found)), nil
@@ -170,20 +171,20 @@ func (db *DB) listSelectedPostingKeys(ctx context.Context, f Filter, postings fu
 // listingEvaluator evaluates a filter on one snapshot.
 type listingEvaluator struct {
 	*view
-	ctx        context.Context
-	filter     Filter
-	visibility visibility
+	ctx              context.Context
+	filter           Filter
+	metricVisibility metricVisibility
 
-	candidateNodeSet    *rows.NodeSet // nodes that may still be listed; nil until candidateNodes is called
-	candidateNodeGroups rows.NodeSet  // groups of 64 nodes that initially had a candidate node
-	evaluatedNodes      rows.NodeSet  // nodes for which filter.Node has been evaluated
-	stepCount           int
-	nodeBuf             []uint32 // reusable buffer of node numbers
+	candidateNodeSet     *rows.NodeSet // nodes that may still be listed; nil until candidateNodes is called
+	candidateNodeGroups  rows.NodeSet  // node number / 64 of every initial candidate node
+	nodesCheckedByFilter rows.NodeSet  // nodes that have already been passed to the filter.Node predicate
+	stepCount            int
+	nodeBuf              []uint32 // reusable buffer of node numbers
 
-	// eachLiveSeries uses these fields, and creates them on first use.
-	livenessEvents   *livenessEventIndex
-	livenessUpdater  *livenessRowUpdater
-	quarantineRouter *quarantineRouter
+	// The following fields are scratch state of eachLiveSeries, created on first use.
+	livenessEvents      *livenessEventIndex
+	livenessUpdater     *livenessRowUpdater
+	quarantineRuleIndex *quarantineRuleIndex
 }
 
 // checkAbortedPeriodically counts one step of work, and checks for cancellation every
@@ -212,7 +213,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	if f.Span.IsAll() {
 		f.Span = allTime
 	}
-	l := &listingEvaluator{view: v, ctx: ctx, filter: f, visibility: visibilityOf(ctx)}
+	l := &listingEvaluator{view: v, ctx: ctx, filter: f, metricVisibility: metricVisibilityOf(ctx)}
 	return fileops.Guard(func() error { return fn(l) })
 }
 
@@ -225,7 +226,7 @@ func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) e
 // have not all expired. fleet chooses the retention of fleet rows instead of node rows.
 func (l *listingEvaluator) overlapsFilterSpan(first, last int64, fleet bool) bool {
 	span := l.filter.Span
-	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestRetainedTime(fleet)
+	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.snapshotState.oldestRetainedTime(fleet)
 }
 
 // maySelectMetric returns false only if the metric's valueSpan shows that it has no unexpired
@@ -234,9 +235,9 @@ func (l *listingEvaluator) maySelectMetric(m *metric) bool {
 	return !m.valueSpan.Empty() && l.overlapsFilterSpan(m.valueSpan.From, m.valueSpan.To-1, true)
 }
 
-// isSelectedByCounters reports whether the counters of a metric show values in the filter's span,
-// from a node that filter.Node accepts.
-func (l *listingEvaluator) isSelectedByCounters(m *metric) (bool, error) {
+// hasValuesMatchingFilter reports whether the counters of a metric show values in the filter's
+// span, from a node that filter.Node accepts.
+func (l *listingEvaluator) hasValuesMatchingFilter(m *metric) (bool, error) {
 	if l.filter.Node != nil {
 		nodes, err := l.nodesWithValues(m)
 		return len(nodes) > 0, err
@@ -246,7 +247,8 @@ func (l *listingEvaluator) isSelectedByCounters(m *metric) (bool, error) {
 		return false, err
 	}
 	c := row.Counters
-	// read the head only now, because it can only widen the stored bounds
+	// Read the head only if the stored time range does not match, because the head can only widen
+	// that range.
 	if c.Count == 0 || !l.overlapsFilterSpan(c.First, c.Last, true) {
 		for _, bucket := range l.headBuckets(m.number) {
 			c.Add(1, bucket.start, true)
@@ -266,7 +268,8 @@ func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
 	l.candidateNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
-		// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
+		// Allow for the widest bucket: a row that a quarantine moved keeps its bucket's start,
+		// which may precede the node's first value.
 		return l.overlapsFilterSpan(first-int64(widest), last, false)
 	})
 	for group := range l.candidateNodeSet.Words() {
@@ -281,15 +284,15 @@ func (l *listingEvaluator) acceptsNode(node uint32) bool {
 	if !l.candidateNodeSet.Has(node) {
 		return false
 	}
-	if l.filter.Node != nil && l.evaluatedNodes.Add(node) && !l.filter.Node(l.nodes.id(node)) {
+	if l.filter.Node != nil && l.nodesCheckedByFilter.Add(node) && !l.filter.Node(l.nodes.id(node)) {
 		l.candidateNodeSet.Remove(node)
 		return false
 	}
 	return true
 }
 
-// activeNodesOf returns, in no order, the candidate nodes that had values of a metric in the filter's
-// span, or were live in it. The slice is valid until the next call.
+// activeNodesOf returns, in no order, the candidate nodes that had values of a metric in the
+// filter's span, or were live in it. The slice is valid until the next call.
 func (l *listingEvaluator) activeNodesOf(m *metric) ([]uint32, error) {
 	nodes, err := l.nodesWithValues(m)
 	if err != nil {
@@ -338,7 +341,7 @@ func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, erro
 		err = l.eachSeries(l.ctx, m, add)
 	} else {
 		slices.Sort(nodes)
-		err = l.lookUpSeries(&queryTarget{metric: m}, nodes, add)
+		err = l.lookUpSeries(&metricSnapshot{metric: m}, nodes, add)
 	}
 	if err != nil {
 		return nil, err
@@ -377,8 +380,9 @@ type familyLister struct {
 	// matchingMetricBitmap has bit i set if metrics[i] meets the label conditions. It is nil if all
 	// metrics do.
 	matchingMetricBitmap []uint64
-	// selectedByPosition caches the results of isSelectedByCounters, keyed by index in metrics.
-	selectedByPosition map[int]bool
+	// isSelectedByMetricIndex caches the results of hasValuesMatchingFilter, keyed by index in
+	// metrics.
+	isSelectedByMetricIndex map[int]bool
 	// nodeFilterApplied is true once applyNodeFilter has run.
 	nodeFilterApplied bool
 }
@@ -387,7 +391,7 @@ type familyLister struct {
 func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	var families []familyLister
 	add := func(f *metricFamily) {
-		if f != nil && !f.metrics[0].holdsQuarantined {
+		if f != nil && !f.metrics[0].holdsQuarantinedValues {
 			families = append(families, familyLister{listingEvaluator: l, family: f, metrics: slices.Clip(f.metrics), hasLabelIndex: f.labelIndexes != nil})
 		}
 	}
@@ -406,7 +410,7 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 		if err := l.checkAbortedPeriodically(); err != nil {
 			return err
 		}
-		if l.visibility.dependsOnlyOnName && !l.visibility.includes(f.metrics[0]) {
+		if l.metricVisibility.dependsOnlyOnMetricName && !l.metricVisibility.includes(f.metrics[0]) {
 			continue
 		}
 		if some, err := f.computeLabelMatches(); err != nil {
@@ -451,7 +455,7 @@ func (l *familyLister) computeLabelMatches() (some bool, err error) {
 		return true, err
 	}
 	l.db.mu.RLock()
-	positions := matchingPositions(filters, len(l.metrics))
+	positions := matchingMetricIndexes(filters, len(l.metrics))
 	l.db.mu.RUnlock()
 	positions(pass)
 	return some, nil
@@ -465,13 +469,13 @@ func (l *familyLister) meetsLabelConditions(p int) bool {
 // isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
 // visible. DB.mu is not held.
 func (l *familyLister) isSelectedAndVisible(p int) bool {
-	return l.meetsLabelConditions(p) && (l.visibility.dependsOnlyOnName || l.visibility.includes(l.metrics[p]))
+	return l.meetsLabelConditions(p) && (l.metricVisibility.dependsOnlyOnMetricName || l.metricVisibility.includes(l.metrics[p]))
 }
 
 // matchingInFamily returns the metrics that meet the label conditions and are visible, sorted by
 // number. The caller must not change the slice.
 func (l *familyLister) matchingInFamily() []*metric {
-	if l.matchingMetricBitmap == nil && l.visibility.dependsOnlyOnName {
+	if l.matchingMetricBitmap == nil && l.metricVisibility.dependsOnlyOnMetricName {
 		return l.metrics
 	}
 	var metrics []*metric
@@ -486,11 +490,12 @@ func (l *familyLister) matchingInFamily() []*metric {
 // posting is a label name or value, with the ascending positions in metricFamily.metrics of the
 // metrics that have it.
 type posting struct {
-	key       string
-	positions []uint32
+	key           string
+	metricIndexes []uint32
 }
 
-// namePostings returns the postings of the stored label names. A key may repeat.
+// namePostings returns each stored label name with the metrics that have it. A name may appear more
+// than once.
 func (l *familyLister) namePostings() (postings []posting) {
 	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
@@ -503,7 +508,7 @@ func (l *familyLister) namePostings() (postings []posting) {
 	}
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	for name, positions := range l.family.positionsByLabelName {
+	for name, positions := range l.family.metricIndexesByLabelName {
 		postings = append(postings, posting{name, positions})
 	}
 	return postings
@@ -527,16 +532,17 @@ func (l *familyLister) valuePostings(label string) (postings []posting) {
 			postings[n] = posting{value, index.postings[n]}
 		}
 	}
-	return append(postings, posting{"", l.family.positionsByEmptyLabel[label]})
+	return append(postings, posting{"", l.family.metricIndexesByEmptyLabel[label]})
 }
 
-// collectSelectedKeys adds to found the keys of the postings that contain a selected metric.
-func (l *familyLister) collectSelectedKeys(postings []posting, found map[string]bool) error {
+// collectSelectedLabelStrings adds each posting's label name or value to found, if one of the
+// posting's metrics is selected.
+func (l *familyLister) collectSelectedLabelStrings(postings []posting, found map[string]bool) error {
 	for _, p := range postings {
 		if found[p.key] {
 			continue
 		}
-		ok, err := l.anyMetricSelected(len(p.positions), func(i int) int { return int(p.positions[i]) })
+		ok, err := l.anyMetricSelected(len(p.metricIndexes), func(i int) int { return int(p.metricIndexes[i]) })
 		if err != nil {
 			return err
 		}
@@ -567,16 +573,16 @@ func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, e
 			continue
 		}
 		p := position(i)
-		ok, known := l.selectedByPosition[p]
+		ok, known := l.isSelectedByMetricIndex[p]
 		if !known {
 			var err error
-			if ok, err = l.isSelectedByCounters(l.metrics[p]); err != nil {
+			if ok, err = l.hasValuesMatchingFilter(l.metrics[p]); err != nil {
 				return false, err
 			}
-			if l.selectedByPosition == nil {
-				l.selectedByPosition = make(map[int]bool)
+			if l.isSelectedByMetricIndex == nil {
+				l.isSelectedByMetricIndex = make(map[int]bool)
 			}
-			l.selectedByPosition[p] = ok
+			l.isSelectedByMetricIndex[p] = ok
 		}
 		if ok {
 			return true, nil

@@ -53,7 +53,7 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 		}
 	}
 	for s, spans := range live {
-		if m, visible := window.Metric(s.metric), visibilityOf(ctx).isVisible; slices.ContainsFunc(spans, within) && (visible == nil || visible(m)) {
+		if m, visible := window.Metric(s.metric), metricVisibilityOf(ctx).isVisible; slices.ContainsFunc(spans, within) && (visible == nil || visible(m)) {
 			selected[m] = append(selected[m], s.node)
 		}
 	}

@@ -8,17 +8,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A series without values in the span of a listing is listed if it was live there. Counters are
-// cheaper to read than liveness, so listings use the functions in this file only for the candidates
-// that the counters did not confirm.
+// A listing includes a series that was live in the listed span, even if it had no values there.
+// Liveness rows cost more to read than value counters. Listings therefore call the functions in
+// this file only for candidates without values.
 
-// liveScanBatchSize is how many metrics anyMetricLive scans together. A larger value seeks less
-// often, but plans more rows that are not needed.
+// liveScanBatchSize is how many metrics anyMetricLive checks in one scan of the liveness rows. A
+// larger value seeks less often, but does more needless work before the first match.
 const liveScanBatchSize = 32
 
-// anyMetricLive reports whether any of n metrics matches the filter and has a selected series that
-// was live in the filter's span. position(i) returns the index in l.metrics of the i-th metric, and
-// must ascend with i.
+// anyMetricLive reports whether any of n metrics has a series that matches the filter and was live
+// in the filter's span. position(i) returns the index in l.metrics of the i-th metric, and must
+// ascend with i.
 func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error) {
 	l.applyNodeFilter()
 	var buf [liveScanBatchSize]*metric
@@ -57,8 +57,8 @@ func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
 
 // appendLiveNodes appends the candidate nodes that were live in a metric and are not in nodes yet.
 func (l *listingEvaluator) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
-	// Temporarily remove the nodes already found from the candidates. For most metrics, no liveness
-	// row then has to be read.
+	// Exclude the nodes that are already in the list from the candidates while scanning. For most
+	// metrics no candidate remains, so no liveness row is read.
 	known := len(nodes)
 	for _, n := range nodes {
 		l.candidateNodeSet.Remove(n)
@@ -73,8 +73,8 @@ func (l *listingEvaluator) appendLiveNodes(nodes []uint32, m *metric) ([]uint32,
 	return nodes, err
 }
 
-// applyNodeFilter evaluates filter.Node for the candidate nodes that the family may have, so that
-// no liveness row is read for rejected nodes.
+// applyNodeFilter removes the candidate nodes that filter.Node rejects, so that their liveness rows
+// are not read. It tests only nodes that may have a metric of this name.
 func (l *familyLister) applyNodeFilter() {
 	if l.filter.Node == nil || l.nodeFilterApplied {
 		return

@@ -36,7 +36,7 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 		defer db.mu.RUnlock()
 		for _, m := range metrics {
 			if !m.valueSpan.Empty() {
-				first = min(first, max(m.valueSpan.From, l.visibleState.oldestRetainedTime(true)))
+				first = min(first, max(m.valueSpan.From, l.snapshotState.oldestRetainedTime(true)))
 			}
 		}
 		return nil

@@ -28,9 +28,11 @@ const (
 )
 
 // SeriesReport states that a series was live at some time without new values, or that it has ended.
-// Reports may arrive repeatedly and in any order. From ClusterFormat6 on, a report other than an
-// end adds its metric and node to the catalogue, so the leader must have validated them and checked
-// the limits. Any other report has no effect unless the catalogue has both.
+// Reports may arrive repeatedly and in any order.
+//
+// A report is normally ignored if its metric or node is not in the catalogue. From ClusterFormat6
+// on, a report that a series is live adds them instead. The leader must therefore have validated
+// the metric and node, and checked the limits.
 type SeriesReport struct {
 	Metric, Node string
 	// At is the start of the base bucket that the report falls into, in Unix seconds.
@@ -42,8 +44,8 @@ type SeriesReport struct {
 // livenessLog holds the liveness events of a head in log order. Its slices are append-only, so a
 // copy is a snapshot.
 type livenessLog struct {
-	events []livenessEvent
-	clocks []livenessEventClock
+	events   []livenessEvent
+	logTimes []livenessLogTime
 }
 
 // livenessEvent records a value, report or end of one series, or the deletion of some series of a
@@ -51,22 +53,22 @@ type livenessLog struct {
 type livenessEvent struct {
 	key                   rows.LivenessKey
 	bucketStartOrNodeMask int64  // start of the base bucket; if deletesSeries is set, a bit mask of the deleted nodes
-	clockIndex            uint32 // index into livenessLog.clocks
-	nodeInGroup           uint8
+	logTimeIndex          uint32 // index into livenessLog.logTimes
+	nodeIndexInGroup      uint8
 	signal                rows.Signal
 	deletesSeries         bool
 }
 
 const livenessEventBytes = 24
 
-// livenessEventClock holds the log clock, in minutes, and the retention cutoff at the log entry of an
+// livenessLogTime holds the log clock, in minutes, and the retention cutoff at the log entry of an
 // event.
-type livenessEventClock struct{ logClockMinute, retentionCutoff int64 }
+type livenessLogTime struct{ logClockMinute, retentionCutoff int64 }
 
-// livenessEventClock returns the log clock and retention cutoff for liveness events that are
+// currentLivenessLogTime returns the log clock and retention cutoff for liveness events that are
 // applied now. Liveness has the same retention as node rows.
-func (s *state) livenessEventClock() livenessEventClock {
-	clock := livenessEventClock{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
+func (s *state) currentLivenessLogTime() livenessLogTime {
+	clock := livenessLogTime{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
 	if n := len(s.cutoffs.nodeRows); n > 0 {
 		clock.retentionCutoff = s.cutoffs.nodeRows[n-1]
 	}
@@ -78,12 +80,12 @@ func (db *DB) appendLivenessEvent(e livenessEvent) {
 	if db.cluster.Format < ClusterFormat2 {
 		return
 	}
-	h, clock := db.currentHead, db.appliedState.livenessEventClock()
+	h, clock := db.currentHead, db.appliedState.currentLivenessLogTime()
 	l := &h.liveness
-	if n := len(l.clocks); n == 0 || l.clocks[n-1] != clock {
-		l.clocks = append(l.clocks, clock)
+	if n := len(l.logTimes); n == 0 || l.logTimes[n-1] != clock {
+		l.logTimes = append(l.logTimes, clock)
 	}
-	e.clockIndex = uint32(len(l.clocks) - 1)
+	e.logTimeIndex = uint32(len(l.logTimes) - 1)
 	l.events = appendWithDoubledCapacity(l.events, e)
 	h.sizeBytes += livenessEventBytes
 	h.needsFlush = true
@@ -92,8 +94,9 @@ func (db *DB) appendLivenessEvent(e livenessEvent) {
 // applyLivenessSignal records a value, report or end of a series in the base bucket that starts at
 // the given time. DB.mu is held.
 func (db *DB) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal) {
-	if m.holdsQuarantined {
-		// A quarantined value still shows that the original series is live.
+	if m.holdsQuarantinedValues {
+		// A quarantined value counts as liveness of the original metric, not of the hidden metric
+		// that stores it.
 		if m = db.catalogue.metricsByName[m.name[len(rows.ShadowMark):]]; m == nil {
 			return
 		}
@@ -105,7 +108,7 @@ func (db *DB) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.
 	db.catalogue.extendLiveTimeBounds(m, node, span)
 	db.catalogue.recentSeries.recordWrite(m, node, span, db.appliedState.clockMs/60_000)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
-	db.appendLivenessEvent(livenessEvent{key: key, bucketStartOrNodeMask: at, nodeInGroup: uint8(node % rows.GroupSize), signal: signal})
+	db.appendLivenessEvent(livenessEvent{key: key, bucketStartOrNodeMask: at, nodeIndexInGroup: uint8(node % rows.GroupSize), signal: signal})
 }
 
 // applyLivenessReports applies the liveness reports of a log entry. DB.mu is held.
@@ -138,8 +141,8 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	if err != nil || !d.Span.IsAll() {
 		return
 	}
-	// The list of node groups may differ between members, but only in groups without liveness rows,
-	// where a delete has no effect.
+	// The list of node groups may differ between members. That is harmless, because the groups that
+	// differ have no liveness rows to delete.
 	var groups rows.NodeSet
 	m.addLivenessNodeGroups(&groups)
 	for _, group := range groups.AppendTo(nil) {
@@ -165,17 +168,17 @@ func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan
 	c.nodeTimeBounds.widenBounds(node, span.From, span.To-1)
 }
 
-// addLivenessNodeGroups adds to groups every group of 64 nodes in which the metric may have a
-// liveness row, in any snapshot. Nearly all are groups of nodes that had values. The other groups
-// have series with only reports, or whose values were quarantined or deleted. DB.mu is held.
+// addLivenessNodeGroups adds to groups the value node number / 64 of every node that may have a
+// liveness row of the metric, in any snapshot. Nearly all of these nodes had values. The others
+// sent only liveness reports, or their values were quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	for r := range m.nodesWithValues.runs() {
 		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
 			groups.Add(group)
 		}
 	}
-	m.livenessOnlyNodeGroups.addTo(groups)
-	for group := range m.activity.seriesByNodeGroup {
+	m.nodeGroupsWithOnlyLiveness.addTo(groups)
+	for group := range m.recentSeries.seriesByNodeGroup {
 		groups.Add(group)
 	}
 }
@@ -190,8 +193,8 @@ func liveTimeOfSpan(s rows.LiveSpan, base window.Width) window.Span {
 	return span
 }
 
-// isWithinLiveGap reports whether the buckets at earlier and later are close enough to belong to one
-// live span.
+// isWithinLiveGap reports whether the buckets at earlier and later are close enough to belong to
+// one live span.
 func isWithinLiveGap(earlier, later int64, base window.Width) bool {
 	return later-earlier-int64(base) <= maxLiveGapSeconds
 }
@@ -207,7 +210,7 @@ func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base
 	case i >= 0 && at == spans[i].Last:
 		spans[i].Signal = max(spans[i].Signal, signal)
 	case i >= 0 && signal == rows.SignalEnd && spans[i].Signal == rows.SignalEnd:
-		return spans // a repeated end must not keep the series live
+		return spans // the series has already ended; recording the end again would extend its live time
 	case i >= 0 && isWithinLiveGap(spans[i].Last, at, base):
 		spans[i].Last, spans[i].Signal = at, signal
 	default:
@@ -221,7 +224,8 @@ func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base
 	if len(spans) <= rows.MaxLiveSpans {
 		return spans
 	}
-	// Close the shortest gap in the older half, so that recent gaps and long ones survive.
+	// There are too many spans, so join the two with the shortest gap in the older half of the
+	// list. Recent gaps and long gaps are kept.
 	shortest := 0
 	for i := range rows.MaxLiveSpans / 2 {
 		if spans[i+1].First-spans[i].Last < spans[shortest+1].First-spans[shortest].Last {
@@ -243,29 +247,30 @@ type livenessRowUpdater struct {
 	baseWidth window.Width
 }
 
-// applyEvents applies consecutive events of one row. Each event first drops the spans of its series
-// that had expired at the event's own log entry. Retention cutoffs only advance, so this includes
-// every span that an earlier flush could have dropped.
+// applyEvents applies consecutive events to the loaded liveness row. Before each event, it drops
+// the series' spans that had expired when the event was logged. The result thus does not depend on
+// which expired spans an earlier flush has dropped, because retention cutoffs only advance.
 func (u *livenessRowUpdater) applyEvents(run livenessLog) {
 	for i := range run.events {
-		u.applyEvent(&run.events[i], run.clocks)
+		u.applyEvent(&run.events[i], run.logTimes)
 	}
 }
 
-func (u *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessEventClock) {
+func (u *livenessRowUpdater) applyEvent(e *livenessEvent, clocks []livenessLogTime) {
 	if e.deletesSeries {
 		u.Present &^= uint64(e.bucketStartOrNodeMask)
 		return
 	}
-	s, clock := &u.Series[e.nodeInGroup], clocks[e.clockIndex]
-	if u.Present&(1<<e.nodeInGroup) == 0 {
-		u.Present, s.Spans = u.Present|1<<e.nodeInGroup, s.Spans[:0]
+	s, clock := &u.Series[e.nodeIndexInGroup], clocks[e.logTimeIndex]
+	if u.Present&(1<<e.nodeIndexInGroup) == 0 {
+		u.Present, s.Spans = u.Present|1<<e.nodeIndexInGroup, s.Spans[:0]
 	}
 	u.expireSeries(s, clock.retentionCutoff)
 	s.WrittenMinute, s.Spans = clock.logClockMinute, addLivenessSignal(s.Spans, e.bucketStartOrNodeMask, e.signal, u.baseWidth)
 }
 
-// dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were any.
+// dropExpiredSpans drops the spans that end at or before cutoff, and reports whether there were
+// any.
 func (u *livenessRowUpdater) dropExpiredSpans(cutoff int64) (changed bool) {
 	for slot := range rows.SetBits(u.Present) {
 		s := &u.Series[slot]
@@ -284,20 +289,21 @@ func (u *livenessRowUpdater) expireSeries(s *rows.SeriesLiveness, cutoff int64) 
 	return changed
 }
 
-// livenessEventRange is a range of consecutive events of one row.
+// livenessEventRange locates consecutive events in a livenessLog that all change the same liveness
+// row.
 type livenessEventRange struct {
 	key                  rows.LivenessKey
-	logNumber            int
+	livenessLogIndex     int
 	firstEvent, endEvent int
 }
 
 func (r livenessEventRange) eventsIn(logs []livenessLog) livenessLog {
-	return livenessLog{events: logs[r.logNumber].events[r.firstEvent:r.endEvent], clocks: logs[r.logNumber].clocks}
+	return livenessLog{events: logs[r.livenessLogIndex].events[r.firstEvent:r.endEvent], logTimes: logs[r.livenessLogIndex].logTimes}
 }
 
-// splitEventsByRow groups the events of logs into ranges of consecutive events of one row, sorted
-// by row key and then in log order. It includes only events for which want returns true, or all
-// events if want is nil.
+// splitEventsByRow finds the ranges of consecutive events that change the same liveness row. It
+// returns them sorted by row key, and then in log order. If want is not nil, it includes only the
+// events for which want returns true.
 func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []livenessEventRange {
 	var runs []livenessEventRange
 	for n, l := range logs {
@@ -306,7 +312,7 @@ func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []live
 			if want != nil && !want(e) {
 				continue
 			}
-			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].logNumber == n && runs[last].endEvent == i {
+			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].livenessLogIndex == n && runs[last].endEvent == i {
 				runs[last].endEvent++
 			} else {
 				runs = appendWithDoubledCapacity(runs, livenessEventRange{e.key, n, i, i + 1})
@@ -317,7 +323,7 @@ func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []live
 		if a.key != b.key {
 			return compareLivenessKeys(a.key, b.key)
 		}
-		return cmp.Or(a.logNumber-b.logNumber, a.firstEvent-b.firstEvent)
+		return cmp.Or(a.livenessLogIndex-b.livenessLogIndex, a.firstEvent-b.firstEvent)
 	})
 	return runs
 }
@@ -340,11 +346,11 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 		m := db.catalogue.metricsByName[r.Metric]
 		node, ok := db.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
-			// Keep a report that ends an unknown series, because the series may begin in the same
-			// request.
+			// Keep the end of an unknown series, because the same request may contain the series'
+			// first values.
 			return !r.Ended && db.cluster.Format < ClusterFormat6
 		}
-		s := m.activity.find(node)
+		s := m.recentSeries.find(node)
 		switch {
 		case s == nil || r.At < s.First:
 			return false

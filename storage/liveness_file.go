@@ -22,7 +22,7 @@ const livenessRowsPerYield = 32
 // livenessExpiryProgress is the progress of removing expired spans from the file. Results do not
 // depend on it, because readers skip expired spans.
 type livenessExpiryProgress struct {
-	retentionCutoff int64  // retention cutoff at the start of the current or last pass
+	retentionCutoff int64  // retention cutoff when the latest pass over the liveness table began
 	nextKey         []byte // key to continue at; nil between passes
 }
 
@@ -56,7 +56,7 @@ func (f *flusher) writeLiveness() error {
 		return nil
 	}
 	updater := &livenessRowUpdater{baseWidth: f.frozenHead.cluster.Tiers.Base()}
-	cutoff := f.frozenHead.stateAtFreeze.livenessEventClock().retentionCutoff
+	cutoff := f.frozenHead.stateAtFreeze.currentLivenessLogTime().retentionCutoff
 	for i := 0; len(runs) > 0; i++ {
 		f.yielder.maybeYield(i, livenessRowsPerYield)
 		key := runs[0].key
@@ -83,8 +83,8 @@ func (f *flusher) writeLiveness() error {
 	return f.writer.Err
 }
 
-// putLivenessRow stores a row, or deletes it if it is empty. stored is true if the row exists in the
-// file.
+// putLivenessRow stores a row, or deletes it if it is empty. stored is true if the row exists in
+// the file.
 func (f *flusher) putLivenessRow(key []byte, updater *livenessRowUpdater, stored bool) {
 	switch {
 	case updater.Present != 0:
@@ -186,7 +186,7 @@ func (l *loadedFile) restoreRecentSeriesFromCounters(tx *bbolt.Tx) {
 	series := (&rows.Reader{Tx: tx}).Series(l.state.nodeCount)
 	for _, m := range l.catalogue.metrics {
 		for s, err := range series.Of(m.number) {
-			if err == nil && isRecentlyWritten(s.Last/60, now) && !m.holdsQuarantined && m.activity.find(s.Node) == nil {
+			if err == nil && isRecentlyWritten(s.Last/60, now) && !m.holdsQuarantinedValues && m.recentSeries.find(s.Node) == nil {
 				active.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
 			}
 		}

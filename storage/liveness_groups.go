@@ -7,7 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// LiveGroup lists the spans in which any series of a group was live.
+// LiveGroup is a group of series that share the values of some labels, with the spans in which any
+// of them was live.
 type LiveGroup struct {
 	// Labels holds the group's labels, as returned by window.Metric.Group. Groups that differ only
 	// in Node share the slice.
@@ -19,42 +20,44 @@ type LiveGroup struct {
 	Spans []window.Span
 }
 
-// LiveGroups groups the selected series that were live in f.Span by some labels, and by node
-// if byNode is set. The groups are in no particular order, and an unknown name has none. More
-// than 524,288 groups give a *window.InputError.
+// LiveGroups groups the selected series that were live in f.Span by the labels in groupBy, and by
+// node if byNode is set. The groups are in no particular order, and an unknown metric name gives no
+// groups. More than 524,288 groups give a *window.InputError.
 //
-// A series is live in the buckets of its values, reports and ends, for 30 s after a report,
-// and in gaps of up to 150 s between any of these. Before ClusterFormat2 was enabled, it is
-// live from its first to its last value.
+// A series is live in each bucket in which it had a value, had a liveness report, or ended. It is
+// also live for 30 s after a report, and during gaps of up to 150 s. For the time before
+// ClusterFormat2 was enabled, it is live from its first to its last value.
 //
-// A series is not live in the span of a quarantine, because its traffic there is withheld and
-// not zero. A delete of all time removes its past. A delete of a shorter span leaves it live,
-// without values.
+// A quarantined series is not live, because its values are hidden rather than absent. A delete of
+// all time also deletes the series' liveness. After a delete of a shorter span, the series is still
+// live there, without values.
 func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
-	g := liveGroupCollector{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByKey: make(map[uint64]int)}
+	g := liveSeriesGrouper{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveSeriesGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int)}
 	if err := db.eachFamily(ctx, f, g.addFamily); err != nil {
 		return nil, err
 	}
 	return g.groups, nil
 }
 
-// liveGroupCollector collects the result of LiveGroups.
-type liveGroupCollector struct {
+// liveSeriesGrouper collects the result of LiveGroups.
+type liveSeriesGrouper struct {
 	groupBy   []string
 	byNode    bool
 	maxGroups int
 
-	labelSets             [][]window.Label  // the distinct labels of the groups
-	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
-	groups                []LiveGroup       // unless byNode is set, groups[i] has the labels labelSets[i]
-	groupIndexByKey       map[uint64]int    // used if byNode is set; the key is label set index << 32 | node number
+	labelSets                 [][]window.Label  // distinct combinations of values of the groupBy labels
+	labelSetIndexByValues     map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
+	groups                    []LiveGroup       // unless byNode is set, groups[i] has the labels labelSets[i]
+	groupIndexByLabelsAndNode map[uint64]int    // used if byNode is set; the key is label set index << 32 | node number
 }
 
-func (g *liveGroupCollector) addFamily(l *familyLister) error {
+func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
 	l.applyNodeFilter()
 	classes, count := l.partitionByLabels(g.groupBy)
-	labelSets := make([]uint32, count) // for each class, its index in g.labelSets plus 1, or 0 if unassigned
+	// Metrics with equal groupBy values form a class. labelSets caches 1 + each class's index in
+	// g.labelSets; 0 means not yet known.
+	labelSets := make([]uint32, count)
 	add := func(m *metric, node uint32, spans []window.Span) error {
 		set := &labelSets[classes[m.indexInFamily]]
 		if *set == 0 {
@@ -65,12 +68,12 @@ func (g *liveGroupCollector) addFamily(l *familyLister) error {
 	if err := l.eachLiveSeries(metrics, add); err != nil {
 		return err
 	}
-	return l.eachSeriesBeforeLiveness(metrics, add)
+	return l.eachSeriesPredatingLivenessRows(metrics, add)
 }
 
-// labelSetIndexOf returns the index in g.labelSets of the metric's grouping labels, adding them if
-// needed.
-func (g *liveGroupCollector) labelSetIndexOf(m *metric) uint32 {
+// labelSetIndexOf returns the index in g.labelSets of the metric's values of the groupBy labels. It
+// appends a new combination of values.
+func (g *liveSeriesGrouper) labelSetIndexOf(m *metric) uint32 {
 	labels := m.nameWithLabels().Group(g.groupBy)
 	key := labelValuesKey(labels)
 	set, ok := g.labelSetIndexByValues[key]
@@ -81,14 +84,14 @@ func (g *liveGroupCollector) labelSetIndexOf(m *metric) uint32 {
 	return set
 }
 
-// add adds the spans of a series to its group.
-func (g *liveGroupCollector) add(l *listingEvaluator, set, node uint32, spans []window.Span) error {
+// add merges the live spans of one series into the result group for its labels and node.
+func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []window.Span) error {
 	at, id := int(set), window.AllNodes
 	if g.byNode {
 		key, ok := uint64(set)<<32|uint64(node), false
-		if at, ok = g.groupIndexByKey[key]; !ok {
+		if at, ok = g.groupIndexByLabelsAndNode[key]; !ok {
 			at, id = len(g.groups), l.nodes.id(node)
-			g.groupIndexByKey[key] = at
+			g.groupIndexByLabelsAndNode[key] = at
 		}
 	}
 	if at == len(g.groups) {
@@ -119,9 +122,9 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 	}
 	count = 1
 	for _, label := range labels {
-		// Each label value moves its metrics into new classes. successor[c] is the new class for
-		// the metrics of class c that have the current value. An entry below the variable first is
-		// left over from an earlier value.
+		// Split the classes of metrics by their value of this label. For the current value,
+		// successor[c] is the new class of the metrics that were in class c. A number below first
+		// is stale, because it was assigned for an earlier value.
 		successor := make([]uint32, count)
 		l.db.mu.RLock()
 		if index := l.family.labelIndexes[label]; index != nil {
@@ -144,12 +147,12 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 	return classes, count
 }
 
-// eachSeriesBeforeLiveness calls fn for each selected series that was live before ClusterFormat2
-// was enabled. There are no liveness rows for that time, so a series counts as live from its first
-// to its last bucket.
-func (l *listingEvaluator) eachSeriesBeforeLiveness(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
+// eachSeriesPredatingLivenessRows calls fn for each selected series that was live before
+// ClusterFormat2 was enabled. There are no liveness rows for that time, so a series counts as live
+// from its first to its last bucket.
+func (l *listingEvaluator) eachSeriesPredatingLivenessRows(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	within := l.retainedLivenessSpan()
-	switch since := l.visibleState.livenessEnabledAt; {
+	switch since := l.snapshotState.livenessEnabledAt; {
 	case since != 0:
 		within.To = min(within.To, since)
 	case l.cluster.Format >= ClusterFormat2:

@@ -39,7 +39,7 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 		for slot := range rows.SetBits(row.Present) {
 			s := seriesName{v.metrics[k.Metric].name, v.nodes.id(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
-				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.visibleState.retainedSpan(false)))...)
+				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.snapshotState.retainedSpan(false)))...)
 			}
 		}
 	})
@@ -54,7 +54,7 @@ func bruteLiveGroups(ctx context.Context, series map[seriesName][]window.Span, f
 	var all []LiveGroup
 	for s, spans := range series {
 		m := window.Metric(s.metric)
-		visible := visibilityOf(ctx).isVisible
+		visible := metricVisibilityOf(ctx).isVisible
 		if f.Names != nil && !slices.Contains(f.Names, m.Name()) || f.Node != nil && !f.Node(s.node) || visible != nil && !visible(m) ||
 			slices.ContainsFunc(f.Labels, func(c LabelCondition) bool { return !c.Match(m.Group([]string{c.Label()})[0].Value) }) {
 			continue
@@ -123,7 +123,7 @@ func TestLiveGroups_FindsIdleNodeBesideReplacedOne(t *testing.T) {
 
 func TestLiveGroups_BoundsGroups(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
-	db.queryLimits.maxLiveGroups = 2
+	db.queryLimits.maxLiveSeriesGroups = 2
 	for _, node := range []string{"a", "b", "c"} {
 		db.values("m", node, 100)
 	}

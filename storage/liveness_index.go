@@ -9,13 +9,13 @@ import (
 // read all liveness rows of the node's group.
 const livenessIndexTTLMinutes = 24 * 60
 
-// livenessIndex lists the metrics of each recently active node. A group of 64 nodes has a liveness
-// row for every metric of any of them, so in a large fleet few of the group's rows concern a given
-// node. The index lets a query for a missing node read only those rows.
+// livenessIndex lists the metrics of each recently active node, so that a query can find a missing
+// node's liveness rows. Each row covers one metric and 64 consecutive nodes. Without the index, the
+// query would read the rows of all metrics of those 64 nodes.
 //
-// An entry is created when the node first appears, or at Open, and then only grows. It therefore
-// lists every metric of the node in any snapshot. A node that returns after its entry was evicted
-// gets no entry until the next Open. Results do not depend on the index. DB.mu guards it.
+// A node's list is created when the node first appears, or at Open, and then only grows. It
+// therefore has every metric of the node in any snapshot. A node that returns after its list was
+// evicted gets no list until the next Open. Results do not depend on the index. DB.mu guards it.
 type livenessIndex map[uint32]*livenessIndexGroup
 
 // livenessIndexGroup holds the index entries of 64 consecutive nodes. Such nodes usually send
@@ -73,8 +73,8 @@ func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	}
 }
 
-// addMetrics adds to metrics the metric numbers of some nodes of a group, which the bit mask slots
-// selects. It returns false if one of these nodes is not indexed.
+// addMetrics adds the metric numbers of some nodes to metrics. The bit mask slots selects these
+// nodes among the 64 nodes of a group. It returns false if a selected node is not indexed.
 func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uint64) bool {
 	for slot := range rows.SetBits(slots) {
 		n := x.find(group*rows.GroupSize + uint32(slot))
@@ -93,7 +93,7 @@ type livenessIndexer struct {
 
 	nodeGroup       uint32
 	indexedNodeMask uint64           // bit mask of the group's nodes that have an index entry
-	groupRows       []metricNodeMask // rows of the current group read so far
+	groupRows       []metricNodeMask // liveness rows read so far for the current 64 nodes
 }
 
 // metricNodeMask is the bit mask of the nodes in one metric's liveness row.

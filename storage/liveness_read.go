@@ -19,13 +19,13 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	wanted := newNodeSet(groups)
 	runs := splitEventsByRow(logs, func(e *livenessEvent) bool {
-		if nodes != nil && !e.deletesSeries && nodes.Word(e.key.Group)&(1<<e.nodeInGroup) == 0 {
+		if nodes != nil && !e.deletesSeries && nodes.Word(e.key.Group)&(1<<e.nodeIndexInGroup) == 0 {
 			return false
 		}
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
 	updater := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
-	cutoff := v.visibleState.livenessEventClock().retentionCutoff
+	cutoff := v.snapshotState.currentLivenessLogTime().retentionCutoff
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
 			updater.applyEvents(runs[0].eventsIn(logs))

@@ -16,11 +16,12 @@ import (
 
 // retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
 func (l *listingEvaluator) retainedLivenessSpan() window.Span {
-	return window.Span{From: max(l.filter.Span.From, l.visibleState.livenessEventClock().retentionCutoff), To: l.filter.Span.To}
+	return window.Span{From: max(l.filter.Span.From, l.snapshotState.currentLivenessLogTime().retentionCutoff), To: l.filter.Span.To}
 }
 
-// livenessEventIndex chains the liveness events of a view by metric, in log order. Events are
-// numbered from 1 through both heads, and 0 ends a chain.
+// livenessEventIndex links a snapshot's unflushed liveness events into one list per metric, in log
+// order. Events are numbered from 1, first in the frozen head and then in the current head. The
+// number 0 ends a list.
 type livenessEventIndex struct {
 	logs               [2]livenessLog
 	firstEventByMetric []uint32 // indexed by metric number
@@ -51,19 +52,20 @@ func (x *livenessEventIndex) firstEventOf(m *metric) uint32 {
 	return x.firstEventByMetric[m.number]
 }
 
-// event returns the event with number n, and the clocks that its clockIndex refers to.
-func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessEventClock) {
+// event returns the liveness event with number n, and the list that the event's logTimeIndex points
+// into.
+func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessLogTime) {
 	log, i := &x.logs[0], int(n-1)
 	if i >= len(log.events) {
 		log, i = &x.logs[1], i-len(log.events)
 	}
-	return &log.events[i], log.clocks
+	return &log.events[i], log.logTimes
 }
 
 // nodeGroupScanPlan lists the rows and events that a liveness scan reads for one group of 64 nodes.
 type nodeGroupScanPlan struct {
 	metricNumbers []uint32 // numbers of the metrics whose rows are read, ascending
-	eventNumbers  []uint32 // sorted by metric and then in log order
+	eventNumbers  []uint32 // unflushed liveness events to apply, sorted by metric and then in log order
 }
 
 // livenessScanPlan lists the liveness rows and events to read, keyed by node number / 64. The zero
@@ -98,8 +100,8 @@ func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan 
 	candidates := l.candidateNodes()
 	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
 		l.db.mu.RLock()
-		// Check the whole family first: the remaining candidate nodes often belong to other metric
-		// names.
+		// First test whether any candidate node ever had values under this metric name. Often no
+		// candidate did.
 		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(candidates)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
@@ -108,7 +110,7 @@ func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan 
 			if withValues {
 				l.planNodesWithValues(&plan, m)
 			}
-			l.planLivenessOnlyNodes(&plan, m)
+			l.planNodesWithoutValues(&plan, m)
 		}
 		l.db.mu.RUnlock()
 	}
@@ -127,17 +129,17 @@ func (l *listingEvaluator) planNodesWithValues(plan *livenessScanPlan, m *metric
 	}
 }
 
-// planLivenessOnlyNodes adds a metric's liveness rows to the plan, for the candidate nodes that
+// planNodesWithoutValues adds a metric's liveness rows to the plan, for the candidate nodes that
 // have only reports, or whose values were quarantined or deleted. DB.mu is held.
-func (l *listingEvaluator) planLivenessOnlyNodes(plan *livenessScanPlan, m *metric) {
-	if m.activity.valuelessSeriesCount > 0 {
-		for group, g := range m.activity.seriesByNodeGroup {
+func (l *listingEvaluator) planNodesWithoutValues(plan *livenessScanPlan, m *metric) {
+	if m.recentSeries.numSeriesWithoutValues > 0 {
+		for group, g := range m.recentSeries.seriesByNodeGroup {
 			if g.nodeMask&l.candidateNodeSet.Word(group) != 0 {
 				plan.add(group, m.number)
 			}
 		}
 	}
-	for group := range m.livenessOnlyNodeGroups.intersection(&l.candidateNodeGroups) {
+	for group := range m.nodeGroupsWithOnlyLiveness.intersection(&l.candidateNodeGroups) {
 		if l.candidateNodeSet.Word(group) != 0 {
 			plan.add(group, m.number)
 		}
@@ -159,7 +161,7 @@ func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metr
 				group = e.key.Group
 				g, slots = plan[group], l.candidateNodeSet.Word(group)
 			}
-			if g != nil && (e.deletesSeries || slots&(1<<e.nodeInGroup) != 0) {
+			if g != nil && (e.deletesSeries || slots&(1<<e.nodeIndexInGroup) != 0) {
 				g.eventNumbers = appendWithDoubledCapacity(g.eventNumbers, n)
 			}
 		}
@@ -261,20 +263,20 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 
 // quarantineRulesOf returns the active quarantine rules of a metric, in log order.
 func (l *listingEvaluator) quarantineRulesOf(m *metric) []compiledRule {
-	if len(l.visibleState.quarantineRules) == 0 {
+	if len(l.snapshotState.quarantineRules) == 0 {
 		return nil
 	}
-	if l.quarantineRouter == nil {
-		l.quarantineRouter = l.visibleState.quarantineRules.compile()
+	if l.quarantineRuleIndex == nil {
+		l.quarantineRuleIndex = l.snapshotState.quarantineRules.compile()
 	}
-	if w := l.quarantineRouter.rulesFor(m.name, l.cluster.Format); w != nil {
+	if w := l.quarantineRuleIndex.rulesFor(m.name, l.cluster.Format); w != nil {
 		return w.rules
 	}
 	return nil
 }
 
-// subtractQuarantinedTime returns the parts of spans in which the node is not quarantined. It does
-// not modify spans, but may return the same slice.
+// subtractQuarantinedTime returns spans without the time in which the node is quarantined. It does
+// not modify spans, and returns spans itself if no rule matches the node.
 func (l *listingEvaluator) subtractQuarantinedTime(rules []compiledRule, node uint32, spans []window.Span) []window.Span {
 	live := spans
 	for i := range rules {

@@ -33,9 +33,9 @@ const (
 // MarkKey identifies a mark. It is derived from a hash of the stream's identity.
 type MarkKey = [16]byte
 
-// Mark is a compare-and-swap update of a replicated key-value record. Such records hold the
-// checkpoints of metric streams without sequence numbers, for example the last point of a
-// cumulative histogram.
+// Mark is a compare-and-swap update of a replicated key-value record. The main use of such records
+// is a stream's checkpoint, for example the last point of a cumulative histogram. Streams need them
+// because their points have no sequence numbers.
 type Mark struct {
 	Key MarkKey
 	// Before is the MarkHash of the expected current value, or 0 if the mark must not exist.
@@ -44,24 +44,25 @@ type Mark struct {
 	Value []byte
 }
 
-// Marked is an atomic write of deltas and marks that applies only if every mark still has its
-// expected value. If it changes a mark, it is therefore ingested only once, however often it is
-// retried.
+// Marked is an atomic write of deltas and mark updates. It is applied only if every mark still has
+// its expected value. A write that changes a mark is therefore ingested once, because its retries
+// fail that comparison.
 type Marked struct {
 	Marks  []Mark
 	Deltas []Delta
 
 	// The fields below need ClusterFormat2.
 
-	// Sender updates the record of the stream's sender. Unlike Marks, it also succeeds if the
-	// record already has the new value. The record is removed with the sender's last stream.
+	// Sender is a compare-and-swap update of the record that describes the stream's sender. This
+	// update also succeeds if the record already has the new value. The record is removed together
+	// with the sender's last stream.
 	Sender *Mark
-	// Family, if not 0, is the hash of a family of streams, which differ only in their senders'
-	// attributes. It adds the precondition that the family has exactly FamilySize streams.
+	// Family, if not 0, adds a precondition: exactly FamilySize streams must have this hash.
+	// Streams have the same hash if they differ only in their senders' attributes.
 	Family     uint64
 	FamilySize uint32
-	// Forget is true if the streams that Marks delete are being evicted, rather than moved to
-	// another key. This raises ForgottenMs.
+	// Forget is true if this write deletes checkpoints to evict their streams, rather than to move
+	// them to another key. An eviction raises the time that DB.ForgottenMs returns.
 	Forget bool
 	// Reports take effect after Deltas.
 	Reports []SeriesReport
@@ -95,7 +96,7 @@ func (db *DB) markExpiryClockMs() int64 {
 	return db.appliedState.expiryClockMs
 }
 
-func (db *DB) applyMarkedEntry(m *Marked, index uint64) Outcome {
+func (db *DB) applyWriteWithMarks(m *Marked, index uint64) Outcome {
 	if !db.marks.preconditionsHold(m, db.markExpiryClockMs()) {
 		return Outcome{Status: Moved, Index: index}
 	}
@@ -278,8 +279,8 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 		return nil, err
 	}
 	defer file.Release()
-	if db.onViewStep != nil {
-		db.onViewStep()
+	if db.testHookOpenView != nil {
+		db.testHookOpenView()
 	}
 	if len(stored) == 0 {
 		return list, nil

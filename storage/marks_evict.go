@@ -9,13 +9,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
-// From ClusterFormat2 on, streams are evicted only through the log: the leader chooses them, and a
-// Marked with Forget removes them. The state keeps a watermark of the evicted streams, so that a
+// From ClusterFormat2 on, the leader chooses which streams to evict, and proposes a write with
+// Marked.Forget set. The state records the newest point time of all evicted streams, so that a
 // replay of their points can be recognised.
 
-// StreamSilence is how long a stream must be idle before it may be evicted for a new one. It must
-// exceed the export interval of live senders by stream.Refresh. A longer time needs a higher stream
-// limit during a roll-out.
+// StreamSilence is how long a stream must be idle before it may be evicted to admit a new stream.
+// It must be at least the export interval of live senders plus stream.Refresh. With a longer time,
+// replacing many senders at once needs a higher stream limit.
 const StreamSilence = time.Hour
 
 // evictionWatermarkKey is the key of the mark that holds the evictionWatermark.
@@ -69,8 +69,8 @@ func (db *DB) ForgottenMs() int64 {
 	return db.marks.evictionWatermark.newestPointMs
 }
 
-// MarksKnownFrom returns a log clock, in Unix milliseconds. Every mark that was set after that time
-// is still known: it has neither been evicted nor expired.
+// MarksKnownFrom returns a time on the log clock, in Unix milliseconds. No mark that was set after
+// that time has been evicted or has expired.
 func (db *DB) MarksKnownFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -85,17 +85,17 @@ func (db *DB) LiveStreams() int {
 	if db.cluster.Format < ClusterFormat2 {
 		return db.marks.streamCount
 	}
-	return db.marks.countActiveSince(firstActiveTimeSlot(db.appliedState.clockMs))
+	return db.marks.countStreamsActiveSince(oldestActiveStreamMinute(db.appliedState.clockMs))
 }
 
-// firstActiveTimeSlot returns the oldest minute, in units of streamTimeSlotMs, in which a stream's
-// last point may lie for the stream not to be idle at time ms.
-func firstActiveTimeSlot(ms int64) int64 {
+// oldestActiveStreamMinute returns the Unix minute that separates idle streams from active ones at
+// time ms. A stream is idle if its last point lies in an earlier minute.
+func oldestActiveStreamMinute(ms int64) int64 {
 	return (ms - StreamSilence.Milliseconds()) / streamTimeSlotMs
 }
 
-func (x *markIndex) countActiveSince(slot int64) (n int) {
-	for s, count := range x.activeStreamsByTimeSlot {
+func (x *markIndex) countStreamsActiveSince(slot int64) (n int) {
+	for s, count := range x.activeStreamCountByMinute {
 		if s >= slot {
 			n += count
 		}
@@ -107,22 +107,22 @@ func (x *markIndex) countActiveSince(slot int64) (n int) {
 type IdleStream struct {
 	Key    MarkKey
 	Hash   uint64 // MarkHash of the checkpoint
-	Sender uint64 // hash of the sender; 0 for a checkpoint of ClusterFormat1
+	Sender uint64 // hash of the stream's sender; 0 if the checkpoint was written before ClusterFormat2
 	LastMs int64  // time of the stream's newest point, in Unix milliseconds
 }
 
-// EndedStreams returns up to limit streams that have ended or are silent at the point time
-// atMs, oldest first. Their newest points are all before atMs.
+// EndedStreams returns up to limit streams that had ended, or had been idle for StreamSilence, at
+// the timestamp atMs. The oldest stream comes first. All their points precede atMs.
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
 	atMs = min(atMs, db.appliedState.clockMs)
-	slot := firstActiveTimeSlot(atMs)
-	none := db.marks.countActiveSince(slot) == db.marks.streamCount
+	slot := oldestActiveStreamMinute(atMs)
+	none := db.marks.countStreamsActiveSince(slot) == db.marks.streamCount
 	db.mu.RUnlock()
 	if none { // avoids a full scan on every request while the cluster is at its limit
 		return nil
 	}
-	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.lastPointTimeSlot() < slot || m.streamEnded && m.lastPointMs < atMs })
+	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.lastPointMinute() < slot || m.streamEnded && m.lastPointMs < atMs })
 }
 
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest

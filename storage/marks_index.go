@@ -21,13 +21,15 @@ type markHeader struct {
 
 	// These fields come from the checkpoint's header. For a checkpoint without a header,
 	// lastPointMs equals lastChangeClockMs and the other fields are zero.
-	lastPointMs            int64
-	senderHash, familyHash uint64
-	groupHash              uint32
-	streamEnded            bool
+	lastPointMs                  int64
+	senderHash, streamFamilyHash uint64
+	nameAndStartHash             uint32
+	streamEnded                  bool
 
-	checksum                    uint32 // CRC of the value; see markChecksum
-	indexInGroup, indexInFamily uint32 // positions in the lists of markIndex.streamsByGroup and markIndex.streamsByFamily
+	checksum uint32 // CRC of the value; see markChecksum
+	// this stream's positions in its lists in markIndex.streamsBySenderNameAndStart and
+	// markIndex.streamsByFamily
+	indexInStreamGroup, indexInStreamFamily uint32
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -45,45 +47,45 @@ func (m *markHeader) isExpired(clockMs int64) bool {
 // LiveStreams slower.
 const streamTimeSlotMs = int64(time.Minute / time.Millisecond)
 
-func (m *markHeader) lastPointTimeSlot() int64 { return m.lastPointMs / streamTimeSlotMs }
+func (m *markHeader) lastPointMinute() int64 { return m.lastPointMs / streamTimeSlotMs }
 
-// streamGroupKey identifies a group of streams: a sender's cumulative streams with the same metric
-// name and start time.
-type streamGroupKey struct {
-	senderHash uint64
-	groupHash  uint32
+// senderStreamGroupKey identifies a group of streams: a sender's cumulative streams with the same
+// metric name and start time.
+type senderStreamGroupKey struct {
+	senderHash       uint64
+	nameAndStartHash uint32
 }
 
 // marksPerChunk is the unit in which the memory for marks grows. A larger one wastes more in a
 // small cluster, and a smaller one needs more allocations.
 const marksPerChunk = 512
 
-// markIndex is the in-memory index of all marks. Each mark has a number, which is its position in
-// headerChunks. The numbers, and their order in the lists, differ between members, so Apply may
-// depend only on the length of a list.
+// markIndex is the in-memory index of all marks. A mark's number is its position in headerChunks.
+// These numbers differ between members, and so does the order of the lists of streams. Apply may
+// therefore depend only on the length of such a list.
 type markIndex struct {
-	numbersByKey keyIndex[MarkKey]
-	headerChunks []*[marksPerChunk]markHeader
-	freeNumbers  []uint32 // numbers of removed marks
+	markNumbersByKey keyIndex[MarkKey]
+	headerChunks     []*[marksPerChunk]markHeader
+	freeMarkNumbers  []uint32 // numbers of removed marks
 
 	streamCount int // number of marks that are checkpoints
 	// number of streams that have not ended, by the minute of their last point
-	activeStreamsByTimeSlot map[int64]int
-	streamCountBySender     map[uint64]int // keyed by the sender's hash
-	streamsByGroup          map[streamGroupKey][]uint32
-	streamsByFamily         map[uint64][]uint32
+	activeStreamCountByMinute   map[int64]int
+	streamCountBySender         map[uint64]int // keyed by the sender's hash
+	streamsBySenderNameAndStart map[senderStreamGroupKey][]uint32
+	streamsByFamily             map[uint64][]uint32
 
 	evictionWatermark evictionWatermark
 }
 
 func newMarkIndex() *markIndex {
 	return &markIndex{
-		activeStreamsByTimeSlot: make(map[int64]int), streamCountBySender: make(map[uint64]int),
-		streamsByGroup: make(map[streamGroupKey][]uint32), streamsByFamily: make(map[uint64][]uint32),
+		activeStreamCountByMinute: make(map[int64]int), streamCountBySender: make(map[uint64]int),
+		streamsBySenderNameAndStart: make(map[senderStreamGroupKey][]uint32), streamsByFamily: make(map[uint64][]uint32),
 	}
 }
 
-func (x *markIndex) len() int { return x.numbersByKey.count }
+func (x *markIndex) len() int { return x.markNumbersByKey.count }
 
 func (x *markIndex) headerAt(number uint32) *markHeader {
 	return &x.headerChunks[number/marksPerChunk][number%marksPerChunk]
@@ -93,7 +95,7 @@ func (x *markIndex) keyAt(number uint32) MarkKey { return x.headerAt(number).key
 
 // get returns a copy of a mark's header, or the zero value if the mark does not exist.
 func (x *markIndex) get(key MarkKey) markHeader {
-	if number, ok := x.numbersByKey.find(key, x.keyAt); ok {
+	if number, ok := x.markNumbersByKey.find(key, x.keyAt); ok {
 		return *x.headerAt(number)
 	}
 	return markHeader{}
@@ -112,15 +114,16 @@ func (x *markIndex) all() iter.Seq[*markHeader] {
 	}
 }
 
-// allocateNumber returns the number for a new key.
-func (x *markIndex) allocateNumber(key MarkKey) uint32 {
-	number := uint32(x.numbersByKey.count)
-	if last := len(x.freeNumbers) - 1; last >= 0 {
-		number, x.freeNumbers = x.freeNumbers[last], x.freeNumbers[:last]
+// allocateMarkNumber assigns a position in headerChunks to a new mark, reusing a free position if
+// possible.
+func (x *markIndex) allocateMarkNumber(key MarkKey) uint32 {
+	number := uint32(x.markNumbersByKey.count)
+	if last := len(x.freeMarkNumbers) - 1; last >= 0 {
+		number, x.freeMarkNumbers = x.freeMarkNumbers[last], x.freeMarkNumbers[:last]
 	} else if int(number) == len(x.headerChunks)*marksPerChunk {
 		x.headerChunks = append(x.headerChunks, new([marksPerChunk]markHeader))
 	}
-	x.numbersByKey.add(key, number, x.keyAt)
+	x.markNumbersByKey.add(key, number, x.keyAt)
 	return number
 }
 
@@ -158,16 +161,16 @@ func (x *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 	if key == evictionWatermarkKey {
 		x.evictionWatermark = parseEvictionWatermark(value)
 	}
-	number, exists := x.numbersByKey.find(key, x.keyAt)
+	number, exists := x.markNumbersByKey.find(key, x.keyAt)
 	var m markHeader
 	switch {
 	case len(value) > 0:
 		if m = newMarkHeader(key, value, changedMs); !exists {
-			number = x.allocateNumber(key)
+			number = x.allocateMarkNumber(key)
 		}
 	case exists:
-		x.numbersByKey.remove(key, x.keyAt)
-		x.freeNumbers = append(x.freeNumbers, number)
+		x.markNumbersByKey.remove(key, x.keyAt)
+		x.freeMarkNumbers = append(x.freeMarkNumbers, number)
 	default:
 		return
 	}
@@ -181,7 +184,7 @@ func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
 	m := markHeader{key: key, hash: MarkHash(value), checksum: markChecksum(value), lastChangeClockMs: changedMs}
 	if IsStreamKey(key) {
 		h, _ := metricstream.Split(value)
-		if m.lastPointMs, m.senderHash, m.familyHash, m.groupHash, m.streamEnded = h.LastMs, h.Sender, h.Family, h.Group, h.EndedMs != 0; m.senderHash == 0 {
+		if m.lastPointMs, m.senderHash, m.streamFamilyHash, m.nameAndStartHash, m.streamEnded = h.LastMs, h.Sender, h.Family, h.Group, h.EndedMs != 0; m.senderHash == 0 {
 			m.lastPointMs = changedMs
 		}
 	}
@@ -201,21 +204,21 @@ func (x *markIndex) reindexCheckpoint(number uint32, m *markHeader) {
 			adjustMapCount(x.streamCountBySender, m.senderHash, 1)
 		}
 	}
-	m.indexInGroup, m.indexInFamily = old.indexInGroup, old.indexInFamily
-	if from, to := (streamGroupKey{old.senderHash, old.groupHash}), (streamGroupKey{m.senderHash, m.groupHash}); from != to {
-		if from.groupHash != 0 {
-			x.headerAt(swapRemove(x.streamsByGroup, from, old.indexInGroup)).indexInGroup = old.indexInGroup
+	m.indexInStreamGroup, m.indexInStreamFamily = old.indexInStreamGroup, old.indexInStreamFamily
+	if from, to := (senderStreamGroupKey{old.senderHash, old.nameAndStartHash}), (senderStreamGroupKey{m.senderHash, m.nameAndStartHash}); from != to {
+		if from.nameAndStartHash != 0 {
+			x.headerAt(swapRemove(x.streamsBySenderNameAndStart, from, old.indexInStreamGroup)).indexInStreamGroup = old.indexInStreamGroup
 		}
-		if to.groupHash != 0 {
-			m.indexInGroup, x.streamsByGroup[to] = uint32(len(x.streamsByGroup[to])), append(x.streamsByGroup[to], number)
+		if to.nameAndStartHash != 0 {
+			m.indexInStreamGroup, x.streamsBySenderNameAndStart[to] = uint32(len(x.streamsBySenderNameAndStart[to])), append(x.streamsBySenderNameAndStart[to], number)
 		}
 	}
-	if old.familyHash != m.familyHash {
-		if old.familyHash != 0 {
-			x.headerAt(swapRemove(x.streamsByFamily, old.familyHash, old.indexInFamily)).indexInFamily = old.indexInFamily
+	if old.streamFamilyHash != m.streamFamilyHash {
+		if old.streamFamilyHash != 0 {
+			x.headerAt(swapRemove(x.streamsByFamily, old.streamFamilyHash, old.indexInStreamFamily)).indexInStreamFamily = old.indexInStreamFamily
 		}
-		if m.familyHash != 0 {
-			m.indexInFamily, x.streamsByFamily[m.familyHash] = uint32(len(x.streamsByFamily[m.familyHash])), append(x.streamsByFamily[m.familyHash], number)
+		if m.streamFamilyHash != 0 {
+			m.indexInStreamFamily, x.streamsByFamily[m.streamFamilyHash] = uint32(len(x.streamsByFamily[m.streamFamilyHash])), append(x.streamsByFamily[m.streamFamilyHash], number)
 		}
 	}
 }
@@ -226,7 +229,7 @@ func (x *markIndex) adjustStreamCounts(m *markHeader, n int) {
 		return
 	}
 	if x.streamCount += n; !m.streamEnded {
-		adjustMapCount(x.activeStreamsByTimeSlot, m.lastPointTimeSlot(), n)
+		adjustMapCount(x.activeStreamCountByMinute, m.lastPointMinute(), n)
 	}
 }
 
@@ -251,9 +254,9 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 	return list[at]
 }
 
-// lastStreams returns the last limit streams of a list, which are usually the newest, and the
+// lastStreamsOfList returns the last limit streams of a list, which are usually the newest, and the
 // length of the list.
-func (x *markIndex) lastStreams(list []uint32, limit int) (members []metricstream.Ref, total int) {
+func (x *markIndex) lastStreamsOfList(list []uint32, limit int) (members []metricstream.Ref, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
 		m := x.headerAt(number)
 		members = append(members, metricstream.Ref{Key: m.key, Sender: m.senderHash})
@@ -284,7 +287,7 @@ func (x *markIndex) unexpiredMarks(clockMs int64) []markRecord {
 func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.Ref, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.lastStreams(db.marks.streamsByGroup[streamGroupKey{sender, group}], limit)
+	return db.marks.lastStreamsOfList(db.marks.streamsBySenderNameAndStart[senderStreamGroupKey{sender, group}], limit)
 }
 
 // StreamFamily returns at most limit streams of a family, and the size of the family. A family
@@ -292,7 +295,7 @@ func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstrea
 func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Ref, int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.lastStreams(db.marks.streamsByFamily[family], limit)
+	return db.marks.lastStreamsOfList(db.marks.streamsByFamily[family], limit)
 }
 
 // MarkCount returns how many streams have a checkpoint. Before ClusterFormat2, an expired

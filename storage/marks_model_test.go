@@ -102,12 +102,12 @@ func (m *markMachine) rewindClock() {
 func (m *markMachine) flush() {
 	if rapid.Bool().Draw(m.t, "busy") {
 		m.db.onFrozen = func() { m.apply(); m.check() }
-		m.db.onCommit = m.check
+		m.db.testHookBeforeCommit = m.check
 	}
 	if err := m.db.Flush(context.Background()); err != nil {
 		m.t.Fatalf("Flush: %v", err)
 	}
-	m.db.onFrozen, m.db.onCommit = nil, nil
+	m.db.onFrozen, m.db.testHookBeforeCommit = nil, nil
 }
 
 // crash reopens the file as it is on disk, and replays the log.

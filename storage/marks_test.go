@@ -66,8 +66,8 @@ func TestMarks_FlushBetweenItsSteps(t *testing.T) {
 	one, two := []byte("one"), []byte("two")
 	mustApply(t, db, marked(2, 2000, Marked{Marks: []Mark{{a, 0, one}, {b, 0, one}}}))
 	mustFlush(t, db)
-	db.onViewStep = func() {
-		db.onViewStep = nil
+	db.testHookOpenView = func() {
+		db.testHookOpenView = nil
 		mustApply(t, db, marked(3, 2000, Marked{Marks: []Mark{{a, MarkHash(one), two}, {b, MarkHash(one), nil}}}))
 		mustFlush(t, db)
 	}

@@ -172,7 +172,7 @@ func migrateToTempFile(c *layoutMigration) (path string, err error) {
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("a file of an earlier release is read through a converted copy, which could not be created (set TMPDIR to use another directory): %w",
+		return "", fmt.Errorf("create a temporary converted copy to read a file of an earlier release (set TMPDIR to use another directory): %w",
 			errors.Join(dirErrs...))
 	}
 	path = file.Name()

@@ -262,25 +262,25 @@ func (c *layoutMigration) toCompactSketch(encoded []byte) (_ []byte, err error) 
 	return c.compactSketchBuf, err
 }
 
-// The old layout sorts fleet rows by metric. The new layout sorts them first by chunk span, which
-// is an aligned span of rows.ChunkBuckets buckets. The migration therefore visits all metrics for
-// one chunk span before the next, so that it only appends to the new tables.
+// The old layout sorts fleet rows by metric. The new layout divides time into spans of
+// rows.ChunkBuckets buckets, and sorts by span before metric. The migration therefore converts all
+// metrics for one span before the next span, so that it only appends to the new tables.
 
 // fleetMigrationProgress tracks the conversion of one metric's fleet rows.
 type fleetMigrationProgress struct {
 	metric                uint32
 	nextRowStart          int64     // start of the bucket of the next row to convert
-	chunkStart            int64     // nextRowStart, rounded down to a multiple of rows.ChunkBuckets buckets
+	packedSpanStart       int64     // nextRowStart, rounded down to a multiple of rows.ChunkBuckets buckets
 	convertedFirstAndLast rows.Ends // first and last unexpired row converted so far
 }
 
-// fleetProgressHeap is a min-heap ordered by chunkStart and then by metric.
+// fleetProgressHeap is a min-heap ordered by packedSpanStart and then by metric.
 type fleetProgressHeap []*fleetMigrationProgress
 
 func (h fleetProgressHeap) Len() int      { return len(h) }
 func (h fleetProgressHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 func (h fleetProgressHeap) Less(i, j int) bool {
-	return cmp.Or(cmp.Compare(h[i].chunkStart, h[j].chunkStart), cmp.Compare(h[i].metric, h[j].metric)) < 0
+	return cmp.Or(cmp.Compare(h[i].packedSpanStart, h[j].packedSpanStart), cmp.Compare(h[i].metric, h[j].metric)) < 0
 }
 func (h *fleetProgressHeap) Push(x any) { *h = append(*h, x.(*fleetMigrationProgress)) }
 func (h *fleetProgressHeap) Pop() any {
@@ -299,8 +299,8 @@ type fleetRowMigration struct {
 
 func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 	c.currentTable = rows.FleetTable(w)
-	// Set the packing watermark first, so that the rows of finished spans go directly into the
-	// packed table.
+	// Mark the completed spans as packed first, so that their rows go directly into the packed
+	// table instead of the recent table.
 	if _, _, err := c.writer.Fleet(w).Pack(c.state.closedToNewDataBefore(tier), c.state.closedToNewDataBefore(tier), 0); err != nil {
 		return err
 	}
@@ -337,16 +337,16 @@ func (f *fleetRowMigration) advanceToKey(m *fleetMigrationProgress, key []byte) 
 	if err != nil || metric != m.metric || start < m.nextRowStart {
 		return false
 	}
-	m.nextRowStart, m.chunkStart = start, (rows.ChunkBuckets * f.width).Floor(start)
+	m.nextRowStart, m.packedSpanStart = start, (rows.ChunkBuckets * f.width).Floor(start)
 	return true
 }
 
 // convertChunk converts a metric's fleet rows in the span of rows.ChunkBuckets buckets that begins
-// at m.chunkStart. It reports whether the metric has later rows.
+// at m.packedSpanStart. It reports whether the metric has later rows.
 func (f *fleetRowMigration) convertChunk(m *fleetMigrationProgress) (more bool, err error) {
-	span := m.chunkStart
+	span := m.packedSpanStart
 	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextRowStart)); f.advanceToKey(m, key); key, value = f.cursor.Next() {
-		if m.chunkStart > span {
+		if m.packedSpanStart > span {
 			return true, nil
 		}
 		if err := cmp.Or(f.countRecordAndReportError(key, f.convertRow(m, key, value)), f.countBytesAndCommitIfDue(key, value)); err != nil {
@@ -373,7 +373,7 @@ func (f *fleetRowMigration) convertRow(m *fleetMigrationProgress, key, value []b
 	case f.width.Floor(m.nextRowStart) != m.nextRowStart:
 		return errors.New("row time is not the start of a bucket")
 	case seen.Exists && previous != seen.Last, !seen.Exists && gap > 0 && previous >= f.retentionCutoff:
-		return errors.New("a row before this one is missing")
+		return errors.New("an earlier fleet row of this metric is missing")
 	}
 	f.writer.Fleet(f.width).Put(m.metric, m.nextRowStart, row)
 	return nil

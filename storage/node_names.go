@@ -9,23 +9,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file decides whether a text that selects nodes is a name or a pattern (see
-// window.NodeSyntax), and reports which nodes it matches.
+// A request selects nodes with strings that may be names or glob patterns (see window.NodeSyntax).
+// This file decides which each string is, and finds the nodes that it matches.
 //
-// A node exists if the catalogue has its id. The catalogue is a function of the log and never
-// drops an id, so all members agree, and a text that was once a name stays one. A delete that
-// is retried or repeated after the node's values are gone cannot turn into a pattern.
+// A string can be a name only if the catalogue has a node with that ID. The catalogue depends only
+// on the log and never drops an ID. So all members agree, and a name stays a name. In particular, a
+// repeated delete cannot turn into a pattern after the node's values are gone.
 //
 // Log entries hold only patterns. Apply never calls this code.
 
-// NodePatterns converts node names and patterns to patterns for window.CompileNodes.
+// NodePatterns converts a list of node names and patterns into the syntax of window.CompileNodes,
+// by escaping the names.
 func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts []string) []string {
-	return syntax.Patterns(texts, func(id string) bool { return db.nodeExists(visibilityOf(ctx), id) })
+	return syntax.Patterns(texts, func(id string) bool { return db.nodeExists(metricVisibilityOf(ctx), id) })
 }
 
 // nodeExists reports whether a node exists. If the caller may see only some metrics, the node must
 // have had values in one of them. Otherwise results would reveal the nodes of other metrics.
-func (db *DB) nodeExists(visible visibility, id string) bool {
+func (db *DB) nodeExists(visible metricVisibility, id string) bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	n, ok := db.catalogue.nodeNumber(id)
@@ -34,7 +35,7 @@ func (db *DB) nodeExists(visible visibility, id string) bool {
 	}
 	for _, f := range db.catalogue.familiesByName {
 		if f.nodes.has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
-			return visible.includes(m) && (visible.dependsOnlyOnName || m.nodesWithValues.has(n))
+			return visible.includes(m) && (visible.dependsOnlyOnMetricName || m.nodesWithValues.has(n))
 		}) {
 			return true
 		}
@@ -42,16 +43,17 @@ func (db *DB) nodeExists(visible visibility, id string) bool {
 	return false
 }
 
-// resolveNodePatterns returns q with only patterns in Nodes and Exclude.
+// resolveNodePatterns returns q with the node names in Nodes and Exclude replaced by escaped
+// patterns.
 func (db *DB) resolveNodePatterns(ctx context.Context, q window.Query) window.Query {
 	q.Nodes, q.Exclude = db.NodePatterns(ctx, q.NodeSyntax, q.Nodes), db.NodePatterns(ctx, q.NodeSyntax, q.Exclude)
 	q.NodeSyntax = window.PatternNodes
 	return q
 }
 
-// UnmatchedNodes returns the texts in q.Nodes and q.Exclude that match no node of any metric
-// with the name that q selects. It reads only the catalogue. A node whose values were all
-// deleted still matches until the file is opened again.
+// UnmatchedNodes returns the node names and patterns in q.Nodes and q.Exclude that match nothing.
+// They are matched against the nodes of all label sets of the queried metric name. It reads only
+// the catalogue. A node whose values were all deleted still matches until the file is opened again.
 func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.NodeMatch, error) {
 	if len(q.Nodes)+len(q.Exclude) == 0 {
 		return nil, nil
@@ -60,7 +62,7 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 	if err != nil {
 		return nil, err
 	}
-	known, resolved := db.nodesOfName(visibilityOf(ctx), sel.Name()), db.resolveNodePatterns(ctx, q)
+	known, resolved := db.nodesOfName(metricVisibilityOf(ctx), sel.Name()), db.resolveNodePatterns(ctx, q)
 	texts := slices.Concat(q.Nodes, q.Exclude)
 	var unmatched []window.NodeMatch
 	for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
@@ -75,9 +77,9 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 	return unmatched, nil
 }
 
-// ResolveDeletion replaces the texts in d.Nodes with the patterns that they stand for. It
-// returns a match for each text that is read as a pattern or matches no node of the metric,
-// quarantined values included. Errors are *window.InputErrors.
+// ResolveDeletion replaces the node names in d.Nodes with escaped patterns. It returns a NodeMatch
+// for each wildcard pattern, and for each name that the metric does not have. Nodes with only
+// quarantined values count as nodes of the metric. Errors are *window.InputErrors.
 func (db *DB) ResolveDeletion(ctx context.Context, d *Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
 	texts := d.Nodes
 	if _, err := syntax.Check(texts); err != nil || len(texts) == 0 {
@@ -94,8 +96,9 @@ func (db *DB) ResolveDeletion(ctx context.Context, d *Deletion, syntax window.No
 	return matches, nil
 }
 
-// MatchNodes returns, for each text, the nodes that it would select in a delete or quarantine
-// of the metrics of sel. It reads only the catalogue. Errors are *window.InputErrors.
+// MatchNodes previews a delete or quarantine of the metrics of sel: for each node name or pattern,
+// it returns the nodes that would be selected. It reads only the catalogue. Errors are
+// *window.InputErrors.
 func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	if _, err := syntax.Check(texts); err != nil {
 		return nil, err
@@ -107,28 +110,28 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 	return db.nodesOfSelector(sel).matchPatterns(syntax, texts, patterns)
 }
 
-// nodeSetSnapshot is a copy of the node sets of some metrics. It is read without DB.mu.
-type nodeSetSnapshot struct {
+// nodesOfMetrics is a copy of the node sets of some metrics. It is read without DB.mu.
+type nodesOfMetrics struct {
 	db        *DB
 	catalogue *catalogue
 	ids       nodeIDs
 	nodeSets  []runLengthSet // the sets may overlap
 }
 
-func (k *nodeSetSnapshot) add(s *runLengthSet) {
+func (k *nodesOfMetrics) add(s *runLengthSet) {
 	k.nodeSets = append(k.nodeSets, runLengthSet{slices.Clone(s.chunks)})
 }
 
 // nodesOfName returns the nodes of the visible metrics of a name, including nodes with only
 // quarantined values.
-func (db *DB) nodesOfName(visible visibility, name string) *nodeSetSnapshot {
+func (db *DB) nodesOfName(visible metricVisibility, name string) *nodesOfMetrics {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	k := &nodeSetSnapshot{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
+	k := &nodesOfMetrics{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
 	for _, mark := range []string{"", rows.ShadowMark} {
 		switch f := db.catalogue.familiesByName[mark+name]; {
 		case f == nil:
-		case !visible.dependsOnlyOnName:
+		case !visible.dependsOnlyOnMetricName:
 			for _, m := range f.metrics {
 				if visible.includes(m) {
 					k.add(&m.nodesWithValues)
@@ -143,10 +146,10 @@ func (db *DB) nodesOfName(visible visibility, name string) *nodeSetSnapshot {
 
 // nodesOfSelector returns the nodes of the metrics that a delete or quarantine applies to,
 // including nodes with only quarantined values.
-func (db *DB) nodesOfSelector(sel window.Selector) *nodeSetSnapshot {
+func (db *DB) nodesOfSelector(sel window.Selector) *nodesOfMetrics {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	k := &nodeSetSnapshot{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
+	k := &nodesOfMetrics{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
 	for _, mark := range []string{"", rows.ShadowMark} {
 		if text, closed := sel.Metric(); closed {
 			for _, m := range db.metricsAffectedByRemoval(mark, string(text)) {
@@ -164,15 +167,15 @@ func (db *DB) nodesOfSelector(sel window.Selector) *nodeSetSnapshot {
 }
 
 // has reports whether the snapshot contains a node.
-func (k *nodeSetSnapshot) has(id string) bool {
+func (k *nodesOfMetrics) has(id string) bool {
 	k.db.mu.RLock()
 	n, ok := k.catalogue.nodeNumber(id)
 	k.db.mu.RUnlock()
 	return ok && slices.ContainsFunc(k.nodeSets, func(s runLengthSet) bool { return s.has(n) })
 }
 
-// nodeNumbers yields the nodes of each set, newest first.
-func (k *nodeSetSnapshot) nodeNumbers(yield func(uint32) bool) {
+// nodeNumbers yields the node numbers of each metric in turn, highest first. A node may repeat.
+func (k *nodesOfMetrics) nodeNumbers(yield func(uint32) bool) {
 	for i := range k.nodeSets {
 		for r := range k.nodeSets[i].runs() {
 			for n := int64(r.last); n >= int64(r.first); n-- {
@@ -184,8 +187,9 @@ func (k *nodeSetSnapshot) nodeNumbers(yield func(uint32) bool) {
 	}
 }
 
-// matchPatterns returns a match for each text and the pattern to which it was resolved.
-func (k *nodeSetSnapshot) matchPatterns(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
+// matchPatterns returns the matching nodes for each requested name or pattern in texts. patterns[i]
+// is texts[i] in pattern syntax.
+func (k *nodesOfMetrics) matchPatterns(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
 	matches := make([]window.NodeMatch, len(texts))
 	for i, text := range texts {
 		var err error
@@ -196,9 +200,9 @@ func (k *nodeSetSnapshot) matchPatterns(syntax window.NodeSyntax, texts, pattern
 	return matches, nil
 }
 
-// matchPattern returns the nodes that match the pattern to which a text was resolved. With
-// firstOnly it stops at the first one.
-func (k *nodeSetSnapshot) matchPattern(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
+// matchPattern returns the nodes that match pattern. text is the name or pattern as the request
+// gave it. If firstOnly is set, the search stops at the first match.
+func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
 	matcher, err := window.CompileNodes([]string{pattern})
 	if err != nil {
 		return window.NodeMatch{}, err
@@ -206,7 +210,8 @@ func (k *nodeSetSnapshot) matchPattern(syntax window.NodeSyntax, text, pattern s
 	m := window.NodeMatch{Text: text, Pattern: true}
 	m.AlsoName = syntax == window.AutoNodes && strings.ContainsAny(text, "*?") && k.has(text)
 	if ids, exact := matcher.Exact(); exact {
-		// Clients send literal names as escaped patterns.
+		// Report a pattern without wildcards as a name, because clients send names as escaped
+		// patterns.
 		if ids[0] == text || syntax == window.PatternNodes {
 			m.Text, m.Pattern = ids[0], false
 		}

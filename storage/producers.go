@@ -16,16 +16,16 @@ const (
 	// WindowSize above the contiguous applied batches is rejected.
 	WindowSize = 64
 
-	// recentRecordsPerProducer is the number of a producer's latest contiguous batches whose hash
-	// and outcome are kept, so that a retry gets the same outcome. Older retries are rejected. Each
-	// further record would cost 12 bytes per producer and flush. Our clients have no more than this
-	// many batches in flight.
+	// recentRecordsPerProducer is how many of a producer's latest in-order batches keep their hash
+	// and outcome, so that a retry gets the same outcome. Older retries are rejected. Each further
+	// record would cost 12 bytes per producer and flush. Our clients have at most this many batches
+	// in flight.
 	recentRecordsPerProducer = 8
 
-	// SeenHorizon is the maximum age of Batch.SeenMs for an unknown producer; an older batch is
-	// rejected as too old to deduplicate. A producer expires producerTTL after its last batch, so
-	// any retry that passes this check still finds its producer. The extra hour allows for a client
-	// that learned the log clock late.
+	// SeenHorizon limits the age of a batch from an unknown producer, measured from Batch.SeenMs.
+	// An older batch is rejected as too old to deduplicate. Producers are kept for producerTTL
+	// after their last batch, so a younger retry always finds its producer. producerTTL is an hour
+	// longer, to allow for a client that learned the log clock late.
 	SeenHorizon = 7 * 24 * time.Hour
 	producerTTL = SeenHorizon + time.Hour
 )
@@ -44,22 +44,23 @@ type outOfOrderRecord struct {
 
 // producer is the deduplication window of one producer.
 type producer struct {
-	contiguousSeq     uint64 // all batches up to this sequence number have been applied
-	lastBatchClockMs  int64  // log clock of the latest batch; see state.producerActivityMs
+	lastContiguousSeq uint64 // all batches up to this sequence number have been applied
+	lastBatchClockMs  int64  // log clock of the latest batch; see state.producerLastActiveMs
 	recentRecords     [recentRecordsPerProducer]batchRecord
-	outOfOrderBatches []outOfOrderRecord // applied batches above contiguousSeq+1, ascending
+	outOfOrderBatches []outOfOrderRecord // applied batches above lastContiguousSeq+1, ascending
 }
 
-// recentBatches returns the records of the last sequence numbers up to contiguousSeq, ascending.
+// recentBatches returns the records of the last sequence numbers up to lastContiguousSeq,
+// ascending.
 func (p *producer) recentBatches() []batchRecord {
-	return p.recentRecords[recentRecordsPerProducer-min(recentRecordsPerProducer, p.contiguousSeq):]
+	return p.recentRecords[recentRecordsPerProducer-min(recentRecordsPerProducer, p.lastContiguousSeq):]
 }
 
-// lookUpSeq looks up a sequence number. resolved reports whether it was applied, and known whether
-// its record is still kept.
-func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
-	if seq <= p.contiguousSeq {
-		back := p.contiguousSeq - seq
+// lookUpSequenceNumber looks up a sequence number. resolved reports whether it was applied, and
+// known whether its record is still kept.
+func (p *producer) lookUpSequenceNumber(seq uint64) (r batchRecord, resolved, known bool) {
+	if seq <= p.lastContiguousSeq {
+		back := p.lastContiguousSeq - seq
 		if back >= recentRecordsPerProducer {
 			return batchRecord{}, true, false
 		}
@@ -75,7 +76,7 @@ func (p *producer) lookUpSeq(seq uint64) (r batchRecord, resolved, known bool) {
 
 // recordApplied records that a new sequence number has been applied.
 func (p *producer) recordApplied(seq uint64, r batchRecord) {
-	if seq > p.contiguousSeq+1 {
+	if seq > p.lastContiguousSeq+1 {
 		at, _ := slices.BinarySearchFunc(p.outOfOrderBatches, seq, func(a outOfOrderRecord, seq uint64) int {
 			if a.seq < seq {
 				return -1
@@ -86,7 +87,7 @@ func (p *producer) recordApplied(seq uint64, r batchRecord) {
 		return
 	}
 	p.advanceContiguousSeq(r)
-	for len(p.outOfOrderBatches) > 0 && p.outOfOrderBatches[0].seq == p.contiguousSeq+1 {
+	for len(p.outOfOrderBatches) > 0 && p.outOfOrderBatches[0].seq == p.lastContiguousSeq+1 {
 		p.advanceContiguousSeq(p.outOfOrderBatches[0].batchRecord)
 		p.outOfOrderBatches = p.outOfOrderBatches[1:]
 	}
@@ -98,26 +99,26 @@ func (p *producer) recordApplied(seq uint64, r batchRecord) {
 func (p *producer) advanceContiguousSeq(r batchRecord) {
 	copy(p.recentRecords[:], p.recentRecords[1:])
 	p.recentRecords[recentRecordsPerProducer-1] = r
-	p.contiguousSeq++
+	p.lastContiguousSeq++
 }
 
-// countMissingIn returns how many batches are applied in p but not in o. o is the same producer in
-// another deduplication table, or nil if that table lacks it.
-func (p *producer) countMissingIn(o *producer) (missing uint64) {
+// countBatchesMissingIn returns how many batches are applied in p but not in o. o is the same
+// producer in another deduplication table, or nil if that table lacks it.
+func (p *producer) countBatchesMissingIn(o *producer) (missing uint64) {
 	if o == nil {
-		return p.contiguousSeq + uint64(len(p.outOfOrderBatches))
+		return p.lastContiguousSeq + uint64(len(p.outOfOrderBatches))
 	}
 	unknown := func(seq uint64) uint64 {
-		if _, resolved, _ := o.lookUpSeq(seq); resolved {
+		if _, resolved, _ := o.lookUpSequenceNumber(seq); resolved {
 			return 0
 		}
 		return 1
 	}
-	for seq := o.contiguousSeq + 1; seq <= p.contiguousSeq && seq <= o.contiguousSeq+WindowSize; seq++ {
+	for seq := o.lastContiguousSeq + 1; seq <= p.lastContiguousSeq && seq <= o.lastContiguousSeq+WindowSize; seq++ {
 		missing += unknown(seq)
 	}
-	if p.contiguousSeq > o.contiguousSeq+WindowSize {
-		missing += p.contiguousSeq - o.contiguousSeq - WindowSize
+	if p.lastContiguousSeq > o.lastContiguousSeq+WindowSize {
+		missing += p.lastContiguousSeq - o.lastContiguousSeq - WindowSize
 	}
 	for _, a := range p.outOfOrderBatches {
 		missing += unknown(a.seq)
@@ -126,7 +127,7 @@ func (p *producer) countMissingIn(o *producer) (missing uint64) {
 }
 
 func (p *producer) state() ProducerState {
-	s := ProducerState{Low: p.contiguousSeq, LastMs: p.lastBatchClockMs}
+	s := ProducerState{Low: p.lastContiguousSeq, LastMs: p.lastBatchClockMs}
 	for _, a := range p.outOfOrderBatches {
 		s.Ahead, s.Hashes = append(s.Ahead, a.seq), append(s.Hashes, a.contentHash)
 	}
@@ -159,7 +160,7 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 		}
 		p = &producer{}
 	}
-	r, resolved, known := p.lookUpSeq(b.Seq)
+	r, resolved, known := p.lookUpSequenceNumber(b.Seq)
 	switch {
 	case resolved && known && r.contentHash != b.Hash:
 		return Conflict, 0
@@ -169,7 +170,7 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 		return TooOldToDeduplicate, 0
 	case resolved:
 		return Duplicate, r.rejectedCount
-	case b.Seq-p.contiguousSeq > WindowSize:
+	case b.Seq-p.lastContiguousSeq > WindowSize:
 		return SeqWindow, 0
 	}
 	return Applied, b.Refused
@@ -178,16 +179,16 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 // appliedBatch records an applied batch, so that the flush can update the stored deduplication
 // table.
 type appliedBatch struct {
-	producerID         ProducerID
-	seq                uint64
-	producerActivityMs int64
+	producerID           ProducerID
+	seq                  uint64
+	producerLastActiveMs int64
 	// expiryClockMs is the expiry clock when the batch was applied.
 	expiryClockMs int64
 	batchRecord
 
-	// onlyExpiresProducers marks a record without a batch: it removes the producers that have
-	// expired at expiryClockMs.
-	onlyExpiresProducers bool
+	// isProducerExpiryMarker is true if this record is not a batch, but an instruction to remove
+	// the producers that have expired at expiryClockMs.
+	isProducerExpiryMarker bool
 }
 
 // recordApplied records a batch for which classifyBatch returned Applied.
@@ -198,7 +199,7 @@ func (t producers) recordApplied(s appliedBatch) {
 		t[s.producerID] = p
 	}
 	p.recordApplied(s.seq, s.batchRecord)
-	p.lastBatchClockMs = max(p.lastBatchClockMs, s.producerActivityMs)
+	p.lastBatchClockMs = max(p.lastBatchClockMs, s.producerLastActiveMs)
 }
 
 func (t producers) dropExpired(clockMs int64) {
@@ -217,7 +218,7 @@ func (t producers) dropExpired(clockMs int64) {
 //	  +--------+-------------+-------------------+-----------------------+
 //	  | id     | uvarint low | zigzag last, ms   | uvarint out of order  |
 //	  +--------+-------------+-------------------+-----------------------+
-//	  where low is contiguousSeq; then for the last min(low, 8) numbers up to low, ascending:
+//	  where low is lastContiguousSeq; then for the last min(low, 8) numbers up to low, ascending:
 //	    u64 LE hash . uvarint rejected
 //	  and for each out-of-order number, ascending:
 //	    uvarint (number - low - 1) . u64 LE hash . uvarint rejected
@@ -239,14 +240,14 @@ func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 	for _, id := range ids {
 		p := t[id]
 		b = append(b, id[:]...)
-		b = binary.AppendUvarint(b, p.contiguousSeq)
+		b = binary.AppendUvarint(b, p.lastContiguousSeq)
 		b = binary.AppendVarint(b, p.lastBatchClockMs)
 		b = binary.AppendUvarint(b, uint64(len(p.outOfOrderBatches)))
 		for _, r := range p.recentBatches() {
 			b = r.append(b)
 		}
 		for _, a := range p.outOfOrderBatches {
-			b = a.append(binary.AppendUvarint(b, a.seq-p.contiguousSeq-1))
+			b = a.append(binary.AppendUvarint(b, a.seq-p.lastContiguousSeq-1))
 		}
 	}
 	return b
@@ -285,9 +286,9 @@ func parseProducers(b []byte) (producers, error) {
 }
 
 func readProducer(r *binread.Reader) *producer {
-	p := &producer{contiguousSeq: r.Uvarint("contiguous sequence number"), lastBatchClockMs: r.Varint("time of the last batch")}
+	p := &producer{lastContiguousSeq: r.Uvarint("contiguous sequence number"), lastBatchClockMs: r.Varint("time of the last batch")}
 	ahead := r.Number("out-of-order batches", WindowSize-1)
-	if p.contiguousSeq == 0 && ahead == 0 {
+	if p.lastContiguousSeq == 0 && ahead == 0 {
 		r.Fail("producer record has no batches")
 	}
 	recent := p.recentBatches()
@@ -302,7 +303,7 @@ func readProducer(r *binread.Reader) *producer {
 			return p
 		}
 		above = gap
-		p.outOfOrderBatches = append(p.outOfOrderBatches, outOfOrderRecord{p.contiguousSeq + 1 + gap, readBatchRecord(r)})
+		p.outOfOrderBatches = append(p.outOfOrderBatches, outOfOrderRecord{p.lastContiguousSeq + 1 + gap, readBatchRecord(r)})
 	}
 	return p
 }

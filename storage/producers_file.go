@@ -14,11 +14,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// The producers table has numbered rows of up to producersPerRow producers, encoded by
-// producers.append. A row may be empty. producerRowsKey holds the number of rows as a uvarint.
+// The file stores the deduplication table in numbered rows of up to producersPerRow producers,
+// encoded by producers.append. A row may be empty. The record under producerRowsKey holds the
+// number of rows as a uvarint.
 //
-// A new producer goes into the first row with a free slot. Producers that started together
-// therefore share rows and pages, and the rows of replaced pods are not rewritten until they
+// A new producer goes into the first row that is not full. Producers that started together
+// therefore share rows and pages. The rows of replaced pods are not rewritten until their producers
 // expire.
 
 // producersPerRow gives rows of about 1.5 KiB. A larger value rewrites more unchanged producers; a
@@ -31,11 +32,11 @@ var producerRowsKey = []byte("rows")
 // to rows.
 type storedProducers struct {
 	producers
-	rows           [][]ProducerID
-	rowByProducer  map[ProducerID]uint32
-	firstFreeRow   int             // all rows before this one are full
-	dirtyRows      map[uint32]bool // numbers of the rows that the next write must store
-	storedRowCount int             // number of rows recorded in the file, or -1 if not yet recorded
+	rows            [][]ProducerID
+	rowByProducer   map[ProducerID]uint32
+	firstNonFullRow int             // all rows before this one are full
+	dirtyRows       map[uint32]bool // numbers of the rows that the next write must store
+	storedRowCount  int             // number of rows recorded in the file, or -1 if not yet recorded
 }
 
 func newStoredProducers() *storedProducers {
@@ -46,13 +47,13 @@ func newStoredProducers() *storedProducers {
 func (t *storedProducers) markDirty(id ProducerID) {
 	row, ok := t.rowByProducer[id]
 	if !ok {
-		for t.firstFreeRow < len(t.rows) && len(t.rows[t.firstFreeRow]) >= producersPerRow {
-			t.firstFreeRow++
+		for t.firstNonFullRow < len(t.rows) && len(t.rows[t.firstNonFullRow]) >= producersPerRow {
+			t.firstNonFullRow++
 		}
-		if t.firstFreeRow == len(t.rows) {
+		if t.firstNonFullRow == len(t.rows) {
 			t.rows = append(t.rows, make([]ProducerID, 0, producersPerRow))
 		}
-		row = uint32(t.firstFreeRow)
+		row = uint32(t.firstNonFullRow)
 		t.rows[row], t.rowByProducer[id] = append(t.rows[row], id), row
 	}
 	t.dirtyRows[row] = true
@@ -66,7 +67,7 @@ func (t *storedProducers) dropExpiredFromRows(clockMs int64) {
 		}
 		row := t.rowByProducer[id]
 		t.rows[row] = slices.DeleteFunc(t.rows[row], func(o ProducerID) bool { return o == id })
-		t.firstFreeRow, t.dirtyRows[row] = min(t.firstFreeRow, int(row)), true
+		t.firstNonFullRow, t.dirtyRows[row] = min(t.firstNonFullRow, int(row)), true
 		delete(t.rowByProducer, id)
 		delete(t.producers, id)
 	}
@@ -94,7 +95,7 @@ func (f *flusher) writeProducers() {
 	}
 	t := f.db.fileCache.producers
 	for _, s := range f.frozenHead.appliedBatches {
-		if s.onlyExpiresProducers {
+		if s.isProducerExpiryMarker {
 			t.dropExpiredFromRows(s.expiryClockMs)
 			continue
 		}

@@ -33,7 +33,7 @@ func (b *Books) Has(x *Batch) bool {
 	if p == nil {
 		return false
 	}
-	r, resolved, known := p.lookUpSeq(x.Seq)
+	r, resolved, known := p.lookUpSequenceNumber(x.Seq)
 	return resolved && (!known || r.contentHash == x.Hash)
 }
 
@@ -52,7 +52,7 @@ func (b *Books) Follow(e *Entry) []Status {
 	for i := range e.Batches {
 		x := &e.Batches[i]
 		if statuses[i], _ = b.producers.classifyBatch(x, s.expiryClockMs, s.dedupCutoffMs()); statuses[i] == Applied {
-			b.producers.recordApplied(appliedBatch{producerID: x.Producer, seq: x.Seq, producerActivityMs: s.producerActivityMs(x), expiryClockMs: s.expiryClockMs, batchRecord: batchRecord{x.Hash, x.Refused}})
+			b.producers.recordApplied(appliedBatch{producerID: x.Producer, seq: x.Seq, producerLastActiveMs: s.producerLastActiveMs(x), expiryClockMs: s.expiryClockMs, batchRecord: batchRecord{x.Hash, x.Refused}})
 		}
 	}
 	return statuses

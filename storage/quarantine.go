@@ -18,7 +18,7 @@ import (
 
 // setQuarantineRules replaces the quarantine rules and recompiles them. DB.mu is held.
 func (db *DB) setQuarantineRules(l quarantineRuleList) {
-	db.appliedState.quarantineRules, db.quarantineRouter = l, l.compile()
+	db.appliedState.quarantineRules, db.quarantineRuleIndex = l, l.compile()
 	db.currentHead.needsFlush = true
 }
 
@@ -44,7 +44,7 @@ func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	for _, r := range db.queueRemovals(db.metricsAffectedByRemoval(from, q.Metric), &q.Deletion, index, result.Aligned, &result.results) {
 		source := db.catalogue.metrics[r.metric]
 		target, _ := db.catalogue.ensureMetric(into + string(source.nameWithLabels()))
-		r.movesRowsToTarget, r.removesWholeMetric, r.targetMetric, target.lastChangeLogIndex = true, false, target.number, index
+		r.isQuarantineOrRelease, r.removesWholeMetric, r.destinationMetric, target.lastChangeLogIndex = true, false, target.number, index
 		target.nodeSetIncomplete = true
 		if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
 			target.extendValueSpan(source.valueSpan.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
@@ -61,53 +61,53 @@ func (db *DB) Rulings() ([]Ruling, uint64) {
 	return slices.Clone(db.appliedState.quarantineRules), db.appliedState.index
 }
 
-// A quarantine removes rows from a metric as a delete does. When it deletes a node row in the
-// finest retained tier, it also adds the sketch to the destination metric as a delta. There the
-// delta is merged into every rolled-up tier, like a late value. The node's coarser rows are only
-// deleted.
+// A quarantine deletes rows from a metric, and moves their values to a hidden destination metric.
+// Only the node rows of the finest retained tier are moved; the node's coarser rows are just
+// deleted. Each moved sketch becomes a delta of the destination, and is merged into every tier that
+// is already rolled up.
 //
-// The move always uses the retention cutoffs at the entry's index, so the resulting rows and
+// The move uses the retention cutoffs as of the quarantine's log entry, so the resulting rows and
 // counters are the same on every member. Until the move is done, nothing is rolled up or dropped,
-// and readers of both metrics wait. New values for the destination are merged after the rows that
-// move into their base bucket.
+// and readers of both metrics wait. In each base bucket of the destination, the moved rows are
+// merged before any new values.
 
 // moveBatchRows is how many moved rows are buffered before they are merged into the destination
 // metric. A larger value rewrites coarse rows less often, and uses more memory.
 const moveBatchRows = 1 << 14
 
-// movedRows buffers rows that were removed from one metric and are not merged into the destination
-// yet.
-type movedRows struct {
+// quarantineMoveBuffer buffers rows that were removed from one metric and are not merged into the
+// destination yet.
+type quarantineMoveBuffer struct {
 	*head
 	removal  *removal
 	rowCount int
 }
 
-// queueMovedRow buffers a node row that a quarantine or release is about to delete, if its tier is
-// the finest retained at that time.
-func (f *flusher) queueMovedRow(r *removal, tier int, start int64, node uint32, row []byte) error {
-	if !r.movesRowsToTarget || f.tiers.Finest(start, r.cutoffs.nodeRows) != tier {
+// bufferRowForQuarantineMove buffers a node row that a quarantine or release is about to delete, if
+// its tier is the finest retained at that time.
+func (f *flusher) bufferRowForQuarantineMove(r *removal, tier int, start int64, node uint32, row []byte) error {
+	if !r.isQuarantineOrRelease || f.tiers.Finest(start, r.cutoffs.nodeRows) != tier {
 		return nil
 	}
 	count, err := sketch.CompactCount(row)
 	if err != nil {
 		return err
 	}
-	if f.movedRows.head == nil {
-		f.movedRows = movedRows{head: newHead(), removal: r}
+	if f.quarantineMoveBuffer.head == nil {
+		f.quarantineMoveBuffer = quarantineMoveBuffer{head: newHead(), removal: r}
 	}
-	f.movedRows.add(r.targetMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleetRows[0])
-	f.movedRows.rowCount++
+	f.quarantineMoveBuffer.add(r.destinationMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleetRows[0])
+	f.quarantineMoveBuffer.rowCount++
 	return nil
 }
 
-// writeMovedRows merges the buffered rows into the destination metric.
-func (f *flusher) writeMovedRows() error {
-	if f.movedRows.rowCount == 0 {
+// flushQuarantineMoveBuffer merges the buffered rows into the destination metric.
+func (f *flusher) flushQuarantineMoveBuffer() error {
+	if f.quarantineMoveBuffer.rowCount == 0 {
 		return nil
 	}
-	metrics, cutoffs := f.movedRows.bucketsByMetric, f.fileState.cutoffs
-	f.fileState.cutoffs, f.movedRows = f.movedRows.removal.cutoffs, movedRows{}
+	metrics, cutoffs := f.quarantineMoveBuffer.bucketsByMetric, f.fileState.cutoffs
+	f.fileState.cutoffs, f.quarantineMoveBuffer = f.quarantineMoveBuffer.removal.cutoffs, quarantineMoveBuffer{}
 	defer func() { f.fileState.cutoffs = cutoffs }()
 	return f.writeRows(metrics)
 }

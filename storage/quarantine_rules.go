@@ -87,14 +87,14 @@ var errTooManyRules = errors.New("too many active quarantine rules")
 // withRule returns a copy of l with q added and the rules that q supersedes ended. known is true if
 // l already implies q.
 func (l quarantineRuleList) withRule(q *Quarantine, s *ruleScopeResolver, index uint64, clockMs int64) (next quarantineRuleList, known bool, err error) {
-	if l.alreadyImplies(q, s) {
+	if l.alreadyHasEffectOf(q, s) {
 		return l, true, nil
 	}
 	next = append(slices.Clone(l), Ruling{Quarantine: *q, Index: index, AtMs: clockMs})
 	for i := range next[:len(l)] {
 		r, covers := &next[i], s.covers
 		if q.Release && !r.Release {
-			covers = s.coversStoredMetrics
+			covers = s.selectsAllStoredMetricsOf
 		}
 		if r.isActive() && q.covers(&r.Quarantine) && covers(q.Metric, r.Metric) {
 			r.end(index, clockMs)
@@ -107,8 +107,9 @@ func (l quarantineRuleList) withRule(q *Quarantine, s *ruleScopeResolver, index 
 	return next, false, nil
 }
 
-// alreadyImplies reports whether the active rules already have the effect of q.
-func (l quarantineRuleList) alreadyImplies(q *Quarantine, s *ruleScopeResolver) bool {
+// alreadyHasEffectOf reports whether the quarantine or release q is redundant, given the active
+// rules.
+func (l quarantineRuleList) alreadyHasEffectOf(q *Quarantine, s *ruleScopeResolver) bool {
 	for i := len(l) - 1; i >= 0; i-- {
 		switch r := &l[i]; {
 		case !s.mayIntersect(r.Metric, q.Metric) || !r.mayOverlap(q):
@@ -121,20 +122,21 @@ func (l quarantineRuleList) alreadyImplies(q *Quarantine, s *ruleScopeResolver) 
 	return q.Release
 }
 
-// withoutMetric returns the rules after a whole metric was deleted. Quarantines that select only
-// that metric end. A release stays active while it is an exception to a wider quarantine.
+// withoutMetric returns the rules that remain after a whole metric was deleted. It ends the
+// quarantines that select only that metric. A release stays active as long as it exempts values
+// from another active quarantine.
 func (l quarantineRuleList) withoutMetric(metric string, s *ruleScopeResolver, index uint64, clockMs int64) quarantineRuleList {
 	next := slices.Clone(l)
 	for i := range next {
-		if r := &next[i]; r.isActive() && !r.Release && s.coversStoredMetrics(metric, r.Metric) {
+		if r := &next[i]; r.isActive() && !r.Release && s.selectsAllStoredMetricsOf(metric, r.Metric) {
 			r.end(index, clockMs)
 		}
 	}
 	return next.pruneEndedRules(s, index, clockMs)
 }
 
-// pruneEndedRules ends the releases that no longer overlap an active quarantine, and drops the
-// oldest ended rules beyond maxEndedRules.
+// pruneEndedRules ends each release that no longer overlaps an active quarantine. It then drops the
+// oldest ended rules until at most maxEndedRules remain.
 func (l quarantineRuleList) pruneEndedRules(s *ruleScopeResolver, index uint64, clockMs int64) quarantineRuleList {
 	for i := range l {
 		r := &l[i]

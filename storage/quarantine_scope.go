@@ -9,21 +9,19 @@ import (
 )
 
 // ruleScopeResolver compares the sets of metrics that quarantine rules select. It is valid for one
-// log entry. A nil *ruleScopeResolver applies the semantics before ClusterFormat2, where a text
-// selects exactly one metric.
+// log entry. It is nil before ClusterFormat2, where a rule selects exactly one metric.
 //
-// A label without the resource prefix is ambiguous. lat{job="cart"} selects the metric with that
-// ordinary label, which lat does not select, and also metrics with that resource label, which lat
-// does select. The catalogue resolves this: a label has the kinds that it has in the selected
-// stored metrics, or either kind if there are none. The catalogue is a function of the log, so all
-// members agree.
+// A label without the resource prefix is ambiguous. In lat{job="cart"}, job may be an ordinary
+// label or a resource label. A rule for plain lat includes such a metric only if job is a resource
+// label. The resolver therefore looks up how the selected metrics store the label, and assumes both
+// ways if no metric is stored. The catalogue depends only on the log, so all members agree.
 type ruleScopeResolver struct {
 	catalogue    *catalogue
 	scopesByText map[string]*ruleScope
 }
 
-// ruleScope holds the labels of a rule's metric text, and whether each is an ordinary or a resource
-// label.
+// ruleScope holds the labels that a quarantine rule names, and whether the selected metrics store
+// each as an ordinary label or as a resource label.
 type ruleScope struct {
 	labels []window.Label
 	// ordinaryLabels holds the names of the unprefixed labels that some selected metric has as an
@@ -45,7 +43,7 @@ func (s *ruleScopeResolver) resolve(text string) *ruleScope {
 		return sc
 	}
 	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinaryLabels: make(map[string]bool), resourceLabels: make(map[string]bool)}
-	for _, m := range s.catalogue.resourceVariantsAndQuarantined(window.Metric(text)) {
+	for _, m := range s.catalogue.selectedAndQuarantinedMetrics(window.Metric(text)) {
 		stored := m.nameWithLabels().Labels()
 		for _, l := range sc.labels {
 			switch {
@@ -65,27 +63,28 @@ func hasLabel(labels []window.Label, name string) bool {
 	return slices.ContainsFunc(labels, func(l window.Label) bool { return l.Name == name })
 }
 
-// canShareMetrics reports whether two different metric texts can select the same metric at all.
-// They can from ClusterFormat2 on, if their names are equal.
+// canShareMetrics is a quick test of whether the selectors of two different quarantine rules may
+// select the same metric. That requires ClusterFormat2 and the same metric name.
 func (s *ruleScopeResolver) canShareMetrics(a, b string) bool {
 	return s != nil && window.Metric(a).Name() == window.Metric(b).Name()
 }
 
-// covers reports whether a selects every metric that b can ever select.
+// covers reports whether the selector a selects every metric that the selector b can ever select.
 func (s *ruleScopeResolver) covers(a, b string) bool {
 	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
 	}
-	// An empty value requires the label to be absent, which b guarantees only if it has the same
-	// empty value.
+	// A label with an empty value in selector a requires that label to be absent. Selector b
+	// guarantees the absence only if it lists the same empty label.
 	inner := window.Metric(b).Labels()
 	unstated := func(l window.Label) bool { return l.Value == "" && !slices.Contains(inner, l) }
 	return parseSelector(window.Metric(a)).Match(window.Metric(b)) && !slices.ContainsFunc(window.Metric(a).Labels(), unstated)
 }
 
-// coversStoredMetrics reports whether a selects every metric that b selects. It assumes that a
-// label of b that is stored only as a resource label will never appear as an ordinary label.
-func (s *ruleScopeResolver) coversStoredMetrics(a, b string) bool {
+// selectsAllStoredMetricsOf reports whether the selector a selects every stored metric that the
+// selector b selects. If one of b's labels is stored only as a resource label, it assumes that this
+// will remain so.
+func (s *ruleScopeResolver) selectsAllStoredMetricsOf(a, b string) bool {
 	if covers := s.covers(a, b); covers || !s.canShareMetrics(a, b) {
 		return covers
 	}
@@ -100,7 +99,7 @@ func (s *ruleScopeResolver) coversStoredMetrics(a, b string) bool {
 	return err == nil && s.covers(a, string(stored))
 }
 
-// mayIntersect reports whether a and b may select the same metric.
+// mayIntersect reports whether some metric may match both of the selectors a and b.
 func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
@@ -109,7 +108,8 @@ func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	agrees := func(sc, other *ruleScope) bool {
 		for _, l := range sc.labels {
 			if !l.IsResource() && !hasLabel(other.labels, l.Name) {
-				// The other text selects no metric with this ordinary label.
+				// The other selector does not name this label, so it selects no metric that has it
+				// as an ordinary label.
 				if sc.ordinaryLabels[l.Name] && !sc.resourceLabels[l.Name] {
 					return false
 				}
@@ -125,19 +125,19 @@ func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	return agrees(s.resolve(a), s.resolve(b)) && agrees(s.resolve(b), s.resolve(a))
 }
 
-// quarantineRouter finds the active quarantine rules for the metric of an arriving value. DB.mu
-// guards it, and must be held for writing.
-type quarantineRouter struct {
+// quarantineRuleIndex finds the active quarantine rules for the metric of an arriving value.
+// Lookups update a cache, so they need DB.mu held for writing.
+type quarantineRuleIndex struct {
 	rulesByMetricName map[string][]compiledRule // keyed by metric name without labels; each list is in log order
 
-	// rulesByMetric caches the results of rulesFor for metrics whose name has rules. The cache is
-	// valid only for the cluster format in cachedFormat.
-	rulesByMetric map[string]*metricQuarantineRules
-	cachedFormat  ClusterFormat
+	// cachedRulesByMetric caches the results of rulesFor for metrics whose name has rules. The
+	// cache is valid only for the cluster format in clusterFormatOfCache.
+	cachedRulesByMetric  map[string]*metricQuarantineRules
+	clusterFormatOfCache ClusterFormat
 }
 
-// metricQuarantineRules holds the active quarantine rules of one metric, and the name of the hidden
-// metric that receives its quarantined values.
+// metricQuarantineRules holds the active quarantine rules of one metric. Quarantined values are
+// stored in a hidden metric, whose name is kept here too.
 type metricQuarantineRules struct {
 	quarantineMetricName string
 	rules                []compiledRule
@@ -152,8 +152,8 @@ type compiledRule struct {
 }
 
 // compile parses the active quarantine rules, for matching against arriving values.
-func (l quarantineRuleList) compile() *quarantineRouter {
-	s := &quarantineRouter{rulesByMetricName: make(map[string][]compiledRule), rulesByMetric: make(map[string]*metricQuarantineRules)}
+func (l quarantineRuleList) compile() *quarantineRuleIndex {
+	s := &quarantineRuleIndex{rulesByMetricName: make(map[string][]compiledRule), cachedRulesByMetric: make(map[string]*metricQuarantineRules)}
 	for i := range l {
 		r := &l[i]
 		nodes, err := window.CompileNodes(r.Nodes)
@@ -167,7 +167,7 @@ func (l quarantineRuleList) compile() *quarantineRouter {
 }
 
 // rulesFor returns the active rules that select a metric, or nil if there are none.
-func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metricQuarantineRules {
+func (s *quarantineRuleIndex) rulesFor(metric string, format ClusterFormat) *metricQuarantineRules {
 	if len(s.rulesByMetricName) == 0 {
 		return nil
 	}
@@ -175,11 +175,11 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 	if rules == nil {
 		return nil
 	}
-	if format != s.cachedFormat {
-		clear(s.rulesByMetric)
-		s.cachedFormat = format
+	if format != s.clusterFormatOfCache {
+		clear(s.cachedRulesByMetric)
+		s.clusterFormatOfCache = format
 	}
-	w, ok := s.rulesByMetric[metric]
+	w, ok := s.cachedRulesByMetric[metric]
 	if ok {
 		return w
 	}
@@ -192,14 +192,14 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 		}
 		w.rules = append(w.rules, r)
 	}
-	s.rulesByMetric[strings.Clone(metric)] = w // copy the text, which may alias a log entry
+	s.cachedRulesByMetric[strings.Clone(metric)] = w // copy the metric string, which may point into a log entry
 	return w
 }
 
 // quarantineRulesFor returns the active rules that select a metric, or nil if there are none. DB.mu
 // is held for writing.
 func (db *DB) quarantineRulesFor(metric string) *metricQuarantineRules {
-	return db.quarantineRouter.rulesFor(metric, db.cluster.Format)
+	return db.quarantineRuleIndex.rulesFor(metric, db.cluster.Format)
 }
 
 // isQuarantined reports whether the rules quarantine a node's value in the bucket at start. It is

@@ -30,8 +30,8 @@ func (db *DB) runQuery(ctx context.Context, s *queryExecution) (window.Answer, e
 	defer s.close()
 	s.readsFleetRows = s.nodeMatcher.All() && !s.query.ByNode && !s.query.Weighs() && s.acceptsAllNodes()
 	s.maxRows = db.queryLimits.maxRows
-	if s.sketchesToRank != nil {
-		s.sketchesToRank.precision = s.cluster.Precision
+	if s.outlierNodeSketches != nil {
+		s.outlierNodeSketches.precision = s.cluster.Precision
 	}
 	if err := fileops.Guard(s.run); err != nil {
 		return window.Answer{}, err
@@ -51,13 +51,13 @@ func (s *queryExecution) openSnapshot(ctx context.Context, db *DB) error {
 		return err
 	}
 	var conditions []LabelCondition
-	if s.windowsQuery != nil {
-		conditions = s.windowsQuery.Labels
+	if s.explicitWindows != nil {
+		conditions = s.explicitWindows.Labels
 	}
 	if s.view, err = db.openSelectorView(ctx, sel, s.query.Quarantined, conditions...); err != nil {
 		return err
 	}
-	s.ctx, s.coarseSpans = ctx, s.visibleState.coarseSpans.forName(sel.Name())
+	s.ctx, s.coarseSpans = ctx, s.snapshotState.coarseSpans.forName(sel.Name())
 	if ids, ok := s.nodeMatcher.Exact(); ok {
 		s.explicitNodes = slices.DeleteFunc(s.lookUpNodes(ids), func(n uint32) bool { return !s.isNodeSelected(n) })
 		s.explicitNodeSet = newNodeSet(s.explicitNodes)
@@ -76,7 +76,7 @@ func (s *queryExecution) resolveSpan() error {
 	case s.query.Span.IsAll():
 		err = s.narrowAllTimeToData()
 	default:
-		s.span = s.newTierResolver().alignOutward(s.query.Span)
+		s.span = s.newFinestTierFinder().alignOutward(s.query.Span)
 		err = s.checkAlignment()
 	}
 	s.alignedWindow = s.span
@@ -88,7 +88,7 @@ func (s *queryExecution) run() error {
 	if err := s.resolveSpan(); err != nil {
 		return err
 	}
-	if s.windowsQuery != nil {
+	if s.explicitWindows != nil {
 		s.resolveWindows()
 	}
 	merged := s.alignedWindow
@@ -96,13 +96,13 @@ func (s *queryExecution) run() error {
 		if err := s.planWindows(); err != nil {
 			return err
 		}
-		for i := range s.windowPasses {
-			merged.From = min(merged.From, s.windowPasses[i].timeSlices[0].From)
+		for i := range s.slidingWindowScans {
+			merged.From = min(merged.From, s.slidingWindowScans[i].subwindows[0].From)
 		}
 	}
 	read := merged
 	if before, ok := s.query.WindowBefore(s.alignedWindow); ok {
-		if before = s.newTierResolver().alignOutward(before); !before.Empty() {
+		if before = s.newFinestTierFinder().alignOutward(before); !before.Empty() {
 			read.From = before.From
 		}
 	}
@@ -110,7 +110,7 @@ func (s *queryExecution) run() error {
 	if err != nil {
 		return err
 	}
-	groups, err := s.groupTargets(targets)
+	groups, err := s.groupMetricsByLabels(targets)
 	if err != nil {
 		return err
 	}
@@ -122,12 +122,12 @@ func (s *queryExecution) run() error {
 	if err := s.findConflictingUnits(groups); err != nil {
 		return err
 	}
-	if err := s.sendMetadataPart(groups); err != nil {
+	if err := s.sendResponseMetadata(groups); err != nil {
 		return err
 	}
 	for i := range groups {
 		err := s.evaluateGroup(&groups[i])
-		if err == nil && s.windowsQuery != nil && len(s.results)*s.query.Estimates() >= s.db.queryBatching.maxEstimatesPerPart {
+		if err == nil && s.explicitWindows != nil && len(s.results)*s.query.Estimates() >= s.db.queryBatching.maxEstimatesPerResponsePart {
 			err = s.sendWindowResults()
 		}
 		if err != nil {
@@ -139,7 +139,7 @@ func (s *queryExecution) run() error {
 
 // evaluateGroup computes the results for one group of metrics.
 func (s *queryExecution) evaluateGroup(g *resultGroup) error {
-	s.currentGroup = g
+	s.currentResultGroup = g
 	switch {
 	case s.query.ByNode:
 		return s.evaluateByNode()
@@ -166,7 +166,7 @@ func (s *queryExecution) checkAlignment() error {
 		e.Message = fmt.Sprintf("%s is not kept any more, the oldest kept is %s", window.FormatTime(t), window.FormatTime(cutoffs[len(cutoffs)-1]))
 		return e
 	}
-	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", window.FormatTime(t), tiers[s.newTierResolver().finestTier(t)].Width)
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", window.FormatTime(t), tiers[s.newFinestTierFinder().finestTier(t)].Width)
 	for _, c := range s.coarseSpans {
 		if c.splitsBucket(t) {
 			e.Message = fmt.Sprintf("%s lies inside a bucket of %s, and some values have no finer timestamp", window.FormatTime(t), c.Width)
@@ -178,14 +178,14 @@ func (s *queryExecution) checkAlignment() error {
 // buildResponse returns the results so far, with the metadata of the query.
 func (s *queryExecution) buildResponse() window.Answer {
 	span := s.alignedWindow
-	if !span.Empty() && s.windowsQuery == nil {
+	if !span.Empty() && s.explicitWindows == nil {
 		span.From = s.firstWindowStart()
 	}
 	merged := s.rowsMerged
 	if s.streamer != nil {
 		merged = s.streamer.expectedRowCount
 	}
-	steps := s.query.Steps(s.newTierResolver().splitsBucket)
+	steps := s.query.Steps(s.newFinestTierFinder().splitsBucket)
 	return window.Answer{
 		Metric: s.query.Metric, Asked: s.query.Span, Span: span, Read: s.query.Read,
 		Method: s.query.Method, Vote: s.query.Vote, MaxShare: s.query.MaxShare,
@@ -197,16 +197,16 @@ func (s *queryExecution) buildResponse() window.Answer {
 // resultGroup holds the metrics that share the values of the query's GroupBy labels, and so are
 // merged together.
 type resultGroup struct {
-	labels         []window.Label // empty if the query has no GroupBy
-	targets        []*queryTarget // sorted by metric number
-	selectedNodes  []uint32       // numbers of the selected nodes, ascending; empty if fleet rows are read
-	resultsPerNode int            // results per node; set only for streamed queries
+	labels         []window.Label    // empty if the query has no GroupBy
+	metrics        []*metricSnapshot // metrics or totals to merge, sorted by metric number
+	selectedNodes  []uint32          // numbers of the selected nodes, ascending; empty if fleet rows are read
+	resultsPerNode int               // results per node; set only for streamed queries
 }
 
 // chooseMetricsOrTotals returns the totals that can serve the query in a span, or else the selected
 // metrics that may have values there. If nodes is not nil, it skips metrics that have none of those
 // nodes.
-func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.NodeSet) ([]*queryTarget, error) {
+func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
 	if totals, ok, err := s.totalsForSpan(span); ok || err != nil {
 		return totals, err
 	}
@@ -214,12 +214,12 @@ func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.Nod
 	if most := s.db.queryLimits.maxLabelSets; len(metrics) > most {
 		return nil, tooManyLabelSetsError(s.selection.selector, len(metrics), most)
 	}
-	targets := make([]*queryTarget, 0, len(metrics))
+	targets := make([]*metricSnapshot, 0, len(metrics))
 	for _, m := range metrics {
 		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
-		t, err := s.view.newQueryTarget(m)
+		t, err := s.view.newMetricSnapshot(m)
 		if err != nil {
 			return nil, err
 		}
@@ -230,20 +230,20 @@ func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.Nod
 	return targets, nil
 }
 
-// groupTargets puts targets into groups, sorted by the values of their labels. Without GroupBy
-// there is one group, even without targets.
-func (s *queryExecution) groupTargets(targets []*queryTarget) ([]resultGroup, error) {
+// groupMetricsByLabels groups metrics or totals by their values of the GroupBy labels, and sorts
+// the groups by those values. Without GroupBy it returns one group, even if there are no metrics.
+func (s *queryExecution) groupMetricsByLabels(targets []*metricSnapshot) ([]resultGroup, error) {
 	if len(s.query.GroupBy) == 0 {
-		return []resultGroup{{targets: targets}}, nil
+		return []resultGroup{{metrics: targets}}, nil
 	}
 	byValues := make(map[string]int)
 	var groups []resultGroup
 	keyOf := labelValuesKey
-	if s.windowsQuery != nil && s.windowsQuery.GroupKey != nil {
-		keyOf = s.windowsQuery.groupKey
+	if s.explicitWindows != nil && s.explicitWindows.GroupKey != nil {
+		keyOf = s.explicitWindows.callGroupKey
 	}
 	for _, t := range targets {
-		labels := t.labelSource.nameWithLabels().Group(s.query.GroupBy)
+		labels := t.metricForResultLabels.nameWithLabels().Group(s.query.GroupBy)
 		key := keyOf(labels)
 		at, ok := byValues[key]
 		if !ok {
@@ -252,7 +252,7 @@ func (s *queryExecution) groupTargets(targets []*queryTarget) ([]resultGroup, er
 			}
 			byValues[key], groups = at, append(groups, resultGroup{labels: labels})
 		}
-		groups[at].targets = append(groups[at].targets, t)
+		groups[at].metrics = append(groups[at].metrics, t)
 		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
@@ -292,25 +292,25 @@ func (s *queryExecution) evaluateAllNodesMerged() error {
 	if s.readsFleetRows {
 		err = s.scanResults(func(src bucketRows) error { return s.bufferFleetRows(src, add) }, m.newResultCollector(all))
 	} else {
-		nodes := s.newNodeRowReader(s.currentGroup.selectedNodes, func(_ int, g bufferedRow) error {
+		nodes := s.newNodeRowReader(s.currentResultGroup.selectedNodes, func(_ int, g bufferedRow) error {
 			s.nodeSet.Add(g.node)
 			return add(g)
 		})
-		err = s.scanResultsOfNodes(s.currentGroup.selectedNodes, nodes.readBucket, m.newResultCollector(all))
+		err = s.scanResultsOfNodes(s.currentResultGroup.selectedNodes, nodes.readBucket, m.newResultCollector(all))
 	}
 	if err != nil {
 		return err
 	}
 	if wantCompleteness {
-		return m.finishAndCallOnMerged(func(acc *sketch.Accumulator) error {
+		return m.finishSingleResult(func(acc *sketch.Accumulator) error {
 			return s.computeCompleteness(before, func(c *window.Completeness) {
-				if !s.needsOnlyMissingNames {
+				if !s.needsOnlyMissingNodeIDs {
 					c.Bound(acc)
 				}
 			})
 		})
 	}
-	if len(m.sliceAndWindowEnds) > 0 {
+	if len(m.passedWindowBoundaries) > 0 {
 		return m.drainBuffer(all)
 	}
 	return m.finishReadyResults()
@@ -366,7 +366,7 @@ func (s *queryExecution) mergeHeadBucket(c bucketView) (mergedDeltas, error) {
 	defer s.db.accumulatorPool.Put(acc)
 	s.metric.mergeCacheMu.Lock()
 	defer s.metric.mergeCacheMu.Unlock()
-	return c.bucket.mergePrefix(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))
+	return c.bucket.mergeAndCacheDeltas(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))
 }
 
 // queryLimits bound the cost of one query. Tests make them small.
@@ -375,14 +375,14 @@ type queryLimits struct {
 	// about 1 KiB for its counters and a cursor.
 	maxLabelSets int
 
-	// maxRows bounds the work, at a microsecond or two for each row.
+	// maxRows limits the rows that a query reads. Each row takes one or two microseconds.
 	maxRows int
 
-	// maxLiveGroups bounds the result of LiveGroups, at about 150 bytes for each group.
-	maxLiveGroups int
+	// maxLiveSeriesGroups bounds the result of LiveGroups, at about 150 bytes for each group.
+	maxLiveSeriesGroups int
 }
 
-var defaultQueryLimits = queryLimits{maxLabelSets: 1 << 18, maxRows: 1 << 27, maxLiveGroups: 1 << 19}
+var defaultQueryLimits = queryLimits{maxLabelSets: 1 << 18, maxRows: 1 << 27, maxLiveSeriesGroups: 1 << 19}
 
 func tooManyLabelSetsError(sel window.Selector, selected, limit int) error {
 	return &window.InputError{

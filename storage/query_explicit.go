@@ -10,7 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// WindowsQuery is a query with explicit windows and predicates, for PromQL.
+// WindowsQuery is the form of query that PromQL evaluation uses. It lists its time windows
+// explicitly, and selects series with callbacks.
 type WindowsQuery struct {
 	// Name, Labels and Node select series, as in a Filter.
 	Name   string
@@ -18,13 +19,14 @@ type WindowsQuery struct {
 	Node   func(id string) bool
 	// Windows should be ascending. They may overlap, repeat and split buckets.
 	Windows []window.Span
-	// GroupKey, if not nil, merges the groups of Query.GroupBy for which it returns the same key. A
-	// merged result has the labels of any one of those groups.
+	// GroupKey, if not nil, maps the values of the Query.GroupBy labels to a key. Groups with the
+	// same key are merged into one result, which takes its labels from any one of them.
 	GroupKey func([]window.Label) string
-	// Query gives the grouping and the estimates of each result. It may also list nodes, which is
-	// faster than the Node predicate. Its metric, span, step and range are ignored. If it requests
-	// no estimates, only the headers of sketches are read, and results have only labels, node,
-	// span, count and nodes.
+	// Query specifies the grouping, and the estimates to compute. It may also list nodes, which is
+	// faster than the Node callback. Its metric, span, step and range are ignored.
+	//
+	// If Query requests no estimates, only the headers of sketches are read. Each result then has
+	// only its labels, node, span, and numbers of values and nodes.
 	Query window.Query
 }
 
@@ -39,20 +41,20 @@ type StoredWindow struct {
 	Expired bool
 }
 
-// WindowsPart is one part of a QueryWindows response. The results of one group and node are never
-// split across parts. Completeness is set only for a single window without grouping, and has only
-// the numbers and names of nodes.
+// WindowsPart is one piece of a streamed QueryWindows response. All results of one group and node
+// are in the same piece. Completeness is set only for a single window without grouping, and then
+// only counts and names the nodes.
 type WindowsPart struct {
 	window.Answer
 	// Windows has one element per window of the query, and is the same in all parts.
 	Windows []StoredWindow
 }
 
-// windowsQueryState holds the state of a query execution that is specific to QueryWindows.
-type windowsQueryState struct {
+// explicitWindowsState holds the state of a query execution that is specific to QueryWindows.
+type explicitWindowsState struct {
 	WindowsQuery
-	storedWindows []StoredWindow
-	onPart        func(WindowsPart) error
+	storedWindows  []StoredWindow
+	onResponsePart func(WindowsPart) error
 }
 
 // QueryWindows evaluates q and passes the results to onPart, in one or more parts. It returns the
@@ -62,8 +64,8 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if len(q.Windows) == 0 {
 		return onPart(WindowsPart{})
 	}
-	s := &queryExecution{query: q.Query, needsOnlyMissingNames: true, needsOnlyCounts: q.Query.Estimates() == 0}
-	s.windowsQuery = &windowsQueryState{WindowsQuery: q, onPart: onPart}
+	s := &queryExecution{query: q.Query, needsOnlyMissingNodeIDs: true, needsOnlyCounts: q.Query.Estimates() == 0}
+	s.explicitWindows = &explicitWindowsState{WindowsQuery: q, onResponsePart: onPart}
 	s.query.Metric, s.query.Span, s.query.Step, s.query.Range = window.Metric(q.Name+"{*}"), q.Windows[0], 0, 0
 	for _, w := range q.Windows {
 		s.query.Span.From, s.query.Span.To = min(s.query.Span.From, w.From), max(s.query.Span.To, w.To)
@@ -81,19 +83,20 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 		s.query.Quantiles = nil // remove the default median that Check added
 	}
 	if slices.ContainsFunc(q.Windows, func(w window.Span) bool { return w != q.Windows[0] }) {
-		// A non-zero step and range make the query evaluate each window; their values are not used.
+		// Any non-zero Step and Range select the code path for multiple windows. Their values are
+		// not used.
 		s.query.Step, s.query.Range = base.Duration(), base.Duration()
 	}
 	a, err := db.runQuery(ctx, s)
 	if err != nil {
 		return err
 	}
-	return onPart(WindowsPart{a, s.windowsQuery.storedWindows})
+	return onPart(WindowsPart{a, s.explicitWindows.storedWindows})
 }
 
 // resolveWindows maps the requested windows to buckets.
 func (s *queryExecution) resolveWindows() {
-	x, resolution, oldest := s.windowsQuery, s.newTierResolver(), s.visibleState.oldestRetainedTime(s.readsFleetRows)
+	x, resolution, oldest := s.explicitWindows, s.newFinestTierFinder(), s.snapshotState.oldestRetainedTime(s.readsFleetRows)
 	expired := s.query.Span.From < oldest && len(s.matchingMetricsIn(window.Span{From: s.query.Span.From, To: oldest}, s.explicitNodeSet)) > 0
 	x.storedWindows = make([]StoredWindow, len(x.Windows))
 	for i, w := range x.Windows {
@@ -105,9 +108,9 @@ func (s *queryExecution) resolveWindows() {
 	}
 }
 
-// outerWindows returns the spans of the results: the requested windows, widened to whole buckets,
-// without expired windows and adjacent duplicates.
-func (x *windowsQueryState) outerWindows() []window.Span {
+// bucketAlignedWindows returns the spans of the results: the requested windows, widened to whole
+// buckets, without expired windows and adjacent duplicates.
+func (x *explicitWindowsState) bucketAlignedWindows() []window.Span {
 	list := make([]window.Span, 0, len(x.storedWindows))
 	for _, w := range x.storedWindows {
 		if !w.Outer.Empty() {
@@ -117,10 +120,10 @@ func (x *windowsQueryState) outerWindows() []window.Span {
 	return slices.Compact(list)
 }
 
-// groupKey calls GroupKey in such a way that a panic in the callback is not mistaken for file
-// corruption.
-func (x *windowsQueryState) groupKey(labels []window.Label) (key string) {
-	_ = fileops.Unguarded(func() error { // the callback always returns nil
+// callGroupKey calls the caller's GroupKey function. A panic in that function stays a panic,
+// instead of being reported as file corruption.
+func (x *explicitWindowsState) callGroupKey(labels []window.Label) (key string) {
+	_ = fileops.Unguarded(func() error { // there is no error to handle, because the function below returns nil
 		key = x.GroupKey(labels)
 		return nil
 	})
@@ -132,8 +135,8 @@ func (s *queryExecution) sendWindowResults() error {
 	if len(s.results) == 0 {
 		return nil
 	}
-	part := WindowsPart{s.buildResponse(), s.windowsQuery.storedWindows}
-	err := fileops.Unguarded(func() error { return s.windowsQuery.onPart(part) })
+	part := WindowsPart{s.buildResponse(), s.explicitWindows.storedWindows}
+	err := fileops.Unguarded(func() error { return s.explicitWindows.onResponsePart(part) })
 	s.results = s.results[:0]
 	return err
 }
@@ -142,17 +145,19 @@ func (s *queryExecution) sendWindowResults() error {
 // values in the query's span. Fleet rows then give the same result, so the "All" option of a
 // dashboard variable costs nothing extra.
 func (s *queryExecution) acceptsAllNodes() bool {
-	if s.windowsQuery == nil || s.windowsQuery.Node == nil {
+	if s.explicitWindows == nil || s.explicitWindows.Node == nil {
 		return true
 	}
-	// Beyond the retention of node rows, fleet rows contain values of unknown nodes.
-	span := (&tierResolver{tiers: s.cluster.Tiers, cutoffs: s.visibleState.cutoffs.forRows(false), coarseSpans: s.coarseSpans}).alignOutward(s.query.Span)
+	// Fleet rows can replace node rows only while the node rows are retained. Older fleet rows may
+	// include nodes that the predicate rejects.
+	span := (&finestTierFinder{tiers: s.cluster.Tiers, cutoffs: s.snapshotState.cutoffs.forRowKind(false), coarseSpans: s.coarseSpans}).alignOutward(s.query.Span)
 	if span.Empty() || span.From > s.query.Span.From {
 		return false
 	}
 	widest := int64(s.cluster.Tiers[len(s.cluster.Tiers)-1].Width)
 	s.db.mu.RLock()
-	// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
+	// Allow for the widest bucket: a row that a quarantine moved keeps its bucket's start, which
+	// may precede the node's first value.
 	nodes := s.catalogue.nodeTimeBounds.selectNodes(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
 	coarsened := len(s.selection.family.coarsenedMetrics) > 0
 	s.db.mu.RUnlock()

@@ -15,33 +15,35 @@ import (
 
 // queryBatching holds the batch sizes of query evaluation. Tests make them small.
 type queryBatching struct {
-	// maxBufferedRows is how many rows are buffered before they are merged. Each takes 64 bytes
-	// plus its sketch, which usually aliases a block. A larger value needs fewer partial sketches
-	// and more memory.
+	// maxBufferedRows is how many rows a query buffers before it merges them. Each row takes 64
+	// bytes plus its sketch, which usually points into a decoded block. A larger value needs fewer
+	// intermediate merges, and more memory.
 	maxBufferedRows int
 
-	// maxRowsPerResult is how many rows are buffered before they are merged when all nodes go into
-	// one result. The value is large enough to give every core work.
+	// maxRowsPerResult replaces maxBufferedRows for a query that merges all nodes into one result.
+	// It is large enough to give every core work.
 	maxRowsPerResult int
 
 	// bytesPerWorker is the minimum size of rows per merging goroutine. With less, moving the rows
 	// to another core's cache costs as much as that core saves.
 	bytesPerWorker int
 
-	// nodesInFirstPart is the number of nodes in the first part of a streamed response. Each later
-	// part has twice as many, up to maxNodesPerScan, so that the first results arrive early.
-	nodesInFirstPart int
+	// nodesInFirstResponsePart is the number of nodes in the first message of a streamed response.
+	// It is small so that the first results arrive early. Each later message has twice as many
+	// nodes, up to maxNodesPerScan.
+	nodesInFirstResponsePart int
 
-	// maxEstimatesPerPart bounds the estimates in one part of a streamed response, unless a single
-	// node has more. One more part may be waiting for the consumer; each takes 4 MiB.
-	maxEstimatesPerPart int
+	// maxEstimatesPerResponsePart limits the estimates in one message of a streamed response,
+	// unless a single node has more. A full message takes 4 MiB, and a second one may be waiting
+	// for the consumer.
+	maxEstimatesPerResponsePart int
 
-	// maxSlicesPerWindow limits the number of time slices into which one window is split; see
-	// windowPass and maxWindowSlices.
-	maxSlicesPerWindow int
+	// maxSubwindowsPerWindow limits the number of subwindows into which one window is split; see
+	// slidingWindowScan and maxSubwindows.
+	maxSubwindowsPerWindow int
 }
 
-var defaultQueryBatching = queryBatching{maxBufferedRows: 1 << 17, maxRowsPerResult: 1 << 12, bytesPerWorker: 1 << 16, nodesInFirstPart: 1 << 6, maxEstimatesPerPart: 1 << 15, maxSlicesPerWindow: maxWindowSlices}
+var defaultQueryBatching = queryBatching{maxBufferedRows: 1 << 17, maxRowsPerResult: 1 << 12, bytesPerWorker: 1 << 16, nodesInFirstResponsePart: 1 << 6, maxEstimatesPerResponsePart: 1 << 15, maxSubwindowsPerWindow: maxSubwindows}
 
 // bufferedRow is a buffered row or delta whose sketch is waiting to be merged.
 type bufferedRow struct {
@@ -59,10 +61,10 @@ type pendingResult struct {
 	span      window.Span
 	nodeCount int
 	rowList
-	partialMerge *sketch.Sketch // merge of the earlier rows, or nil
+	sketchOfEarlierRows *sketch.Sketch // merge of the earlier rows, or nil
 
 	// These fields are used only for overlapping windows; see mergeWindows.
-	rowsByTimeSlice []rowList // the rows of each buffered time slice
+	rowsBySubwindow []rowList // buffered rows, one list per subwindow (the time between two window bounds)
 	slidingWindow   *slidingWindow
 }
 
@@ -78,7 +80,7 @@ func newPendingResult(node string) pendingResult {
 	return pendingResult{nodeID: node, rowList: emptyRowList}
 }
 
-func (p *pendingResult) empty() bool { return p.firstRowIndex < 0 && p.partialMerge == nil }
+func (p *pendingResult) empty() bool { return p.firstRowIndex < 0 && p.sketchOfEarlierRows == nil }
 
 // resultMerger buffers rows in storage order and merges them result by result. It uses several
 // cores if there are enough rows.
@@ -89,18 +91,20 @@ type resultMerger struct {
 	workers      []mergeWorker
 	// if set, this callback receives the merged sketch of each result
 	onMerged func(*sketch.Accumulator) error
-	// for overlapping windows: the boundaries that the scan has passed since the last merge
-	sliceAndWindowEnds []sliceOrWindowEnd
+	// for overlapping windows: the ends of windows and subwindows that the scan has passed since
+	// the last merge
+	passedWindowBoundaries []windowBoundary
 
 	rowsAdded, addedBytes int // number and size of all rows added so far
 }
 
 // mergeWorker holds the state of one merging goroutine.
 type mergeWorker struct {
-	acc                  *sketch.Accumulator
-	backStackAccumulator *sketch.Accumulator // merge of the newer slices of a slidingWindow; nil until needed
-	zeroValueSketch      *sketch.Sketch      // scratch sketch for mergeCountOnly; nil until needed
-	rowsMerged           int                 // used to check the context periodically
+	acc *sketch.Accumulator
+	// merge of the newer subwindows of a slidingWindow; nil until needed
+	newerSubwindowsAccumulator *sketch.Accumulator
+	countOnlyScratchSketch     *sketch.Sketch // sketch of zeros that mergeValueCountOnly reuses; nil until needed
+	rowsMerged                 int            // number of rows merged so far, for periodic cancellation checks
 }
 
 func (s *queryExecution) newResultMerger() *resultMerger { return &resultMerger{queryExecution: s} }
@@ -109,7 +113,7 @@ func (s *queryExecution) newResultMerger() *resultMerger { return &resultMerger{
 func (m *resultMerger) close() {
 	for i := range m.workers {
 		m.db.accumulatorPool.Put(m.workers[i].acc)
-		if back := m.workers[i].backStackAccumulator; back != nil {
+		if back := m.workers[i].newerSubwindowsAccumulator; back != nil {
 			m.db.accumulatorPool.Put(back)
 		}
 	}
@@ -133,9 +137,9 @@ func (m *resultMerger) add(p *pendingResult, g bufferedRow) {
 // mergePending merges the buffered rows and the partial merge of p into the worker's accumulator,
 // and empties p.
 func (m *resultMerger) mergePending(t *mergeWorker, p *pendingResult) error {
-	if p.partialMerge != nil {
-		t.acc.Merge(p.partialMerge)
-		p.partialMerge = nil
+	if p.sketchOfEarlierRows != nil {
+		t.acc.Merge(p.sketchOfEarlierRows)
+		p.sketchOfEarlierRows = nil
 	}
 	for at := p.firstRowIndex; at >= 0; at = m.rows[at].nextRowOfResult {
 		if err := m.mergeRow(t, &m.rows[at]); err != nil {
@@ -146,26 +150,26 @@ func (m *resultMerger) mergePending(t *mergeWorker, p *pendingResult) error {
 	return nil
 }
 
-// mergeCountOnly adds as many zeros to the accumulator as an encoded sketch has values. This gives
-// the right count without decoding the bins.
-func (t *mergeWorker) mergeCountOnly(encoded []byte, precision int) error {
+// mergeValueCountOnly adds as many zeros to the accumulator as an encoded sketch has values. This
+// gives the right count without decoding the bins.
+func (t *mergeWorker) mergeValueCountOnly(encoded []byte, precision int) error {
 	count, err := sketch.CompactCount(encoded)
 	if err != nil {
 		return err
 	}
-	if t.zeroValueSketch == nil {
-		t.zeroValueSketch = sketch.New(precision)
+	if t.countOnlyScratchSketch == nil {
+		t.countOnlyScratchSketch = sketch.New(precision)
 	}
-	t.zeroValueSketch.Reset()
-	t.zeroValueSketch.AddIntN(0, count)
-	t.acc.Merge(t.zeroValueSketch)
+	t.countOnlyScratchSketch.Reset()
+	t.countOnlyScratchSketch.AddIntN(0, count)
+	t.acc.Merge(t.countOnlyScratchSketch)
 	return nil
 }
 
 func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	var err error
 	if m.needsOnlyCounts {
-		err = t.mergeCountOnly(g.sketch, m.cluster.Precision)
+		err = t.mergeValueCountOnly(g.sketch, m.cluster.Precision)
 	} else {
 		err = t.acc.MergeCompact(g.sketch)
 	}
@@ -187,9 +191,9 @@ func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	return nil
 }
 
-// finishAndCallOnMerged merges the ready result, of which there is at most one, and appends it to
+// finishSingleResult merges the ready result, of which there is at most one, and appends it to
 // m.results. It calls fn with the merged sketch, which is empty if no result is ready.
-func (m *resultMerger) finishAndCallOnMerged(fn func(*sketch.Accumulator) error) error {
+func (m *resultMerger) finishSingleResult(fn func(*sketch.Accumulator) error) error {
 	m.onMerged = fn
 	if len(m.readyResults) == 0 {
 		m.readyResults = append(m.readyResults, pendingResult{rowList: emptyRowList})
@@ -231,12 +235,12 @@ func (m *resultMerger) fillResult(r *window.Result, acc *sketch.Accumulator, p *
 		}
 	}
 	*r = m.buildResult(acc, p)
-	return m.sketchesToRank.collect(p.nodeID, acc)
+	return m.outlierNodeSketches.collect(p.nodeID, acc)
 }
 
 // dropEmptyResults removes the results without values from m.results[first:].
 func (m *resultMerger) dropEmptyResults(first int) {
-	if m.sketchesToRank != nil { // an outlier query needs only the collected sketches
+	if m.outlierNodeSketches != nil { // an outlier query needs only the collected sketches
 		m.results = m.results[:first]
 	}
 	fresh := slices.DeleteFunc(m.results[first:], func(r window.Result) bool { return r.Count == 0 })
@@ -272,18 +276,18 @@ func (m *resultMerger) drainBuffer(pending []pendingResult) error {
 	if err := m.finishReadyResults(); err != nil {
 		return err
 	}
-	if len(m.sliceAndWindowEnds) > 0 {
+	if len(m.passedWindowBoundaries) > 0 {
 		return m.mergeWindows(pending)
 	}
-	return m.mergeUnfinishedResults(pending)
+	return m.mergeRowsOfUnfinishedResults(pending)
 }
 
-// mergeUnfinishedResults merges the rows of unfinished results into their partial sketches. No
-// ready result may have buffered rows.
-func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
+// mergeRowsOfUnfinishedResults empties the row buffer by merging each unfinished result's rows into
+// an intermediate sketch. The caller must have merged the finished results first.
+func (m *resultMerger) mergeRowsOfUnfinishedResults(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {
-		return m.mergeSingleUnfinishedResult(&pending[0])
+		return m.mergeRowsOfUnfinishedResult(&pending[0])
 	}
 	size := 0
 	for i := range pending {
@@ -297,22 +301,22 @@ func (m *resultMerger) mergeUnfinishedResults(pending []pendingResult) error {
 		if err := m.mergePending(t, p); err != nil {
 			return err
 		}
-		p.partialMerge = t.acc.Sketch()
+		p.sketchOfEarlierRows = t.acc.Sketch()
 		t.acc.Reset(m.cluster.Precision)
 		return nil
 	})
 }
 
-// mergeSingleUnfinishedResult merges the rows of one result, which may be many, into its partial
+// mergeRowsOfUnfinishedResult merges the rows of one result, which may be many, into its partial
 // sketch.
-func (m *resultMerger) mergeSingleUnfinishedResult(p *pendingResult) error {
+func (m *resultMerger) mergeRowsOfUnfinishedResult(p *pendingResult) error {
 	if p.rowCount == 0 {
 		return nil
 	}
 	if err := m.mergeInParallel(p); err != nil {
 		return err
 	}
-	p.partialMerge = m.workers[0].acc.Sketch()
+	p.sketchOfEarlierRows = m.workers[0].acc.Sketch()
 	m.workers[0].acc.Reset(m.cluster.Precision)
 	return nil
 }
@@ -336,12 +340,12 @@ func (m *resultMerger) mergeInParallel(p *pendingResult) error {
 		m.rows[at].nextRowOfResult = -1
 		at = next
 	}
-	shares[0].partialMerge = p.partialMerge
+	shares[0].sketchOfEarlierRows = p.sketchOfEarlierRows
 	err := m.parallelFor(len(shares), p.rowCount, func(t *mergeWorker, i int) error { return m.mergePending(t, &shares[i]) })
 	if err != nil {
 		return err
 	}
-	p.rowList, p.partialMerge = emptyRowList, nil
+	p.rowList, p.sketchOfEarlierRows = emptyRowList, nil
 	for i := 1; i < len(m.workers); i++ {
 		if other := m.workers[i].acc; other.Count() > 0 {
 			m.workers[0].acc.Merge(other.Sketch())

@@ -16,19 +16,21 @@ import (
 // and their time bounds and node sets are extended. A selection made after the snapshot was taken
 // therefore includes every metric with values in it.
 type metricSelection struct {
-	selector          window.Selector
-	extraConditions   []LabelCondition // conditions in addition to the selector's; they require allowsExtraLabels
-	quarantinePrefix  string           // rows.ShadowMark to select quarantined values, otherwise empty
-	allowsExtraLabels bool             // the selector also matches metrics with further ordinary labels
-	visibility        visibility
+	selector window.Selector
+	// label conditions besides those of the selector; allowsExtraLabels must be set if there are
+	// any
+	extraLabelConditions    []LabelCondition
+	quarantinedMetricPrefix string // rows.ShadowMark to select quarantined values, otherwise empty
+	allowsExtraLabels       bool   // the selector also matches metrics with further ordinary labels
+	metricVisibility        metricVisibility
 
 	family *metricFamily // nil for an unknown name
-	// candidates lists the metrics on which the result depends, sorted by number. If
-	// allowsExtraLabels is set, these are all metrics of the name, because an empty result is an
-	// error only if none of them has values.
+	// candidates lists the metrics that can affect the result, sorted by number. If
+	// allowsExtraLabels is set, it lists all metrics of the name. Even a metric that does not match
+	// then decides whether an empty result is an "unknown metric" error.
 	candidates []*metric
-	// usesLabelIndex is true if the candidates are matched with the label index instead of one by
-	// one.
+	// usesLabelIndex is true if the label index finds the matching metrics, instead of a test of
+	// each metric.
 	usesLabelIndex bool
 	filters        []labelFilter
 }
@@ -38,9 +40,9 @@ type metricSelection struct {
 // metric.
 func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarantined bool, extra ...LabelCondition) (*view, error) {
 	_, closed := sel.Metric()
-	c := &metricSelection{selector: sel, extraConditions: extra, allowsExtraLabels: !closed, visibility: visibilityOf(ctx)}
+	c := &metricSelection{selector: sel, extraLabelConditions: extra, allowsExtraLabels: !closed, metricVisibility: metricVisibilityOf(ctx)}
 	if quarantined {
-		c.quarantinePrefix = rows.ShadowMark
+		c.quarantinedMetricPrefix = rows.ShadowMark
 	}
 	v, err := db.openView(ctx, c)
 	if err != nil {
@@ -58,35 +60,36 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 
 // findCandidates sets c.candidates from the catalogue. DB.mu is held.
 func (c *metricSelection) findCandidates(names *catalogue) {
-	name := c.quarantinePrefix + c.selector.Name()
+	name := c.quarantinedMetricPrefix + c.selector.Name()
 	c.family = names.familiesByName[name]
 	if text, closed := c.selector.Metric(); closed {
-		c.candidates = names.resourceVariants(c.quarantinePrefix, text)
+		c.candidates = names.metricsWithAnyResourceLabels(c.quarantinedMetricPrefix, text)
 		return
 	}
 	c.candidates = names.metricsNamed(name)
 	c.usesLabelIndex = c.family != nil && c.family.labelIndexes != nil
 }
 
-// checkVisible returns window.ErrUnknownMetric if no candidate is in the caller's scope.
+// checkVisible returns window.ErrUnknownMetric if the caller may see none of the metrics that the
+// selector could match.
 func (v *view) checkVisible() error {
 	c := v.selection
-	sel, quarantined := c.selector, c.quarantinePrefix != ""
+	sel, quarantined := c.selector, c.quarantinedMetricPrefix != ""
 	switch {
-	case slices.ContainsFunc(c.candidates, c.visibility.includes):
+	case slices.ContainsFunc(c.candidates, c.metricVisibility.includes):
 		return nil
 	case c.allowsExtraLabels:
 		return unknownMetricError(sel.Name(), quarantined)
 	}
 	v.db.mu.RLock()
-	var named []*metric // metrics of this name that have had values
+	var named []*metric // metrics with the selector's name that have had values
 	for _, m := range v.catalogue.metricsNamed(sel.Name()) {
 		if !m.valueSpan.Empty() {
 			named = append(named, m)
 		}
 	}
 	v.db.mu.RUnlock()
-	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visibility.includes) {
+	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.metricVisibility.includes) {
 		return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
 	}
 	return unknownMetricError(sel.String(), quarantined)
@@ -101,34 +104,34 @@ func unknownMetricError(name string, quarantined bool) error {
 	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 }
 
-// conditions returns the label conditions of the selector together with c.extraConditions.
+// conditions returns the label conditions of the selector together with c.extraLabelConditions.
 func (c *metricSelection) conditions() []LabelCondition {
-	all := slices.Clone(c.extraConditions)
+	all := slices.Clone(c.extraLabelConditions)
 	for _, condition := range c.selector.Conditions() {
 		all = append(all, condition)
 	}
 	return all
 }
 
-// matches evaluates the conditions for one metric.
+// matches reports whether a metric meets the selector and all extra label conditions.
 func (c *metricSelection) matches(m *metric) bool {
-	return c.selector.Match(m.nameWithLabels()) && (len(c.extraConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraConditions))
+	return c.selector.Match(m.nameWithLabels()) && (len(c.extraLabelConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraLabelConditions))
 }
 
-// dependsOnMetric reports whether the result depends on a metric.
+// dependsOnMetric reports whether the metric with the given number can affect the query's result.
 func (c *metricSelection) dependsOnMetric(number uint32) bool {
 	_, ok := slices.BinarySearchFunc(c.candidates, number, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
 	return ok
 }
 
-// matchingMetrics returns the metrics that the selector matches and that the caller may see, sorted
-// by number. The caller owns the slice.
+// matchingMetrics returns the metrics that match the selector and are visible to the caller, sorted
+// by number. The caller may modify the result.
 func (v *view) matchingMetrics() []*metric {
 	c := v.selection
 	var found []*metric
 	if c.usesLabelIndex {
 		v.db.mu.RLock()
-		positions := matchingPositions(c.filters, len(c.candidates))
+		positions := matchingMetricIndexes(c.filters, len(c.candidates))
 		v.db.mu.RUnlock()
 		for p := range positions {
 			found = append(found, c.candidates[p])
@@ -136,10 +139,11 @@ func (v *view) matchingMetrics() []*metric {
 	} else {
 		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.allowsExtraLabels && !c.matches(m) })
 	}
-	if c.visibility.dependsOnlyOnName { // checkVisible has already accepted the name
+	// visibility is the same for all metrics of a name, and checkVisible has checked this name
+	if c.metricVisibility.dependsOnlyOnMetricName {
 		return found
 	}
-	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visibility.includes(m) })
+	return slices.DeleteFunc(found, func(m *metric) bool { return !c.metricVisibility.includes(m) })
 }
 
 // matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not
@@ -164,10 +168,10 @@ func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err er
 		if err := s.countRowAgainstLimit(); err != nil {
 			return nil, err
 		}
-		if !c.matches(m) || !c.visibility.includes(m) {
+		if !c.matches(m) || !c.metricVisibility.includes(m) {
 			continue
 		}
-		t, err := s.view.newQueryTarget(m)
+		t, err := s.view.newMetricSnapshot(m)
 		if err != nil {
 			return nil, err
 		}
@@ -178,7 +182,8 @@ func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err er
 	return spans, nil
 }
 
-// checkMetricKnown returns window.ErrUnknownMetric when no candidate has a value, at any time.
+// checkMetricKnown returns window.ErrUnknownMetric if none of the metrics that the selector could
+// match has a value, at any time.
 func (s *queryExecution) checkMetricKnown() error {
 	c := s.selection
 	// try the newest metrics first: they are the least likely to be deleted
@@ -186,10 +191,10 @@ func (s *queryExecution) checkMetricKnown() error {
 		if err := s.countRowAgainstLimit(); err != nil {
 			return err
 		}
-		if !c.visibility.includes(m) {
+		if !c.metricVisibility.includes(m) {
 			continue
 		}
-		if t, err := s.view.newQueryTarget(m); err != nil || t.hasValues() {
+		if t, err := s.view.newMetricSnapshot(m); err != nil || t.hasValues() {
 			return err
 		}
 	}
@@ -208,7 +213,7 @@ func (s *state) retainedSpan(fleet bool) window.Span {
 // oldestRetainedTime returns the time before which all fleet rows have expired, or all node rows if
 // fleet is false.
 func (s *state) oldestRetainedTime(fleet bool) int64 {
-	cutoffs := s.cutoffs.forRows(fleet)
+	cutoffs := s.cutoffs.forRowKind(fleet)
 	if len(cutoffs) == 0 {
 		return window.MinTime
 	}

@@ -12,40 +12,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxSampledMissingNodes limits the sample of missing nodes whose values in the previous window are
-// counted. A larger sample improves the estimate, and costs half a microsecond per node and row.
+// maxSampledMissingNodes limits how many missing nodes are sampled to estimate the number of
+// missing values. A larger sample improves the estimate, and costs half a microsecond per node and
+// row.
 const maxSampledMissingNodes = 256
 
 // subqueryForSpan returns a new execution that reads the same snapshot and group of metrics over
 // another span. If fleet is true it reads fleet rows, and otherwise node rows.
 func (s *queryExecution) subqueryForSpan(span window.Span, fleet bool) *queryExecution {
-	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentGroup: s.currentGroup, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
-	o.span = o.newTierResolver().alignOutward(span)
+	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentResultGroup: s.currentResultGroup, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
+	o.span = o.newFinestTierFinder().alignOutward(span)
 	o.planCover()
 	return o
 }
 
-// eachBucket calls fn for every bucket of every metric in s.currentGroup.
+// eachBucket calls fn for every bucket of every metric in s.currentResultGroup.
 func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
-	for _, t := range s.currentGroup.targets {
-		s.queryTarget = t
-		if err := s.eachTargetBucket(fn); err != nil {
+	for _, t := range s.currentResultGroup.metrics {
+		s.metricSnapshot = t
+		if err := s.eachBucketOfCurrentMetric(fn); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// computeCompleteness finds the nodes that had values in the previous window, given as span, but
-// are missing from the query's window. It then calls bound to compute their possible effect on the
-// median, so the merged sketch must still be available.
+// computeCompleteness finds the missing nodes: nodes that have values in span, the window before
+// the queried one, but none in the queried window. It then calls bound, which computes how far
+// their values could move the median from the query's merged sketch.
 //
 // It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
 // liveness and some sketch headers.
 func (s *queryExecution) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
 	before := s.subqueryForSpan(span, s.readsFleetRows)
 	if before.span.Empty() {
-		return nil // the previous window has expired
+		return nil // the window before the queried one has expired, so no nodes are expected
 	}
 	if err := before.collectNodesWithValues(); err != nil {
 		return err
@@ -53,7 +54,7 @@ func (s *queryExecution) computeCompleteness(span window.Span, bound func(*windo
 	expected := before.nodeSet.AppendTo(nil)
 	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isNodeSelected(n) })
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing, err := s.keepSilentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
+	missing, err := s.filterUnexpectedlyAbsentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
 	if err != nil {
 		return err
 	}
@@ -90,7 +91,7 @@ func (s *queryExecution) collectNodesWithValues() error {
 // rows in the previous window. The retained node rows may cover a wider or a shorter span than that
 // window.
 func (s *queryExecution) estimateMissingValues(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 || s.needsOnlyMissingNames {
+	if len(missing) == 0 || s.needsOnlyMissingNodeIDs {
 		return nil
 	}
 	before := s.subqueryForSpan(span, false)
@@ -108,7 +109,7 @@ func (s *queryExecution) estimateMissingValues(c *window.Completeness, span wind
 	if err != nil {
 		return err
 	}
-	before.currentGroup = &resultGroup{targets: targets}
+	before.currentResultGroup = &resultGroup{metrics: targets}
 	var count uint64
 	g := before.newNodeRowReader(some, func(_ int, g bufferedRow) error {
 		n, err := sketch.CompactCount(g.sketch)
@@ -122,12 +123,13 @@ func (s *queryExecution) estimateMissingValues(c *window.Completeness, span wind
 		return err
 	}
 	share := big.NewRat(s.alignedWindow.Seconds(), before.span.Seconds())
-	c.Estimated = scaleCountByShare(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
+	c.Estimated = multiplyCountRoundingUp(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
 	return nil
 }
 
-// scaleCountByShare returns count times a positive share, rounded up, and at most MaxInt64.
-func scaleCountByShare(count uint64, share *big.Rat) uint64 {
+// multiplyCountRoundingUp returns count times a positive fraction, rounded up and capped at
+// MaxInt64.
+func multiplyCountRoundingUp(count uint64, share *big.Rat) uint64 {
 	n := new(big.Int).SetUint64(count)
 	n.Mul(n, share.Num()).Add(n, share.Denom()).Sub(n, big.NewInt(1)).Quo(n, share.Denom())
 	if !n.IsInt64() {
@@ -136,8 +138,8 @@ func scaleCountByShare(count uint64, share *big.Rat) uint64 {
 	return n.Uint64()
 }
 
-// listMissingNodes lists the first missing nodes in order of ID, with the time at which each was last
-// seen.
+// listMissingNodes sets c.MissingNodes to the first window.MaxMissingNamed missing nodes in order
+// of ID. Each has the time at which it was last seen.
 func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint32) error {
 	if len(missing) == 0 {
 		return nil
@@ -147,17 +149,18 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 	for _, node := range missing {
 		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
 	}
-	if s.needsOnlyMissingNames {
+	if s.needsOnlyMissingNodeIDs {
 		return nil
 	}
 	last := make(map[uint32]int64, len(missing))
 	for _, node := range missing {
 		last[node] = window.MinTime
 	}
-	// The missing nodes had values in the previous window, and may have later ones.
+	// Search from the window before the queried one, where every missing node has values. A node
+	// may also have resumed since.
 	since := window.Span{From: c.Before.From, To: window.MaxTime}
 	for _, m := range s.matchingMetricsIn(since, newNodeSet(missing)) {
-		t, err := s.view.newQueryTarget(m)
+		t, err := s.view.newMetricSnapshot(m)
 		if err == nil {
 			err = s.lookUpSeries(t, missing, func(node uint32, c rows.Counters) {
 				if c.Count > 0 {
@@ -182,28 +185,30 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 	return nil
 }
 
-// nodeAbsence summarises the liveness of a node that has no values in the window.
-type nodeAbsence struct {
-	liveInWindow      bool     // a selected series was live in the window
-	seriesEnded       bool     // a selected series that was live in the previous window has ended
-	stoppedWithoutEnd bool     // a selected series has stopped without being ended
-	stoppedServices   []string // job labels of the series that have stopped
+// absentNodeLiveness summarises the liveness of a node that has no values in the window.
+type absentNodeLiveness struct {
+	liveInWindow    bool     // one of the node's selected series was live in the query's window
+	seriesEnded     bool     // a selected series that was live in the previous window has ended
+	hasSilentSeries bool     // a selected series has stopped without being ended
+	stoppedServices []string // job labels of the series that have stopped
 }
 
-// keepSilentNodes returns the absent nodes that stopped without ending their series. absent lists,
-// in ascending order, the nodes with values in the previous window (before) but not in the query's
-// window. It is overwritten.
+// filterUnexpectedlyAbsentNodes returns the absent nodes that stopped without ending their series.
+// absent lists, in ascending order, the nodes that have values in the span before but not in the
+// query's window. The slice is overwritten.
 //
-// A node is not silent if one of its selected series had a liveness report in the window, or if
-// another label set of the same name and service was live. Without liveness rows, which begin with
-// ClusterFormat2 and do not cover quarantined values, every absent node is silent.
-func (s *queryExecution) keepSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
+// A node is dropped if one of its selected series had a liveness report in the window. It is also
+// dropped if another label set of the same name and service was live. Liveness is not recorded
+// before ClusterFormat2, or for quarantined values, so in those cases no node is dropped.
+func (s *queryExecution) filterUnexpectedlyAbsentNodes(absent []uint32, before window.Span) ([]uint32, error) {
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
-	named := func(m *metric) bool { return m.family == s.selection.family && s.selection.visibility.includes(m) }
-	// Match all metrics of the name, not just the ones that the query read: a selected series may
-	// be live although its metric has no values near the window.
+	named := func(m *metric) bool {
+		return m.family == s.selection.family && s.selection.metricVisibility.includes(m)
+	}
+	// Test all metrics of the name against the selector, not just the metrics that the query read.
+	// A series may be live although its metric has no values near the window.
 	matches := make(map[*metric]bool)
 	all := s.selection.usesLabelIndex && len(s.selection.filters) == 0
 	selected := func(m *metric) bool {
@@ -218,7 +223,7 @@ func (s *queryExecution) keepSilentNodes(absent []uint32, before window.Span) ([
 		return match
 	}
 	base, services := s.cluster.Tiers.Base(), make(serviceNameCache)
-	found := make([]nodeAbsence, len(absent))
+	found := make([]absentNodeLiveness, len(absent))
 	err := s.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
 		last, ok := lastSpanBefore(spans, s.alignedWindow.To)
@@ -226,15 +231,15 @@ func (s *queryExecution) keepSilentNodes(absent []uint32, before window.Span) ([
 		case !ok || liveTimeOfSpan(last, base).To <= before.From:
 			return
 		case last.Reported && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow):
-			// Only a report counts here. A span without reports merely bridges a gap between
-			// values.
+			// Require an explicit liveness report. Without one, the series is live only because it
+			// has values before and after the window.
 			a.liveInWindow = true
 			return
 		case last.Signal == rows.SignalEnd:
 			a.seriesEnded = true
 			return
 		}
-		a.stoppedWithoutEnd = true
+		a.hasSilentSeries = true
 		if service := services.serviceOf(m); !slices.Contains(a.stoppedServices, service) {
 			a.stoppedServices = append(a.stoppedServices, service)
 		}
@@ -259,10 +264,10 @@ func (s *queryExecution) keepSilentNodes(absent []uint32, before window.Span) ([
 
 // dropLiveOrEndedNodes removes the nodes that were live in the window, or whose series have all
 // ended, from the parallel slices nodes and found.
-func dropLiveOrEndedNodes(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
+func dropLiveOrEndedNodes(nodes []uint32, found []absentNodeLiveness) ([]uint32, []absentNodeLiveness) {
 	n := 0
 	for i, a := range found {
-		if !a.liveInWindow && (a.stoppedWithoutEnd || !a.seriesEnded) {
+		if !a.liveInWindow && (a.hasSilentSeries || !a.seriesEnded) {
 			nodes[n], found[n] = nodes[i], a
 			n++
 		}

@@ -30,7 +30,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	about := func(f modelDelta) bool { return selects(sel, q, f.metric) && match.Match(f.node) }
 	fleet := match.All() && !q.Weighs()
 	before := window.Span{From: covered.From - length, To: covered.From}
-	seen, counted := m.outward(before, m.kept.forRows(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.nodeRows)
+	seen, counted := m.outward(before, m.kept.forRowKind(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.nodeRows)
 	if seen.Empty() {
 		return nil
 	}
@@ -220,7 +220,7 @@ func bigOf(n sketch.Number) *big.Float {
 func TestScaleCountByShare(t *testing.T) {
 	f := func(count uint64, a, b int64, want uint64) {
 		t.Helper()
-		if got := scaleCountByShare(count, big.NewRat(a, b)); got != want {
+		if got := multiplyCountRoundingUp(count, big.NewRat(a, b)); got != want {
 			t.Errorf("scaled(%d, %d/%d) = %d, want %d", count, a, b, got, want)
 		}
 	}

@@ -24,15 +24,15 @@ const (
 	maxCopiedRowBytes = 128
 )
 
-// selectNodesInSpan sets g.selectedNodes to the selected nodes that may have values in a span. It
-// leaves the list empty if the query reads fleet rows. Nodes that stopped before the span cost
-// nothing.
+// selectNodesInSpan sets g.selectedNodes to the nodes that the query selects and that may have
+// values in span. It does no work for nodes that stopped before the span. It leaves the list empty
+// if the query reads fleet rows.
 func (s *queryExecution) selectNodesInSpan(g *resultGroup, span window.Span) error {
 	if s.readsFleetRows || s.explicitNodeSet != nil {
 		g.selectedNodes = s.explicitNodes
 		return nil
 	}
-	s.currentGroup = g
+	s.currentResultGroup = g
 	all := s.subqueryForSpan(span, false)
 	if err := all.collectNodesWithValues(); err != nil {
 		return err
@@ -43,20 +43,21 @@ func (s *queryExecution) selectNodesInSpan(g *resultGroup, span window.Span) err
 
 // isNodeSelected reports whether the query selects a node.
 func (s *queryExecution) isNodeSelected(node uint32) bool {
-	filtered := s.windowsQuery != nil && s.windowsQuery.Node != nil
+	filtered := s.explicitWindows != nil && s.explicitWindows.Node != nil
 	if s.nodeMatcher.All() && !filtered {
 		return true
 	}
-	if s.evaluatedNodes.Add(node) {
-		if id := s.nodes.id(node); s.nodeMatcher.Match(id) && (!filtered || s.windowsQuery.Node(id)) {
+	if s.nodesCheckedBySelector.Add(node) {
+		if id := s.nodes.id(node); s.nodeMatcher.Match(id) && (!filtered || s.explicitWindows.Node(id)) {
 			s.matchedNodes.Add(node)
 		}
 	}
 	return s.matchedNodes.Has(node)
 }
 
-// targetsWithSelectedNodes returns the targets that may have values of one of the nodes.
-func (s *queryExecution) targetsWithSelectedNodes(targets []*queryTarget, nodes []uint32) (some []*queryTarget) {
+// metricsWithSelectedNodes filters the given metrics or totals, keeping those that may have values
+// from one of the nodes.
+func (s *queryExecution) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) (some []*metricSnapshot) {
 	set := newNodeSet(nodes)
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
@@ -82,9 +83,9 @@ func (s *queryExecution) lookUpNodes(ids []string) []uint32 {
 	return slices.Compact(numbers)
 }
 
-// sumSelectedCounters adds a metric's counters to all: its overall counters for a fleet query, and
-// otherwise the counters of the selected nodes.
-func (s *queryExecution) sumSelectedCounters(t *queryTarget, all *rows.Counters) error {
+// sumSelectedCounters adds a metric's value count and time range to all. For a query that reads
+// node rows, it includes only the selected nodes.
+func (s *queryExecution) sumSelectedCounters(t *metricSnapshot, all *rows.Counters) error {
 	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
 			if s.isNodeSelected(d.nodeNumber) {
@@ -109,7 +110,7 @@ func (s *queryExecution) sumSelectedCounters(t *queryTarget, all *rows.Counters)
 }
 
 // lookUpSeries calls add with the stored counters of each given node that has values.
-func (v *view) lookUpSeries(t *queryTarget, chosen []uint32, add func(uint32, rows.Counters)) error {
+func (v *view) lookUpSeries(t *metricSnapshot, chosen []uint32, add func(uint32, rows.Counters)) error {
 	for _, node := range chosen {
 		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
 		if err != nil {
@@ -129,9 +130,11 @@ type nodeRowReader struct {
 	onRow         func(at int, g bufferedRow) error
 	skipSketches  bool // if set, onRow receives stored rows without their sketches
 
-	storedNodes             []uint32
-	selectedPositions       []int
-	lastCountedBucketByNode []int64 // per node, the value of bucketsRead when the node was last counted in rowsMerged
+	storedNodes         []uint32
+	selectedNodeIndexes []int
+	// last bucket in which each node was counted, as a value of bucketsRead; prevents counting a
+	// row twice
+	lastCountedBucketByNode []int64
 	bucketsRead             int64
 	slab                    rows.Slab
 }
@@ -179,10 +182,10 @@ func (r *nodeRowReader) emitRow(at int, row bufferedRow) error {
 	return r.onRow(at, row)
 }
 
-// selectedPositionsIn returns the indexes of the selected nodes that are in an encoded set. The
+// selectedNodeIndexesIn returns the indexes of the selected nodes that are in an encoded set. The
 // work is bounded by the smaller of the two sets.
-func (r *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
-	r.selectedPositions = r.selectedPositions[:0]
+func (r *nodeRowReader) selectedNodeIndexesIn(set []byte) ([]int, error) {
+	r.selectedNodeIndexes = r.selectedNodeIndexes[:0]
 	if len(r.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(r.selectedNodes) < 8*len(set) {
 		for at, node := range r.selectedNodes {
 			ok, err := rows.HasNumber(set, node)
@@ -190,10 +193,10 @@ func (r *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
 				return nil, err
 			}
 			if ok {
-				r.selectedPositions = append(r.selectedPositions, at)
+				r.selectedNodeIndexes = append(r.selectedNodeIndexes, at)
 			}
 		}
-		return r.selectedPositions, nil
+		return r.selectedNodeIndexes, nil
 	}
 	var err error
 	if r.storedNodes, err = rows.AppendNumbers(r.storedNodes[:0], set, r.nodes.len()); err != nil {
@@ -203,7 +206,7 @@ func (r *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
 	for at := 0; at < len(r.selectedNodes) && len(stored) > 0; {
 		switch node := r.selectedNodes[at]; {
 		case node == stored[0]:
-			r.selectedPositions = append(r.selectedPositions, at)
+			r.selectedNodeIndexes = append(r.selectedNodeIndexes, at)
 			at, stored = at+1, stored[1:]
 		case node < stored[0]:
 			n, _ := slices.BinarySearch(r.selectedNodes[at:], stored[0])
@@ -213,11 +216,11 @@ func (r *nodeRowReader) selectedPositionsIn(set []byte) ([]int, error) {
 			stored = stored[n:]
 		}
 	}
-	return r.selectedPositions, nil
+	return r.selectedNodeIndexes, nil
 }
 
 func (r *nodeRowReader) readStoredRows(src bucketRows) error {
-	positions, err := r.selectedPositionsIn(src.fleetRow.Set)
+	positions, err := r.selectedNodeIndexesIn(src.fleetRow.Set)
 	if err != nil {
 		return r.rowError(r.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 	}
@@ -243,8 +246,8 @@ func (r *nodeRowReader) readStoredRows(src bucketRows) error {
 func (s *queryExecution) evaluateByNode() error {
 	m := s.newResultMerger()
 	defer m.close()
-	sorted := slices.Clone(s.currentGroup.selectedNodes)
-	if s.sketchesToRank == nil { // the order does not matter for an outlier query
+	sorted := slices.Clone(s.currentResultGroup.selectedNodes)
+	if s.outlierNodeSketches == nil { // the order does not matter for an outlier query
 		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	}
 	for len(sorted) > 0 {
@@ -267,15 +270,15 @@ func (s *queryExecution) evaluateByNode() error {
 // sortResults sorts results stably by node. Results are large, so it sorts the runs of equal nodes
 // and then moves each result once, in place.
 func sortResults(results []window.Result) {
-	type nodeResultRange struct{ from, to int }
-	var runs []nodeResultRange
+	type resultIndexRange struct{ from, to int }
+	var runs []resultIndexRange
 	for i := range results {
 		if i == 0 || results[i].Node != results[i-1].Node {
-			runs = append(runs, nodeResultRange{from: i})
+			runs = append(runs, resultIndexRange{from: i})
 		}
 		runs[len(runs)-1].to = i + 1
 	}
-	slices.SortFunc(runs, func(a, b nodeResultRange) int {
+	slices.SortFunc(runs, func(a, b resultIndexRange) int {
 		return cmp.Or(strings.Compare(results[a.from].Node, results[b.from].Node), cmp.Compare(a.from, b.from))
 	})
 	source := make([]int, 0, len(results)) // source[i] is the current index of the result that belongs at i

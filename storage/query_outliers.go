@@ -94,7 +94,7 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	var held encodedNodeSketches
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.runQuery(ctx, &queryExecution{query: byNode, sketchesToRank: &held})
+	a, err := db.runQuery(ctx, &queryExecution{query: byNode, outlierNodeSketches: &held})
 	if err != nil {
 		return window.Outliers{}, err
 	}

@@ -11,62 +11,67 @@ import (
 )
 
 const (
-	// maxWindowSlices limits the number of time slices into which one sliding window is split; see
-	// windowPass. Each slice holds a sketch, typically of 5 KiB. Windows with more slices are read
-	// in several passes.
-	maxWindowSlices = 1 << 11
+	// maxSubwindows limits how many subwindows one sliding window is split into; see
+	// slidingWindowScan. Each subwindow holds a sketch, typically of 5 KiB. Windows that need more
+	// are read in several scans.
+	maxSubwindows = 1 << 11
 
-	// For sliding windows by node, maxSliceSketches limits the per-slice sketches of all nodes that
-	// are evaluated together, and maxNodesPerWindowScan limits the number of these nodes. Larger
-	// values need fewer passes over the fleet rows.
-	maxSliceSketches      = 1 << 13
+	// These two limits apply to sliding windows by node. maxNodesPerWindowScan limits the nodes
+	// that one scan evaluates, and maxSubwindowSketches limits the sketches that it holds for them.
+	// Larger values need fewer scans of the fleet rows.
+	maxSubwindowSketches  = 1 << 13
 	maxNodesPerWindowScan = 1 << 6
 )
 
-// maxExaminedWindows limits the windows that a query examines. It exceeds window.MaxPoints, because
-// windows that widen to the same buckets give one point.
+// maxExaminedWindows limits the sliding windows of a query before duplicates are removed. It
+// exceeds window.MaxPoints, because windows that align to the same buckets give only one result.
 const maxExaminedWindows = 10 * window.MaxPoints
 
-// resultCollector holds the callbacks that assign scanned rows to results and time slices.
+// resultCollector holds the callbacks that a scan calls when it reaches the end of a result, window
+// or subwindow.
 type resultCollector struct {
 	// onResultEnd completes a result from the rows since the last call. nodes is its number of
 	// nodes, and its span is queryExecution.resultSpan.
 	onResultEnd func(nodes int) error
 
-	// onSliceEnd completes the next time slice of overlapping windows from the rows since the last
-	// call. onWindowEnd completes a result from the given number of latest slices. If both are nil,
-	// each window is read separately and ends with onResultEnd.
-	onSliceEnd  func() error
-	onWindowEnd func(slices, nodes int) error
+	// These two callbacks serve overlapping windows, which are split into subwindows at every
+	// window bound. onSubwindowEnd is called after the last row of each subwindow. onWindowEnd
+	// completes a result from the given number of latest subwindows. If both are nil, each window
+	// is read separately and ends with onResultEnd.
+	onSubwindowEnd func() error
+	onWindowEnd    func(subwindows, nodes int) error
 }
 
-// windowPass holds consecutive windows that are read in one scan. Their starts and ends are both
-// non-decreasing.
+// slidingWindowScan holds consecutive windows that are read in one scan. Their starts and ends are
+// both non-decreasing.
 //
-// The bounds of all windows split time into slices, so that each window is a sequence of whole
-// slices. Each stored row belongs to one slice and is merged once.
+// The bounds of all windows split time into subwindows, so that each window is a sequence of whole
+// subwindows. Each stored row belongs to one subwindow and is merged once.
 //
-//	windows  [-----------)
-//	            [-----------)
+//	windows     [-----------)
 //	               [-----------)
-//	slices   [--|--|-----|--|--)
-type windowPass struct {
-	windows         []window.Span
-	timeSlices      []window.Span // the spans between consecutive window bounds, without the gaps between windows
-	slicesPerWindow []int         // number of slices in each window
-	sliceCovers     []window.Run  // the stored buckets that make up the time slices
+//	                  [-----------)
+//	subwindows  [--|--|-----|--|--)
+type slidingWindowScan struct {
+	windows             []window.Span
+	subwindows          []window.Span // the spans between consecutive window bounds, without the gaps between windows
+	subwindowsPerWindow []int         // number of subwindows that make up each window
+	subwindowCovers     []window.Run  // the stored buckets that make up the subwindows
 }
 
-// hasOverlappingWindows reports whether a time slice belongs to several windows.
-func (p *windowPass) hasOverlappingWindows() bool { return slices.Max(p.slicesPerWindow) > 1 }
+// hasOverlappingWindows reports whether a subwindow belongs to several windows.
+func (p *slidingWindowScan) hasOverlappingWindows() bool {
+	return slices.Max(p.subwindowsPerWindow) > 1
+}
 
-// eachWindow scans the window of each step. Each window is widened to retained buckets, exactly as
-// in a query of that window alone. Neighbours that widen to the same span give one result.
+// eachWindow scans the sliding window of each step. Each window is widened to whole retained
+// buckets, exactly as in a query of that window alone. Consecutive windows that widen to the same
+// span give one result.
 func (s *queryExecution) eachWindow(row func(bucketRows) error, t resultCollector) error {
-	for i := range s.windowPasses {
-		p := &s.windowPasses[i]
+	for i := range s.slidingWindowScans {
+		p := &s.slidingWindowScans[i]
 		if t.onWindowEnd != nil || !p.hasOverlappingWindows() {
-			if err := s.readWindowPass(p, row, t); err != nil {
+			if err := s.runSlidingWindowScan(p, row, t); err != nil {
 				return err
 			}
 			continue
@@ -81,34 +86,35 @@ func (s *queryExecution) eachWindow(row func(bucketRows) error, t resultCollecto
 	return nil
 }
 
-// readWindowPass scans the rows of a pass's windows, one time slice after another.
-func (s *queryExecution) readWindowPass(p *windowPass, row func(bucketRows) error, t resultCollector) error {
-	s.cover = p.sliceCovers
+// runSlidingWindowScan reads the rows of all windows in p in one pass over time, and reports the
+// ends of windows and subwindows to t.
+func (s *queryExecution) runSlidingWindowScan(p *slidingWindowScan, row func(bucketRows) error, t resultCollector) error {
+	s.cover = p.subwindowCovers
 	scans, err := s.newBucketScans()
 	if err != nil {
 		return err
 	}
 	overlaps, next := p.hasOverlappingWindows(), 0
 	var recent slidingNodeCounter
-	for _, slice := range p.timeSlices {
+	for _, subwindow := range p.subwindows {
 		s.nodeSet.Reset()
-		if err := s.advanceScansUntil(slice.To, scans, row); err != nil {
+		if err := s.advanceScansUntil(subwindow.To, scans, row); err != nil {
 			return err
 		}
 		recent.add(&s.nodeSet)
 		if overlaps {
-			if err := t.onSliceEnd(); err != nil {
+			if err := t.onSubwindowEnd(); err != nil {
 				return err
 			}
 		}
-		for ; next < len(p.windows) && p.windows[next].To == slice.To; next++ {
+		for ; next < len(p.windows) && p.windows[next].To == subwindow.To; next++ {
 			s.resultSpan = p.windows[next]
-			nodes := recent.countInLastSlices(p.slicesPerWindow[next])
+			nodes := recent.countInLastSubwindows(p.subwindowsPerWindow[next])
 			if nodes > 0 {
 				s.pointCount++
 			}
 			if overlaps {
-				err = t.onWindowEnd(p.slicesPerWindow[next], nodes)
+				err = t.onWindowEnd(p.subwindowsPerWindow[next], nodes)
 			} else {
 				err = t.onResultEnd(nodes)
 			}
@@ -120,7 +126,7 @@ func (s *queryExecution) readWindowPass(p *windowPass, row func(bucketRows) erro
 	return nil
 }
 
-// planWindows sets s.windowPasses for a query with sliding or explicit windows.
+// planWindows sets s.slidingWindowScans for a query with sliding or explicit windows.
 func (s *queryExecution) planWindows() error {
 	windows, err := s.alignedStepWindows()
 	if err != nil {
@@ -131,40 +137,42 @@ func (s *queryExecution) planWindows() error {
 		for n < len(windows) && windows[n].From >= windows[n-1].From && windows[n].To >= windows[n-1].To {
 			n++
 		}
-		p := newWindowPass(windows[:n])
-		if most := s.db.queryBatching.maxSlicesPerWindow; slices.Max(p.slicesPerWindow) > most {
-			n = max(1, most/2) // each window has two bounds, so it adds at most two slices
-			p = newWindowPass(windows[:n])
+		p := newSlidingWindowScan(windows[:n])
+		if most := s.db.queryBatching.maxSubwindowsPerWindow; slices.Max(p.subwindowsPerWindow) > most {
+			// limit the number of windows instead: the two bounds of a window add at most two
+			// subwindows
+			n = max(1, most/2)
+			p = newSlidingWindowScan(windows[:n])
 		}
 		s.step = 0
-		for _, s.span = range p.timeSlices {
-			p.sliceCovers = s.appendCover(p.sliceCovers)
+		for _, s.span = range p.subwindows {
+			p.subwindowCovers = s.appendCover(p.subwindowCovers)
 		}
-		s.windowPasses, windows = append(s.windowPasses, p), windows[n:]
+		s.slidingWindowScans, windows = append(s.slidingWindowScans, p), windows[n:]
 	}
 	return nil
 }
 
-// newWindowPass splits windows into time slices.
-func newWindowPass(windows []window.Span) windowPass {
+// newSlidingWindowScan splits windows into subwindows.
+func newSlidingWindowScan(windows []window.Span) slidingWindowScan {
 	ends := make([]int64, 0, 2*len(windows))
 	for _, w := range windows {
 		ends = append(ends, w.From, w.To)
 	}
 	slices.Sort(ends)
 	ends = slices.Compact(ends)
-	p := windowPass{windows: windows, slicesPerWindow: make([]int, len(windows))}
+	p := slidingWindowScan{windows: windows, subwindowsPerWindow: make([]int, len(windows))}
 	for i, w := range windows {
 		first, _ := slices.BinarySearch(ends, w.From)
 		last, _ := slices.BinarySearch(ends, w.To)
-		p.slicesPerWindow[i] = last - first
+		p.subwindowsPerWindow[i] = last - first
 	}
 	for i := range len(ends) - 1 {
 		for windows[0].To <= ends[i] {
 			windows = windows[1:]
 		}
 		if windows[0].From <= ends[i] {
-			p.timeSlices = append(p.timeSlices, window.Span{From: ends[i], To: ends[i+1]})
+			p.subwindows = append(p.subwindows, window.Span{From: ends[i], To: ends[i+1]})
 		}
 	}
 	return p
@@ -172,15 +180,15 @@ func newWindowPass(windows []window.Span) windowPass {
 
 // alignedStepWindows returns the window of each step, widened to retained buckets.
 func (s *queryExecution) alignedStepWindows() ([]window.Span, error) {
-	if s.windowsQuery != nil {
-		return s.windowsQuery.outerWindows(), nil
+	if s.explicitWindows != nil {
+		return s.explicitWindows.bucketAlignedWindows(), nil
 	}
 	step := window.Width(s.query.Step / time.Second)
 	if s.alignedWindow.Outward(step).Seconds()/int64(step) > maxExaminedWindows {
 		return nil, limitExceededError("step", window.MaxPoints, "points")
 	}
 	var list []window.Span
-	resolution := s.newTierResolver()
+	resolution := s.newFinestTierFinder()
 	s.query.Steps(resolution.splitsBucket).Windows(s.alignedWindow, s.query.Range, func(w window.Span) bool {
 		w = resolution.alignOutward(w)
 		if !w.Empty() && (len(list) == 0 || w != list[len(list)-1]) {
@@ -197,117 +205,127 @@ func (s *queryExecution) alignedStepWindows() ([]window.Span, error) {
 // nextNodeBatchSize returns how many nodes of the current group to evaluate in the next scan.
 func (s *queryExecution) nextNodeBatchSize() int {
 	most := maxNodesPerScan
-	for i := range s.windowPasses {
-		most = min(most, maxNodesPerWindowScan, maxSliceSketches/slices.Max(s.windowPasses[i].slicesPerWindow))
+	for i := range s.slidingWindowScans {
+		most = min(most, maxNodesPerWindowScan, maxSubwindowSketches/slices.Max(s.slidingWindowScans[i].subwindowsPerWindow))
 	}
-	if s.windowsQuery != nil {
-		most = min(most, s.db.queryBatching.maxEstimatesPerPart/(len(s.windowsQuery.storedWindows)*s.query.Estimates()))
+	if s.explicitWindows != nil {
+		most = min(most, s.db.queryBatching.maxEstimatesPerResponsePart/(len(s.explicitWindows.storedWindows)*s.query.Estimates()))
 	}
 	if s.streamer != nil {
-		most = s.streamer.nextNodeBatchSize(most, s.currentGroup.resultsPerNode*s.query.Estimates())
+		most = s.streamer.nextNodeBatchSize(most, s.currentResultGroup.resultsPerNode*s.query.Estimates())
 	}
 	return max(1, most)
 }
 
-// slidingNodeCounter counts the distinct nodes of a sliding window without keeping a set per time
-// slice. It records each node under the last slice that contained it, in words of 64 nodes.
+// slidingNodeCounter counts the distinct nodes in a sliding window. It records each node only under
+// the latest subwindow that contained it, so it needs no set per subwindow.
 type slidingNodeCounter struct {
-	// pages of 64 words of 64 nodes; a node is in at most one entry of its word
-	lastSeenPages        []*[64][]lastSeenNodes
-	nodeCountByLastSlice []int // per time slice, the number of nodes last seen in it
-	oldestSlice          int   // number of the oldest time slice in the window
-	nodeCount            int   // sum of nodeCountByLastSlice from oldestSlice on
+	// nodesLastSeenPages has one list for every 64 consecutive nodes, and 64 lists per page. A node
+	// appears at most once in its list.
+	nodesLastSeenPages []*[64][]nodesLastSeenInSubwindow
+	// for each subwindow, the number of nodes that appear in it but in no later subwindow
+	nodeCountByLastSubwindow []int
+	oldestSubwindow          int // index of the first subwindow that is still inside the sliding window
+	nodeCount                int // number of distinct nodes in the subwindows from oldestSubwindow on
 }
 
-// lastSeenNodes holds the nodes of one 64-bit word that were last seen in one time slice.
-type lastSeenNodes struct {
-	timeSlice int
+// nodesLastSeenInSubwindow marks, among 64 consecutive nodes, the nodes whose latest values are in
+// one subwindow.
+type nodesLastSeenInSubwindow struct {
+	subwindow int
 	nodeMask  uint64
 }
 
-// add appends a time slice that contains the given nodes.
+// add extends the sliding window by a subwindow in which the given nodes have values.
 func (r *slidingNodeCounter) add(set *rows.NodeSet) {
-	slice := len(r.nodeCountByLastSlice)
-	r.nodeCountByLastSlice = append(r.nodeCountByLastSlice, set.Count)
+	subwindow := len(r.nodeCountByLastSubwindow)
+	r.nodeCountByLastSubwindow = append(r.nodeCountByLastSubwindow, set.Count)
 	r.nodeCount += set.Count
 	for i, word := range set.Words() {
-		entries := r.lastSeenOfWord(i)
+		entries := r.lastSeenListOfNodeGroup(i)
 		remaining := (*entries)[:0]
 		for _, e := range *entries {
-			if e.timeSlice < r.oldestSlice {
+			if e.subwindow < r.oldestSubwindow {
 				continue
 			}
 			again := bits.OnesCount64(e.nodeMask & word)
-			r.nodeCountByLastSlice[e.timeSlice] -= again
+			r.nodeCountByLastSubwindow[e.subwindow] -= again
 			r.nodeCount -= again
 			if e.nodeMask &^= word; e.nodeMask != 0 {
 				remaining = append(remaining, e)
 			}
 		}
-		*entries = append(remaining, lastSeenNodes{slice, word})
+		*entries = append(remaining, nodesLastSeenInSubwindow{subwindow, word})
 	}
 }
 
-// lastSeenOfWord returns the lastSeenNodes list for the 64 nodes of a word, allocating its page if
-// needed.
-func (r *slidingNodeCounter) lastSeenOfWord(word uint32) *[]lastSeenNodes {
-	if more := int(word/64) + 1 - len(r.lastSeenPages); more > 0 {
-		r.lastSeenPages = append(r.lastSeenPages, make([]*[64][]lastSeenNodes, more)...)
+// lastSeenListOfNodeGroup returns the list for the nodes 64*word to 64*word+63. It allocates the
+// list's page if needed.
+func (r *slidingNodeCounter) lastSeenListOfNodeGroup(word uint32) *[]nodesLastSeenInSubwindow {
+	if more := int(word/64) + 1 - len(r.nodesLastSeenPages); more > 0 {
+		r.nodesLastSeenPages = append(r.nodesLastSeenPages, make([]*[64][]nodesLastSeenInSubwindow, more)...)
 	}
-	if r.lastSeenPages[word/64] == nil {
-		r.lastSeenPages[word/64] = new([64][]lastSeenNodes)
+	if r.nodesLastSeenPages[word/64] == nil {
+		r.nodesLastSeenPages[word/64] = new([64][]nodesLastSeenInSubwindow)
 	}
-	return &r.lastSeenPages[word/64][word%64]
+	return &r.nodesLastSeenPages[word/64][word%64]
 }
 
-// countInLastSlices returns the number of distinct nodes in the last n time slices, and discards
-// the earlier slices.
-func (r *slidingNodeCounter) countInLastSlices(n int) int {
-	for ; r.oldestSlice < len(r.nodeCountByLastSlice)-n; r.oldestSlice++ {
-		r.nodeCount -= r.nodeCountByLastSlice[r.oldestSlice]
+// countInLastSubwindows returns the number of distinct nodes in the last n subwindows, and discards
+// the earlier subwindows.
+func (r *slidingNodeCounter) countInLastSubwindows(n int) int {
+	for ; r.oldestSubwindow < len(r.nodeCountByLastSubwindow)-n; r.oldestSubwindow++ {
+		r.nodeCount -= r.nodeCountByLastSubwindow[r.oldestSubwindow]
 	}
 	return r.nodeCount
 }
 
-// maxBufferedBoundaries limits the number of buffered ends of time slices and windows, multiplied
-// by the number of pending results. Each may take as much memory as a result.
+// maxBufferedBoundaries limits memory for overlapping windows. It bounds the number of buffered
+// window boundaries times the number of pending results. Each such pair may take as much memory as
+// a result.
 const maxBufferedBoundaries = 1 << 13
 
-// sliceOrWindowEnd marks the end of a time slice or of a window in the sequence of scanned rows.
-type sliceOrWindowEnd struct {
-	windowSliceCount int // number of time slices in the window; 0 marks the end of a slice
-	windowSpan       window.Span
-	nodeCount        int
+// windowBoundary records that the scan has passed the end of a sliding window, or the end of one of
+// its subwindows.
+type windowBoundary struct {
+	subwindowCount int // number of subwindows in the window that ends here; 0 if only a subwindow ends
+	windowSpan     window.Span
+	nodeCount      int
 }
 
-// slidingWindow holds the sketches of the time slices in a window that moves forward.
+// slidingWindow holds one sketch per subwindow of a window that moves forward in time.
 //
 // A sketch cannot be subtracted from a merge, so this is a queue made of two stacks. The first
-// frontStackLen entries are the front stack: each holds the merge of its slice and all later slices
-// of that stack. The other entries are the back stack: each holds one slice, and their merge is
-// kept separately. The window is the merge of the first entry and the back stack. When a slice has
-// to leave the back stack, all entries move to the front stack. Each slice is thus merged three
-// times, however many windows contain it.
+// frontStackLen entries are the front stack: each holds the merge of its subwindow and all later
+// subwindows of that stack. The other entries are the back stack: each holds one subwindow, and
+// their merge is kept separately. The whole window is the merge of the first entry and the back
+// stack.
+//
+// When a subwindow has to leave the back stack, all entries move to the front stack. Each subwindow
+// is thus merged three times, however many windows contain it.
 type slidingWindow struct {
-	queue          []sliceSketch // non-empty time slices, oldest first
-	frontStackLen  int
-	backStackMerge sketch.Sketch // saves the back stack's merge between calls of resultMerger.slideWindow
-	slicesAdded    int           // number of time slices so far, including empty ones
-	freeSketches   []*sketch.Sketch
+	queue         []subwindowSketch // non-empty subwindows, oldest first
+	frontStackLen int
+	// merge of the queue entries from frontStackLen on, kept between calls of
+	// resultMerger.slideWindow
+	backStackMerge  sketch.Sketch
+	subwindowsAdded int // number of subwindows pushed so far, including empty ones
+	freeSketches    []*sketch.Sketch
 }
 
-type sliceSketch struct {
-	sliceNumber int
-	sketch      *sketch.Sketch
+type subwindowSketch struct {
+	subwindowNumber int
+	sketch          *sketch.Sketch
 }
 
-// push appends the time slice whose merge is in acc, adds it to back, and empties acc.
+// push appends a subwindow to the queue. acc holds the subwindow's values, and is emptied. The
+// values are also merged into back, the accumulator of the newer subwindows.
 func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
-	w.slicesAdded++
+	w.subwindowsAdded++
 	if acc.Count() == 0 {
 		return
 	}
-	s := sliceSketch{sliceNumber: w.slicesAdded - 1}
+	s := subwindowSketch{subwindowNumber: w.subwindowsAdded - 1}
 	if n := len(w.freeSketches); n > 0 {
 		s.sketch, w.freeSketches = w.freeSketches[n-1], w.freeSketches[:n-1]
 	} else {
@@ -319,10 +337,10 @@ func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
 	acc.Reset(precision)
 }
 
-// mergeLastSlices drops all but the last n time slices, and merges the remaining ones into acc,
+// mergeLastSubwindows drops all but the last n subwindows, and merges the remaining ones into acc,
 // which must be empty.
-func (w *slidingWindow) mergeLastSlices(n int, acc, back *sketch.Accumulator, precision int) {
-	for ; len(w.queue) > 0 && w.queue[0].sliceNumber < w.slicesAdded-n; w.queue = w.queue[1:] {
+func (w *slidingWindow) mergeLastSubwindows(n int, acc, back *sketch.Accumulator, precision int) {
+	for ; len(w.queue) > 0 && w.queue[0].subwindowNumber < w.subwindowsAdded-n; w.queue = w.queue[1:] {
 		w.freeSketches = append(w.freeSketches, w.queue[0].sketch)
 		w.frontStackLen--
 	}
@@ -346,22 +364,24 @@ func (w *slidingWindow) mergeLastSlices(n int, acc, back *sketch.Accumulator, pr
 // newResultCollector returns callbacks that complete the pending results: a single result for all
 // nodes, or one per node. Completed results are queued in m.readyResults.
 func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollector {
-	step := func(e sliceOrWindowEnd) error {
-		if m.sliceAndWindowEnds = append(m.sliceAndWindowEnds, e); len(m.sliceAndWindowEnds)*len(pending) < maxBufferedBoundaries {
+	step := func(e windowBoundary) error {
+		if m.passedWindowBoundaries = append(m.passedWindowBoundaries, e); len(m.passedWindowBoundaries)*len(pending) < maxBufferedBoundaries {
 			return nil
 		}
 		return m.drainBuffer(pending)
 	}
 	return resultCollector{
 		onResultEnd: func(nodes int) error {
-			if len(m.sliceAndWindowEnds) > 0 { // an earlier pass is still buffered, and its results come first
+			// overlapping windows from an earlier scan are still buffered, and their results come
+			// first
+			if len(m.passedWindowBoundaries) > 0 {
 				if err := m.drainBuffer(pending); err != nil {
 					return err
 				}
 			}
 			for i := range pending {
 				if p := &pending[i]; !p.empty() {
-					// a scan by node fills no node set, so nodes may be 0
+					// A scan by node does not count nodes, so it passes 0 for a result of one node.
 					p.span, p.nodeCount = m.resultSpan, max(1, nodes)
 					m.readyResults = append(m.readyResults, *p)
 					*p = newPendingResult(p.nodeID)
@@ -369,26 +389,26 @@ func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollect
 			}
 			return nil
 		},
-		onSliceEnd: func() error {
+		onSubwindowEnd: func() error {
 			for i := range pending {
 				p := &pending[i]
-				p.rowsByTimeSlice, p.rowList = append(p.rowsByTimeSlice, p.rowList), emptyRowList
+				p.rowsBySubwindow, p.rowList = append(p.rowsBySubwindow, p.rowList), emptyRowList
 			}
-			return step(sliceOrWindowEnd{})
+			return step(windowBoundary{})
 		},
-		onWindowEnd: func(slices, nodes int) error {
-			return step(sliceOrWindowEnd{windowSliceCount: slices, windowSpan: m.resultSpan, nodeCount: max(1, nodes)})
+		onWindowEnd: func(subwindows, nodes int) error {
+			return step(windowBoundary{subwindowCount: subwindows, windowSpan: m.resultSpan, nodeCount: max(1, nodes)})
 		},
 	}
 }
 
-// mergeWindows computes the results of the overlapping windows whose rows have all been read. The
-// pending results are divided among the cores; if there is only one, the rows of each slice are
-// divided instead.
+// mergeWindows computes the results of the overlapping windows whose rows have all been read. Each
+// core takes some of the pending results. If only one result is pending, the cores share its rows
+// instead.
 func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	complete := 0
-	for _, e := range m.sliceAndWindowEnds {
-		if e.windowSliceCount > 0 {
+	for _, e := range m.passedWindowBoundaries {
+		if e.subwindowCount > 0 {
 			complete++
 		}
 	}
@@ -400,14 +420,14 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	clear(m.results[first:])
 	merge := m.mergePending
 	if len(pending) == 1 {
-		// mergeInParallel leaves the merge in the first worker, which is the only one that runs
-		// here.
+		// With one pending result, parallelFor uses only the first worker. mergeInParallel leaves
+		// its result in that worker's accumulator.
 		merge = func(_ *mergeWorker, p *pendingResult) error { return m.mergeInParallel(p) }
 	}
 	err := m.parallelFor(len(pending), len(m.rows), func(t *mergeWorker, i int) error {
 		return m.slideWindow(t, merge, &pending[i], m.results[first+i*complete:][:complete])
 	})
-	m.sliceAndWindowEnds, m.rows = m.sliceAndWindowEnds[:0], m.rows[:0]
+	m.passedWindowBoundaries, m.rows = m.passedWindowBoundaries[:0], m.rows[:0]
 	m.dropEmptyResults(first)
 	if len(m.results)*m.query.Estimates() > maxEstimates {
 		return limitExceededError("nodes", maxEstimates, "estimates")
@@ -415,33 +435,32 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	return err
 }
 
-// slideWindow moves the window of a pending result over the buffered boundaries in
-// m.sliceAndWindowEnds, and stores one result per window. It merges the rows of the unfinished time
-// slice into the partial sketch.
+// slideWindow moves a pending result's window over m.passedWindowBoundaries, and stores one result
+// for each window that ends. Rows after the last boundary are merged into p.sketchOfEarlierRows.
 func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
 	precision := m.cluster.Precision
-	if t.backStackAccumulator == nil {
-		t.backStackAccumulator = m.db.getAccumulator(precision)
+	if t.newerSubwindowsAccumulator == nil {
+		t.newerSubwindowsAccumulator = m.db.getAccumulator(precision)
 	}
 	if p.slidingWindow == nil {
 		p.slidingWindow = new(slidingWindow)
 	}
-	w, parts := p.slidingWindow, p.rowsByTimeSlice
-	t.backStackAccumulator.Reset(precision)
+	w, parts := p.slidingWindow, p.rowsBySubwindow
+	t.newerSubwindowsAccumulator.Reset(precision)
 	if w.frontStackLen < len(w.queue) {
-		t.backStackAccumulator.Merge(&w.backStackMerge)
+		t.newerSubwindowsAccumulator.Merge(&w.backStackMerge)
 	}
-	for _, e := range m.sliceAndWindowEnds {
-		if e.windowSliceCount == 0 {
-			part := pendingResult{rowList: parts[0], partialMerge: p.partialMerge}
-			parts, p.partialMerge = parts[1:], nil
+	for _, e := range m.passedWindowBoundaries {
+		if e.subwindowCount == 0 {
+			part := pendingResult{rowList: parts[0], sketchOfEarlierRows: p.sketchOfEarlierRows}
+			parts, p.sketchOfEarlierRows = parts[1:], nil
 			if err := merge(t, &part); err != nil {
 				return err
 			}
-			w.push(t.acc, t.backStackAccumulator, precision)
+			w.push(t.acc, t.newerSubwindowsAccumulator, precision)
 			continue
 		}
-		if w.mergeLastSlices(e.windowSliceCount, t.acc, t.backStackAccumulator, precision); t.acc.Count() > 0 {
+		if w.mergeLastSubwindows(e.subwindowCount, t.acc, t.newerSubwindowsAccumulator, precision); t.acc.Count() > 0 {
 			if err := m.fillResult(&results[0], t.acc, &pendingResult{nodeID: p.nodeID, span: e.windowSpan, nodeCount: e.nodeCount}); err != nil {
 				return err
 			}
@@ -449,14 +468,14 @@ func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pen
 		}
 		results = results[1:]
 	}
-	t.backStackAccumulator.CopyTo(&w.backStackMerge)
-	if p.rowsByTimeSlice = p.rowsByTimeSlice[:0]; p.rowCount == 0 {
+	t.newerSubwindowsAccumulator.CopyTo(&w.backStackMerge)
+	if p.rowsBySubwindow = p.rowsBySubwindow[:0]; p.rowCount == 0 {
 		return nil
 	}
 	if err := merge(t, p); err != nil {
 		return err
 	}
-	p.partialMerge = t.acc.Sketch()
+	p.sketchOfEarlierRows = t.acc.Sketch()
 	t.acc.Reset(precision)
 	return nil
 }

@@ -25,7 +25,7 @@ func TestSlidingNodeCounter_AgreesWithSets(t *testing.T) {
 			for _, nodes := range all[first : i+1] {
 				addAll(&want, nodes)
 			}
-			if got := recent.countInLastSlices(i + 1 - first); got != want.Count {
+			if got := recent.countInLastSubwindows(i + 1 - first); got != want.Count {
 				t.Fatalf("slices %d to %d have %d nodes, want %d", first, i, got, want.Count)
 			}
 		}

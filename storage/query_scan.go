@@ -19,16 +19,17 @@ type bucketRows struct {
 // bucketScan iterates over the buckets of one metric in a cover, oldest first. It finds the stored
 // buckets through their fleet rows. Data that is only in the head is returned in base buckets.
 type bucketScan struct {
-	query                *queryExecution
-	target               *queryTarget
-	remainingRuns        []window.Run // the unread runs of equal-width buckets, starting with the current run
+	query    *queryExecution
+	snapshot *metricSnapshot
+	// sequences of equal-width buckets that are still to be read; the first is being read
+	remainingBucketRuns  []window.Run
 	remainingHeadBuckets []bucketView
 
 	cursors          []rows.FleetCursor // one cursor per tier, created on first use
-	tier             int                // tier of the current run
-	runStarted       bool               // true once startRun has been called for the current run
+	tier             int                // tier of the buckets being read
+	bucketRunStarted bool               // true once the scan is positioned in remainingBucketRuns[0]
 	firstAndLastRow  rows.Ends          // first and last fleet row in the current tier
-	unreadStoredSpan window.Span        // part of the current run that may still have stored rows
+	unreadStoredSpan window.Span        // time within remainingBucketRuns[0] that may still have unread rows in the file
 	nextRow          bucketRows         // the next stored row, if hasNextRow is set
 	hasNextRow       bool
 
@@ -36,15 +37,16 @@ type bucketScan struct {
 	hasBucket  bool // false once the scan is exhausted
 }
 
-// newBucketScan returns a scan of a target over s.cover, positioned at its first bucket.
-func (s *queryExecution) newBucketScan(t *queryTarget) (bucketScan, error) {
-	c := bucketScan{query: s, target: t, remainingRuns: s.cover, remainingHeadBuckets: t.headBuckets}
+// newBucketScan returns a scan of a metric or total over the buckets in s.cover, positioned at the
+// first bucket.
+func (s *queryExecution) newBucketScan(t *metricSnapshot) (bucketScan, error) {
+	c := bucketScan{query: s, snapshot: t, remainingBucketRuns: s.cover, remainingHeadBuckets: t.headBuckets}
 	return c, c.next()
 }
 
-// eachTargetBucket calls fn for every bucket of the current target.
-func (s *queryExecution) eachTargetBucket(fn func(bucketRows) error) error {
-	c, err := s.newBucketScan(s.queryTarget)
+// eachBucketOfCurrentMetric calls fn for every bucket of the metric or total being read.
+func (s *queryExecution) eachBucketOfCurrentMetric(fn func(bucketRows) error) error {
+	c, err := s.newBucketScan(s.metricSnapshot)
 	for ; err == nil && c.hasBucket; err = c.next() {
 		if err := fn(c.bucketRows); err != nil {
 			return err
@@ -55,11 +57,11 @@ func (s *queryExecution) eachTargetBucket(fn func(bucketRows) error) error {
 
 // next advances to the next bucket.
 func (c *bucketScan) next() error {
-	for c.hasBucket = false; len(c.remainingRuns) > 0; c.remainingRuns, c.runStarted = c.remainingRuns[1:], false {
-		if err := c.startRun(); err != nil {
+	for c.hasBucket = false; len(c.remainingBucketRuns) > 0; c.remainingBucketRuns, c.bucketRunStarted = c.remainingBucketRuns[1:], false {
+		if err := c.startBucketRun(); err != nil {
 			return err
 		}
-		until := c.remainingRuns[0].Span.To
+		until := c.remainingBucketRuns[0].Span.To
 		if c.hasNextRow {
 			until = c.nextRow.Start
 		}
@@ -80,17 +82,18 @@ func (c *bucketScan) next() error {
 	return nil
 }
 
-// startRun positions the scan at the start of the current run, unless it has been started.
-func (c *bucketScan) startRun() error {
-	if c.runStarted {
+// startBucketRun positions the scan at the next sequence of equal-width buckets, unless it is there
+// already.
+func (c *bucketScan) startBucketRun() error {
+	if c.bucketRunStarted {
 		return nil
 	}
-	c.runStarted, c.hasNextRow = true, false
-	run := c.remainingRuns[0]
+	c.bucketRunStarted, c.hasNextRow = true, false
+	run := c.remainingBucketRuns[0]
 	n, _ := slices.BinarySearchFunc(c.remainingHeadBuckets, run.Span.From, func(b bucketView, t int64) int { return cmp.Compare(b.start, t) })
 	c.remainingHeadBuckets = c.remainingHeadBuckets[n:]
 	c.tier = slices.IndexFunc(c.query.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
-	c.firstAndLastRow = c.target.row.EndsOf(c.tier)
+	c.firstAndLastRow = c.snapshot.row.EndsOf(c.tier)
 	if c.unreadStoredSpan = c.firstAndLastRow.Clip(run.Span); c.unreadStoredSpan.Empty() {
 		return nil
 	}
@@ -98,20 +101,20 @@ func (c *bucketScan) startRun() error {
 		c.cursors = make([]rows.FleetCursor, len(c.query.cluster.Tiers))
 	}
 	if !c.cursors[c.tier].Valid() {
-		c.cursors[c.tier] = c.query.view.rowReader.Fleet(run.Width).Cursor(c.target.metric.number)
+		c.cursors[c.tier] = c.query.view.rowReader.Fleet(run.Width).Cursor(c.snapshot.metric.number)
 	}
 	return c.readNextRow()
 }
 
-// readNextRow reads the next stored row of the current run into nextRow.
+// readNextRow reads the next fleet row of the current tier from the file into c.nextRow.
 func (c *bucketScan) readNextRow() error {
-	width := c.remainingRuns[0].Width
+	width := c.remainingBucketRuns[0].Width
 	row, err := c.cursors[c.tier].Next(c.unreadStoredSpan)
 	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}
 	if c.hasNextRow = err == nil && row.Sketch != nil; err != nil {
-		return c.query.rowError(c.target.metric, rows.FleetTable(width), window.AllNodes, width.Bucket(row.Start), err)
+		return c.query.rowError(c.snapshot.metric, rows.FleetTable(width), window.AllNodes, width.Bucket(row.Start), err)
 	}
 	if c.hasNextRow {
 		c.nextRow = bucketRows{Bucket: window.Bucket{Start: row.Start, Width: width}, tier: c.tier, fleetRow: row.FleetRow}
@@ -135,9 +138,9 @@ func countBucketsWithSameStart(headBuckets []bucketView) int {
 	return countBucketsBefore(headBuckets, headBuckets[0].start+1)
 }
 
-// scanResults scans the group's metrics, one result at a time. It calls row for each bucket of the
-// result, metric by metric, and then completes the result through t. It holds only one bucket per
-// metric in memory.
+// scanResults scans the metrics of the current result group, one result at a time. It calls row for
+// each bucket of a result, metric by metric, and then calls t to complete that result. It holds
+// only one bucket per metric in memory.
 func (s *queryExecution) scanResults(row func(bucketRows) error, t resultCollector) error {
 	s.pointCount = 0
 	if s.query.Rolls() {
@@ -147,12 +150,12 @@ func (s *queryExecution) scanResults(row func(bucketRows) error, t resultCollect
 	return s.eachStep(row, t.onResultEnd)
 }
 
-// scanResultsOfNodes scans those metrics of the group that may have values of the given nodes, one
-// result at a time; see scanResults.
+// scanResultsOfNodes calls scanResults, but skips the metrics that have no values from the given
+// nodes.
 func (s *queryExecution) scanResultsOfNodes(nodes []uint32, row func(bucketRows) error, t resultCollector) error {
-	all := s.currentGroup.targets
-	defer func() { s.currentGroup.targets = all }()
-	s.currentGroup.targets = s.targetsWithSelectedNodes(all, nodes)
+	all := s.currentResultGroup.metrics
+	defer func() { s.currentResultGroup.metrics = all }()
+	s.currentResultGroup.metrics = s.metricsWithSelectedNodes(all, nodes)
 	return s.scanResults(row, t)
 }
 
@@ -168,7 +171,7 @@ func (s *queryExecution) eachStep(row func(bucketRows) error, done func(nodes in
 		if !ok {
 			return nil
 		}
-		s.resultSpan = s.resultSpanAt(t)
+		s.resultSpan = s.stepSpanContaining(t)
 		if err := s.countPointAgainstLimit(); err != nil {
 			return err
 		}
@@ -182,10 +185,11 @@ func (s *queryExecution) eachStep(row func(bucketRows) error, done func(nodes in
 	}
 }
 
-// newBucketScans returns a scan over s.cover for each metric of the group that has rows there.
+// newBucketScans returns a scan over the buckets in s.cover for each metric of the current result
+// group. It omits metrics without rows there.
 func (s *queryExecution) newBucketScans() ([]bucketScan, error) {
-	scans := make([]bucketScan, 0, len(s.currentGroup.targets))
-	for _, t := range s.currentGroup.targets {
+	scans := make([]bucketScan, 0, len(s.currentResultGroup.metrics))
+	for _, t := range s.currentResultGroup.metrics {
 		c, err := s.newBucketScan(t)
 		if err == nil {
 			err = s.countRowAgainstLimit()
@@ -204,7 +208,7 @@ func (s *queryExecution) newBucketScans() ([]bucketScan, error) {
 func (s *queryExecution) advanceScansUntil(to int64, scans []bucketScan, row func(bucketRows) error) error {
 	for i := range scans {
 		c := &scans[i]
-		s.queryTarget = c.target
+		s.metricSnapshot = c.snapshot
 		for c.hasBucket && c.Start < to {
 			if err := row(c.bucketRows); err != nil {
 				return err
@@ -234,8 +238,8 @@ func earliestBucketStart(scans []bucketScan) (int64, bool) {
 func (s *queryExecution) firstWindowStart() int64 {
 	from := s.alignedWindow.From
 	if s.query.Rolls() {
-		s.query.Steps(s.newTierResolver().splitsBucket).Windows(s.alignedWindow, s.query.Range, func(w window.Span) bool {
-			first := s.newTierResolver().alignOutward(w)
+		s.query.Steps(s.newFinestTierFinder().splitsBucket).Windows(s.alignedWindow, s.query.Range, func(w window.Span) bool {
+			first := s.newFinestTierFinder().alignOutward(w)
 			if !first.Empty() {
 				from = first.From
 			}

@@ -14,9 +14,9 @@ const (
 	// than memory.
 	maxStreamedEstimates = 1 << 23
 
-	// A streamed query pins the pages and deltas of its snapshot. It waits for its consumer for
-	// initialWaitBudget in total, plus waitPerEstimate for each estimate delivered. That
-	// corresponds to about 2 MB/s on the wire.
+	// A streamed query keeps its snapshot open, so it limits how long it waits for the consumer.
+	// The limit is initialWaitBudget in total, plus waitPerEstimate for each estimate delivered.
+	// The consumer must thus read about 2 MB/s.
 	initialWaitBudget = 30 * time.Second
 	waitPerEstimate   = 50 * time.Microsecond
 )
@@ -29,19 +29,20 @@ const (
 // is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
 // A slow onPart blocks neither Close nor writers.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
-	if !q.ByNode { // such a query has few results, so the limits of Query suffice
+	if !q.ByNode { // a query that is not by node has few results, and needs no streaming
 		return db.queryUnstreamed(ctx, q, onPart)
 	}
-	return streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[window.Answer]) error {
-		_, err := db.runQuery(ctx, &queryExecution{query: q, streamer: &responseStreamer{partSender: to}})
+	return streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *responsePartSender[window.Answer]) error {
+		_, err := db.runQuery(ctx, &queryExecution{query: q, streamer: &responseStreamer{responsePartSender: to}})
 		return err
 	})
 }
 
-// streamParts runs produce on a new goroutine, and calls onPart for each part that it sends.
-func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partSender[T]) error) error {
+// streamResponseParts runs produce on a new goroutine, and calls onPart for each piece of the
+// response that produce sends.
+func streamResponseParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *responsePartSender[T]) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &partSender[T]{ctx: ctx, db: db, parts: make(chan T), waitBudget: initialWaitBudget}
+	r := &responsePartSender[T]{ctx: ctx, db: db, parts: make(chan T), waitBudget: initialWaitBudget}
 	var produceErr error
 	var producing sync.WaitGroup
 	producing.Go(func() {
@@ -71,9 +72,9 @@ func (db *DB) queryUnstreamed(ctx context.Context, q window.Query, onPart func(w
 	return onPart(a)
 }
 
-// partSender passes parts to the consumer's goroutine, so that the goroutine that reads the file
-// never runs the consumer's code.
-type partSender[T any] struct {
+// responsePartSender passes the pieces of a streamed response to the consumer's goroutine. The
+// goroutine that reads the file thus never runs the consumer's code.
+type responsePartSender[T any] struct {
 	ctx        context.Context // context of the query
 	db         *DB
 	parts      chan T
@@ -82,7 +83,7 @@ type partSender[T any] struct {
 
 // send blocks until the consumer has received part, and then adds extraWait to the wait budget. It
 // returns ErrSlowReader if the budget runs out.
-func (r *partSender[T]) send(part T, extraWait time.Duration) error {
+func (r *responsePartSender[T]) send(part T, extraWait time.Duration) error {
 	began := time.Now()
 	late := time.NewTimer(r.waitBudget)
 	defer late.Stop()
@@ -101,14 +102,14 @@ func (r *partSender[T]) send(part T, extraWait time.Duration) error {
 
 // responseStreamer sends the parts of a streamed response.
 type responseStreamer struct {
-	*partSender[window.Answer]
+	*responsePartSender[window.Answer]
 
-	expectedRowCount int // number of rows that the whole query will merge
-	lastBatchSize    int // size of the last batch of nodes
+	expectedRowCount  int // number of rows that the whole query will merge
+	lastNodeBatchSize int // size of the last batch of nodes
 }
 
-// sendMetadataPart sends the first part of a streamed response, which has no results.
-func (s *queryExecution) sendMetadataPart(groups []resultGroup) error {
+// sendResponseMetadata sends the first part of a streamed response, which has no results.
+func (s *queryExecution) sendResponseMetadata(groups []resultGroup) error {
 	if s.streamer == nil {
 		return nil
 	}
@@ -124,7 +125,7 @@ func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 	results := 0
 	for i := range groups {
 		g := &groups[i]
-		s.currentGroup = g
+		s.currentResultGroup = g
 		rows := s.newNodeRowReader(g.selectedNodes, func(at int, _ bufferedRow) error { s.nodeSet.Add(uint32(at)); return nil })
 		rows.skipSketches = true
 		count := func(nodes int) error {
@@ -134,7 +135,7 @@ func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 			return nil
 		}
 		err := s.scanResults(rows.readBucket, resultCollector{
-			onResultEnd: count, onSliceEnd: func() error { return nil }, onWindowEnd: func(_, nodes int) error { return count(nodes) },
+			onResultEnd: count, onSubwindowEnd: func() error { return nil }, onWindowEnd: func(_, nodes int) error { return count(nodes) },
 		})
 		if err != nil {
 			return err
@@ -150,13 +151,13 @@ func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
 
 // nextNodeBatchSize returns how many nodes to evaluate next, up to limit.
 func (s *responseStreamer) nextNodeBatchSize(limit, estimatesPerNode int) int {
-	s.lastBatchSize = min(max(s.db.queryBatching.nodesInFirstPart, 2*s.lastBatchSize), s.db.queryBatching.maxEstimatesPerPart/max(1, estimatesPerNode), limit)
-	return s.lastBatchSize
+	s.lastNodeBatchSize = min(max(s.db.queryBatching.nodesInFirstResponsePart, 2*s.lastNodeBatchSize), s.db.queryBatching.maxEstimatesPerResponsePart/max(1, estimatesPerNode), limit)
+	return s.lastNodeBatchSize
 }
 
 // sendResults passes the results so far to the consumer, if the query is streamed.
 func (s *queryExecution) sendResults() error {
-	if s.windowsQuery != nil {
+	if s.explicitWindows != nil {
 		return s.sendWindowResults()
 	}
 	if s.streamer == nil || len(s.results) == 0 {

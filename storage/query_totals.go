@@ -10,14 +10,15 @@ import (
 // totalsPlan lists totals that together contain exactly the metrics that a query selects. They all
 // belong to one totalGrouping.
 type totalsPlan struct {
-	grouping     *totalGrouping
-	totals       []*total
-	labelSources []*metric // per total, an included metric that supplies the result's labels
+	grouping *totalGrouping
+	totals   []*total
+	// for each total, one of the metrics that it includes; the result takes that metric's labels
+	metricsForResultLabels []*metric
 }
 
 // totalsForSpan returns totals that can serve the query in a span. It returns false if the
 // individual metrics must be read.
-func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, error) {
+func (s *queryExecution) totalsForSpan(span window.Span) ([]*metricSnapshot, bool, error) {
 	for _, p := range s.candidateTotalsPlans(span) {
 		record, err := readTotalGrouping(s.tx, p.grouping.number)
 		if err != nil {
@@ -26,12 +27,12 @@ func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, 
 		if record.Retired || record.Unbuilt.Overlaps(span) {
 			continue
 		}
-		targets := make([]*queryTarget, len(p.totals))
+		targets := make([]*metricSnapshot, len(p.totals))
 		for i, t := range p.totals {
-			if targets[i], err = s.view.newQueryTarget(&t.metric); err != nil {
+			if targets[i], err = s.view.newMetricSnapshot(&t.metric); err != nil {
 				return nil, false, err
 			}
-			targets[i].labelSource = p.labelSources[i]
+			targets[i].metricForResultLabels = p.metricsForResultLabels[i]
 		}
 		return targets, true, nil
 	}
@@ -42,22 +43,22 @@ func (s *queryExecution) totalsForSpan(span window.Span) ([]*queryTarget, bool, 
 // the smallest set first.
 func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsPlan) {
 	c := s.selection
-	if !c.usesLabelIndex || !c.visibility.dependsOnlyOnName {
+	if !c.usesLabelIndex || !c.metricVisibility.dependsOnlyOnMetricName {
 		return nil
 	}
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
-	// A total must not mix different values of these labels.
+	// A total is unusable if its metrics differ in a GroupBy label or in their unit.
 	distinct := s.query.GroupBy
 	if units := c.family.labelIndexes[window.UnitLabel]; units != nil && len(units.values) > 1 {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range c.family.totalGroupings {
-		if g.isRetired || g.number >= s.fileState.numTotalGroupings || !s.readsFleetRows && !g.hasNodeRows || !s.headsIncludeGrouping(g) {
+		if g.isRetired || g.number >= s.fileState.numTotalGroupings || !s.readsFleetRows && !g.hasNodeRows || !s.headsHaveAllDeltasOf(g) {
 			continue
 		}
-		// Skip a plan with more than MaxGroups totals: only the individual metrics then show
-		// whether the query exceeds the group limit.
+		// Skip a plan with more than MaxGroups totals. The query may then exceed its limit on
+		// result groups, and only the individual metrics can show whether it does.
 		if p, ok := g.planQuery(c.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
 			plans = append(plans, p)
 		}
@@ -66,15 +67,16 @@ func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsP
 	return plans
 }
 
-// headsIncludeGrouping reports whether the snapshot's heads contain all deltas for the totals of g.
-// That is false if a non-empty head predates the activation of these totals. DB.mu is held.
-func (v *view) headsIncludeGrouping(g *totalGrouping) bool {
-	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltaCount > 0 && h.head.sequenceNumber < g.firstHeadSequence })
+// headsHaveAllDeltasOf reports whether the snapshot's unflushed data is complete for the totals of
+// g. It is incomplete if a non-empty head was begun before these totals were switched on. DB.mu is
+// held.
+func (v *view) headsHaveAllDeltasOf(g *totalGrouping) bool {
+	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltaCount > 0 && h.head.sequenceNumber < g.firstHeadNumberWithDeltas })
 }
 
-// planQuery selects the totals that pass the filters. It returns false if the filters may accept
-// only some metrics of a total, or if the metrics of a selected total differ in one of the labels
-// listed in distinct. DB.mu is held.
+// planQuery returns the totals of g that match the label filters. It returns false if these totals
+// cannot serve the query. That is the case if a total mixes several values of a filtered label, or
+// of a label listed in distinct. DB.mu is held.
 func (g *totalGrouping) planQuery(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
 	p := totalsPlan{grouping: g}
 	for _, t := range g.totals {
@@ -88,7 +90,7 @@ func (g *totalGrouping) planQuery(filters []labelFilter, distinct []string, span
 			slices.ContainsFunc(distinct, func(label string) bool { return t.varyingLabels[label] }) {
 			return totalsPlan{}, false
 		}
-		p.totals, p.labelSources = append(p.totals, t), append(p.labelSources, t.sourceMetrics[0])
+		p.totals, p.metricsForResultLabels = append(p.totals, t), append(p.metricsForResultLabels, t.sourceMetrics[0])
 	}
 	return p, true
 }

@@ -28,23 +28,23 @@ func (s *queryExecution) findConflictingUnits(groups []resultGroup) error {
 // unitsOf returns the units of those metrics of a group that have values in the window. It reads
 // nothing and returns nil unless the metrics declare at least two different units.
 func (s *queryExecution) unitsOf(g *resultGroup) (units []string, err error) {
-	if len(g.targets) < 2 || s.alignedWindow.Empty() {
+	if len(g.metrics) < 2 || s.alignedWindow.Empty() {
 		return nil, nil
 	}
-	byUnit := make(map[string][]*queryTarget)
-	for _, t := range g.targets {
-		if t.labelSource.unit != "" {
-			byUnit[t.labelSource.unit] = append(byUnit[t.labelSource.unit], t)
+	byUnit := make(map[string][]*metricSnapshot)
+	for _, t := range g.metrics {
+		if t.metricForResultLabels.unit != "" {
+			byUnit[t.metricForResultLabels.unit] = append(byUnit[t.metricForResultLabels.unit], t)
 		}
 	}
 	if len(byUnit) < 2 {
 		return nil, nil
 	}
-	probe := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: s.readsFleetRows, currentGroup: g, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
+	probe := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: s.readsFleetRows, currentResultGroup: g, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
 	probe.span = window.Span{From: s.firstWindowStart(), To: s.alignedWindow.To}
 	probe.planCover()
 	for unit, targets := range byUnit {
-		if some, err := probe.anyTargetHasRows(targets); err != nil {
+		if some, err := probe.anyMetricHasRows(targets); err != nil {
 			return nil, err
 		} else if some {
 			units = append(units, unit)
@@ -56,16 +56,17 @@ func (s *queryExecution) unitsOf(g *resultGroup) (units []string, err error) {
 // errFound ends a scan at its first row.
 var errFound = errors.New("found")
 
-// anyTargetHasRows reports whether any target has a row of the selected nodes in the planned span.
-func (s *queryExecution) anyTargetHasRows(targets []*queryTarget) (bool, error) {
+// anyMetricHasRows reports whether any of the metrics or totals has a row of the selected nodes in
+// the buckets of s.cover.
+func (s *queryExecution) anyMetricHasRows(targets []*metricSnapshot) (bool, error) {
 	visit := func(bucketRows) error { return errFound }
 	if !s.readsFleetRows {
-		g := s.newNodeRowReader(s.currentGroup.selectedNodes, func(int, bufferedRow) error { return errFound })
+		g := s.newNodeRowReader(s.currentResultGroup.selectedNodes, func(int, bufferedRow) error { return errFound })
 		g.skipSketches = true
 		visit = g.readBucket
 	}
-	for _, s.queryTarget = range targets {
-		if err := s.eachTargetBucket(visit); errors.Is(err, errFound) {
+	for _, s.metricSnapshot = range targets {
+		if err := s.eachBucketOfCurrentMetric(visit); errors.Is(err, errFound) {
 			return true, nil
 		} else if err != nil {
 			return false, err

@@ -15,16 +15,16 @@ const maxWeightedNodeQuantiles = 1 << 22
 func (s *queryExecution) evaluateWeighted() error {
 	m := s.newResultMerger()
 	defer m.close()
-	pending := make([]pendingResult, len(s.currentGroup.selectedNodes))
-	for i, n := range s.currentGroup.selectedNodes {
+	pending := make([]pendingResult, len(s.currentResultGroup.selectedNodes))
+	for i, n := range s.currentResultGroup.selectedNodes {
 		pending[i] = newPendingResult(s.nodes.id(n))
 	}
-	rows := s.newNodeRowReader(s.currentGroup.selectedNodes, func(at int, g bufferedRow) error {
+	rows := s.newNodeRowReader(s.currentResultGroup.selectedNodes, func(at int, g bufferedRow) error {
 		m.add(&pending[at], g)
 		if len(m.rows) < s.db.queryBatching.maxBufferedRows {
 			return nil
 		}
-		err := m.mergeUnfinishedResults(pending)
+		err := m.mergeRowsOfUnfinishedResults(pending)
 		m.rows = m.rows[:0]
 		return err
 	})
@@ -35,7 +35,7 @@ func (s *queryExecution) evaluateWeighted() error {
 		if err != nil || !wantCompleteness {
 			return err
 		}
-		wantCompleteness = false // a query with completeness has only one result
+		wantCompleteness = false // only queries with a single result report missing nodes
 		return s.computeCompleteness(before, func(c *window.Completeness) { c.BoundVotes(mixture) })
 	}})
 	if err == nil && wantCompleteness { // no node had values in the window
@@ -60,7 +60,7 @@ func (m *resultMerger) computeNodeWeightedResult(pending []pendingResult) (*sket
 	if err := m.checkAborted(m.ctx); err != nil {
 		return nil, err
 	}
-	r := window.Result{Labels: m.currentGroup.labels, Node: window.AllNodes, Span: m.resultSpan}
+	r := window.Result{Labels: m.currentResultGroup.labels, Node: window.AllNodes, Span: m.resultSpan}
 	mixture := m.query.Weigh(&r, held.precision, held.ids, held.sketches)
 	m.results = append(m.results, r)
 	return mixture, nil
@@ -75,7 +75,7 @@ func (m *resultMerger) mergePerNode(merged *nodeSketches, pending []pendingResul
 		if p.empty() {
 			continue
 		}
-		m.nodeSet.Add(m.currentGroup.selectedNodes[i])
+		m.nodeSet.Add(m.currentResultGroup.selectedNodes[i])
 		m.readyResults = append(m.readyResults, *p)
 		size += p.rowCount
 		*p = newPendingResult(p.nodeID)

@@ -38,21 +38,23 @@ const (
 	MaxRequests = requestRingCount * (producersPerRing - 1) * slotsPerProducer
 
 	requestRingCount = 2048
-	producersPerRing = 32 // one producer of a ring stays empty, to separate the oldest from the newest
+	// The producers for idempotency keys are reused in a cycle. One always stays empty, to separate
+	// the oldest from the newest.
+	producersPerRing = 32
 	slotsPerProducer = WindowSize - 1
 
-	// minFullProducersPerRing is how many full producers of a ring keep their idempotency keys
-	// regardless of age. That is about 250,000 keys in all, so that keys from before an outage are
-	// still known after it.
+	// minFullProducersPerRing sets how many idempotency keys are kept regardless of their age. Each
+	// ring of producers keeps this many full producers, or about 250,000 keys over all rings. Keys
+	// from before an outage are thus still known after it.
 	minFullProducersPerRing = 2
 )
 
-// RequestName is the hashed idempotency key of a request. Ring and ID hold 59 bits of the key's
-// hash. Content holds 16 bits of the body's hash, so reuse of a key with a different body is
-// detected in all but one of 65,536 cases.
+// RequestName is the hashed idempotency key of a request. Ring and ID together hold 59 bits of the
+// key's hash. Content holds 16 bits of the hash of the request body. Reusing a key with a different
+// body goes undetected once in 65,536 cases.
 type RequestName struct {
-	Ring    uint16 // selects the ring of producers; below 2048
-	ID      uint64 // identifies the key within its ring; below 2^48
+	Ring    uint16 // 11 bits of the key's hash, which select the producers that record the key
+	ID      uint64 // a further 48 bits of the key's hash
 	Content uint16
 }
 
@@ -70,20 +72,21 @@ type RequestPlace struct {
 	// Status is Applied if the request may be proposed, Duplicate if it was already ingested,
 	// Conflict if its key was used with different content, and SeqWindow if no slot is free.
 	Status Status
-	// Settle lists the batches to propose in one entry. The caller adds the request's deltas to the
-	// last batch. If that batch gets a conflict, another request took the slot first, and the
-	// caller must call PlaceRequest again.
+	// Settle lists the batches that record the idempotency key, to be proposed in one log entry.
+	// The caller adds the request's deltas to the last batch. If that batch gets a Conflict,
+	// another request took its sequence number first, and the caller must call PlaceRequest again.
 	Settle []Batch
 }
 
-// PlaceRequest looks up an idempotency key, and finds a free slot for it if it is new.
+// PlaceRequest looks up an idempotency key. For a new key, it chooses the producer and sequence
+// number under which the request will be deduplicated.
 func (db *DB) PlaceRequest(r RequestName) RequestPlace {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.producers.findRequestSlot(r, db.appliedState.clockMs, db.appliedState.expiryClockMs)
+	return db.producers.findIdempotencyKeySlot(r, db.appliedState.clockMs, db.appliedState.expiryClockMs)
 }
 
-func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) RequestPlace {
+func (t producers) findIdempotencyKeySlot(r RequestName, clockMs, expiryMs int64) RequestPlace {
 	var ring [producersPerRing]*producer
 	filledMs := int64(math.MaxInt64)
 	for i := range ring {
@@ -101,12 +104,12 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 		}
 		ring[i] = p
 		if len(p.outOfOrderBatches) == slotsPerProducer {
-			// Producers fill up in order, even if the clock was rewound. So the minimum is no
-			// earlier than the time at which the oldest producer became full.
+			// Producers fill up in order, even if the clock was rewound. So the oldest producer was
+			// already full at the earliest lastBatchClockMs of any full producer.
 			filledMs = min(filledMs, p.lastBatchClockMs)
 		}
 	}
-	open := producerForNextRequest(&ring)
+	open := findProducerWithFreeSlot(&ring)
 	oldest, full := open, producersPerRing
 	for {
 		oldest, full = (oldest+1)%producersPerRing, full-1
@@ -120,9 +123,9 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 	case mustForget && !mayForget:
 		return RequestPlace{Status: SeqWindow}
 	case mayForget && full > minFullProducersPerRing:
-		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].contiguousSeq + 1, SeenMs: clockMs})
+		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].lastContiguousSeq + 1, SeenMs: clockMs})
 	}
-	seq := ring[open].contiguousSeq + 2
+	seq := ring[open].lastContiguousSeq + 2
 	for _, a := range ring[open].outOfOrderBatches {
 		if a.seq == seq {
 			seq++
@@ -132,9 +135,9 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 	return place
 }
 
-// producerForNextRequest returns the position of the partly filled producer of a ring, or else of the
-// empty one after the full ones.
-func producerForNextRequest(ring *[producersPerRing]*producer) int {
+// findProducerWithFreeSlot returns the index of the producer that records the next idempotency key.
+// That is the partly filled producer, or else the empty producer after the full ones.
+func findProducerWithFreeSlot(ring *[producersPerRing]*producer) int {
 	open := 0
 	for i := range ring {
 		switch n := len(ring[i].outOfOrderBatches); {
@@ -151,7 +154,8 @@ func producerForNextRequest(ring *[producersPerRing]*producer) int {
 // idempotency keys. Client producer IDs are random.
 const idempotencyProducerPrefix = "dmt requests"
 
-// idempotencyProducerID names a producer of a ring:
+// idempotencyProducerID returns the ID of a producer that records idempotency keys. It is the i-th
+// producer of the given ring:
 //
 //	0              12       14       16
 //	+--------------+--------+--------+

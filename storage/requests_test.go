@@ -13,7 +13,7 @@ func (t producers) applyAll(batches []Batch, clockMs int64) (last Status) {
 		b := &batches[i]
 		last, _ = t.classifyBatch(b, clockMs, clockMs-SeenHorizon.Milliseconds())
 		if last == Applied {
-			t.recordApplied(appliedBatch{producerID: b.Producer, seq: b.Seq, producerActivityMs: clockMs, expiryClockMs: clockMs, batchRecord: batchRecord{contentHash: b.Hash}})
+			t.recordApplied(appliedBatch{producerID: b.Producer, seq: b.Seq, producerLastActiveMs: clockMs, expiryClockMs: clockMs, batchRecord: batchRecord{contentHash: b.Hash}})
 		}
 	}
 	return last
@@ -40,7 +40,7 @@ func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 	clockMs := int64(1e12)
 	full := 0
 	try := func(tick int, id uint64) {
-		switch p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs); p.Status {
+		switch p := table.findIdempotencyKeySlot(RequestName{ID: id}, clockMs, clockMs); p.Status {
 		case Applied:
 			at := tick + 1
 			if r.IntN(50) == 0 {
@@ -82,7 +82,7 @@ func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 	}
 	emptied := uint64(0)
 	for _, p := range table {
-		emptied += p.contiguousSeq / WindowSize
+		emptied += p.lastContiguousSeq / WindowSize
 	}
 	if emptied < 3*producersPerRing || len(table) > producersPerRing {
 		t.Errorf("seed %d: emptied producers %d times, %d producers, %d times full: the test does not go round the ring", seed, emptied, len(table), full)
@@ -95,7 +95,7 @@ func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
 	fill := func(want int) {
 		t.Helper()
 		for n := 0; ; n++ {
-			p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs)
+			p := table.findIdempotencyKeySlot(RequestName{ID: id}, clockMs, clockMs)
 			if p.Status != Applied {
 				if n != want || p.Status != SeqWindow {
 					t.Errorf("%d more requests, then %v; want %d", n, p.Status, want)
@@ -110,7 +110,7 @@ func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
 	}
 	f := func(id uint64, content uint16, want Status) {
 		t.Helper()
-		if got := table.findRequestSlot(RequestName{ID: id, Content: content}, clockMs, clockMs).Status; got != want {
+		if got := table.findIdempotencyKeySlot(RequestName{ID: id, Content: content}, clockMs, clockMs).Status; got != want {
 			t.Errorf("request %d = %v, want %v", id, got, want)
 		}
 	}
@@ -122,7 +122,7 @@ func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
 	f(0, 0, Duplicate)
 	clockMs++
 	f(0, 0, Duplicate) // the key is remembered until its slot is needed
-	if p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs); p.Status != Applied || len(p.Settle) != 2 {
+	if p := table.findIdempotencyKeySlot(RequestName{ID: id}, clockMs, clockMs); p.Status != Applied || len(p.Settle) != 2 {
 		t.Errorf("a request after %v = %+v", RequestMemory, p)
 	}
 }

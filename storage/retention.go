@@ -62,8 +62,8 @@ func (db *DB) advanceRetentionCutoffs() {
 	}
 }
 
-// cutoffsFor returns the retention cutoffs of tiers at the expiry clock, but no earlier than the
-// current cutoffs.
+// cutoffsFor returns the retention cutoffs that the given tiers would have at the current expiry
+// clock. No returned cutoff is earlier than the current one.
 func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
 	now := s.expiryClockMs / 1000
 	if s.expiryClockMs%1000 < 0 {

@@ -16,17 +16,17 @@ const (
 	// exportPartBytes is the approximate size of the sketches in one part of an export.
 	exportPartBytes = 256 << 10
 
-	// exportBatchNodes is how many nodes' rows of a bucket are buffered together. An hour may
-	// consist of 360 buckets of ten seconds, which takes 15 MiB. A larger value decodes the node
-	// sets less often.
+	// exportBatchNodes is the number of nodes whose rows an export buffers at once for one bucket.
+	// For a one-hour bucket built from 360 base buckets, that takes 15 MiB. A larger value decodes
+	// the node sets less often.
 	exportBatchNodes = 512
 
 	// waitPerSketch is the extra time that a consumer may block for each sketch delivered.
 	// Formatting and compressing a sketch takes about 0.1 ms.
 	waitPerSketch = time.Millisecond
 
-	// exportKeepAlive is the time after which a part of an export is sent even if it is empty, so
-	// that the consumer sees progress.
+	// exportKeepAlive is the longest time between two messages of an export. After that time an
+	// empty message is sent, so that the consumer sees progress.
 	exportKeepAlive = 5 * time.Second
 )
 
@@ -38,7 +38,7 @@ const (
 // It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
 // returns. onPart owns the rows.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
-	err = streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
+	err = streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *responsePartSender[[]Row]) error {
 		e := &sketchExporter{queryExecution: queryExecution{query: q}, sender: to, lastSentAt: time.Now()}
 		if err := e.openSnapshot(ctx, db); err != nil {
 			return err
@@ -54,7 +54,7 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) e
 // sketchExporter holds the state of one call of Sketches.
 type sketchExporter struct {
 	queryExecution
-	sender      *partSender[[]Row]
+	sender      *responsePartSender[[]Row]
 	acc         *sketch.Accumulator
 	nodeBatches []*nodeBatch // nodes of the current metric
 
@@ -66,7 +66,7 @@ type sketchExporter struct {
 // nodeBatch is a set of nodes whose rows are buffered together.
 type nodeBatch struct {
 	*nodeRowReader
-	indexesByNodeID []int // indexes in selectedNodes, sorted by node ID
+	indexesByNodeID []int // indexes into selectedNodes, in the order of the nodes' IDs
 	bufferedRows    [][]bufferedRow
 }
 
@@ -77,7 +77,7 @@ func (e *sketchExporter) run() error {
 	metrics := e.matchingMetricsIn(e.alignedWindow, e.explicitNodeSet)
 	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
 	for _, m := range metrics {
-		t, err := e.view.newQueryTarget(m)
+		t, err := e.view.newMetricSnapshot(m)
 		if err != nil {
 			return err
 		}
@@ -85,23 +85,23 @@ func (e *sketchExporter) run() error {
 			return err
 		}
 	}
-	return e.sendPart()
+	return e.sendPendingRows()
 }
 
 // exportMetric exports the rows of one metric.
-func (e *sketchExporter) exportMetric(t *queryTarget) error {
-	g := resultGroup{targets: []*queryTarget{t}}
+func (e *sketchExporter) exportMetric(t *metricSnapshot) error {
+	g := resultGroup{metrics: []*metricSnapshot{t}}
 	if err := e.selectNodesInSpan(&g, e.alignedWindow); err != nil {
 		return err
 	}
-	e.queryTarget = t
+	e.metricSnapshot = t
 	e.nodeBatches = e.batchNodes(slices.Clone(g.selectedNodes))
-	for _, r := range e.newTierResolver().tierSpans() {
+	for _, r := range e.newFinestTierFinder().tierSpans() {
 		if e.span = r.span.Intersect(e.alignedWindow); e.span.Empty() {
 			continue
 		}
 		rolledUp := e.fileState.rolledUpUntil[:min(r.tier+1, len(e.fileState.rolledUpUntil))]
-		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.cutoffsExcludingFinerTiers(e.fileState.rowDropCutoffs(false)))
+		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.cutoffsHidingFinerTiers(e.fileState.rowDropCutoffs(false)))
 		if err := e.exportSpan(e.cluster.Tiers[r.tier].Width); err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (e *sketchExporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 func (e *sketchExporter) exportSpan(width window.Width) error {
 	var at window.Bucket
 	var finer []bucketRows
-	err := e.eachTargetBucket(func(src bucketRows) error {
+	err := e.eachBucketOfCurrentMetric(func(src bucketRows) error {
 		if b := width.Bucket(src.Start); b != at {
 			if err := e.exportBucket(at, finer); err != nil {
 				return err
@@ -171,7 +171,7 @@ func (e *sketchExporter) exportBucket(b window.Bucket, finer []bucketRows) error
 	if time.Since(e.lastSentAt) < exportKeepAlive {
 		return nil
 	}
-	return e.sendPart()
+	return e.sendPendingRows()
 }
 
 // exportRow merges one node's finer rows and head deltas in a bucket, and adds the result to the
@@ -197,11 +197,11 @@ func (e *sketchExporter) exportRow(b window.Bucket, pieces []bufferedRow) error 
 	if e.pendingBytes += len(encoded); e.pendingBytes < exportPartBytes {
 		return nil
 	}
-	return e.sendPart()
+	return e.sendPendingRows()
 }
 
-// sendPart sends the buffered rows to the consumer.
-func (e *sketchExporter) sendPart() error {
+// sendPendingRows sends the buffered rows to the consumer.
+func (e *sketchExporter) sendPendingRows() error {
 	part := e.pendingRows
 	e.pendingRows, e.pendingBytes = nil, 0
 	err := e.sender.send(part, time.Duration(len(part))*waitPerSketch)

@@ -13,7 +13,7 @@ import (
 type TableSpace struct {
 	Name      string // table name, for display only; it depends on the file format
 	UsedBytes int64  // keys, values and their headers
-	PageBytes int64  // the pages that hold them, including their unused parts
+	PageBytes int64  // size of the table's pages, including unused space
 }
 
 // MeasureFile returns the space of each table in a database file of any format. Free pages

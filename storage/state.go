@@ -40,7 +40,7 @@ const (
 //	zigzag expiry clock (ms) . zigzag suspended at (ms)
 //	zigzag peak of the log clock (ms) . zigzag peak of the expiry clock (ms)
 //	uvarint removals . per removal: see removal.append
-//	per removal: see removal.appendQuarantineMove . uvarint quarantine rules . per rule: see Ruling.append
+//	per removal: see removal.appendQuarantineFields . uvarint quarantine rules . per rule: see Ruling.append
 //	uvarint coarse spans . per span: see Coarse.append
 //	uvarint tokens . per token: see Token.AppendBinary
 //	uvarint rows in the marks table
@@ -60,9 +60,9 @@ type state struct {
 	// the file. It is window.MinTime before the first rollup, and unused for the base tier. It
 	// follows the log clock as fast as flushes allow, and query results do not depend on it.
 	rolledUpUntil []int64
-	// rollupProgress records, per tier, how far the rollup of the bucket at rolledUpUntil has got.
-	// All series before this key are rolled up. The key's metric has no fleet row in that bucket
-	// yet.
+	// rollupProgress holds, per tier, the next series to roll up in the bucket that starts at
+	// rolledUpUntil. All earlier series are done. The metric of that next series has no fleet row
+	// in the bucket yet.
 	rollupProgress []rows.SeriesKey
 	// cutoffs holds the retention cutoff of each tier; older rows are hidden. The slices are
 	// replaced, never modified.
@@ -89,11 +89,12 @@ type state struct {
 	markCount uint32
 	// livenessRowCount is the number of rows in the liveness table. Only the flush maintains it.
 	livenessRowCount uint64
-	// livenessEnabledAt is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
-	// 0 before that, and in a cluster that was created with the format.
+	// livenessEnabledAt is the log clock, in seconds, at which the cluster was upgraded to
+	// ClusterFormat2 and began to record liveness. It is 0 before that upgrade, and in a cluster
+	// that never had an older format.
 	livenessEnabledAt int64
-	// numTotalGroupings and numTotals count the groups of totals (see totalGrouping) and the totals
-	// that this member has created. They are not replicated.
+	// numTotals is the number of totals that this member has created. numTotalGroupings is the
+	// number of sets of totals, one per metric name and label. Neither is replicated.
 	numTotalGroupings, numTotals uint32
 }
 
@@ -105,17 +106,17 @@ func (s *state) hasLivenessFields() bool {
 // retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
 type retentionCutoffs struct{ nodeRows, fleetRows []int64 }
 
-func (h retentionCutoffs) forRows(fleet bool) []int64 {
+func (h retentionCutoffs) forRowKind(fleet bool) []int64 {
 	if fleet {
 		return h.fleetRows
 	}
 	return h.nodeRows
 }
 
-// rowDropCutoffs returns, per tier, the time before which rows may be deleted from the file. Expired
-// rows stay until they are rolled up into the next tier.
+// rowDropCutoffs returns, per tier, the time before which rows may be deleted from the file.
+// Expired rows stay until they are rolled up into the next tier.
 func (s *state) rowDropCutoffs(fleet bool) []int64 {
-	dropped := make([]int64, len(s.cutoffs.forRows(fleet)))
+	dropped := make([]int64, len(s.cutoffs.forRowKind(fleet)))
 	for tier := range dropped {
 		dropped[tier] = s.rowDropCutoff(tier, fleet)
 	}
@@ -125,16 +126,16 @@ func (s *state) rowDropCutoffs(fleet bool) []int64 {
 // rowDropCutoff returns the time before which the node rows or fleet rows of one tier may be
 // deleted from the file.
 func (s *state) rowDropCutoff(tier int, fleet bool) int64 {
-	cutoffs := s.cutoffs.forRows(fleet)
+	cutoffs := s.cutoffs.forRowKind(fleet)
 	if tier == len(cutoffs)-1 {
 		return cutoffs[tier]
 	}
 	return min(cutoffs[tier], s.rolledUpUntil[tier+1])
 }
 
-// inPartialRollup reports whether a node row belongs to a partly rolled-up bucket, which has no
-// fleet row yet.
-func (s *state) inPartialRollup(tier int, w window.Width, k rows.Key) bool {
+// isRowInPartialRollup reports whether a node row belongs to a partly rolled-up bucket, which has
+// no fleet row yet.
+func (s *state) isRowInPartialRollup(tier int, w window.Width, k rows.Key) bool {
 	p := s.rollupProgress[tier]
 	return k.Metric == p.Metric && k.Node < p.Node && k.Start == w.Floor(s.rolledUpUntil[tier])
 }
@@ -189,11 +190,11 @@ func (s *state) append(b []byte) []byte {
 // appendOptionalFields appends the optional fields that follow pendingRemovals in the state record.
 func (s *state) appendOptionalFields(b []byte) []byte {
 	marks := s.markCount > 0 || s.hasLivenessFields()
-	if len(s.coarseSpans) == 0 && len(s.tokens) == 0 && !marks && len(s.quarantineRules) == 0 && !slices.ContainsFunc(s.pendingRemovals, func(r removal) bool { return r.movesRowsToTarget }) {
+	if len(s.coarseSpans) == 0 && len(s.tokens) == 0 && !marks && len(s.quarantineRules) == 0 && !slices.ContainsFunc(s.pendingRemovals, func(r removal) bool { return r.isQuarantineOrRelease }) {
 		return b
 	}
 	for i := range s.pendingRemovals {
-		b = s.pendingRemovals[i].appendQuarantineMove(b)
+		b = s.pendingRemovals[i].appendQuarantineFields(b)
 	}
 	b = binary.AppendUvarint(b, uint64(len(s.quarantineRules)))
 	for i := range s.quarantineRules {
@@ -273,8 +274,8 @@ func parseState(b []byte) (state, error) {
 func readOptionalStateFields(r *binread.Reader, s *state) {
 	some := false
 	for i := range s.pendingRemovals {
-		readQuarantineMove(r, &s.pendingRemovals[i], s.metricCount)
-		some = some || s.pendingRemovals[i].movesRowsToTarget
+		readQuarantineFields(r, &s.pendingRemovals[i], s.metricCount)
+		some = some || s.pendingRemovals[i].isQuarantineOrRelease
 	}
 	n := r.Number("quarantine rules", uint64(len(r.Rest)))
 	for range n {

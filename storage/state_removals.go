@@ -35,19 +35,19 @@ type removal struct {
 	// affectedRowsEnd is the end of the metric's newest row at the time of the delete or
 	// quarantine. Rows that start at or after it were written later, and are kept.
 	affectedRowsEnd int64
-	// These fields track progress. The rows have been rewritten in all tiers below currentTier, in
-	// currentTier before the time doneBefore, and in bucketsDoneEarly. Those buckets were processed
-	// out of order, because new values had to be merged into them.
-	currentTier      int
-	doneBefore       int64
-	bucketsDoneEarly []tierBucket
+	// These fields track which rows have been rewritten. All tiers finer than currentTier are done,
+	// and currentTier is done up to the time rewrittenUntil. bucketsRewrittenOutOfOrder lists
+	// further buckets that were done early, because new values had to be merged into them.
+	currentTier                int
+	rewrittenUntil             int64
+	bucketsRewrittenOutOfOrder []tierBucket
 
-	// movesRowsToTarget is true for a quarantine or release, which adds the removed values to
-	// targetMetric. cutoffs holds the retention cutoffs as of the log entry. A plain delete does
-	// not store them, because only planRemoval needs them.
-	movesRowsToTarget bool
-	targetMetric      uint32
-	cutoffs           retentionCutoffs
+	// isQuarantineOrRelease is true if the removed values are added to destinationMetric. cutoffs
+	// holds the retention cutoffs as of the log entry. For a plain delete the cutoffs are not
+	// stored in the file, because only planRemoval needs them.
+	isQuarantineOrRelease bool
+	destinationMetric     uint32
+	cutoffs               retentionCutoffs
 
 	// These fields are not stored, because only planRemoval needs them.
 	removesWholeMetric bool
@@ -57,7 +57,7 @@ type removal struct {
 // affectsMetric reports whether the removal changes a metric for which chosen returns true. A nil
 // chosen selects all metrics.
 func (r *removal) affectsMetric(chosen func(metric uint32) bool) bool {
-	return chosen == nil || chosen(r.metric) || r.movesRowsToTarget && chosen(r.targetMetric)
+	return chosen == nil || chosen(r.metric) || r.isQuarantineOrRelease && chosen(r.destinationMetric)
 }
 
 // tierBucket names a bucket of a tier.
@@ -82,38 +82,38 @@ func compareBuckets(a, b tierBucket) int {
 // selectsAllNodes reports whether the removal selects every node.
 func (r *removal) selectsAllNodes() bool { return len(r.nodeSet) == 0 }
 
-// isDoneInBucket reports whether the removal has no work left in a bucket of a tier.
-func (r *removal) isDoneInBucket(tier int, start int64, w window.Width) bool {
+// hasRewrittenBucket reports whether the removal has no work left in a bucket of a tier.
+func (r *removal) hasRewrittenBucket(tier int, start int64, w window.Width) bool {
 	switch {
 	case start >= r.affectedRowsEnd, start >= r.span.To, start+int64(w) <= r.span.From:
 		return true
-	case tier < r.currentTier, tier == r.currentTier && start < r.doneBefore:
+	case tier < r.currentTier, tier == r.currentTier && start < r.rewrittenUntil:
 		return true
 	}
-	_, ok := slices.BinarySearchFunc(r.bucketsDoneEarly, tierBucket{tier, start}, compareBuckets)
+	_, ok := slices.BinarySearchFunc(r.bucketsRewrittenOutOfOrder, tierBucket{tier, start}, compareBuckets)
 	return ok
 }
 
-// markBucketDone records that the rows of a bucket were rewritten out of order.
+// markBucketDone records that the removal has rewritten a bucket ahead of its normal order.
 func (r *removal) markBucketDone(tier int, start int64) {
 	b := tierBucket{tier, start}
-	if at, ok := slices.BinarySearchFunc(r.bucketsDoneEarly, b, compareBuckets); !ok {
-		r.bucketsDoneEarly = slices.Insert(r.bucketsDoneEarly, at, b)
+	if at, ok := slices.BinarySearchFunc(r.bucketsRewrittenOutOfOrder, b, compareBuckets); !ok {
+		r.bucketsRewrittenOutOfOrder = slices.Insert(r.bucketsRewrittenOutOfOrder, at, b)
 	}
 }
 
-// advanceTo records the progress of the removal, and drops the entries of bucketsDoneEarly that it
-// has passed.
-func (r *removal) advanceTo(tier int, at int64) {
-	r.currentTier, r.doneBefore = tier, at
-	n, _ := slices.BinarySearchFunc(r.bucketsDoneEarly, tierBucket{tier, at}, compareBuckets)
-	r.bucketsDoneEarly = r.bucketsDoneEarly[n:]
+// advanceProgressTo records that the removal is done up to the given tier and time. It drops the
+// earlier buckets from bucketsRewrittenOutOfOrder.
+func (r *removal) advanceProgressTo(tier int, at int64) {
+	r.currentTier, r.rewrittenUntil = tier, at
+	n, _ := slices.BinarySearchFunc(r.bucketsRewrittenOutOfOrder, tierBucket{tier, at}, compareBuckets)
+	r.bucketsRewrittenOutOfOrder = r.bucketsRewrittenOutOfOrder[n:]
 }
 
 func cloneRemovals(list []removal) []removal {
 	list = slices.Clone(list)
 	for i := range list {
-		list[i].bucketsDoneEarly = slices.Clone(list[i].bucketsDoneEarly)
+		list[i].bucketsRewrittenOutOfOrder = slices.Clone(list[i].bucketsRewrittenOutOfOrder)
 	}
 	return list
 }
@@ -129,27 +129,27 @@ func (r *removal) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(r.span.To-r.span.From))
 	b = binary.AppendVarint(b, r.affectedRowsEnd)
 	b = binary.AppendUvarint(b, uint64(r.currentTier))
-	b = binary.AppendVarint(b, r.doneBefore)
+	b = binary.AppendVarint(b, r.rewrittenUntil)
 	b = rows.AppendBytes(b, r.nodeSet)
 	b = binary.AppendUvarint(b, uint64(len(r.nodeRowCutoffs)))
 	for _, t := range r.nodeRowCutoffs {
 		b = binary.AppendVarint(b, t)
 	}
-	b = binary.AppendUvarint(b, uint64(len(r.bucketsDoneEarly)))
-	for _, a := range r.bucketsDoneEarly {
+	b = binary.AppendUvarint(b, uint64(len(r.bucketsRewrittenOutOfOrder)))
+	for _, a := range r.bucketsRewrittenOutOfOrder {
 		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.tier)), a.start)
 	}
 	return b
 }
 
-// appendQuarantineMove appends the fields that only a quarantine or release has:
+// appendQuarantineFields appends the fields that only a quarantine or release has:
 //
-//	uvarint (target metric + 1), 0 for a delete . per tier: zigzag fleet cutoff (s)
-func (r *removal) appendQuarantineMove(b []byte) []byte {
-	if !r.movesRowsToTarget {
+//	uvarint (destination metric + 1), 0 for a delete . per tier: zigzag fleet cutoff (s)
+func (r *removal) appendQuarantineFields(b []byte) []byte {
+	if !r.isQuarantineOrRelease {
 		return append(b, 0)
 	}
-	b = binary.AppendUvarint(b, uint64(r.targetMetric)+1)
+	b = binary.AppendUvarint(b, uint64(r.destinationMetric)+1)
 	for _, t := range r.cutoffs.fleetRows {
 		b = binary.AppendVarint(b, t)
 	}
@@ -164,7 +164,7 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
 	m.affectedRowsEnd = r.Varint("end of the affected rows")
 	m.currentTier = int(r.Number("tier", rows.MaxTiers))
-	m.doneBefore = r.Varint("progress of a delete")
+	m.rewrittenUntil = r.Varint("progress of a delete")
 	m.nodeSet = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
 	if n := r.Number("tiers", rows.MaxTiers); n != uint64(tiers) {
 		r.Fail("delete record has %d tiers, want %d", n, tiers)
@@ -182,20 +182,20 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	}
 	for range r.Number("buckets done early", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
-		if n := len(m.bucketsDoneEarly); n > 0 && compareBuckets(m.bucketsDoneEarly[n-1], b) >= 0 {
+		if n := len(m.bucketsRewrittenOutOfOrder); n > 0 && compareBuckets(m.bucketsRewrittenOutOfOrder[n-1], b) >= 0 {
 			r.Fail("buckets done early: out of order")
 		}
-		m.bucketsDoneEarly = append(m.bucketsDoneEarly, b)
+		m.bucketsRewrittenOutOfOrder = append(m.bucketsRewrittenOutOfOrder, b)
 	}
 	return m
 }
 
-func readQuarantineMove(r *binread.Reader, m *removal, metrics uint32) {
+func readQuarantineFields(r *binread.Reader, m *removal, metrics uint32) {
 	into := r.Number("quarantined into", uint64(metrics))
 	if r.Err != nil || into == 0 {
 		return
 	}
-	m.movesRowsToTarget, m.targetMetric, m.cutoffs.nodeRows = true, uint32(into-1), m.nodeRowCutoffs
+	m.isQuarantineOrRelease, m.destinationMetric, m.cutoffs.nodeRows = true, uint32(into-1), m.nodeRowCutoffs
 	for range m.nodeRowCutoffs {
 		m.cutoffs.fleetRows = append(m.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}

@@ -19,8 +19,8 @@ type Stats struct {
 	Quarantines int // active quarantine rules, including partial releases
 	Marks       int
 
-	// Totals is the number of totals. UnbuiltTotals counts the sets of totals, one per name or per
-	// name and label, that are not fully built yet.
+	// Totals is the number of totals. UnbuiltTotals counts the totals that are not fully built yet;
+	// the totals for all values of one label count as one.
 	Totals, UnbuiltTotals int
 
 	FileBytes, FreeBytes int64

@@ -41,9 +41,9 @@ type Options struct {
 	HeadLimit int64
 	// Logger receives messages for operators. Nil discards them.
 	Logger *slog.Logger
-	// FlushEvery is the interval between background flushes. 0 means 5 s. A negative value disables
-	// periodic flushes, leaving only HeadLimit and calls of Flush. A head with many metric streams
-	// and few points per stream waits up to twelve intervals.
+	// FlushEvery is the interval between background flushes. 0 means 5 s. With a negative value,
+	// only HeadLimit and calls of Flush trigger a flush. A flush may be deferred for up to twelve
+	// intervals while there are many streams with few points each.
 	FlushEvery time.Duration
 	// Stagger is the time until the first background flush, so that the members of
 	// a cluster do not flush at once. 0 means FlushEvery.
@@ -165,10 +165,10 @@ type DB struct {
 	// deduplicate requests with idempotency keys.
 	idempotencyProducerCount int
 	marks                    *markIndex
-	quarantineRouter         *quarantineRouter // compiled form of the active quarantine rules
-	lastProducerEvictionMs   int64             // expiry clock when expired producers were last evicted from memory
-	lastFlushIndex           uint64            // applied index at the last flush or file replacement
-	nextRollupAt             int64             // log clock, in seconds, at which the next rollup is due
+	quarantineRuleIndex      *quarantineRuleIndex // compiled form of the active quarantine rules
+	lastProducerEvictionMs   int64                // expiry clock when expired producers were last evicted from memory
+	lastFlushIndex           uint64               // applied index at the last flush or file replacement
+	nextRollupAt             int64                // log clock, in seconds, at which the next rollup is due
 	currentHead              *head
 	frozenHead               *head         // the head that a flush is writing, or nil
 	maintenanceRunning       bool          // a rollup or totals transaction is running, so the next flush must wait
@@ -187,12 +187,14 @@ type DB struct {
 	closeErr             error
 	accumulatorPool      sync.Pool // pool of *sketch.Accumulator
 
-	// onFrozen is a test hook. A flush calls it between freezing the head and writing it.
+	// onFrozen is a test hook. A flush calls it between freezing the head and writing it. The
+	// simulation in package raftfsm finds this field by name, through reflection.
 	onFrozen func()
 
-	// onViewStep and onCommit are test hooks. A reader calls onViewStep after each of the two steps
-	// of opening a view, and a flush calls onCommit before it commits.
-	onViewStep, onCommit func()
+	// testHookOpenView and testHookBeforeCommit are test hooks. A reader calls testHookOpenView
+	// after each of the two steps of opening a view, and a flush calls testHookBeforeCommit before
+	// it commits.
+	testHookOpenView, testHookBeforeCommit func()
 }
 
 // flushedFileCache keeps in memory those records of the state file that the next flush needs.
@@ -201,13 +203,15 @@ type flushedFileCache struct {
 	raftConfigIndex       uint64 // log index of the stored Raft configuration
 	cluster               Cluster
 	hasMaintenanceBacklog bool // the last flush left maintenance work, such as rollups or expiry
-	corruptionLogged      bool // a corrupt row has been found and logged
-	// oldestUnpackedByTier holds, per tier, rows.Fleet.OldestRecent after the last flush. It tells
-	// which time spans are still receiving fleet rows, and so should not be packed yet.
-	oldestUnpackedByTier []int64
-	producers            *storedProducers
-	livenessExpiry       livenessExpiryProgress
-	totalGroupings       []storedTotalGrouping // records of the groups of totals, indexed by grouping number
+	corruptionLogged      bool // true once a corrupt row has been logged, so that it is logged only once
+	// oldestFlushedFleetRowByTier holds, per tier, the earliest fleet row that the last flush added
+	// to the recent table (rows.Fleet.OldestRecent). Spans from that time on still receive rows, so
+	// they should not be packed yet.
+	oldestFlushedFleetRowByTier []int64
+	producers                   *storedProducers
+	livenessExpiry              livenessExpiryProgress
+	// stored record of each set of totals, indexed by totalGrouping.number
+	totalGroupings []storedTotalGrouping
 }
 
 // Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
@@ -273,7 +277,7 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.producers, db.idempotencyProducerCount = l.producers, l.producers.countIdempotencyProducers()
 	db.marks = l.marks
 	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
-	db.flushedState, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
+	db.flushedState, db.quarantineRuleIndex = l.state, l.state.quarantineRules.compile()
 	db.fileCache = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalGroupings: l.totalGroupings}
 	db.cacheCommittedGroupings(nil)
 }

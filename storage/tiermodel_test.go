@@ -189,7 +189,7 @@ func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 	a := window.Answer{Metric: q.Metric, Asked: q.Span, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare}
 	fleet := len(q.Nodes)+len(q.Exclude) == 0 && !q.ByNode && !q.Weighs()
-	cutoffs := m.kept.forRows(fleet)
+	cutoffs := m.kept.forRowKind(fleet)
 	groups, labels, known := m.selectDeltas(q)
 	finest := m.finestOf(q, fleet)
 	if !known {
@@ -236,7 +236,7 @@ func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 
 // expired reports whether all rows of a metric, or of one node of it, have expired.
 func (m *tierModel) expired(metric, node string, fleet bool) bool {
-	oldest := m.kept.forRows(fleet)[len(m.tiers)-1]
+	oldest := m.kept.forRowKind(fleet)[len(m.tiers)-1]
 	return !slices.ContainsFunc(m.facts, func(f modelDelta) bool {
 		return f.metric == metric && (node == "" || f.node == node) && f.start >= oldest
 	})
@@ -351,7 +351,7 @@ func (m *tierModel) rows() map[string][]byte {
 	values := make(map[string][]int64)
 	for _, f := range m.facts {
 		for _, fleet := range []bool{false, true} {
-			cutoffs := m.kept.forRows(fleet)
+			cutoffs := m.kept.forRowKind(fleet)
 			if f.start < cutoffs[len(cutoffs)-1] {
 				continue
 			}

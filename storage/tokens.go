@@ -49,7 +49,7 @@ func (t *Token) Check() error {
 		return err
 	}
 	if t.Role == "" || len(t.Role) > maxRoleBytes || len(t.Secrets) > MaxSecrets {
-		return fmt.Errorf("token %q has an invalid role length (%d bytes) or too many secrets (%d)", t.Name, len(t.Role), len(t.Secrets))
+		return fmt.Errorf("token %q has an empty or overlong role name (%d bytes), or too many secrets (%d)", t.Name, len(t.Role), len(t.Secrets))
 	}
 	if _, err := window.CompileNodes(t.Metrics); err != nil {
 		return window.InField(err, "metrics")

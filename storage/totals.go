@@ -13,54 +13,57 @@ import (
 
 // A query over thousands of label sets would merge thousands of rows for each bucket. A total is a
 // hidden metric that stores this merge, for all metrics of a name or for those with one value of a
-// label. A grouping is the set of totals for one name and one label, or no label. Merging is exact,
-// so totals change only the cost of a query, not its result.
+// label. A totalGrouping is the set of totals for one name and one label, or for the name alone.
+// Merging is exact, so totals change only the cost of a query, not its result.
 //
-// Totals are not part of the replicated state. Each member chooses and numbers its own, and content
-// hashes omit them. Invariants:
+// Totals are not replicated. Each member chooses and numbers its own totals, and content hashes
+// omit them. The invariants are:
 //
-//   - Apply appends each delta of a metric to its totals too. From there on a total is
+//   - Apply appends each delta of a metric to the metric's totals too. A total is then
 //     flushed, rolled up and expired by the same code as a metric.
-//   - The set of groupings changes only when a head is frozen, so a head has all deltas of
-//     a total or none.
-//   - Any other change to rows extends the unbuilt span of the name's groupings, in the
-//     same transaction. Queries that overlap this span read the metrics instead.
-//   - The builder (totals_build.go) recomputes the rows in that span, and shortens it.
+//   - Totals are switched on or off only when a head is frozen. So a head has either all
+//     deltas of a total or none.
+//   - Any other change to a metric's rows marks that span of time as unbuilt in the name's
+//     totals, in the same transaction. Queries of an unbuilt span read the metrics instead.
+//   - The builder (totals_build.go) recomputes the unbuilt rows in the background.
 
-// totalsPolicy decides which totals a metric name gets. Existing totals are kept until the number
-// of label sets per value, or per node, has fallen to half its threshold, so that they are not
-// repeatedly built and dropped.
+// totalsPolicy holds the thresholds at which a metric name gets totals. Existing totals are dropped
+// only below half of their threshold, so that they are not repeatedly built and dropped.
 type totalsPolicy struct {
-	// minLabelSetsPerValue is how many label sets a label needs for each of its values to get
-	// totals. minLabelSetsPerNode is how many label sets the nodes need on average for a total to
-	// get node rows. With fewer, a total saves queries little, and takes nearly as many rows as its
-	// metrics. Totals with node rows cost most: they decode every delta, where the others can use
-	// the leader's merge of a batch.
+	// A label gets totals if it averages at least minLabelSetsPerValue label sets per value. A
+	// total gets node rows if the name averages at least minLabelSetsPerNode label sets per node.
+	// Below these thresholds, a total saves queries little, and takes nearly as many rows as its
+	// metrics.
+	//
+	// Totals with node rows cost most, because they must decode every delta. Other totals can use
+	// the sketch that the leader has merged for a batch.
 	minLabelSetsPerValue, minLabelSetsPerNode int
 
-	// maxLabelsPerName bounds the labels of a name that have totals. Each costs a merge per delta.
+	// maxLabelsPerName limits how many labels of one metric name get totals. Each such label costs
+	// an extra merge per delta.
 	maxLabelsPerName int
 }
 
 var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabelsPerName: 6}
 
-// totalGrouping is a set of totals that partitions the metrics of one name by the value of one label.
-// DB.mu guards it.
+// totalGrouping is a set of totals that partitions the metrics of one name by the value of one
+// label. DB.mu guards it.
 type totalGrouping struct {
 	number      uint32
 	family      *metricFamily
-	label       string // empty if a single total covers the whole name
+	label       string // label whose values each have a total; empty if one total covers all metrics of the name
 	hasNodeRows bool
 
-	isRetired         bool
-	firstHeadSequence uint64 // head.sequenceNumber of the first head that contains deltas for these totals
+	isRetired bool
+	// sequenceNumber of the first head to which Apply added deltas for these totals
+	firstHeadNumberWithDeltas uint64
 
 	totals             []*total // append-only
 	totalsByLabelValue map[string]*total
 }
 
-// total is the merge of the metrics of a name that have one value of a label, or of all its
-// metrics. DB.mu guards the fields after labelValue.
+// total is a hidden metric that pre-aggregates the metrics of one name. It includes either all of
+// them, or those with one value of a label. DB.mu guards the fields after labelValue.
 type total struct {
 	metric
 	grouping   *totalGrouping
@@ -68,9 +71,11 @@ type total struct {
 
 	// included metrics, sorted by number; append-only, and nil while the grouping is retired
 	sourceMetrics []*metric
-	labels        []window.Label  // selectableLabels of the first included metric
+	labels        []window.Label  // labels of the first included metric, as returned by selectableLabels
 	varyingLabels map[string]bool // labels whose value differs among the included metrics
-	matchCount    int             // scratch counter for activateGrouping
+	// used only within activateGrouping: the number of included metrics that have the current label
+	// value
+	scratchMetricCount int
 }
 
 // metricOrTotalByNumber returns the metric or total with a number, or nil. DB.mu is held.
@@ -87,8 +92,8 @@ func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
 // hasNodeRows is false for a total that has only fleet rows.
 func (m *metric) hasNodeRows() bool { return m.asTotal == nil || m.asTotal.grouping.hasNodeRows }
 
-// newTotalGrouping adds a group of totals for a family and label. It is inactive (retired) and has
-// no totals yet.
+// newTotalGrouping adds an empty set of totals for one metric name and label. The set starts
+// switched off, with isRetired set.
 func (c *catalogue) newTotalGrouping(f *metricFamily, label string, byNode bool) *totalGrouping {
 	g := &totalGrouping{number: uint32(len(c.totalGroupings)), family: f, label: label, hasNodeRows: byNode, isRetired: true, totalsByLabelValue: make(map[string]*total)}
 	c.totalGroupings, f.totalGroupings = append(c.totalGroupings, g), append(f.totalGroupings, g)
@@ -164,21 +169,22 @@ func (c *catalogue) activateGrouping(g *totalGrouping) {
 		}
 		totals[p].addSourceMetric(m)
 	}
-	// A label varies in a total unless all its metrics have the same value, or all lack the label.
+	// Find each total's varying labels. A label varies unless all metrics of the total have the
+	// same value, or all lack the label.
 	var found []*total
 	for label, index := range f.labelIndexes {
 		for _, positions := range index.postings {
 			for _, p := range positions {
-				if t := totals[p]; t.matchCount == 0 {
+				if t := totals[p]; t.scratchMetricCount == 0 {
 					found = append(found, t)
 				}
-				totals[p].matchCount++
+				totals[p].scratchMetricCount++
 			}
 			for _, t := range found {
-				if t.matchCount < len(t.sourceMetrics) {
+				if t.scratchMetricCount < len(t.sourceMetrics) {
 					t.varyingLabels[label] = true
 				}
-				t.matchCount = 0
+				t.scratchMetricCount = 0
 			}
 			found = found[:0]
 		}
@@ -196,21 +202,21 @@ func (g *totalGrouping) retire() {
 	}
 }
 
-// requestTotalsPlan queues a family so that the next flush decides again which totals it should
-// have.
+// requestTotalsPlan makes the next flush reconsider which totals a metric name should have.
 func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 	if !f.needsTotalsPlan && f.labelIndexes != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
 		f.needsTotalsPlan, c.familiesAwaitingTotalsPlan = true, append(c.familiesAwaitingTotalsPlan, f)
 	}
 }
 
-// hasTotalsToPlan reports whether planTotals has work. DB.mu is held.
+// hasTotalsToPlan reports whether any metric name is waiting for planTotals to reconsider its
+// totals. DB.mu is held.
 func (db *DB) hasTotalsToPlan() bool {
 	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesAwaitingTotalsPlan) > 0
 }
 
-// planTotals applies the totalsPolicy to the families that have grown, and returns the groups of
-// totals that it has activated or retired. If there are any, the caller must begin the next head
+// planTotals decides which totals to keep for the metric names that have grown. It returns the sets
+// of totals that it has switched on or off. If it returns any, the caller must begin the next head
 // before it releases DB.mu.
 func (db *DB) planTotals() (changed []*totalGrouping) {
 	if !db.hasTotalsToPlan() {
@@ -226,7 +232,7 @@ func (db *DB) planTotals() (changed []*totalGrouping) {
 		changed, f.needsTotalsPlan = append(changed, p.changedGroupings...), false
 	}
 	for _, g := range changed {
-		g.firstHeadSequence = db.currentHead.sequenceNumber + 1
+		g.firstHeadNumberWithDeltas = db.currentHead.sequenceNumber + 1
 	}
 	c.familiesAwaitingTotalsPlan = nil
 	db.appliedState.numTotalGroupings, db.appliedState.numTotals = uint32(len(c.totalGroupings)), uint32(len(c.totals))
@@ -276,7 +282,8 @@ func (p *totalsPlanner) countLabelValues(index *labelIndex) (values int) {
 	return values
 }
 
-// findGrouping returns the family's group of totals for a label, or nil if it never existed.
+// findGrouping returns this metric name's set of totals for a label, or nil if the set never
+// existed.
 func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
 	for _, g := range p.family.totalGroupings {
 		if g.label == label && g.hasNodeRows == byNode {
@@ -286,8 +293,8 @@ func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
 	return nil
 }
 
-// setGroupingActive activates or retires the group of totals for a label, unless it already is in
-// that state.
+// setGroupingActive switches the totals for a label on or off, unless they already are in that
+// state.
 func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
 	g := p.findGrouping(label, byNode)
 	switch {
@@ -304,8 +311,8 @@ func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
 	p.changedGroupings = append(p.changedGroupings, g)
 }
 
-// planWholeNameTotal gives the name one overall total. The total gets node rows if it needs far
-// fewer of them than its metrics do.
+// planWholeNameTotal gives the metric name one total that includes all its metrics. That total also
+// gets node rows if each node has many of the metrics.
 func (p *totalsPlanner) planWholeNameTotal() {
 	series := p.family.seriesCount
 	if g := p.findGrouping("", true); g != nil && !g.isRetired {
@@ -316,9 +323,9 @@ func (p *totalsPlanner) planWholeNameTotal() {
 	p.setGroupingActive("", false, !byNode)
 }
 
-// planLabelTotals chooses the labels that get totals, among those with few values. Labels with more
-// values come first, because their totals also serve every label that they determine, as a job
-// determines its namespace.
+// planLabelTotals chooses which labels get totals. Only labels with few values qualify. Among those
+// it prefers the labels with the most values, because their totals can also serve other labels. For
+// example, totals by job can serve a query by namespace.
 func (p *totalsPlanner) planLabelTotals() {
 	f := p.family
 	values := make(map[string]int, len(f.labelIndexes))

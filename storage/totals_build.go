@@ -13,21 +13,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Each group of totals records an unbuilt span: the time in which its rows are missing or stale.
-// The builder recomputes the rows in that span, from the rows of the included metrics in the same
-// tier. It works from the newest time to the oldest, because dashboards mostly query recent data.
-// One transaction replaces all rows that begin in a slice of time, and stores the shortened span.
-// Replacing is idempotent, so deltas that a row received meanwhile do no harm, and a crash loses
-// only the current transaction.
+// Each set of totals records the span of time in which its rows are missing or stale. The builder
+// recomputes those rows from the rows of the included metrics in the same tier. It works from the
+// newest time to the oldest, because dashboards mostly query recent data.
+//
+// One transaction replaces all rows that begin in the newest stretch of that span, and stores the
+// shortened span. Replacing rows is idempotent. So deltas that a row received meanwhile do no harm,
+// and a crash loses only the current transaction.
 
 // totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic
 // flushes. Each reads about DB.maintenanceRowsPerTx rows, in some 0.15 s. A larger value builds
 // faster, and leaves less CPU for other work.
 const totalsBuilderTxPerTick = 8
 
-// buildTotals runs up to the given number of builder transactions. It stops when there is nothing
-// to build, or when the head fills up. The first transaction runs even then, or a busy member would
-// maintain totals that it can never use.
+// buildTotals computes missing rows of totals, in up to the given number of transactions. It stops
+// when there is nothing to build, or when the head fills up. It always runs one transaction,
+// because otherwise a busy member would never finish building.
 func (db *DB) buildTotals(transactions int) error {
 	for range transactions {
 		if more, err := db.runTotalsBuilderTx(); err != nil || !more {
@@ -57,7 +58,7 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	// During a delete or a partial rollup, the source rows are not final.
 	s := &db.fileCache.state
 	busy := len(s.pendingRemovals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
-	b := &totalsBuilder{flusher: newFlusher(db, db.newMaintenanceHead()), sourceTargets: make(map[*metric]*queryTarget)}
+	b := &totalsBuilder{flusher: newFlusher(db, db.newMaintenanceHead()), sourceMetricSnapshots: make(map[*metric]*metricSnapshot)}
 	if busy || len(b.pendingGroupings()) == 0 || db.isDiskLow() {
 		return false, nil
 	}
@@ -73,7 +74,8 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	db.releaseMappedPages(db.file)
 	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
-	case damaged && b.currentGrouping != nil: // the error occurred before the commit, so the file is intact
+	// a corrupt row stopped the builder before the commit, so the DB can keep running
+	case damaged && b.currentGrouping != nil:
 		db.fileCache.totalGroupings[b.currentGrouping.number].blockedByCorruption = true
 		db.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "path", db.path, "error", err)
 	case err != nil:
@@ -85,16 +87,16 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 // totalsBuilder recomputes missing or stale rows of totals in one transaction.
 type totalsBuilder struct {
 	*flusher
-	reader               *queryExecution // reads rows with the query code, which detects missing rows
-	sourceTargets        map[*metric]*queryTarget
-	groupingsLeftInRound []uint32 // numbers of the groups of totals still to be visited in the current round
-	// the group of totals being built; nil once the transaction has finished building
+	rowReaderQuery        *queryExecution // reads rows with the query code, which detects missing rows
+	sourceMetricSnapshots map[*metric]*metricSnapshot
+	groupingQueue         []uint32 // numbers of the sets of totals that are waiting for their turn to be built
+	// the set of totals being built; nil once the transaction has finished building
 	currentGrouping *totalGrouping
 }
 
-// pendingGroupings returns the numbers of the groups of totals that have rows to build, those with
-// the newest such rows first. It returns retired groups, whose rows must be deleted, only if no
-// others are pending.
+// pendingGroupings returns the numbers of the sets of totals that have missing or stale rows. The
+// set with the newest such rows comes first. Sets that are switched off only need their rows
+// deleted, and are returned only if no other set is pending.
 func (b *totalsBuilder) pendingGroupings() []uint32 {
 	record := func(n uint32) *storedTotalGrouping {
 		return cmp.Or(b.changedGroupings[n], &b.db.fileCache.totalGroupings[n])
@@ -116,16 +118,16 @@ func (b *totalsBuilder) pendingGroupings() []uint32 {
 	return active
 }
 
-// nextGrouping returns the group of totals to work on, in round-robin order, or nil if all are
+// nextGrouping returns the next set of totals to build, in round-robin order, or nil if all are
 // built.
 func (b *totalsBuilder) nextGrouping() *totalGrouping {
-	if len(b.groupingsLeftInRound) == 0 {
-		if b.groupingsLeftInRound = b.pendingGroupings(); len(b.groupingsLeftInRound) == 0 {
+	if len(b.groupingQueue) == 0 {
+		if b.groupingQueue = b.pendingGroupings(); len(b.groupingQueue) == 0 {
 			return nil
 		}
 	}
-	number := b.groupingsLeftInRound[0]
-	b.groupingsLeftInRound = b.groupingsLeftInRound[1:]
+	number := b.groupingQueue[0]
+	b.groupingQueue = b.groupingQueue[1:]
 	b.db.mu.RLock()
 	defer b.db.mu.RUnlock()
 	return b.db.catalogue.totalGroupings[number]
@@ -141,14 +143,14 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	b.writer = newRowWriter(tx)
 	defer b.beginRowWrites()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
+	v := &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
-	b.reader = &queryExecution{view: v, ctx: context.Background()}
+	b.rowReaderQuery = &queryExecution{view: v, ctx: context.Background()}
 	for b.currentGrouping = b.nextGrouping(); b.currentGrouping != nil; b.currentGrouping = b.nextGrouping() {
-		if err := b.buildNewestTimeSlice(); err != nil {
+		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
 		}
-		if b.reader.rowsRead >= b.db.maintenanceRowsPerTx {
+		if b.rowReaderQuery.rowsRead >= b.db.maintenanceRowsPerTx {
 			break
 		}
 	}
@@ -171,12 +173,12 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 // span to rebuild.
 type unbuiltTotal struct {
 	*total
-	sources []*queryTarget
+	sourceSnapshots []*metricSnapshot
 }
 
-// buildNewestTimeSlice rebuilds the newest part of the span in which the current group of totals is
-// missing or stale. It adapts the length of that part to the number of rows in it.
-func (b *totalsBuilder) buildNewestTimeSlice() error {
+// rebuildNewestStaleSpan rebuilds the newest missing or stale rows of the current set of totals. It
+// adapts the length of time that it rebuilds to the row budget of a transaction.
+func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 	record := b.groupingRecord(b.currentGrouping)
 	totals, err := b.unbuiltTotals(record)
 	if err != nil {
@@ -184,13 +186,14 @@ func (b *totalsBuilder) buildNewestTimeSlice() error {
 	}
 	limit := b.db.maintenanceRowsPerTx
 	for _, t := range totals {
-		// allow more rows per source metric, or seeking to each one would dominate the work
-		limit += 8 * len(t.sources)
+		// Raise the row limit for each included metric. Otherwise most of the work would be seeking
+		// to each metric.
+		limit += 8 * len(t.sourceSnapshots)
 	}
 	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
-	for length := max(record.nextSliceSeconds, base); ; length /= 2 {
+	for length := max(record.nextRebuildSpanSeconds, base); ; length /= 2 {
 		slice := window.Span{From: max(unbuilt.From, unbuilt.To-length), To: unbuilt.To}
-		runs := b.bucketRunsIn(slice, unbuilt.From)
+		runs := b.bucketsStartingIn(slice, unbuilt.From)
 		size, err := b.countRows(totals, runs, limit)
 		if err != nil {
 			return err
@@ -200,20 +203,21 @@ func (b *totalsBuilder) buildNewestTimeSlice() error {
 		}
 		for _, t := range totals {
 			for tier, run := range runs {
-				if err := b.rebuildRun(t, tier, run); err != nil {
+				if err := b.rebuildTotalInBuckets(t, tier, run); err != nil {
 					return err
 				}
 			}
 		}
-		if record.Unbuilt.To, record.nextSliceSeconds = slice.From, length; size < limit/2 {
-			record.nextSliceSeconds = min(2*length, allTime.Seconds())
+		if record.Unbuilt.To, record.nextRebuildSpanSeconds = slice.From, length; size < limit/2 {
+			record.nextRebuildSpanSeconds = min(2*length, allTime.Seconds())
 		}
 		return nil
 	}
 }
 
-// unbuiltTotals returns the stored totals of the current group. It narrows record.Unbuilt, the span
-// to rebuild, to the time in which the totals or their source metrics have rows.
+// unbuiltTotals returns the totals to rebuild: the stored totals of b.currentGrouping. It also
+// narrows record.Unbuilt, the span to rebuild, to the time in which these totals or their metrics
+// have rows.
 func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTotal, error) {
 	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
@@ -238,56 +242,58 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTot
 			}
 		}
 		for _, m := range members[i] {
-			if b.sourceTargets[m] == nil {
-				if b.sourceTargets[m], err = b.reader.view.newQueryTarget(m); err != nil {
+			if b.sourceMetricSnapshots[m] == nil {
+				if b.sourceMetricSnapshots[m], err = b.rowReaderQuery.view.newMetricSnapshot(m); err != nil {
 					return nil, err
 				}
 			}
-			totals[i].sources = append(totals[i].sources, b.sourceTargets[m])
+			totals[i].sourceSnapshots = append(totals[i].sourceSnapshots, b.sourceMetricSnapshots[m])
 		}
-		b.reader.rowsRead += 1 + len(members[i])
+		b.rowReaderQuery.rowsRead += 1 + len(members[i])
 	}
-	// Keep at least one second, because a wide bucket that starts earlier may overlap the span.
+	// Never narrow the span to nothing: a wide bucket that starts earlier may overlap it, and must
+	// be rebuilt.
 	u := &record.Unbuilt
 	u.To = max(min(u.To, used.To), u.From+1)
 	u.From = min(max(u.From, used.From), u.To-1)
 	return totals, nil
 }
 
-// bucketRunsIn returns, per tier, the buckets that begin in a slice of time. If the slice begins at
-// oldest, it also includes the buckets that begin earlier and overlap it. A run may be empty.
-func (b *totalsBuilder) bucketRunsIn(slice window.Span, oldest int64) []window.Run {
+// bucketsStartingIn returns, for each tier, the buckets that start in span, which may be none. If
+// span begins at the time oldest, the earlier bucket that overlaps span is included too.
+func (b *totalsBuilder) bucketsStartingIn(span window.Span, oldest int64) []window.Run {
 	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(true)
 	for tier, t := range b.tiers {
-		from := t.Width.Ceil(slice.From)
-		if slice.From == oldest {
-			from = t.Width.Floor(slice.From)
+		from := t.Width.Ceil(span.From)
+		if span.From == oldest {
+			from = t.Width.Floor(span.From)
 		}
-		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: max(from, dropped[tier]), To: t.Width.Ceil(slice.To)}}
+		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: max(from, dropped[tier]), To: t.Width.Ceil(span.To)}}
 	}
 	return runs
 }
 
 // eachRow calls fn for the fleet rows of a metric or total in a run of buckets.
-func (b *totalsBuilder) eachRow(t *queryTarget, run window.Run, fn func(bucketRows) error) error {
+func (b *totalsBuilder) eachRow(t *metricSnapshot, run window.Run, fn func(bucketRows) error) error {
 	if run.Span.Empty() {
 		return nil
 	}
-	b.reader.queryTarget, b.reader.cover = t, append(b.reader.cover[:0], run)
-	return b.reader.eachTargetBucket(fn)
+	b.rowReaderQuery.metricSnapshot, b.rowReaderQuery.cover = t, append(b.rowReaderQuery.cover[:0], run)
+	return b.rowReaderQuery.eachBucketOfCurrentMetric(fn)
 }
 
-// totalAsQueryTarget returns a total with its catalogue record as modified by this transaction.
-func (b *totalsBuilder) totalAsQueryTarget(t *total) (*queryTarget, error) {
+// metricSnapshotOfTotal wraps a total so that the query code can read it. It includes this
+// transaction's changes to the total's catalogue record.
+func (b *totalsBuilder) metricSnapshotOfTotal(t *total) (*metricSnapshot, error) {
 	row, err := b.metricRow(&t.metric)
 	if err != nil {
 		return nil, err
 	}
-	return &queryTarget{metric: &t.metric, row: *row}, nil
+	return &metricSnapshot{metric: &t.metric, row: *row}, nil
 }
 
-// countRows returns the number of rows that rebuilding the runs of buckets reads or deletes. It
-// stops counting once the number exceeds limit.
+// countRows returns how many rows must be read or deleted to rebuild the totals in the given
+// buckets. It stops counting once the number exceeds limit.
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
 	count := func(src bucketRows) (err error) {
 		if n++; b.currentGrouping.hasNodeRows {
@@ -300,11 +306,11 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 		return err
 	}
 	for _, t := range totals {
-		stored, err := b.totalAsQueryTarget(t.total)
+		stored, err := b.metricSnapshotOfTotal(t.total)
 		if err != nil {
 			return 0, err
 		}
-		for _, source := range append(slices.Clip(t.sources), stored) {
+		for _, source := range append(slices.Clip(t.sourceSnapshots), stored) {
 			for _, run := range runs {
 				if err := b.eachRow(source, run, count); errors.Is(err, errFound) {
 					return n, nil
@@ -321,20 +327,20 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 func (b *totalsBuilder) appendFleetRowNodes(dst []uint32, src bucketRows) ([]uint32, error) {
 	dst, err := rows.AppendNumbers(dst, src.fleetRow.Set, b.fileState.nodeCount)
 	if err != nil {
-		return nil, b.rowError(src.tier, b.reader.metric, fleetRowNodeNumber, src.Start, err)
+		return nil, b.rowError(src.tier, b.rowReaderQuery.metric, fleetRowNodeNumber, src.Start, err)
 	}
 	return dst, nil
 }
 
-// totalBucket holds the rows of a total's source metrics in one bucket.
-type totalBucket struct {
+// totalSourceRows holds the rows of a total's source metrics in one bucket.
+type totalSourceRows struct {
 	fleetSketches [][]byte
-	nodes         []uint32 // unsorted, with duplicates
+	nodes         []uint32 // node numbers of the fleet rows, unsorted and with duplicates
 	nodeRows      []delta  // empty if the total has only fleet rows
 }
 
-// rebuildRun replaces the rows of a total in one run of buckets.
-func (b *totalsBuilder) rebuildRun(t unbuiltTotal, tier int, run window.Run) error {
+// rebuildTotalInBuckets replaces the rows of a total in consecutive buckets of one tier.
+func (b *totalsBuilder) rebuildTotalInBuckets(t unbuiltTotal, tier int, run window.Run) error {
 	if run.Span.Empty() {
 		return nil
 	}
@@ -357,18 +363,18 @@ func (b *totalsBuilder) rebuildRun(t unbuiltTotal, tier int, run window.Run) err
 	return nil
 }
 
-// readSourceRows reads the fleet rows of a total's source metrics in a run, and their node rows
-// from nodesFrom on.
-func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
-	buckets := make(map[int64]*totalBucket)
+// readSourceRows reads the rows of the metrics that a total includes, in consecutive buckets of one
+// tier. It reads node rows only for buckets that start at or after nodesFrom.
+func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalSourceRows, error) {
+	buckets := make(map[int64]*totalSourceRows)
 	add := func(src bucketRows) (err error) {
-		m := b.reader.queryTarget
+		m := b.rowReaderQuery.metricSnapshot
 		if finestTierInCoarsenedSpans(m.row.Coarsened, src.Start) > src.tier {
-			return nil // a delete has made this finer row obsolete, and no query reads it
+			return nil // a delete reduced the resolution here, so this fine row is obsolete
 		}
 		into := buckets[src.Start]
 		if into == nil {
-			into = new(totalBucket)
+			into = new(totalSourceRows)
 			buckets[src.Start] = into
 		}
 		first := len(into.nodes)
@@ -376,7 +382,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 			return err
 		}
 		into.fleetSketches = append(into.fleetSketches, src.fleetRow.Sketch)
-		if b.reader.rowsRead++; src.Start < nodesFrom {
+		if b.rowReaderQuery.rowsRead++; src.Start < nodesFrom {
 			return nil
 		}
 		for _, node := range into.nodes[first:] {
@@ -385,11 +391,11 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 				return err
 			}
 			into.nodeRows = append(into.nodeRows, delta{sketch: value, nodeNumber: node})
-			b.reader.rowsRead++
+			b.rowReaderQuery.rowsRead++
 		}
 		return nil
 	}
-	for _, source := range t.sources {
+	for _, source := range t.sourceSnapshots {
 		if err := b.eachRow(source, run, add); err != nil {
 			return nil, err
 		}
@@ -397,9 +403,10 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 	return buckets, nil
 }
 
-// deleteRows deletes a total's fleet rows in a run, and its node rows from nodesFrom on.
+// deleteRows deletes a total's rows in consecutive buckets of one tier. It deletes node rows only
+// for buckets that start at or after nodesFrom.
 func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom int64) error {
-	stored, err := b.totalAsQueryTarget(t)
+	stored, err := b.metricSnapshotOfTotal(t)
 	if err != nil {
 		return err
 	}
@@ -408,14 +415,14 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 		return err
 	}
 	for _, src := range old {
-		if b.reader.rowsRead++; src.Start >= nodesFrom {
+		if b.rowReaderQuery.rowsRead++; src.Start >= nodesFrom {
 			if b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src); err != nil {
 				return err
 			}
 			for _, node := range b.nodeNumberBuf {
 				b.nodeRows(tier).Delete(rows.Key{Start: src.Start, Metric: t.number, Node: node})
 			}
-			b.reader.rowsRead += len(b.nodeNumberBuf)
+			b.rowReaderQuery.rowsRead += len(b.nodeNumberBuf)
 		}
 		if err := b.deleteFleetRow(tier, &t.metric, src.Start); err != nil {
 			return err
@@ -425,7 +432,7 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 }
 
 // writeBucket writes the rows of a total in a bucket that has none.
-func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *totalBucket) error {
+func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *totalSourceRows) error {
 	sortByNode(from.nodeRows)
 	for i, rest := 0, from.nodeRows; len(rest) > 0; i++ {
 		b.yielder.maybeYield(i, rollupRowsPerYield)

@@ -12,12 +12,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// storedTotalGrouping is the file's record of a group of totals, with the builder's in-memory
-// progress.
+// storedTotalGrouping is the file's record of the totals for one metric name and label. It also
+// holds the in-memory progress of building them.
 type storedTotalGrouping struct {
 	rows.Grouping
-	nextSliceSeconds    int64 // length of the next span of time to rebuild; 0 before the first
-	blockedByCorruption bool  // true if the builder stopped at a corrupt row
+	nextRebuildSpanSeconds int64 // length of time that the builder's next step rebuilds; 0 before its first step
+	blockedByCorruption    bool  // true if the builder stopped at a corrupt row
 }
 
 func readTotalGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
@@ -63,7 +63,7 @@ func (s *state) metricNumbers(yield func(uint32) bool) {
 	}
 }
 
-// readTotals adds the stored totals and their groups to the catalogue, which must already contain the
+// readTotals loads the records of all totals into the catalogue, which must already contain the
 // metrics.
 func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	c := l.catalogue
@@ -85,7 +85,7 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 			return err
 		}
 		if row.Grouping >= l.state.numTotalGroupings || c.totalGroupings[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
-			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("the record of a total is a duplicate, refers to an unknown label grouping, or has the wrong number of tiers"))
+			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("invalid record of a total: it is a duplicate, refers to an unknown set of totals, or has the wrong number of tiers"))
 		}
 		c.newTotal(c.totalGroupings[row.Grouping], row.Value)
 	}
@@ -109,7 +109,7 @@ func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
 	return &row, err
 }
 
-// groupingRecord returns the record that this transaction will store for a group of totals.
+// groupingRecord returns the record that this transaction will store for the set of totals g.
 func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
 	if f.changedGroupings[g.number] == nil {
 		record := storedTotalGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
@@ -121,12 +121,13 @@ func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
 	return f.changedGroupings[g.number]
 }
 
-// prepareTotalRecords prepares the records of the totals, and groups of totals, that the head has
-// added or changed.
+// prepareTotalRecords prepares the catalogue records for totals that are new, or that were switched
+// on or off, in the frozen head.
 func (f *flusher) prepareTotalRecords() error {
 	for _, g := range f.frozenHead.changedGroupings {
 		record := f.groupingRecord(g)
-		record.Retired, record.Unbuilt = g.isRetired, allTime // safe without DB.mu: only freezeHead changes g.retired
+		// reading g.isRetired is safe without DB.mu, because only freezeHead changes it
+		record.Retired, record.Unbuilt = g.isRetired, allTime
 	}
 	for n := f.fileState.numTotals; n < f.newState.numTotals; n++ {
 		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
@@ -136,9 +137,10 @@ func (f *flusher) prepareTotalRecords() error {
 	return nil
 }
 
-// invalidateTotals marks the totals of a metric's name for rebuilding wherever a delete or
-// quarantine may change the metric. That includes the spans in which the metric has already lost
-// resolution, because queries ignore that loss once the metric has no values left.
+// invalidateTotals marks the totals of a metric's name for rebuilding in the span of a delete or
+// quarantine. It also marks the spans in which earlier deletes reduced the metric's time
+// resolution. Queries ignore that reduction once the metric has no values left, so they may then
+// need finer rows of the totals.
 func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	m := f.db.metricByNumber(number)
 	row, err := f.metricRow(m)
@@ -176,8 +178,8 @@ func (f *flusher) writeGroupings() {
 	}
 }
 
-// cacheCommittedGroupings updates the cached records of the groups of totals after a commit.
-// writeLock is held.
+// cacheCommittedGroupings copies the records of totals that a transaction has committed into
+// db.fileCache. writeLock is held.
 func (db *DB) cacheCommittedGroupings(changed map[uint32]*storedTotalGrouping) {
 	d := &db.fileCache
 	d.totalGroupings = append(d.totalGroupings, make([]storedTotalGrouping, int(d.state.numTotalGroupings)-len(d.totalGroupings))...)

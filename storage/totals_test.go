@@ -306,7 +306,7 @@ func TestTotals_UseTheSumsOfBatches(t *testing.T) {
 	mustApply(t, db.DB, batches(index+1, 1000, batch(100, 1, 0, all[0], all[1]), batch(101, 1, 0, all[2], all[4], all[3], all[5])))
 	var summed []int
 	for i, d := range db.currentHead.ensureBucket(rows.FirstTotal, 10).deltas {
-		if d.batchMerge != nil {
+		if d.premergedBatch != nil {
 			summed = append(summed, i)
 		}
 	}

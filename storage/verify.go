@@ -159,11 +159,13 @@ type verifier struct {
 	fleetCutoff, nodeCutoff int64                // times from which fleet rows and node rows must exist
 	firstAndLastRowByMetric map[uint32]rows.Ends // first and last fleet row found per metric
 	// fleetCursorsByMetric finds the fleet row that belongs to each bucket of node rows.
-	fleetCursorsByMetric                  map[uint32]*rows.FleetCursor
-	fleetRowValueCount, nodeRowValueCount uint64   // values in the fleet rows that have node rows, and in those node rows
-	remainingNodes                        []uint32 // nodes still expected in the current bucket
+	fleetCursorsByMetric map[uint32]*rows.FleetCursor
+	// number of values in this tier's fleet rows and in its node rows, over the time for which node
+	// rows are retained
+	fleetRowValueCount, nodeRowValueCount uint64
+	nodesExpectedInBucket                 []uint32 // nodes still expected in the current bucket
 	bucketValueCount                      uint64   // values in the current bucket's node rows so far
-	bucketKey                             rows.Key // key of the current bucket
+	currentBucketKey                      rows.Key // key of the current bucket
 	wantBucketValueCount                  uint64   // values in the current bucket's fleet row
 }
 
@@ -225,7 +227,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 		v.checkTables()
 	} else {
 		v.catalogue = nil
-		v.checkRecordsOnly()
+		v.checkRecordsInIsolation()
 	}
 	if v.abortErr != nil || v.firstInconsistency == nil {
 		return v.abortErr
@@ -275,7 +277,7 @@ func (v *verifier) checkTables() {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
 		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(false)[tier]
 		v.firstAndLastRowByMetric, v.fleetCursorsByMetric = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
-		v.fleetRowValueCount, v.nodeRowValueCount, v.remainingNodes, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.remainingNodes[:0], 0, 0
+		v.fleetRowValueCount, v.nodeRowValueCount, v.nodesExpectedInBucket, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.nodesExpectedInBucket[:0], 0, 0
 		v.checkFleetRows()
 		v.checkBlocks(rows.NodeTable(v.width), v.checkNodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
 		v.checkConsistency(v.finishBucketCheck)
@@ -288,8 +290,8 @@ func (v *verifier) checkTables() {
 	v.checkConsistency(v.checkTableNamesAndCounts)
 }
 
-// checkRecordsOnly checks each record in isolation, for a file that could not be loaded.
-func (v *verifier) checkRecordsOnly() {
+// checkRecordsInIsolation checks each record in isolation, for a file that could not be loaded.
+func (v *verifier) checkRecordsInIsolation() {
 	var tables []string
 	if err := fileops.Guard(func() error {
 		return v.tx.ForEach(func(name []byte, _ *bbolt.Bucket) error {
@@ -334,8 +336,9 @@ func (v *verifier) finishTierChecks() error {
 
 var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are missing")
 
-// firstAndLastRowsMatch reports whether the first and last row that a metric's record names match
-// the rows that were found. Rows before the time from have expired, and may be absent.
+// firstAndLastRowsMatch compares a metric's first and last row according to its catalogue record
+// (named) with the rows in the file (found). Rows before the time from have expired, and may be
+// absent.
 func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	if found.Exists {
 		return named.Exists && named.Last == found.Last && (named.First == found.First || named.First < from)

@@ -53,7 +53,7 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	if k.Start >= v.nodeCutoff && v.catalogue.metricOrTotalByNumber(k.Metric).hasNodeRows() {
 		v.fleetRowValueCount += count
 	}
-	// a total is compared with its source metrics instead
+	// A total skips the checks below. It is compared with the metrics that it includes.
 	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal {
 		return nil
 	}
@@ -77,11 +77,11 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 
 func (v *verifier) checkNodeRow(r rows.Record) error {
 	k, value := r.Key, r.Value
-	if k.Start < v.nodeCutoff || v.state.inPartialRollup(v.tier, v.width, k) {
+	if k.Start < v.nodeCutoff || v.state.isRowInPartialRollup(v.tier, v.width, k) {
 		_, err := v.sketchValueCount(value)
 		return err // the row has expired, or belongs to a partial rollup
 	}
-	if k.Start != v.bucketKey.Start || k.Metric != v.bucketKey.Metric || v.wantBucketValueCount == 0 {
+	if k.Start != v.currentBucketKey.Start || k.Metric != v.currentBucketKey.Metric || v.wantBucketValueCount == 0 {
 		if err := v.finishBucketCheck(); err != nil {
 			return err
 		}
@@ -89,10 +89,10 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 			return err
 		}
 	}
-	if len(v.remainingNodes) == 0 || v.remainingNodes[0] != k.Node {
-		return fmt.Errorf("node %d is not the next node listed in the fleet row", k.Node)
+	if len(v.nodesExpectedInBucket) == 0 || v.nodesExpectedInBucket[0] != k.Node {
+		return fmt.Errorf("found a row of node %d, which is not the next node that the bucket's fleet row lists", k.Node)
 	}
-	v.remainingNodes = v.remainingNodes[1:]
+	v.nodesExpectedInBucket = v.nodesExpectedInBucket[1:]
 	count, err := v.sketchValueCount(value)
 	if err != nil {
 		return err
@@ -117,8 +117,9 @@ func (v *verifier) beginBucketCheck(k rows.Key) error {
 	if err := v.checkRowKey(k.Metric, k.Start); err != nil {
 		return err
 	}
-	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.bucketKey.Start) {
-		clear(v.fleetCursorsByMetric) // each cursor keeps a decoded block in memory
+	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.currentBucketKey.Start) {
+		// drop the cursors of earlier buckets, because each keeps a decoded block in memory
+		clear(v.fleetCursorsByMetric)
 	}
 	cursor := v.fleetCursorsByMetric[k.Metric]
 	if cursor == nil {
@@ -129,17 +130,17 @@ func (v *verifier) beginBucketCheck(k rows.Key) error {
 	if row.Sketch == nil {
 		return cmp.Or(err, errors.New("the bucket has no fleet row"))
 	}
-	if v.remainingNodes, err = rows.AppendNumbers(v.remainingNodes[:0], row.Set, v.state.nodeCount); err != nil {
+	if v.nodesExpectedInBucket, err = rows.AppendNumbers(v.nodesExpectedInBucket[:0], row.Set, v.state.nodeCount); err != nil {
 		return err
 	}
 	v.wantBucketValueCount, err = v.sketchValueCount(row.Sketch)
-	v.bucketKey, v.bucketValueCount = k, 0
+	v.currentBucketKey, v.bucketValueCount = k, 0
 	return err
 }
 
 func (v *verifier) finishBucketCheck() error {
-	if len(v.remainingNodes) > 0 {
-		return fmt.Errorf("the row of node %d is missing", v.remainingNodes[0])
+	if len(v.nodesExpectedInBucket) > 0 {
+		return fmt.Errorf("the row of node %d is missing", v.nodesExpectedInBucket[0])
 	}
 	if v.bucketValueCount != v.wantBucketValueCount {
 		return fmt.Errorf("the node rows of a bucket hold %d values, but its fleet row holds %d", v.bucketValueCount, v.wantBucketValueCount)
@@ -147,8 +148,8 @@ func (v *verifier) finishBucketCheck() error {
 	return nil
 }
 
-// nothingExpired reports whether the base tier still has all values ever ingested.
-func (v *verifier) nothingExpired() bool {
+// baseTierHasAllValues reports whether the base tier still has all values ever ingested.
+func (v *verifier) baseTierHasAllValues() bool {
 	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.nodeRows[0] == window.MinTime && v.state.cutoffs.fleetRows[0] == window.MinTime
 }
 
@@ -156,7 +157,7 @@ func (v *verifier) nothingExpired() bool {
 // is nil if there are no rows.
 func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	switch {
-	case rows == nil && v.nothingExpired(), rows != nil && v.nothingExpired() && *rows != c:
+	case rows == nil && v.baseTierHasAllValues(), rows != nil && v.baseTierHasAllValues() && *rows != c:
 	case rows != nil && (rows.Count > c.Count || rows.First < c.First || rows.Last > c.Last):
 	default:
 		return nil

@@ -14,9 +14,9 @@ import (
 // each row of the total subtracts the same product. The sum is 0 if all counts agree, and almost
 // never otherwise. The sketches' checksums cover their bins.
 type totalCheck struct {
-	unbuiltSpan    window.Span
-	coarsenedSpans []rows.Coarsened // spans in which a source metric has lost its finer fleet rows
-	countChecksum  uint64
+	unbuiltSpan        window.Span
+	coarsenedSpans     []rows.Coarsened // spans in which a source metric has lost its finer fleet rows
+	valueCountChecksum uint64
 }
 
 var totalCheckSeed = maphash.MakeSeed()
@@ -38,7 +38,8 @@ func (v *verifier) prepareTotalChecks() {
 // k.Node is fleetRowNodeNumber for a fleet row.
 func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 	m, b := v.catalogue.metricOrTotalByNumber(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
-	// skip a bucket that is still being rolled up: totals come last
+	// Skip a metric that is in no total. Also skip a bucket whose rollup is unfinished, because
+	// totals are rolled up after their metrics.
 	if m.asTotal == nil && len(m.containingTotals) == 0 || v.tier > 0 && b.To > v.state.rolledUpUntil[v.tier] {
 		return
 	}
@@ -50,7 +51,7 @@ func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 	for _, t := range totals {
 		c := &v.totalChecks[t.number-rows.FirstTotal]
 		if (k.Node == fleetRowNodeNumber || t.grouping.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierInCoarsenedSpans(c.coarsenedSpans, k.Start) <= v.tier {
-			c.countChecksum += weight
+			c.valueCountChecksum += weight
 		}
 	}
 }
@@ -58,7 +59,7 @@ func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 // finishTotalChecks reports a total that differs from its source metrics in the current tier.
 func (v *verifier) finishTotalChecks() error {
 	for i := range v.totalChecks {
-		if v.totalChecks[i].countChecksum != 0 {
+		if v.totalChecks[i].valueCountChecksum != 0 {
 			return newDamagedError(rows.TableTotals, fmt.Sprintf("%s, buckets of %v", v.catalogue.totals[i].name, v.width), errors.New("the total's rows are not the merge of its metrics' rows"))
 		}
 	}

@@ -18,18 +18,18 @@ import (
 // view is a consistent snapshot of the state at one log index: a read transaction, plus the lengths
 // of both heads. It keeps the file open until it is closed.
 type view struct {
-	db           *DB
-	file         *boltfile.File
-	tx           *bbolt.Tx
-	fileState    state  // state stored in the read transaction
-	appliedState state  // in-memory state when the heads were captured
-	index        uint64 // log index of the snapshot
-	visibleState *state // the newer of fileState and appliedState
-	cluster      Cluster
-	catalogue    *catalogue
-	selection    *metricSelection // metrics that the reader needs; nil means all
-	metrics      []*metric        // includes every metric of the snapshot, and maybe later ones
-	nodes        nodeIDs          // includes every node of the snapshot, and maybe later ones
+	db            *DB
+	file          *boltfile.File
+	tx            *bbolt.Tx
+	fileState     state  // state stored in the read transaction
+	appliedState  state  // in-memory state when the heads were captured
+	index         uint64 // log index of the snapshot
+	snapshotState *state // the newer of fileState and appliedState
+	cluster       Cluster
+	catalogue     *catalogue
+	selection     *metricSelection // metrics for which the snapshot was opened; nil means all metrics
+	metrics       []*metric        // includes every metric of the snapshot, and maybe later ones
+	nodes         nodeIDs          // includes every node of the snapshot, and maybe later ones
 
 	// encodedProducers is the encoded deduplication table when the heads were captured. Only
 	// openViewWithProducers sets it.
@@ -127,15 +127,16 @@ func (v *view) beginTxAndDropFlushedHeads() error {
 			v.heads[i] = headView{lastIndex: v.heads[i].lastIndex}
 		}
 	}
-	v.visibleState = &v.appliedState
+	v.snapshotState = &v.appliedState
 	if v.fileState.index > v.appliedState.index {
-		v.visibleState = &v.fileState
+		v.snapshotState = &v.fileState
 	}
-	v.index = v.visibleState.index
-	// The transaction may contain names that were added after the heads were captured.
+	v.index = v.snapshotState.index
+	// Copy the catalogue's lists only now. The transaction may contain metrics and nodes that were
+	// added after the heads were captured.
 	v.db.mu.RLock()
 	v.metrics, v.nodes = slices.Clip(v.catalogue.metrics), v.catalogue.nodes
-	if v.selection != nil && v.visibleState == &v.fileState {
+	if v.selection != nil && v.snapshotState == &v.fileState {
 		v.selection.findCandidates(v.catalogue)
 	}
 	v.db.mu.RUnlock()
@@ -194,8 +195,8 @@ func (v *view) metricFilter() func(uint32) bool {
 }
 
 func (v *view) callViewHook() {
-	if v.db.onViewStep != nil {
-		v.db.onViewStep()
+	if v.db.testHookOpenView != nil {
+		v.db.testHookOpenView()
 	}
 }
 

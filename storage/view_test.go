@@ -49,7 +49,7 @@ func TestView_FlushBetweenItsSteps(t *testing.T) {
 			mustFlush(t, db)
 			mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "a", 0, 2), newDelta("m", "a", 10, 3))))
 			if name != "fleet" {
-				db.onViewStep = once(func() { mustFlush(t, db) })
+				db.testHookOpenView = once(func() { mustFlush(t, db) })
 				if n := read(t, db); n != 3 {
 					t.Errorf("%d values, want 3", n)
 				}
@@ -59,8 +59,8 @@ func TestView_FlushBetweenItsSteps(t *testing.T) {
 			// that part.
 			first, committed := make(chan struct{}), make(chan struct{})
 			count := make(chan uint64)
-			db.onViewStep = once(func() { close(first); <-committed })
-			db.onCommit = func() {
+			db.testHookOpenView = once(func() { close(first); <-committed })
+			db.testHookBeforeCommit = func() {
 				go func() { count <- read(t, db) }()
 				<-first
 			}
@@ -78,7 +78,7 @@ func TestView_FlushBetweenItsSteps(t *testing.T) {
 func TestView_LaterEntriesFlushedBetweenItsSteps(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 0, 1))))
-	db.onViewStep = once(func() {
+	db.testHookOpenView = once(func() {
 		mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "b", 0, 2), newDelta("n", "c", 0, 2))))
 		mustFlush(t, db)
 		mustApply(t, db, batches(4, 0, batch(0, 3, 0, newDelta("m", "d", 0, 2))))
@@ -87,7 +87,7 @@ func TestView_LaterEntriesFlushedBetweenItsSteps(t *testing.T) {
 	if a.AppliedIndex != 3 || a.Count() != 2 || len(a.Results) != 2 {
 		t.Errorf("%d values of %d nodes at index %d, want 2 of 2 at 3", a.Count(), len(a.Results), a.AppliedIndex)
 	}
-	db.onViewStep = once(func() { // repeat with producers, which must match the snapshot's index
+	db.testHookOpenView = once(func() { // repeat with producers, which must match the snapshot's index
 		mustFlush(t, db)
 		mustApply(t, db, batches(5, 0, batch(0, 4, 0, newDelta("m", "e", 0, 2))))
 		mustFlush(t, db)

@@ -28,7 +28,7 @@ func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err e
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	acc := v.db.getAccumulator(v.cluster.Precision)
 	defer v.db.accumulatorPool.Put(acc)
-	w := &walker{queryExecution: queryExecution{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
+	w := &rowWalker{queryExecution: queryExecution{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
 	w.onRow = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
 	return fileops.Guard(func() error {
 		for _, m := range v.metrics {
@@ -44,8 +44,8 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	})
 }
 
-// walker holds the state of one call of Walk.
-type walker struct {
+// rowWalker holds the state of one call of Walk.
+type rowWalker struct {
 	queryExecution
 	acc       *sketch.Accumulator
 	onRow     func(Row) error
@@ -54,11 +54,11 @@ type walker struct {
 
 // eachTier calls fn for each tier, coarsest and thus oldest first. Before each call it sets w.span
 // and w.cover to the time for which that tier is the finest retained.
-func (w *walker) eachTier(fn func(tier int) error) error {
-	for _, r := range w.newTierResolver().tierSpans() {
+func (w *rowWalker) eachTier(fn func(tier int) error) error {
+	for _, r := range w.newFinestTierFinder().tierSpans() {
 		w.span = r.span
 		rolledUp := w.fileState.rolledUpUntil[:min(r.tier+1, len(w.fileState.rolledUpUntil))]
-		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.cutoffsExcludingFinerTiers(w.fileState.rowDropCutoffs(w.readsFleetRows)))
+		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.cutoffsHidingFinerTiers(w.fileState.rowDropCutoffs(w.readsFleetRows)))
 		if err := fn(r.tier); err != nil {
 			return err
 		}
@@ -67,12 +67,12 @@ func (w *walker) eachTier(fn func(tier int) error) error {
 }
 
 // walkFleetRows emits the current metric's fleet rows in the buckets of one tier.
-func (w *walker) walkFleetRows(tier int) error {
+func (w *rowWalker) walkFleetRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
 	var at window.Bucket
 	w.acc.Reset(w.cluster.Precision)
 	w.nodeSet.Reset()
-	err := w.eachTargetBucket(func(src bucketRows) error {
+	err := w.eachBucketOfCurrentMetric(func(src bucketRows) error {
 		if err := w.checkAborted(w.ctx); err != nil {
 			return err
 		}
@@ -103,11 +103,11 @@ func (w *walker) walkFleetRows(tier int) error {
 // original metric's name, and Quarantined is set.
 func (m *metric) newRow(node string, b window.Bucket, sketch []byte) Row {
 	name := window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
-	return Row{Metric: name, Quarantined: m.holdsQuarantined, Node: node, Bucket: b, Sketch: sketch}
+	return Row{Metric: name, Quarantined: m.holdsQuarantinedValues, Node: node, Bucket: b, Sketch: sketch}
 }
 
 // mergeHeadBuckets merges the head's deltas of one bucket.
-func (w *walker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeSet) error {
+func (w *rowWalker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeSet) error {
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
 			if err := w.acc.MergeCompact(d.sketch); err != nil {
@@ -120,7 +120,7 @@ func (w *walker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeSet)
 }
 
 // emitFleetRow emits the accumulated fleet row, unless it is empty.
-func (w *walker) emitFleetRow(b window.Bucket) error {
+func (w *rowWalker) emitFleetRow(b window.Bucket) error {
 	if w.acc.Count() == 0 {
 		return nil
 	}
@@ -137,23 +137,23 @@ func (w *walker) emitFleetRow(b window.Bucket) error {
 	return w.onRow(row)
 }
 
-// rowFragment is a stored node row or a delta in the head.
-type rowFragment struct {
+// nodeRowOrDelta is a stored node row or a delta in the head.
+type nodeRowOrDelta struct {
 	metric, node uint32
 	bucket       window.Bucket
 	sketch       []byte
 }
 
 // walkNodeRows emits the node rows of all metrics in the buckets of one tier, one bucket at a time.
-func (w *walker) walkNodeRows(tier int) error {
+func (w *rowWalker) walkNodeRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
-	head := w.headFragments()
+	head := w.headDeltasByTime()
 	for len(head) > 0 && head[0].bucket.Start < w.span.From { // the head's deltas are sorted by time
 		head = head[1:]
 	}
-	var pieces []rowFragment
+	var pieces []nodeRowOrDelta
 	var at window.Bucket
-	add := func(p rowFragment) error {
+	add := func(p nodeRowOrDelta) error {
 		if b := width.Bucket(p.bucket.Start); b != at {
 			if err := w.emitNodeRows(at, pieces); err != nil {
 				return err
@@ -172,7 +172,7 @@ func (w *walker) walkNodeRows(tier int) error {
 		return nil
 	}
 	for _, run := range w.cover {
-		err := w.scanNodeRows(run, func(p rowFragment) error {
+		err := w.scanNodeRows(run, func(p nodeRowOrDelta) error {
 			if err := until(p.bucket.Start); err != nil {
 				return err
 			}
@@ -188,23 +188,23 @@ func (w *walker) walkNodeRows(tier int) error {
 	return w.emitNodeRows(at, pieces)
 }
 
-// headFragments returns all deltas in the heads, sorted by time.
-func (w *walker) headFragments() []rowFragment {
+// headDeltasByTime returns all deltas in the heads, sorted by time.
+func (w *rowWalker) headDeltasByTime() []nodeRowOrDelta {
 	base := w.cluster.Tiers.Base()
-	var pieces []rowFragment
+	var pieces []nodeRowOrDelta
 	for _, m := range w.metrics {
 		for _, c := range w.view.headBuckets(m.number) {
 			for _, d := range c.deltas {
-				pieces = append(pieces, rowFragment{m.number, d.nodeNumber, base.Bucket(c.start), d.sketch})
+				pieces = append(pieces, nodeRowOrDelta{m.number, d.nodeNumber, base.Bucket(c.start), d.sketch})
 			}
 		}
 	}
-	slices.SortStableFunc(pieces, func(a, b rowFragment) int { return cmp.Compare(a.bucket.Start, b.bucket.Start) })
+	slices.SortStableFunc(pieces, func(a, b nodeRowOrDelta) int { return cmp.Compare(a.bucket.Start, b.bucket.Start) })
 	return pieces
 }
 
-// scanNodeRows calls fn for the node rows in one run of buckets.
-func (w *walker) scanNodeRows(run window.Run, fn func(rowFragment) error) error {
+// scanNodeRows calls fn for each node row in consecutive buckets of one tier.
+func (w *rowWalker) scanNodeRows(run window.Run, fn func(nodeRowOrDelta) error) error {
 	table := rows.NodeTable(run.Width)
 	if len(w.fileState.rolledUpUntil) == 0 { // the file is not initialised, and has no tables of rows
 		return nil
@@ -218,16 +218,17 @@ func (w *walker) scanNodeRows(run window.Run, fn func(rowFragment) error) error 
 		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.len():
 			return newDamagedError(table, "key with an unknown metric or node number", rows.ErrNodeSet)
 		}
-		if err := fn(rowFragment{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
+		if err := fn(nodeRowOrDelta{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// emitNodeRows merges the fragments of one bucket by metric and node, and emits the rows.
-func (w *walker) emitNodeRows(b window.Bucket, pieces []rowFragment) error {
-	byRow := func(x, y rowFragment) int {
+// emitNodeRows merges the stored rows and head deltas of one bucket by metric and node, and emits
+// the merged rows.
+func (w *rowWalker) emitNodeRows(b window.Bucket, pieces []nodeRowOrDelta) error {
+	byRow := func(x, y nodeRowOrDelta) int {
 		return cmp.Or(cmp.Compare(x.metric, y.metric), cmp.Compare(x.node, y.node))
 	}
 	if !slices.IsSortedFunc(pieces, byRow) {
@@ -266,8 +267,8 @@ func (w *walker) emitNodeRows(b window.Bucket, pieces []rowFragment) error {
 	return nil
 }
 
-// emitNodeRow emits a row that consists of a single fragment, which needs no merge.
-func (w *walker) emitNodeRow(p rowFragment, b window.Bucket) error {
+// emitNodeRow emits a row that consists of a single stored row or delta, and so needs no merge.
+func (w *rowWalker) emitNodeRow(p nodeRowOrDelta, b window.Bucket) error {
 	h, err := sketch.ReadCompactHeader(p.sketch)
 	if err == nil && h.Precision != w.cluster.Precision {
 		err = sketch.ErrPrecision
@@ -320,10 +321,10 @@ func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 	if p == nil || p.isExpired(db.appliedState.expiryClockMs) {
 		return upTo
 	}
-	if upTo <= p.contiguousSeq {
+	if upTo <= p.lastContiguousSeq {
 		return 0
 	}
-	missing := upTo - p.contiguousSeq
+	missing := upTo - p.lastContiguousSeq
 	for _, a := range p.outOfOrderBatches {
 		if a.seq <= upTo {
 			missing--

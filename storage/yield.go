@@ -8,7 +8,7 @@ import (
 // These constants give the number of steps between two yields of a long job, each about 100 µs of
 // work. Larger values make requests wait longer; smaller ones add scheduling overhead.
 const (
-	deltasPerYield     = 64 // counts deltas merged or rows written
+	deltasPerYield     = 64 // number of deltas merged, or rows written, between two yields
 	rollupRowsPerYield = 8
 )
 

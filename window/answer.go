@@ -6,7 +6,8 @@ import "github.com/distributed-median-tracker/dmt/window/sketch"
 type Answer struct {
 	// Metric is the query's metric or Selector, in canonical form.
 	Metric Metric
-	// Asked is the requested span, resolved to absolute times. Span.IsAll reports all time.
+	// Asked is the requested span, resolved to absolute times. Asked.IsAll is true for a query of
+	// all time.
 	Asked Span
 	// Span is the span that the results cover. It is Asked, widened at each end to a whole bucket
 	// of the finest retained tier. For a query of all time, it reaches from the first ingested
@@ -34,8 +35,9 @@ type Answer struct {
 	// Zone is the name of the time zone that daily steps follow. It is empty for UTC, and for steps
 	// shorter than a day.
 	Zone string
-	// UTCUntil is the Unix time up to which steps follow UTC days instead, because the retained
-	// buckets are too wide to align with midnight in Zone. It is 0 if all steps follow Zone.
+	// UTCUntil is the Unix time up to which daily steps begin at midnight UTC, instead of midnight
+	// in Zone. Old buckets may be too wide to align with midnight in Zone. UTCUntil is 0 if all
+	// steps follow Zone.
 	UTCUntil int64
 	// Quarantines is the number of active quarantines that may exclude values from this response.
 	// It is 0 for a query of quarantined values.
@@ -77,9 +79,9 @@ type Result struct {
 	Closed Closed
 	// Votes is nil unless the query weights nodes.
 	Votes *Votes
-	// Resolutions explains a wide interval: it has the number of values at each resolution, finest
-	// first. It is nil unless coarse histograms make an interval of this result wider than three
-	// bins of the cluster's precision.
+	// Resolutions explains a wide interval, by listing how many values were measured at each scale,
+	// finest first. It is set only if coarse histograms make an interval of this result wider than
+	// three bins of the cluster's precision.
 	Resolutions []sketch.Resolution
 }
 

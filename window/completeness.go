@@ -13,9 +13,11 @@ type Completeness struct {
 	// it are expected to report. It is widened to whole buckets, and is shorter if part of it has
 	// expired.
 	Before Span
-	// Reported counts the nodes with values in the window, Expected the nodes with values in
-	// Before, and Missing the nodes with values only in Before. A node is not missing if its
-	// selected series have ended, or if it reported the same name and service during the window.
+	// Reported counts the nodes with values in the queried window. Expected counts the nodes with
+	// values in Before. Missing counts the expected nodes without values in the queried window.
+	//
+	// A node is not missing if its selected series have ended, or if it had another live series
+	// with the same metric name and service.
 	Reported, Expected, Missing int
 	// MissingNodes lists up to MaxMissingNamed missing nodes, sorted by name.
 	MissingNodes []MissingNode
@@ -24,10 +26,12 @@ type Completeness struct {
 	// is true if it cannot be estimated, because the node rows of Before have expired.
 	Estimated uint64
 	Unknown   bool
-	// Bounded reports that the true median lies in [Lower, Upper], whatever the missing values are,
-	// if their number is Estimated. Bounded is false if that number is unknown, or at least the
-	// number of values present. With one vote per node, the bound holds for any number of missing
-	// values, provided that fewer nodes are missing than have reported.
+	// Bounded is true if the median including the missing values is certain to lie in [Lower,
+	// Upper], assuming that Estimated values are missing. Bounded is false if that number is
+	// unknown, or is at least the number of values present.
+	//
+	// With one vote per node, the number of missing values does not matter, but fewer nodes must be
+	// missing than have reported.
 	Bounded      bool
 	Lower, Upper sketch.Number
 	// OpenBelow and OpenAbove are true if Lower or Upper is only a placeholder for an unbounded

@@ -18,12 +18,13 @@ func (r Run) Buckets() int64 { return r.Span.Seconds() / int64(r.Width) }
 // element in sealed has no buckets.
 func (t Tiers) Cover(s Span, sealed []int64) []Run { return t.CoverKept(s, sealed, nil) }
 
-// CoverKept returns the fewest stored buckets that tile s, and skips buckets that have expired. See
-// Cover for sealed and for the result. kept[i] is the retention cutoff of tier i, which has no
-// bucket that starts earlier. kept[i] must be aligned to tier i+1, and not after sealed[i+1]. A nil
-// kept means that nothing has expired.
+// CoverKept returns the fewest unexpired stored buckets that make up s, in time order. Time that no
+// tier retains is omitted. s must be a result of Kept, for the same retention cutoffs or later
+// ones.
 //
-// s must come from Kept, for the same cutoffs or later ones. Time that no tier retains is omitted.
+// sealed[i] is the time up to which tier i is rolled up; see Cover. kept[i] is the retention cutoff
+// of tier i. It must be aligned to tier i+1, and not be after sealed[i+1]. A nil kept means that
+// nothing has expired.
 func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 	if s.Empty() {
 		return nil
@@ -39,7 +40,8 @@ func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 // buckets.
 func (t Tiers) appendCover(runs []Run, s Span, rolledUpTo, cutoffs []int64, i int) []Run {
 	if i < len(cutoffs) {
-		// The callers have covered the time before this tier's cutoff with wider buckets.
+		// Skip the time before this tier's retention cutoff, which a coarser tier has already
+		// covered.
 		s.From = max(s.From, t[i].Width.Floor(cutoffs[i]))
 	}
 	if s.From >= s.To {

@@ -53,7 +53,7 @@ const statCostInEstimates = 8
 func (q Query) Estimates() int {
 	n := len(q.Quantiles) + len(q.Counts) + statCostInEstimates*len(q.Stats)
 	if q.Weighs() {
-		n += len(q.Quantiles) // Votes.Pooled has a second estimate of each quantile
+		n += len(q.Quantiles) // a query that weights nodes also returns each quantile unweighted, in Votes.Pooled
 	}
 	// A histogram has one estimate per edge and one per bin, and one more bin than edges.
 	switch {

@@ -115,7 +115,7 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 			if step < least*(1-1e-9) {
 				continue
 			}
-			if first, last := enclosingStepMultiples(low, high, times, exponent); last-first <= float64(bins) || step == math.MaxFloat64 {
+			if first, last := stepMultiplesAround(low, high, times, exponent); last-first <= float64(bins) || step == math.MaxFloat64 {
 				var edges []float64
 				for k := first; k <= last; k++ {
 					edges = append(edges, scaleByPow10(k*times, exponent))
@@ -126,12 +126,13 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	}
 }
 
-// enclosingStepMultiples returns the largest first and the smallest last with first·step ≤ low and
-// high < last·step, where step is times·10^exponent.
-func enclosingStepMultiples(low, high, times float64, exponent int) (first, last float64) {
+// stepMultiplesAround finds the multiples of step = times·10^exponent that enclose [low, high].
+// first is the largest integer with first·step ≤ low, and last is the smallest integer with high <
+// last·step.
+func stepMultiplesAround(low, high, times float64, exponent int) (first, last float64) {
 	step := scaleByPow10(times, exponent)
 	first, last = math.Floor(low/step), math.Floor(high/step)+1
-	// The quotients and the edges are rounded, so the first guess may be off.
+	// Floating-point rounding may leave first or last slightly off, so correct them.
 	for e := scaleByPow10(first*times, exponent); e > low; e = scaleByPow10(first*times, exponent) {
 		first--
 	}
@@ -149,7 +150,7 @@ func log10(x float64) float64 { return math.Log2(x) * (math.Ln2 / math.Ln10) }
 func scaleByPow10(n float64, e int) float64 {
 	v := n * math.Pow10(e)
 	switch {
-	case e < -290: // 10^-e overflows, or math.Pow10(e) is not the nearest float64
+	case e < -290: // for such tiny exponents, math.Pow10 is inexact or its reciprocal overflows
 		v, _ = strconv.ParseFloat(strconv.FormatFloat(n, 'f', -1, 64)+"e"+strconv.Itoa(e), 64)
 	case e < 0:
 		v = n / math.Pow10(-e) // dividing is exact where multiplying is not: 3/10 is 0.3, but 3·0.1 is not
@@ -175,7 +176,8 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 		binsLeft--
 	}
 	if high <= 0 {
-		// After mirroring, a bin includes the edge that is farther from zero, not the nearer one.
+		// Negative values get mirrored edges, so a bin includes its edge of larger magnitude. Shift
+		// both ends towards zero to allow for that.
 		near, far = math.Nextafter(near, 0), math.Nextafter(far, 0)
 		near, far = max(near, math.SmallestNonzeroFloat64), max(far, math.SmallestNonzeroFloat64)
 	}
@@ -197,9 +199,9 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 	return edges
 }
 
-// roundLogEdges returns edges from preferredNumbers, starting at or below near and ending above
-// far, with at most bins bins between them. first and last are the decimal exponents that enclose
-// the range.
+// roundLogEdges returns round, logarithmically spaced histogram edges that form at most bins bins.
+// The first edge is at or below near, and the last is above far. 10^first and 10^last enclose that
+// range.
 func roundLogEdges(near, far float64, first, last, bins int) []float64 {
 	for _, steps := range preferredNumbers {
 		var all []float64
@@ -218,10 +220,10 @@ func roundLogEdges(near, far float64, first, last, bins int) []float64 {
 		}
 	}
 	for scaleByPow10(1, first) > near {
-		first-- // the logarithm was rounded up
+		first-- // rounding made the logarithm too large, so 10^first was above near
 	}
-	// Put more and more decades into each bin. The loop ends at the latest when one bin holds them
-	// all.
+	// Even one bin per power of ten gives too many bins. So widen the bins by one power of ten at a
+	// time, until they are few enough.
 	for every := 2; ; every++ {
 		all := []float64{scaleByPow10(1, first)}
 		for d := first + every; all[len(all)-1] <= far && all[len(all)-1] < math.MaxFloat64; d += every {

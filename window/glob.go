@@ -11,7 +11,7 @@ import (
 // Limits of node patterns. Higher limits would make a query spend more time on each node.
 const (
 	MaxGlobs     = 100
-	MaxGlobBytes = 2 * MaxNodeBytes // a node ID with every byte escaped still fits
+	MaxGlobBytes = 2 * MaxNodeBytes // long enough for a node ID in which every byte is escaped
 )
 
 // NodeMatcher selects the nodes that match any of its patterns and are not excluded. The zero value

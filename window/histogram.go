@@ -15,9 +15,9 @@ const (
 	// ClosedRight bins hold a < value ≤ b, as the buckets of classic histograms do. Their
 	// counts are exact between edges that all senders share.
 	ClosedRight
-	// ClosedAuto is ClosedRight if most values came in explicit buckets, and otherwise ClosedLeft.
-	// If it is ClosedRight, a histogram requested by Query.Bins prefers the bucket edges that all
-	// senders share to round edges, unless BinScale is LinearBins.
+	// ClosedAuto chooses ClosedRight if most values came in explicit buckets, and ClosedLeft
+	// otherwise. With ClosedRight, automatic edges (Query.Bins) follow the senders' common bucket
+	// edges instead of round numbers, unless BinScale is LinearBins.
 	ClosedAuto
 )
 
@@ -78,13 +78,14 @@ func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Hist
 	return h
 }
 
-// maxBucketsWalked limits the search for bucket edges that all senders share. Default bucket
-// layouts have 11 to 15 buckets. Far more buckets mean that fine sketches are mixed in, which share
-// no edge.
+// maxBucketsWalked limits the search for histogram bucket edges that all senders share. Default
+// bucket layouts have 11 to 15 buckets. Far more buckets mean that the data includes fine-grained
+// sketches, so that no shared edge exists.
 const maxBucketsWalked = 128
 
-// exactExplicitEdges returns the edges of non-empty explicit buckets at which the count is exact, thinned
-// out to at most bins+1. It returns nil if they would separate the values poorly.
+// exactExplicitEdges returns histogram edges at which the number of values below is known exactly.
+// It takes them from the non-empty explicit buckets, and keeps at most bins+1. It returns nil if
+// too few of the buckets have such an edge.
 func exactExplicitEdges(d layeredDistribution, p *sketch.Profile, bins int) []sketch.Number {
 	var edges []sketch.Number
 	add := func(e sketch.Number, open bool) {
@@ -104,7 +105,9 @@ func exactExplicitEdges(d layeredDistribution, p *sketch.Profile, bins int) []sk
 		}
 		rank = max(rank+1, p.AtMost(e.Upper.Real()).Lower)
 	}
-	if len(edges) == 0 || 2*len(edges) < walked-2 { // an exact minimum and maximum add two iterations but no edges
+	// Give up if fewer than half of the buckets gave an edge. Two of the walked steps may have been
+	// the exact minimum and maximum, which give none.
+	if len(edges) == 0 || 2*len(edges) < walked-2 {
 		return nil
 	}
 	every := (len(edges) + bins) / (bins + 1)

@@ -23,7 +23,7 @@ func CheckNode(id string) error {
 	case !utf8.ValidString(id):
 		return inputErrorf("node", ReasonBadNode, "not UTF-8")
 	case id == AllNodes:
-		return inputErrorf("node", ReasonBadNode, `"*" stands for all nodes`)
+		return inputErrorf("node", ReasonBadNode, `"*" stands for all nodes, and cannot be a node ID`)
 	}
 	for _, r := range id {
 		if !unicode.IsPrint(r) {

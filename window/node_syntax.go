@@ -10,8 +10,8 @@ import "strings"
 type NodeSyntax uint8
 
 const (
-	// AutoNodes reads a text without * and ? as a name if a node of that name exists. Every
-	// other text is a pattern.
+	// AutoNodes treats a string as a node name if that node exists and the string has no * or ?. It
+	// treats every other string as a pattern.
 	AutoNodes NodeSyntax = iota
 	// LiteralNodes reads every text as a name.
 	LiteralNodes
@@ -35,15 +35,15 @@ var nodeEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`
 // EscapeNode returns the pattern that matches only the node id.
 func EscapeNode(id string) string { return nodeEscaper.Replace(id) }
 
-// AmbiguousNode reports whether text, under AutoNodes, is a name if a node of that name exists and
-// a different pattern otherwise.
+// AmbiguousNode reports whether text could be either a node name or a pattern with another meaning,
+// as in worker[1]. Under AutoNodes, its meaning depends on whether that node exists.
 func AmbiguousNode(text string) bool {
 	return strings.ContainsAny(text, `[\`) && !strings.ContainsAny(text, "*?") && CheckNode(text) == nil
 }
 
-// Patterns converts each text to a pattern for CompileNodes that selects the same nodes. exists
-// reports whether a node exists, and is called only for ambiguous texts under AutoNodes. A nil
-// exists means that no node exists. The result may alias texts.
+// Patterns converts node names and patterns into the syntax of CompileNodes, by escaping the names.
+// Under AutoNodes, it calls exists to learn whether an ambiguous string names a node. A nil exists
+// means that no node exists. The result may alias texts.
 func (s NodeSyntax) Patterns(texts []string, exists func(id string) bool) []string {
 	var patterns []string
 	for i, text := range texts {
@@ -60,12 +60,14 @@ func (s NodeSyntax) Patterns(texts []string, exists func(id string) bool) []stri
 	return patterns
 }
 
-// Check returns an *InputError for texts that are invalid regardless of which nodes exist. It also
-// reports whether they select every node. A malformed pattern such as a[1 passes under AutoNodes,
-// because it may be a name.
-func (s NodeSyntax) Check(texts []string) (all bool, err error) { return s.checkTexts("nodes", texts) }
+// Check validates node names and patterns, as far as that is possible without knowing which nodes
+// exist. It returns an *InputError, and reports whether they select every node. A malformed pattern
+// such as a[1 passes under AutoNodes, because it may be a name.
+func (s NodeSyntax) Check(texts []string) (all bool, err error) {
+	return s.checkNamesOrPatterns("nodes", texts)
+}
 
-func (s NodeSyntax) checkTexts(field string, texts []string) (all bool, err error) {
+func (s NodeSyntax) checkNamesOrPatterns(field string, texts []string) (all bool, err error) {
 	if s > PatternNodes {
 		return false, inputErrorf("node_syntax", ReasonUnknown, "%v is not one of %q", s, nodeSyntaxNames)
 	}
@@ -88,8 +90,8 @@ type NodeMatch struct {
 	// Count is the number of matching nodes, and Names are the first of them in sorted order.
 	Count int
 	Names []string
-	// AlsoName is true if AutoNodes read Text as a pattern because of its * or ?, although the
-	// metric has a node of that name.
+	// AlsoName is true if the metric has a node named Text, but AutoNodes treated Text as a pattern
+	// because it contains * or ?.
 	AlsoName bool
 }
 

@@ -79,8 +79,9 @@ type Outliers struct {
 	NodeMedian, MAD Interval
 	// List holds the at most Top ranked nodes that shift Median the most.
 	List []Outlier
-	// Resolutions has the number of values of all nodes at each resolution. It is nil unless coarse
-	// histograms make a median's interval wide, for all nodes together or for any ranked node.
+	// Resolutions lists how many values, over all nodes, were measured at each scale. It is set
+	// only if coarse histograms widen the interval of the overall median, or of a ranked node's
+	// median.
 	Resolutions []sketch.Resolution
 	// Unmatched lists the query's node names and patterns that match no node. It is set even if
 	// there is no data.
@@ -149,9 +150,9 @@ func absDifference(a, b sketch.Estimate) Interval {
 	return Interval{math.Abs(d.Value), max(0, d.Lower, -d.Upper), max(-d.Lower, d.Upper)}
 }
 
-// FindOutliers ranks nodes by the absolute value of their Shift, and then by name. parts holds each
-// node's sketch at the given precision, and is not modified. The fields from Metric to
-// BucketsMerged, and Unmatched, are left for the caller to set.
+// FindOutliers ranks nodes by how far they move the overall median (Outlier.Shift), and then by
+// name. parts holds each node's sketch at the given precision, and is not modified. The caller sets
+// the result's fields from Metric to BucketsMerged, and Unmatched.
 func FindOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketch.Sketch) Outliers {
 	return RankOutliers(q, nodes, sketch.NewEnsemble(precision, parts))
 }
@@ -248,8 +249,8 @@ func medianOfEstimates(es []sketch.Estimate) sketch.Estimate {
 			above++
 		}
 	}
-	// Unbounded ends sort outermost, so the median's end is unbounded if at least half of the ends
-	// are.
+	// The median has no lower bound if at least half of the estimates have none. The same holds for
+	// the upper bound.
 	e.OpenBelow, e.OpenAbove = 2*below >= len(es), 2*above >= len(es)
 	return e
 }

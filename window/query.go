@@ -21,8 +21,8 @@ type Read uint8
 const (
 	// Linearizable results include everything that was acknowledged before the query.
 	Linearizable Read = iota
-	// Leader lets the leader serve a query without confirming that it still leads. On a follower it
-	// equals Linearizable.
+	// Leader lets the leader serve a query without confirming that it still leads. A follower
+	// treats such a query as Linearizable.
 	Leader
 	// Stale reads the local state of the member that receives the query.
 	Stale
@@ -203,10 +203,10 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 }
 
 func (q Query) checkNodes() error {
-	if _, err := q.NodeSyntax.checkTexts("nodes", q.Nodes); err != nil {
+	if _, err := q.NodeSyntax.checkNamesOrPatterns("nodes", q.Nodes); err != nil {
 		return err
 	}
-	_, err := q.NodeSyntax.checkTexts("exclude", q.Exclude)
+	_, err := q.NodeSyntax.checkNamesOrPatterns("exclude", q.Exclude)
 	return err
 }
 
@@ -260,7 +260,7 @@ func (q Query) checkAlign(base Width, relative bool) error {
 	case q.Align == Outward || q.Span.Aligned(base):
 		return nil
 	case relative:
-		return inputErrorf("last", ReasonNotAligned, "a window that ends now splits a bucket of %s; strict alignment requires from and to", base)
+		return inputErrorf("last", ReasonNotAligned, `a window that ends now splits a bucket of %s; strict alignment requires "from" and "to"`, base)
 	}
 	field, t := "from", q.Span.From
 	if base.Floor(t) == t {
@@ -276,13 +276,13 @@ func (q Query) checkReadLevel() error {
 	case q.MaxStaleness < 0:
 		return inputErrorf("max_staleness", ReasonRange, "%s is negative", FormatDuration(q.MaxStaleness))
 	case q.MaxStaleness > 0 && q.Read != Stale:
-		return inputErrorf("max_staleness", ReasonConflict, "requires read stale, but read is %s", q.Read)
+		return inputErrorf("max_staleness", ReasonConflict, "applies only to stale reads, but the read level is %s", q.Read)
 	}
 	return nil
 }
 
-// Point returns the span of the result that contains time t: its step, clipped to covered. Without
-// Step it returns covered. q must have passed Check.
+// Point returns the span of the query's step that contains time t, clipped to the span covered. For
+// a query without Step it returns covered. q must have passed Check.
 func (q Query) Point(t int64, covered Span) Span {
 	if q.Step == 0 {
 		return covered

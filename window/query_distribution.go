@@ -10,7 +10,7 @@ import (
 // Limits of the counts, statistics and histograms in a query.
 const (
 	MaxCounts = 1000
-	MaxStats  = 32   // low, because each statistic scans the whole distribution
+	MaxStats  = 32   // maximum number of statistics per query; low, because each one scans the whole distribution
 	MaxEdges  = 1000 // maximum number of histogram edges
 	MinBins   = 2    // values of both signs need at least two bins
 )

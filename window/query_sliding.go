@@ -4,8 +4,8 @@ import (
 	"time"
 )
 
-// NodeMatcher returns a matcher for the nodes that Nodes selects and Exclude does not. It has no
-// list of existing nodes, so under AutoNodes it reads every text as a pattern; see
+// NodeMatcher returns a matcher for the nodes that q.Nodes selects and q.Exclude does not. It
+// cannot look up which nodes exist, so under AutoNodes it treats every string as a pattern; see
 // NodeSyntax.Patterns.
 func (q Query) NodeMatcher() (NodeMatcher, error) {
 	m, err := compileNodePatterns("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
@@ -30,7 +30,7 @@ func (q *Query) resolveSpan(now time.Time) error {
 	case q.Offset%time.Second != 0:
 		return inputErrorf("offset", ReasonRange, "%s is not a whole number of seconds", FormatDuration(q.Offset))
 	case all:
-		return inputErrorf("offset", ReasonConflict, "cannot be applied to all time: it requires last, or from and to")
+		return inputErrorf("offset", ReasonConflict, `cannot be applied to all time: give the window as "last", or as "from" and "to"`)
 	}
 	by := int64(q.Offset / time.Second)
 	if q.Span.From != MinTime { // a window without a start time still has none after the shift
@@ -66,8 +66,8 @@ func (q Query) Rolls() bool { return q.Range != 0 }
 // false. q must have a Range. A window may start before covered, but not before MinTime.
 func (q Query) Windows(covered Span, fn func(Span) bool) { q.Steps(nil).Windows(covered, q.Range, fn) }
 
-// Reach returns how many seconds before the covered span the first sliding window may start. It
-// allows for days in a time zone that are longer than UTC days.
+// Reach returns how far before the query's span its first sliding window may start, in seconds. For
+// a time zone other than UTC it adds a margin, because local days may be longer than 24 hours.
 func (q Query) Reach() int64 {
 	seconds := int64(q.Range / time.Second)
 	if !q.Zone.IsUTC() {

@@ -7,9 +7,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// wideIntervalBins is the width of an interval, in bins of the cluster's precision, above which a
-// result lists its Resolutions. A smaller number would also report a few coarse values among many
-// fine ones, which shift ranks by a bin or two. A larger number would hide coarser scales.
+// wideIntervalBins is the width, in bins of the cluster's precision, above which a certified
+// interval counts as wide. A result with a wide interval lists its Resolutions. With a smaller
+// number, a few coarse values among many fine ones would be reported too. A larger number would
+// hide coarse histograms.
 const wideIntervalBins = 3
 
 // Extremes holds the least and the greatest value with their intervals.
@@ -37,8 +38,8 @@ func ExtremesOf(d Distribution) *Extremes {
 	return &Extremes{least, greatest}
 }
 
-// Explain sets r.Resolutions if values that were measured more coarsely than precision widen an
-// interval of r. The other fields of r must have been computed from values.
+// Explain sets r.Resolutions if r has a wide interval and some values were measured more coarsely
+// than precision. r must have been computed from values.
 func (r *Result) Explain(values *sketch.Accumulator, precision int) {
 	all := coarseResolutions(values, precision)
 	if all != nil && r.hasWideInterval(values, intervalWidthLimitFor(precision)) {
@@ -55,7 +56,9 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 	}
 	if len(all) == 1 && !all[0].Explicit && values.ExactExtremes() {
 		if s := values.Sketch(); !s.Layered() && s.Cap() == s.Precision() {
-			return nil // the scale is coarse only because of sketch.MaxBins, which the senders cannot improve
+			// the values were measured finely and only coarsened to fit sketch.MaxBins, so the
+			// senders cannot help
+			return nil
 		}
 	}
 	return all
@@ -72,24 +75,24 @@ func intervalWidthLimitFor(precision int) intervalWidthLimit {
 	return intervalWidthLimit(math.Ldexp(wideIntervalBins*math.Ln2, -precision))
 }
 
-func (w intervalWidthLimit) isExceededBetween(lower, upper float64) bool {
+func (w intervalWidthLimit) isExceededByInterval(lower, upper float64) bool {
 	width := upper/2 - lower/2
 	return math.IsInf(width, 0) || width > float64(w)/2*max(math.Abs(lower), math.Abs(upper))
 }
 
 func (w intervalWidthLimit) isExceededBy(e sketch.Estimate) bool {
-	return e.OpenBelow || e.OpenAbove || w.isExceededBetween(e.Lower.Float64(), e.Upper.Float64())
+	return e.OpenBelow || e.OpenAbove || w.isExceededByInterval(e.Lower.Float64(), e.Upper.Float64())
 }
 
-// isExceededAtRank reports whether a count is uncertain because of a wide bin. rank counts the
-// values up to a threshold. The limit is applied to the interval of the values that may lie on
-// either side of that threshold.
-func (w intervalWidthLimit) isExceededAtRank(rank sketch.Ranks, values Positions) bool {
+// isExceededAroundThreshold reports whether a count is uncertain because its threshold cuts a wide
+// bin. rank bounds the number of values up to the threshold. The uncertain values may lie on either
+// side of it, and their interval is compared with the limit w.
+func (w intervalWidthLimit) isExceededAroundThreshold(rank sketch.Ranks, values Positions) bool {
 	if rank.Exact() {
 		return false
 	}
 	first, last := values.AtHalf(2*rank.Lower), values.AtHalf(2*(rank.Upper-1))
-	return w.isExceededBetween(first.Lower.Float64(), last.Upper.Float64())
+	return w.isExceededByInterval(first.Lower.Float64(), last.Upper.Float64())
 }
 
 // hasWideInterval reports whether the interval of a quantile, statistic, count or histogram bin of
@@ -97,8 +100,8 @@ func (w intervalWidthLimit) isExceededAtRank(rank sketch.Ranks, values Positions
 func (r *Result) hasWideInterval(values *sketch.Accumulator, w intervalWidthLimit) bool {
 	switch {
 	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.isExceededBy(e.Estimate) }),
-		slices.ContainsFunc(r.Stats, func(s StatMeasure) bool { return w.isExceededBetween(s.Lower.Float64(), s.Upper.Float64()) }),
-		r.Histogram != nil && slices.ContainsFunc(r.Histogram.Below, func(rank sketch.Ranks) bool { return w.isExceededAtRank(rank, values) }):
+		slices.ContainsFunc(r.Stats, func(s StatMeasure) bool { return w.isExceededByInterval(s.Lower.Float64(), s.Upper.Float64()) }),
+		r.Histogram != nil && slices.ContainsFunc(r.Histogram.Below, func(rank sketch.Ranks) bool { return w.isExceededAroundThreshold(rank, values) }):
 		return true
 	case !slices.ContainsFunc(r.Counts, func(c RangeCount) bool { return !c.Exact() }):
 		return false
@@ -112,6 +115,6 @@ func (r *Result) hasWideInterval(values *sketch.Accumulator, w intervalWidthLimi
 		if c.OpenTo {
 			to = p.Below
 		}
-		return w.isExceededAtRank(from(c.From), values) || w.isExceededAtRank(to(c.To), values)
+		return w.isExceededAroundThreshold(from(c.From), values) || w.isExceededAroundThreshold(to(c.To), values)
 	})
 }

@@ -5,15 +5,14 @@ import (
 	"strings"
 )
 
-// A resource label describes the origin of a metric, such as its service or its unit,
-// and not the single measurement. It is stored under a name that begins with
-// ResourcePrefix:
+// A resource label describes the origin of a metric, such as its service or its unit, and not the
+// single measurement. It is stored under a name that begins with ResourcePrefix:
 //
 //	latency{__res_job="cart",__res_unit="s",route="/a"}
 //
-// A selector merges over the resource labels that it does not mention, so
-// latency{route="/a"} selects this metric. It may mention one with or without the prefix.
-// Without the prefix, an ordinary label of the same name takes precedence.
+// A selector ignores the resource labels that it does not mention, so latency{route="/a"} selects
+// this metric. A selector may name a resource label with or without the prefix. Without the prefix,
+// an ordinary label of the same name takes precedence.
 const (
 	// ResourcePrefix begins the stored name of a resource label.
 	ResourcePrefix = "__res_"
@@ -111,9 +110,9 @@ func resolveLabel(labels []Label, name string) (string, bool) {
 	return "", false
 }
 
-// matchExactLabels reports whether a selector that lists all ordinary labels, want, selects a
-// metric with the given labels. A prefixed resource label with an empty value selects the metrics
-// that lack it.
+// matchExactLabels reports whether a metric's labels match want, the labels of a selector without *
+// or operators. The metric may have further resource labels, but no further ordinary labels. An
+// empty resource label in want requires that label to be absent.
 func matchExactLabels(want, labels []Label) bool {
 	for _, l := range labels {
 		if _, mentioned := lookUpLabel(want, l.Name); !mentioned && !l.IsResource() {

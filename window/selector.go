@@ -21,7 +21,7 @@ const (
 	// byte.
 	MaxPatternBytes       = 512
 	maxRegexpInstructions = 2048
-	// MaxSelected is a number of metrics that a query can always select.
+	// MaxSelected is a safe size for a selection: a query can always select this many metrics.
 	//
 	// Deprecated: queries are limited by their work and memory.
 	MaxSelected = 20_000
@@ -256,9 +256,11 @@ func (sel Selector) Match(m Metric) bool {
 	return true
 }
 
-// Narrow returns a metric text that selects m, and selects nothing outside sel. sel must match m.
-// The text requires the absence of resource labels that sel mentions and m lacks: lat{job!="cart"}
-// narrows lat to lat{__res_job=""}. It fails if the result exceeds the limits of a metric.
+// Narrow returns a metric that, used as a selector, selects m but nothing that sel excludes. sel
+// must match m. It fails if the result exceeds the limits of a metric.
+//
+// For each label that sel mentions and m lacks, Narrow adds an empty resource label, which requires
+// that label to be absent. For example, lat{job!="cart"} narrows lat to lat{__res_job=""}.
 func (sel Selector) Narrow(m Metric) (Metric, error) {
 	labels := m.Labels()
 	for _, c := range sel.conditions {
@@ -272,8 +274,8 @@ func (sel Selector) Narrow(m Metric) (Metric, error) {
 	return ParseMetric(string(m.withLabels(labels)))
 }
 
-// Conditions returns the conditions of a selector that has a * or an operator other than =. Such a
-// selector matches the metrics of its name that meet all conditions.
+// Conditions returns the selector's label conditions, which a metric must all meet. They define the
+// selector only if it has a * or an operator other than =.
 func (sel Selector) Conditions() []Condition { return slices.Clone(sel.conditions) }
 
 // Label returns the label name as written in the selector. It may refer to a resource label; see

@@ -17,15 +17,15 @@ const (
 type Span struct {
 	From, To int64
 
-	kind         spanKind
-	lastDuration time.Duration
+	kind           spanKind
+	relativeLength time.Duration
 }
 
 type spanKind uint8
 
 const (
 	spanAbsolute spanKind = iota
-	spanRelative          // a relative span that covers Span.lastDuration before now
+	spanRelative          // a relative span that covers Span.relativeLength before now
 	spanEmpty             // an explicitly empty span, because a plain [0, 0) means all time
 )
 
@@ -34,7 +34,7 @@ func All() Span { return Span{} }
 
 // Last returns a relative span of length d. It ends at the time passed to At, and includes that
 // second.
-func Last(d time.Duration) Span { return Span{kind: spanRelative, lastDuration: d} }
+func Last(d time.Duration) Span { return Span{kind: spanRelative, relativeLength: d} }
 
 // Between returns the smallest span of whole seconds that contains [from, to).
 func Between(from, to time.Time) Span {
@@ -54,7 +54,7 @@ func (s Span) IsAll() bool {
 }
 
 // Relative returns the duration passed to Last, and whether s is relative and still unresolved.
-func (s Span) Relative() (time.Duration, bool) { return s.lastDuration, s.kind == spanRelative }
+func (s Span) Relative() (time.Duration, bool) { return s.relativeLength, s.kind == spanRelative }
 
 // At resolves s to absolute times: a relative span ends at now, and all time becomes [MinTime,
 // MaxTime). It returns an *InputError for a span that is empty or reaches outside the years 1 to
@@ -62,12 +62,12 @@ func (s Span) Relative() (time.Duration, bool) { return s.lastDuration, s.kind =
 func (s Span) At(now time.Time) (Span, error) {
 	switch {
 	case s.kind == spanRelative:
-		if s.lastDuration <= 0 {
-			return Span{}, inputErrorf("last", ReasonRange, "%s is not a positive duration", FormatDuration(s.lastDuration))
+		if s.relativeLength <= 0 {
+			return Span{}, inputErrorf("last", ReasonRange, "%s is not a positive duration", FormatDuration(s.relativeLength))
 		}
 		// Use the closed interval [now-last, now] in whole seconds, so that values of the current
 		// second are included.
-		s = Span{From: now.Add(-s.lastDuration).Unix(), To: now.Unix() + 1}
+		s = Span{From: now.Add(-s.relativeLength).Unix(), To: now.Unix() + 1}
 	case s == Span{}:
 		return Span{From: MinTime, To: MaxTime}, nil
 	}
@@ -120,7 +120,7 @@ func (s Span) String() string {
 	case s.IsAll():
 		return "all time"
 	case s.kind == spanRelative:
-		return "last " + FormatDuration(s.lastDuration)
+		return "last " + FormatDuration(s.relativeLength)
 	}
 	return fmt.Sprintf("[%s, %s)", FormatTime(s.From), FormatTime(s.To))
 }

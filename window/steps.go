@@ -63,7 +63,7 @@ func (z Zone) check() error {
 	}
 	for i, o := range z.Offsets {
 		if o.From < MinTime || o.From >= MaxTime || i > 0 && o.From <= z.Offsets[i-1].From || o.Seconds <= -int32(Day) || o.Seconds >= int32(Day) {
-			return inputErrorf("tz", ReasonRange, "the offset of %d seconds starting at %d is out of range or out of order", o.Seconds, o.From)
+			return inputErrorf("tz", ReasonRange, "the UTC offset of %d seconds that starts at Unix time %d is out of range or out of order", o.Seconds, o.From)
 		}
 	}
 	return nil
@@ -116,9 +116,10 @@ type Steps struct {
 }
 
 // Steps returns the steps of a query that has a Step. Steps of a day or more begin at midnight in
-// the query's zone, and shorter steps at multiples of Step in UTC. inside reports whether a step
-// boundary at time t would split a retained bucket. Midnight UTC replaces such a boundary. If
-// inside is nil, no boundary is replaced.
+// the query's zone, and shorter steps at multiples of Step in UTC.
+//
+// The callback inside reports whether time t lies inside a retained bucket. A step that would begin
+// there begins at midnight UTC instead. inside may be nil.
 func (q Query) Steps(inside func(t int64) bool) Steps {
 	s := Steps{widthSeconds: int64(q.Step / time.Second), splitsBucketAt: inside}
 	if s.widthSeconds >= int64(Day) {
@@ -127,8 +128,9 @@ func (q Query) Steps(inside func(t int64) bool) Steps {
 	return s
 }
 
-// boundaryAt returns the Unix time of the step boundary at the local clock reading wall.
-func (s Steps) boundaryAt(wall int64) int64 {
+// stepBoundaryAtWallTime converts a step boundary from local time to Unix time. If the boundary
+// would split a bucket, it returns the same clock reading in UTC instead.
+func (s Steps) stepBoundaryAtWallTime(wall int64) int64 {
 	if s.Zone.IsUTC() {
 		return wall
 	}
@@ -144,9 +146,10 @@ func (s Steps) Number(t int64) int64 {
 	if s.Zone.IsUTC() {
 		return Width(s.widthSeconds).Floor(t) / s.widthSeconds
 	}
-	// A UTC offset is less than a day, and so less than one step.
+	// Start one step late and search backwards. That suffices, because a UTC offset is shorter than
+	// a step of a day or more.
 	wall := Width(s.widthSeconds).Floor(t) + s.widthSeconds
-	for s.boundaryAt(wall) > t {
+	for s.stepBoundaryAtWallTime(wall) > t {
 		wall -= s.widthSeconds
 	}
 	return wall / s.widthSeconds
@@ -155,7 +158,7 @@ func (s Steps) Number(t int64) int64 {
 // At returns the step that contains t.
 func (s Steps) At(t int64) Span {
 	wall := s.Number(t) * s.widthSeconds
-	return Span{From: s.boundaryAt(wall), To: s.boundaryAt(wall + s.widthSeconds)}
+	return Span{From: s.stepBoundaryAtWallTime(wall), To: s.stepBoundaryAtWallTime(wall + s.widthSeconds)}
 }
 
 // Windows calls fn with the sliding window of each step in covered, oldest first, until fn returns
@@ -168,13 +171,13 @@ func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 	}
 	seconds := int64(length / time.Second)
 	for wall := (s.Number(covered.From) + 1) * s.widthSeconds; ; wall += s.widthSeconds {
-		to, shown := s.boundaryAt(wall), wall
+		to, shown := s.stepBoundaryAtWallTime(wall), wall
 		if to > covered.To {
 			to, shown = covered.To, covered.To+s.Zone.offsetSeconds(covered.To)
 		}
 		from := to - seconds
 		if seconds >= int64(Day) {
-			from = s.boundaryAt(shown - seconds)
+			from = s.stepBoundaryAtWallTime(shown - seconds)
 		}
 		if !fn(Span{From: max(MinTime, from), To: to}) || to == covered.To {
 			return
@@ -182,15 +185,15 @@ func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 	}
 }
 
-// UTCUntil returns the end of the last step in span that has midnight UTC as a boundary instead of
-// the zone's midnight. It returns 0 if there is no such step.
+// UTCUntil returns the time up to which the steps in span follow UTC days, because local midnight
+// would split a bucket. It returns 0 if all steps follow the zone.
 func (s Steps) UTCUntil(span Span) int64 {
 	if s.Zone.IsUTC() || span.Empty() {
 		return 0
 	}
 	end := span.To
 	for wall := (s.Number(span.To-1) + 1) * s.widthSeconds; ; wall -= s.widthSeconds {
-		at := s.boundaryAt(wall)
+		at := s.stepBoundaryAtWallTime(wall)
 		if at < span.From {
 			return 0
 		}

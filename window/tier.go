@@ -102,7 +102,7 @@ func parseTier(words []string) (Tier, error) {
 		case "fleet":
 			keep = &t.KeepFleet
 		default:
-			return Tier{}, fmt.Errorf("%q is neither node=AGE nor fleet=AGE", w)
+			return Tier{}, fmt.Errorf("%q is neither node=AGE nor fleet=AGE, the retention of node rows or of fleet rows", w)
 		}
 		if seen[key] {
 			return Tier{}, fmt.Errorf("%s is given twice", key)
@@ -113,7 +113,7 @@ func parseTier(words []string) (Tier, error) {
 		}
 	}
 	if !seen["node"] || !seen["fleet"] {
-		return Tier{}, fmt.Errorf("both node=AGE and fleet=AGE are needed")
+		return Tier{}, fmt.Errorf("both retentions are needed: node=AGE for node rows, and fleet=AGE for fleet rows")
 	}
 	return t, nil
 }
@@ -175,9 +175,9 @@ func (t Tiers) Check() error {
 		case tier.Width <= finer.Width || tier.Width%finer.Width != 0:
 			return tierErrorf(tier, "the width is not a multiple of the previous width %s", finer.Width)
 		case isShorterRetention(tier.KeepNode, finer.KeepNode):
-			return tierErrorf(tier, "node=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepNode), finer.Width)
+			return tierErrorf(tier, "node rows must not expire sooner in a wider tier: node=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepNode), finer.Width)
 		case isShorterRetention(tier.KeepFleet, finer.KeepFleet):
-			return tierErrorf(tier, "fleet=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepFleet), finer.Width)
+			return tierErrorf(tier, "fleet rows must not expire sooner in a wider tier: fleet=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepFleet), finer.Width)
 		}
 	}
 	return nil
@@ -190,9 +190,9 @@ func (t Tier) check() error {
 	case t.KeepNode < 0 || t.KeepNode > maxRetentionSeconds || t.KeepFleet < 0 || t.KeepFleet > maxRetentionSeconds:
 		return tierErrorf(t, "the retention must be between 0 and %s", FormatKeep(maxRetentionSeconds))
 	case isShorterRetention(t.KeepNode, int64(t.Width)):
-		return tierErrorf(t, "node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
+		return tierErrorf(t, "the retention node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
 	case isShorterRetention(t.KeepFleet, t.KeepNode):
-		return tierErrorf(t, "fleet=%s is shorter than node=%s", FormatKeep(t.KeepFleet), FormatKeep(t.KeepNode))
+		return tierErrorf(t, "fleet rows must not expire before node rows: fleet=%s is shorter than node=%s", FormatKeep(t.KeepFleet), FormatKeep(t.KeepNode))
 	}
 	return nil
 }
@@ -226,9 +226,9 @@ func retentionCutoff(w Width, keep, now int64) int64 {
 // late values that must be merged into several tiers.
 const SealGrace = 30 * time.Second
 
-// Sealed returns, for each tier, the time up to which its buckets are due for rollup at now. These
-// are the buckets that ended at least SealGrace ago. For the base tier, values before that time
-// count as late.
+// Sealed returns, for each tier, the time up to which its buckets are due for rollup at now. A
+// bucket is due once it has been over for SealGrace. The base tier has no rollup; values before its
+// time count as late.
 func (t Tiers) Sealed(now int64) []int64 {
 	sealed := make([]int64, len(t))
 	for i := range t {
@@ -238,9 +238,8 @@ func (t Tiers) Sealed(now int64) []int64 {
 }
 
 // Horizons returns each tier's retention cutoffs for node rows and for fleet rows at now. A tier
-// keeps its buckets until the next tier has rolled them up, and its cutoff is aligned to the next
-// tier's width. So the span of a bucket of the next tier is either fully retained or fully expired,
-// and the next tier can tile the time between the two cutoffs.
+// keeps its buckets at least until the next coarser tier has rolled them up. Each cutoff is aligned
+// to that coarser tier, so that its whole buckets can cover all earlier time.
 func (t Tiers) Horizons(now int64) (node, fleet []int64) {
 	sealed := t.Sealed(now)
 	node, fleet = make([]int64, len(t)), make([]int64, len(t))

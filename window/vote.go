@@ -85,8 +85,8 @@ type Votes struct {
 	Node string
 	// ValueShare is Node's fraction of all values, and VoteShare its fraction of all votes.
 	ValueShare, VoteShare float64
-	// Capped is the number of nodes that MaxShare weighted down. If every node has one vote, it is
-	// the number of nodes.
+	// Capped is the number of nodes whose weight MaxShare reduced. With one vote per node, all
+	// nodes count as capped.
 	Capped int
 	// Pooled holds the estimates that would result if each value had one vote.
 	Pooled []QuantileEstimate
@@ -122,8 +122,8 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 	return m
 }
 
-// weightNodeSketches weights the nodes' sketches, and returns the number of nodes that were weighted
-// down.
+// weightNodeSketches weights the nodes' sketches, and returns the number of nodes that were
+// weighted down.
 func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
 	left := uint64(0)
 	if q.Vote == PerValue {

@@ -227,26 +227,26 @@ func (c *denseBins) reserve(first, last int32) {
 
 // addDecodedBins adds the decoded bins of one sign, with their indexes shifted right by d.
 func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
-	low, high := p.indexMap.indexOfCell(p.lowestCell)>>d, p.indexMap.indexOfCell(p.lowestCell+p.cellSpan)>>d
+	low, high := p.indexMap.decodeBinIndex(p.lowestEncodedIndex)>>d, p.indexMap.decodeBinIndex(p.lowestEncodedIndex+p.encodedIndexSpan)>>d
 	c.reserve(low, high)
 	counts := c.counts
-	if p.cellSpan == 0 {
+	if p.encodedIndexSpan == 0 {
 		counts[low-c.firstIndex] += p.valueCount
 		return
 	}
 	counts[low-c.firstIndex]++
 	counts[high-c.firstIndex]++
-	bins, values := p.bins, p.ungroupedCells
-	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.indexMap.firstLinearCell) {
-		counts[p.indexMap.indexOfCell(uint32(bins[0].index))>>d-c.firstIndex] += bins[0].count
+	bins, values := p.bins, p.encodedIndexPerValue
+	for len(bins) > 0 && (d > 0 || uint32(bins[0].index) < p.indexMap.firstWideBinEncodedIndex) {
+		counts[p.indexMap.decodeBinIndex(uint32(bins[0].index))>>d-c.firstIndex] += bins[0].count
 		bins = bins[1:]
 	}
-	for len(values) > 0 && (d > 0 || values[0] < p.indexMap.firstLinearCell) {
-		counts[p.indexMap.indexOfCell(values[0])>>d-c.firstIndex]++
+	for len(values) > 0 && (d > 0 || values[0] < p.indexMap.firstWideBinEncodedIndex) {
+		counts[p.indexMap.decodeBinIndex(values[0])>>d-c.firstIndex]++
 		values = values[1:]
 	}
-	// For the remaining bins, the bin index is the cell number of the encoding plus a constant.
-	offset := uint32(p.indexMap.firstLinearIndex-c.firstIndex) - p.indexMap.firstLinearCell
+	// For the remaining bins, the bin index is the index in the encoding plus a constant.
+	offset := uint32(p.indexMap.firstWideBinIndex-c.firstIndex) - p.indexMap.firstWideBinEncodedIndex
 	for k := range bins {
 		counts[uint32(bins[k].index)+offset] += bins[k].count
 	}
@@ -257,20 +257,20 @@ func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
 	c.addFrameCounts(p, d)
 }
 
-// addFrameCounts adds the counts of consecutive bins that were decoded from a payload in the frames
-// format, with their indexes shifted right by d.
+// addFrameCounts adds p.frameCounts, the decoded counts of consecutive bins. It lowers their scale
+// by d.
 func (c *denseBins) addFrameCounts(p *decodedSignBins, d uint8) {
-	cell, rest := p.lowestCell, p.frameCounts
-	for ; len(rest) > 0 && (d > 0 || cell < p.indexMap.firstLinearCell); cell++ {
+	index, rest := p.lowestEncodedIndex, p.frameCounts
+	for ; len(rest) > 0 && (d > 0 || index < p.indexMap.firstWideBinEncodedIndex); index++ {
 		if rest[0] > 0 {
-			c.counts[p.indexMap.indexOfCell(cell)>>d-c.firstIndex] += rest[0]
+			c.counts[p.indexMap.decodeBinIndex(index)>>d-c.firstIndex] += rest[0]
 		}
 		rest = rest[1:]
 	}
 	if len(rest) == 0 {
 		return
 	}
-	counts := c.counts[uint32(p.indexMap.firstLinearIndex-c.firstIndex)-p.indexMap.firstLinearCell+cell:][:len(rest)]
+	counts := c.counts[uint32(p.indexMap.firstWideBinIndex-c.firstIndex)-p.indexMap.firstWideBinEncodedIndex+index:][:len(rest)]
 	for k, n := range rest {
 		counts[k] += n
 	}
@@ -282,12 +282,13 @@ func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 	if len(p.eliasFanoBitmap) == 0 {
 		return
 	}
-	if d > 0 || p.firstBitmapCell < p.indexMap.firstLinearCell {
+	if d > 0 || p.bitmapFirstEncodedIndex < p.indexMap.firstWideBinEncodedIndex {
 		c.addEliasFanoBitmapSlow(p, d)
 		return
 	}
-	counts := c.counts[uint32(p.indexMap.firstLinearIndex-c.firstIndex)-p.indexMap.firstLinearCell+p.firstBitmapCell:][:p.bitmapCellCount]
-	begin := uint64(0) // bit position in the word at which the current bin starts
+	counts := c.counts[uint32(p.indexMap.firstWideBinIndex-c.firstIndex)-p.indexMap.firstWideBinEncodedIndex+p.bitmapFirstEncodedIndex:][:p.bitmapBinCount]
+	// position in the current 64-bit word of the bitmap at which the current bin's one bits start
+	begin := uint64(0)
 	for bitmap := p.eliasFanoBitmap; ; bitmap = bitmap[8:] {
 		if len(bitmap) < 8 {
 			ends := ^loadPartialWord(bitmap)
@@ -313,16 +314,16 @@ func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 }
 
 // addEliasFanoBitmapSlow adds the values of an Elias-Fano bitmap one at a time. It is needed if the
-// bitmap's bins do not map to consecutive counters.
+// bins must be coarsened, or if the encoding has skipped some bins.
 func (c *denseBins) addEliasFanoBitmapSlow(p *decodedSignBins, d uint8) {
 	bitmap := p.eliasFanoBitmap
-	for at := p.firstBitmapCell; len(bitmap) > 0; at += 64 {
+	for at := p.bitmapFirstEncodedIndex; len(bitmap) > 0; at += 64 {
 		var word uint64
 		word, bitmap = loadWord(bitmap)
-		// The cell number of a value is the position of its one bit minus the number of one bits
+		// A value's encoded bin index is the position of its one bit, minus the number of one bits
 		// before it.
 		for ; word != 0; word &= word - 1 {
-			c.counts[p.indexMap.indexOfCell(at+uint32(bits.TrailingZeros64(word)))>>d-c.firstIndex]++
+			c.counts[p.indexMap.decodeBinIndex(at+uint32(bits.TrailingZeros64(word)))>>d-c.firstIndex]++
 			at--
 		}
 	}
@@ -387,7 +388,8 @@ func (c *denseBins) numBins() (n int) {
 
 func (c *denseBins) appendTo(bins []bin) []bin {
 	used := c.usedCounts()
-	if cap(bins)-len(bins) < len(used) { // count the bins only if the capacity might not suffice
+	// counting the non-empty bins costs a pass, so do it only if the slice may have to grow
+	if cap(bins)-len(bins) < len(used) {
 		bins = slices.Grow(bins, c.numBins())
 	}
 	// A branch on zero counters would be unpredictable. So write every counter, and let the next

@@ -5,7 +5,9 @@ import "fmt"
 // layerAccumulator merges the layers, explicit buckets and sums of layered sketches. An Accumulator
 // allocates it for the first layered sketch, and then reuses it.
 type layerAccumulator struct {
-	layerBySourceShift [numScales]*Accumulator // indexed by 8 minus the layer's source scale; nil until needed
+	// one accumulator per scale at which values were measured, indexed by 8 minus that scale; nil
+	// until needed
+	layerBySourceShift [numScales]*Accumulator
 	ranges             rangeSet
 	sum                exactSum
 	valueCount         uint64
@@ -102,13 +104,13 @@ func (a *Accumulator) alignLayerPrecision() {
 	}
 }
 
-// mergeLayered merges the body of a layered encoding. It decodes all layers before it adds any,
-// each into the buffers of its target accumulator. If strict is set, it validates the encoding as
-// Check does, and skips a sketch of another precision without an error.
+// mergeLayered merges the body of an encoded layered sketch. It decodes all layers before it adds
+// any, so that an error leaves the accumulator unchanged. If strict is set, it validates the
+// encoding as Check does, and skips a sketch of another precision without an error.
 func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	e := a.mutableLayers()
 	target := func(part encodedSection) *Accumulator {
-		if part.isUnlayeredPart {
+		if part.holdsUnlayeredValues {
 			return a
 		}
 		return e.layer(part.sourceShift)
@@ -140,7 +142,7 @@ func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	for _, part := range e.decodedSections.sections {
 		t := target(part)
 		t.addDecodedSketch(&t.decodedInput)
-		if !part.isUnlayeredPart {
+		if !part.holdsUnlayeredValues {
 			e.valueCount += t.decodedInput.metadata.count
 		}
 	}
@@ -187,7 +189,7 @@ func (a *Accumulator) asSketch() *Sketch {
 func (a *Accumulator) overlappingBins() *overlappingBins {
 	e := a.layerAccumulator
 	if !e.cacheValid.overlappingBins {
-		e.overlappingBins.build(a.asSketch(), allOrderKeys)
+		e.overlappingBins.build(a.asSketch(), allSignedBins)
 		e.cacheValid.overlappingBins = true
 	}
 	return &e.overlappingBins
@@ -215,9 +217,9 @@ func (a *Accumulator) orderStats() orderStatSource {
 	return &e.locator
 }
 
-// overallMetadata returns a sketch whose count, extremes and sum describe all merged values; its bins are
-// unused. Its scale may be finer than the final sketch's. The result is valid until the accumulator
-// changes.
+// overallMetadata returns a sketch whose count, extremes and sum describe all merged values; its
+// bins are unused. Its scale may be finer than the final sketch's. The result is valid until the
+// accumulator changes.
 func (a *Accumulator) overallMetadata() *Sketch {
 	if !a.isLayered() {
 		return &a.metadata

@@ -9,8 +9,8 @@ func (d *decodedSketch) checkConsistency() error {
 	case n > MaxBins:
 		return corruptError("too many bins")
 	case s.binShift > s.coarsestSourceShift && (2*n <= MaxBins || s.count <= MaxBins):
-		// One scale finer, each bin would split into at most two, so the bins would still have
-		// fitted MaxBins.
+		// A sketch is coarsened only to fit MaxBins. This one would have fitted at the next finer
+		// scale, where each bin splits into at most two.
 		return corruptError("scale is coarser than the number of bins requires")
 	case s.count == 0 && (s.hasFloats || s.inexactExtremes || s.binShift != s.precisionShift):
 		return corruptError("empty sketch has flags or a scale set")
@@ -28,7 +28,7 @@ func (d *decodedSketch) checkConsistency() error {
 func (d *decodedSketch) numBins() (n int) {
 	for sign := range d.binsBySign {
 		if p := &d.binsBySign[sign]; p.valueCount > 0 {
-			_, between, high := p.splitOutermostCells()
+			_, between, high := p.splitOutermostBins()
 			n += 1 + len(between)
 			if high > 0 {
 				n++
@@ -60,15 +60,15 @@ func (p *decodedSignBins) hasValidBins() bool {
 	if p.valueCount == 0 {
 		return true
 	}
-	some := func(cell uint32) (found, more bool) {
-		i := p.indexMap.indexOfCell(cell)
+	some := func(encoded uint32) (found, more bool) {
+		i := p.indexMap.decodeBinIndex(encoded)
 		if i >= -1022<<maxScale>>p.indexMap.binShift {
 			return true, false
 		}
 		lower, upper := binRange(i, p.indexMap.binShift, false, true)
 		return !upper.less(lower), true
 	}
-	found, more := some(p.lowestCell)
+	found, more := some(p.lowestEncodedIndex)
 	for _, x := range p.bins {
 		if !found || !more {
 			return found
@@ -78,7 +78,7 @@ func (p *decodedSignBins) hasValidBins() bool {
 	if !found || !more {
 		return found
 	}
-	found, _ = some(p.lowestCell + p.cellSpan)
+	found, _ = some(p.lowestEncodedIndex + p.encodedIndexSpan)
 	return found
 }
 
@@ -91,8 +91,8 @@ func (d *decodedSketch) isSumConsistent() bool {
 	return d.isSumWithinBinBounds(false) || d.isSumWithinBinBounds(true)
 }
 
-// isSumWithinBinBounds reports whether the sum lies between the minimum and maximum that the bins allow.
-// Unless exact is set, it tests a narrower range that is cheaper to compute.
+// isSumWithinBinBounds reports whether the sketch's sum is possible, given the bounds of its bins.
+// If exact is false, it uses a cheaper test that may wrongly return false.
 func (d *decodedSketch) isSumWithinBinBounds(exact bool) bool {
 	var least, greatest int128
 	if p := &d.binsBySign[positiveSign]; p.valueCount > 0 {
@@ -105,14 +105,15 @@ func (d *decodedSketch) isSumWithinBinBounds(exact bool) bool {
 	return least.cmp(d.metadata.sum) <= 0 && d.metadata.sum.cmp(greatest) <= 0
 }
 
-// magnitudeSumBounds returns the minimum and maximum possible sum of the magnitudes of one sign. Unless
-// exact is set, greatest may be below the true maximum.
+// magnitudeSumBounds returns the smallest and largest possible sum of the absolute values in p. If
+// exact is false, it saves time by underestimating the largest sum.
 func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, greatest int128) {
-	low, between, high := p.splitOutermostCells()
+	low, between, high := p.splitOutermostBins()
 	least, greatest = p.indexMap.sumRange(between, exact)
 
-	// The minimum and maximum narrow the outermost bins. If they are exact, one value has the
-	// largest magnitude (outer) and one the smallest (inner), wherever the other values lie.
+	// The sketch's minimum and maximum narrow the lowest and the highest bin. If they are exact,
+	// they also fix two of the values: outer, of largest magnitude, and inner, of smallest
+	// magnitude.
 	outer, inner, known := s.extremesOfSign(p.isNegative)
 	most, fewest := magnitude(int64(outer.bits)), uint64(0)
 	if known {
@@ -125,48 +126,48 @@ func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, grea
 			isInner = 1
 		}
 	}
-	from, to := p.indexMap.integerRange(p.lowestCell)
+	from, to := p.indexMap.integerRange(p.lowestEncodedIndex)
 	from, to = max(from, fewest), min(to, most)
 	greatest = greatest.add(mul128(to, low-isInner)).add(mul128(fewest, isInner))
 	if high > 0 {
 		least = least.add(mul128(from, low))
 		low = high
-		from, to = p.indexMap.integerRange(p.lowestCell + p.cellSpan)
+		from, to = p.indexMap.integerRange(p.lowestEncodedIndex + p.encodedIndexSpan)
 		from, to = max(from, fewest), min(to, most)
 		greatest = greatest.add(mul128(to, high))
 	}
 	return least.add(mul128(from, low-isOuter)).add(mul128(most, isOuter)), greatest
 }
 
-// integerRange returns the smallest and largest integer magnitude in the bin with the given cell
-// number.
-func (c *binIndexMap) integerRange(cell uint32) (from, to uint64) {
-	if cell < c.firstLinearCell {
-		return uint64(cell), uint64(cell)
+// integerRange returns the smallest and largest integer magnitude in a bin, given the bin's index
+// in the encoding.
+func (c *binIndexMap) integerRange(encoded uint32) (from, to uint64) {
+	if encoded < c.firstWideBinEncodedIndex {
+		return uint64(encoded), uint64(encoded)
 	}
-	i := c.firstLinearIndex + int32(cell-c.firstLinearCell)
+	i := c.firstWideBinIndex + int32(encoded-c.firstWideBinEncodedIndex)
 	return binLowerBoundInt(i, c.binShift) + 1, binLowerBoundInt(i+1, c.binShift)
 }
 
-// sumRange returns the minimum and maximum possible sum of the integer magnitudes in bins, whose
-// indexes are cell numbers (see cells.go). Unless exact is set, greatest may be below the true
-// maximum.
+// sumRange returns the smallest and largest possible sum of the integer magnitudes in bins, which
+// have encoded indexes. If exact is false, it saves time by underestimating the largest sum.
 func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
-	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstLinearCell || c.binShift > maxScale); bins = bins[1:] {
+	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstWideBinEncodedIndex || c.binShift > maxScale); bins = bins[1:] {
 		from, to := c.integerRange(uint32(bins[0].index))
 		least = least.add(mul128(from, bins[0].count))
 		greatest = greatest.add(mul128(to, bins[0].count))
 	}
-	// The bounds of all remaining bins lie between 1 and 2^63.
-	offset := uint32(c.firstLinearIndex) - c.firstLinearCell
+	// The bounds of all remaining bins lie between 1 and 2^63, as sumOfLowerBounds requires.
+	offset := uint32(c.firstWideBinIndex) - c.firstWideBinEncodedIndex
 	lower, count := c.sumOfLowerBounds(bins, offset)
 	least = least.add(lower).add(int128{0, count})
 	if exact {
 		upper, _ := c.sumOfLowerBounds(bins, offset+1)
 		return least, greatest.add(upper)
 	}
-	// A bin's upper bound exceeds its lower bound times 1 + (177/256) / 2^scale, because 177/256 <
-	// ln 2. Rounding both bounds down reduces their difference by less than 1.
+	// Underestimate the sum of the upper bounds from the sum of the lower bounds. Their ratio is
+	// more than 1 + (177/256) / 2^scale, because 177/256 < ln 2. Rounding the bounds down costs
+	// less than 1 per value.
 	shift := maxScale + maxScale - c.binShift&31
 	upper := mul128(lower.low, 177)
 	if lower.high > 0 {
@@ -176,9 +177,9 @@ func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) 
 	return least, greatest.add(lower).add(upper).sub(int128{0, count})
 }
 
-// sumOfLowerBounds adds up, for every value, the lower bound of its bin, rounded down. It also
-// returns the number of values. offset converts the index fields of bins, which hold cell numbers,
-// to bin indexes.
+// sumOfLowerBounds returns the sum of the values if each lay at its bin's lower bound, rounded
+// down. It also returns the number of values. The bins have encoded indexes, and adding offset
+// converts those to bin indexes.
 func (c *binIndexMap) sumOfLowerBounds(bins []bin, offset uint32) (sum int128, count uint64) {
 	shift := c.binShift & 31
 	for k := range bins {

@@ -71,11 +71,11 @@ func TestCheck_RejectsNonCanonicalEncodings(t *testing.T) {
 }
 
 // payloadOf returns the bins that the payload of a sketch of positive integers holds, indexed by
-// cell number. It also returns the lowest and the highest cell number.
+// encoded index. It also returns the lowest and the highest encoded index.
 func payloadOf(s *Sketch) (bins []bin, low, high uint32) {
 	bins = slices.Clone(s.positive)
-	cells := binIndexMapOf(s.binShift, s.hasFloats)
-	cells.indexesToCells(bins, s.positive)
+	indexMap := binIndexMapOf(s.binShift, s.hasFloats)
+	indexMap.encodeBinIndexes(bins, s.positive)
 	last := len(bins) - 1
 	low, high = uint32(bins[0].index), uint32(bins[last].index)
 	bins[0].count--
@@ -130,12 +130,12 @@ func TestCheck_RejectsTooManyBins(t *testing.T) {
 	f(MaxBins/2, MaxBins/2+1)
 }
 
-// A forged gap must not overflow to a cell number below the lowest one, which would index outside
-// the counters.
+// A forged gap must not overflow to an encoded index below the lowest one, which would index
+// outside the counters.
 func TestMergeBinary_RejectsOverflowingGap(t *testing.T) {
 	s := sketchOf(7, []int64{10_000, 20_000, 30_000})
 	c := binIndexMapOf(s.binShift, s.hasFloats)
-	span := c.cellOfValue(s.max) - c.cellOfValue(s.min)
+	span := c.encodedBinIndexOf(s.max) - c.encodedBinIndexOf(s.min)
 	m := newRiceModel(1, span)
 	for _, gap := range []uint64{uint64(span) + 1, 1 << 31, 1<<32 + 5, 1<<63 + 5, 1<<64 - 1, 1<<64 - 1000} {
 		var rice referenceBits

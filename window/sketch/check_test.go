@@ -135,7 +135,7 @@ func encodeWithOtherPayload(s *Sketch) []byte {
 		}
 		c := binIndexMapOf(s.binShift, s.hasFloats)
 		bins := make([]bin, len(source))
-		c.indexesToCells(bins, source)
+		c.encodeBinIndexes(bins, source)
 		last := len(bins) - 1
 		low, high := uint32(bins[0].index), uint32(bins[last].index)
 		bins[0].count--

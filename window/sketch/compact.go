@@ -2,15 +2,14 @@ package sketch
 
 import "fmt"
 
-// The compact form of a sketch is for containers that have their own checksum and record the length
-// of each sketch. The first byte distinguishes its two kinds from each other and from the standard
-// encodings:
+// The compact form of a sketch omits the checksum and the length. It is for containers that store
+// both themselves. The first byte identifies the encoding:
 //
-//	0x01, 0x02   standard: versions 1 and 2
-//	0x41, 0x42   general: the body of version 1 or 2 follows, without a checksum
-//	0x80 - 0xff  packed: see packed.go
+//	0x01, 0x02   standard encoding, version 1 or 2
+//	0x41, 0x42   compact, general: the body of version 1 or 2 follows, without a checksum
+//	0x80 - 0xff  compact, bit-packed: see packed.go
 //
-// A sketch is packed whenever possible, so it has exactly one compact form.
+// The bit-packed form is used whenever possible, so a sketch has exactly one compact form.
 const (
 	tagGeneral = 0x40
 	tagPacked  = 0x80
@@ -18,15 +17,14 @@ const (
 
 func isPackedEncoding(b []byte) bool { return len(b) > 0 && b[0]&tagPacked != 0 }
 
-func isGeneralCompactEncoding(b []byte) bool {
+func isUnpackedCompactEncoding(b []byte) bool {
 	return len(b) > 0 && (b[0] == tagGeneral|version || b[0] == tagGeneral|layeredVersion)
 }
 
-// encodingBody returns the version of b and its body, which excludes the first byte and any
-// checksum. b is a compact form that is not bit-packed, or a standard encoding, whose checksum is
-// verified.
+// encodingBody returns the version of an encoded sketch and its body, which excludes the first byte
+// and any checksum. It verifies the checksum if there is one. b must not be bit-packed.
 func encodingBody(b []byte) (v byte, body []byte, err error) {
-	if !isGeneralCompactEncoding(b) {
+	if !isUnpackedCompactEncoding(b) {
 		if body, err = verifiedBody(b); err != nil {
 			return 0, nil, err
 		}
@@ -47,7 +45,7 @@ func encodingBody(b []byte) (v byte, body []byte, err error) {
 // If b is already compact, it is copied. Otherwise its version and checksum are verified, but not
 // its contents; see Check. On error the result is dst and ErrCorrupt.
 func AppendCompact(dst, b []byte) ([]byte, error) {
-	if isPackedEncoding(b) || isGeneralCompactEncoding(b) {
+	if isPackedEncoding(b) || isUnpackedCompactEncoding(b) {
 		return append(dst, b...), nil
 	}
 	body, err := verifiedBody(b)
@@ -62,9 +60,10 @@ func AppendCompact(dst, b []byte) ([]byte, error) {
 	return append(append(dst, tagGeneral|b[0]), body...), nil
 }
 
-// appendPackedFromBody appends the bit-packed form of a version 2 body with one layer and no
-// explicit buckets. It returns false if the body has no such form. It also returns false for a body
-// that Check rejects, because that body would expand to different bytes.
+// appendPackedFromBody converts the body of a layered sketch to the bit-packed form, and appends
+// that to dst. It returns false unless the sketch fits that form, which needs one layer and no
+// explicit buckets. It also returns false for a body that Check rejects, because unpacking would
+// give different bytes.
 func appendPackedFromBody(dst, body []byte) ([]byte, bool) {
 	buf := codecBufferPool.Get().(*codecBuffers)
 	defer codecBufferPool.Put(buf)
@@ -94,7 +93,7 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 	if !p.decode(compact, &buf.scratch[1]) {
 		return dst, errMalformedPacked
 	}
-	e := &buf.expandedLayers
+	e := &buf.unpackedLayers
 	e.layers, e.sum = append(e.layers[:0], Sketch{}), exactSum{}
 	p.setLayerMetadata(&e.layers[0])
 	e.layers[0].positive = coarsenBinsBy(p.bins, 0)

@@ -6,10 +6,12 @@ import (
 	"slices"
 )
 
-// The Elias-Fano payload holds the bin of every value, as sorted cell numbers x[0] ≤ … ≤ x[n-1]
-// (see cells.go) between low and low+span. The outermost values of a heavy tail lie far apart, and
-// would lengthen the bitmap for all others. So the t lowest and the t highest values, called the
-// tails, are written first as gaps, from the outside in. t is at most 16.
+// The Elias-Fano payload lists the encoded bin index of every value (see encoded_index.go). These
+// indexes are sorted, x[0] ≤ … ≤ x[n-1], and lie between low and low+span.
+//
+// The outermost values of a heavy tail lie far apart, and would lengthen the bitmap. So the t
+// lowest and the t highest values, called the tails, are written first as gaps, from the outside
+// in. t is at most 16.
 //
 //	+----------------+------------------+----------------------+
 //	| gaps of the t  | low l bits of    | bitmap: bit          |
@@ -21,8 +23,8 @@ import (
 // Each of the three sections is padded to a whole byte. t and l are derived from n, low and span.
 
 const (
-	// maxEliasFanoValues is the maximum number of values in an Elias-Fano payload. It takes more than one
-	// bit per value, so beyond a few thousand values the Rice payload is smaller.
+	// maxEliasFanoValues is the maximum number of values in an Elias-Fano payload. It takes more
+	// than one bit per value, so beyond a few thousand values the Rice payload is smaller.
 	maxEliasFanoValues = 1 << 16
 
 	// maxTailValues is the maximum number of lowest values, and of highest values, that are written
@@ -30,21 +32,21 @@ const (
 	maxTailValues = 16
 )
 
-// outermostValues holds the cell numbers of the lowest or of the highest values, from the outside
-// in.
+// outermostValues holds the encoded bin indexes of the lowest or of the highest values, outermost
+// first.
 type outermostValues [maxTailValues]uint32
 
 // tailValueCount returns how many of the lowest of n values, and how many of the highest, are
 // written as gaps instead of in the bitmap.
 func tailValueCount(n int) int { return min(n/32, maxTailValues) }
 
-// expectedTailGap returns the expected gap before the outermost value, which seeds the Rice
-// parameter for the following gaps.
-func expectedTailGap(span uint32) runningMean { return runningMean(span) >> 2 }
+// expectedOutermostValueGap returns the expected gap before the outermost value, which seeds the
+// Rice parameter for the following gaps.
+func expectedOutermostValueGap(span uint32) runningMean { return runningMean(span) >> 2 }
 
-// chooseLowBitCount chooses the number l of low bits for n values within span: the smallest for which one
-// more bit would not shorten the payload. It also returns the sizes in bytes of the low bits and of
-// the bitmap.
+// chooseLowBitCount chooses the number l of low bits for n values within span: the smallest for
+// which one more bit would not shorten the payload. It also returns the sizes in bytes of the low
+// bits and of the bitmap.
 func chooseLowBitCount(n int, span uint32) (l uint, low, high int) {
 	low, high = 0, (n+int(span)+7)/8
 	for {
@@ -58,45 +60,47 @@ func chooseLowBitCount(n int, span uint32) (l uint, low, high int) {
 
 // eliasFanoPlan holds the parameters and sizes of an Elias-Fano payload before it is written.
 type eliasFanoPlan struct {
-	innerValueCount               int             // number of values that are encoded as low bits and bitmap
-	tailValueCount                int             // number of values at each end that are written as gaps
-	lowestValues, highestValues   outermostValues // cell numbers of the lowest and of the highest values
-	lowestCell, highestCell       uint32
-	firstInnerCell, lastInnerCell uint32 // bounds of the cell numbers in the bitmap
-	lowBitCount                   uint
-	lowBitsBytes, bitmapBytes     int
-	sizeBytes                     int // size of the whole payload
+	// number of values in the Elias-Fano code proper, which excludes the outermost values
+	bitmapValueCount int
+	tailValueCount   int // number of values at each end that are written as gaps
+	// encoded bin indexes of the outermost values, which are written as gaps
+	lowestValues, highestValues                     outermostValues
+	lowestEncodedIndex, highestEncodedIndex         uint32
+	bitmapFirstEncodedIndex, bitmapLastEncodedIndex uint32 // range of encoded bin indexes that the bitmap covers
+	lowBitCount                                     uint
+	lowBitsBytes, bitmapBytes                       int
+	sizeBytes                                       int // size of the whole payload
 }
 
 // planEliasFano computes the parameters and the size of the payload for count values.
 func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
 	p.tailValueCount = tailValueCount(count)
-	p.innerValueCount = count - 2*p.tailValueCount
-	p.lowestCell, p.highestCell = low, low+span
-	p.firstInnerCell, p.lastInnerCell = p.lowestCell, p.highestCell
+	p.bitmapValueCount = count - 2*p.tailValueCount
+	p.lowestEncodedIndex, p.highestEncodedIndex = low, low+span
+	p.bitmapFirstEncodedIndex, p.bitmapLastEncodedIndex = p.lowestEncodedIndex, p.highestEncodedIndex
 	if p.tailValueCount > 0 {
 		gapBits := uint(0)
-		gap := expectedTailGap(span)
+		gap := expectedOutermostValueGap(span)
 		for k, at := 0, 0; k < p.tailValueCount; at++ {
 			for end := k + int(min(bins[at].count, uint64(p.tailValueCount-k))); k < end; k++ {
 				v := uint32(bins[at].index)
-				gapBits += riceLength(uint64(v-p.firstInnerCell), gap.riceParameter())
-				gap = gap.next(uint64(v - p.firstInnerCell))
-				p.firstInnerCell, p.lowestValues[k] = v, v
+				gapBits += riceLength(uint64(v-p.bitmapFirstEncodedIndex), gap.riceParameter())
+				gap = gap.next(uint64(v - p.bitmapFirstEncodedIndex))
+				p.bitmapFirstEncodedIndex, p.lowestValues[k] = v, v
 			}
 		}
-		gap = expectedTailGap(span)
+		gap = expectedOutermostValueGap(span)
 		for k, at := 0, len(bins)-1; k < p.tailValueCount; at-- {
 			for end := k + int(min(bins[at].count, uint64(p.tailValueCount-k))); k < end; k++ {
 				v := uint32(bins[at].index)
-				gapBits += riceLength(uint64(p.lastInnerCell-v), gap.riceParameter())
-				gap = gap.next(uint64(p.lastInnerCell - v))
-				p.lastInnerCell, p.highestValues[k] = v, v
+				gapBits += riceLength(uint64(p.bitmapLastEncodedIndex-v), gap.riceParameter())
+				gap = gap.next(uint64(p.bitmapLastEncodedIndex - v))
+				p.bitmapLastEncodedIndex, p.highestValues[k] = v, v
 			}
 		}
 		p.sizeBytes = int(gapBits+7) / 8
 	}
-	p.lowBitCount, p.lowBitsBytes, p.bitmapBytes = chooseLowBitCount(p.innerValueCount, p.lastInnerCell-p.firstInnerCell)
+	p.lowBitCount, p.lowBitsBytes, p.bitmapBytes = chooseLowBitCount(p.bitmapValueCount, p.bitmapLastEncodedIndex-p.bitmapFirstEncodedIndex)
 	p.sizeBytes += p.lowBitsBytes + p.bitmapBytes
 	return p
 }
@@ -106,25 +110,25 @@ func (p *eliasFanoPlan) appendPayload(b []byte, bins []bin, tmp *scratchBuffers)
 	b = slices.Grow(b, p.sizeBytes+8) // 8 spare bytes, because whole words are stored
 	if p.tailValueCount > 0 {
 		w := bitWriter{output: b}
-		writeTailValues(&w, p.lowestValues[:p.tailValueCount], p.lowestCell, p.highestCell)
-		// Only gaps are written, so complement the highest values to turn their descending order
-		// into an ascending one.
+		writeTailValues(&w, p.lowestValues[:p.tailValueCount], p.lowestEncodedIndex, p.highestEncodedIndex)
+		// The highest values are in descending order, but writeTailValues needs ascending ones.
+		// Complementing their bits reverses the order and keeps the gaps.
 		for k := range p.highestValues[:p.tailValueCount] {
 			p.highestValues[k] = ^p.highestValues[k]
 		}
-		writeTailValues(&w, p.highestValues[:p.tailValueCount], ^p.highestCell, ^p.lowestCell)
+		writeTailValues(&w, p.highestValues[:p.tailValueCount], ^p.highestEncodedIndex, ^p.lowestEncodedIndex)
 		b = w.flush()
 		bins = removeTailValues(bins, uint64(p.tailValueCount))
 	}
 	if p.lowBitCount > 0 {
-		b = appendLowBits(b, bins, p.firstInnerCell, p.lowBitCount)
+		b = appendLowBits(b, bins, p.bitmapFirstEncodedIndex, p.lowBitCount)
 	}
-	return appendBitmap(b, bins, p.firstInnerCell, p.lowBitCount, p.bitmapBytes, tmp)
+	return appendBitmap(b, bins, p.bitmapFirstEncodedIndex, p.lowBitCount, p.bitmapBytes, tmp)
 }
 
 // writeTailValues writes the gaps between ascending values, starting from low.
 func writeTailValues(w *bitWriter, values []uint32, low, high uint32) {
-	gap := expectedTailGap(high - low)
+	gap := expectedOutermostValueGap(high - low)
 	for _, v := range values {
 		w.writeRice(uint64(v-low), gap.riceParameter())
 		gap = gap.next(uint64(v - low))
@@ -171,7 +175,7 @@ func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 
 // appendBitmap appends the bitmap that encodes the high bits of each value's distance from low.
 func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratchBuffers) []byte {
-	n := size/8 + 2 // setBitmapRuns also stores the word after the last one
+	n := size/8 + 2 // allocate a spare word, because setBitmapRuns may write one word past the end
 	if cap(tmp.wordBuffer) < n {
 		tmp.wordBuffer = make([]uint64, n)
 	}
@@ -186,8 +190,8 @@ func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scrat
 	return b[:end]
 }
 
-// setBitmapRuns sets the bitmap's one bits, a run for each bin. It stores the current word after every
-// run, which avoids a branch on whether the next run starts in another word.
+// setBitmapRuns writes the Elias-Fano bitmap, in which each bin is a run of one bits. It stores the
+// current word after every bin, which avoids an unpredictable branch.
 func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
 	word, k, at := uint64(0), uint64(0), uint64(0) // word holds the bits of words[at]; k counts the values so far
 	for i := range bins {
@@ -212,13 +216,12 @@ func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
 	}
 }
 
-// readEliasFano decodes the payload and returns the rest of b. On success the values are sorted,
-// lie between the lowest and the highest bin, occupy at most MaxBins bins, and were encoded
-// canonically. If merging is set, most values are left as a list or a bitmap, which is faster than
-// grouping them into bins.
+// readEliasFano decodes an Elias-Fano payload into p, and returns the rest of b. It checks that the
+// values are sorted, lie between the lowest and the highest bin, fill at most MaxBins bins, and
+// were encoded canonically. If merging is set, it saves time by not grouping the values into bins.
 func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging bool) (rest []byte, ok bool) {
-	count, low, high := int(p.valueCount-2), p.lowestCell, p.lowestCell+p.cellSpan
-	bins := tmp.sizedBins(min(count, MaxBins))
+	count, low, high := int(p.valueCount-2), p.lowestEncodedIndex, p.lowestEncodedIndex+p.encodedIndexSpan
+	bins := tmp.resizeBins(min(count, MaxBins))
 	t := tailValueCount(count)
 	n := count - 2*t
 	var highs outermostValues
@@ -241,15 +244,16 @@ func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging b
 	case !hasZeroPadding(b[:lower], uint(n)*l):
 		return nil, false
 	case l == 0 && !merging:
-		// There are no low bits, as in most sketches of a thousand values.
+		// With l = 0, the bitmap alone determines each value's bin. That is usual for a sketch of a
+		// thousand values.
 		used, ok = readBitmapAsBins(bins, used, set, n, low, high)
 	case l == 0:
-		p.eliasFanoBitmap, p.firstBitmapCell, p.bitmapCellCount = set, low, high-low+1
+		p.eliasFanoBitmap, p.bitmapFirstEncodedIndex, p.bitmapBinCount = set, low, high-low+1
 		ok = isValidBitmap(set, n, high-low)
 	default:
-		values := resizeValues(&tmp.cellNumbers, n)
+		values := resizeValues(&tmp.encodedIndexes, n)
 		if ok = readBitmap(values, set); ok && merging {
-			p.ungroupedCells, ok = values, addLowBits(values, b, l, low, high)
+			p.encodedIndexPerValue, ok = values, addLowBits(values, b, l, low, high)
 		} else if ok {
 			used, ok = readLowBits(bins, used, values, b, l, low, high)
 		}
@@ -296,11 +300,11 @@ func appendValuesAsBins(bins []bin, values []uint32) []bin {
 	return bins
 }
 
-// readTailValues decodes the lowest and the highest values, which are written as gaps, and returns
-// the rest of b.
+// readTailValues decodes the bin indexes of the lowest and the highest values into lows and highs,
+// and returns the rest of b. Each index is encoded as the gap from its outer neighbour.
 func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, ok bool) {
 	r := bitReader{input: b}
-	start := expectedTailGap(high - low)
+	start := expectedOutermostValueGap(high - low)
 	gap := start
 	for k := range lows {
 		v := r.readRice(gap.riceParameter())
@@ -324,13 +328,16 @@ func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []by
 	return r.remainingBytes()
 }
 
-// readBitmapAsBins decodes a bitmap of n values between the cell numbers low and high, and appends
-// them to bins[:used], whose last bin has the number low. Each run of one bits is a bin. The number
-// of zero bits before the run is the bin's distance from low. The starts and ends of a word's runs
-// are kept in two masks, so that decoding one run does not depend on the previous run.
+// readBitmapAsBins decodes an Elias-Fano bitmap of n values, and appends their bins to bins[:used].
+// low and high are the lowest and highest encoded bin index, and any last bin of bins[:used] has
+// the index low.
+//
+// Each run of one bits is a bin. The number of zero bits before the run is the bin's distance from
+// low. The starts and ends of a word's runs are kept in two masks, so that the runs can be decoded
+// independently.
 func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int, bool) {
 	left := uint64(n)
-	joins := uint64(0) // 1 if a run at the start of the word continues the last bin
+	joins := uint64(0) // 1 if one bits at the start of the next word belong to the last decoded bin
 	if used > 0 {
 		joins = 1
 	}
@@ -348,7 +355,7 @@ func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint
 			return 0, false
 		}
 		runs := bins[from:used]
-		cell := at - (uint32(n) - uint32(left))
+		index := at - (uint32(n) - uint32(left))
 		for k := range runs {
 			if starts == 0 || ends == 0 {
 				break // unreachable; it lets the compiler omit the zero checks below
@@ -357,8 +364,8 @@ func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint
 			length := uint32(bits.TrailingZeros64(ends)) - start + 1
 			starts &= starts - 1
 			ends &= ends - 1
-			runs[k] = bin{int32(cell + start), uint64(length)}
-			cell -= length
+			runs[k] = bin{int32(index + start), uint64(length)}
+			index -= length
 		}
 		left -= uint64(bits.OnesCount64(word))
 		if joins > 0 {
@@ -386,8 +393,8 @@ func loadPartialWord(b []byte) (word uint64) {
 	return word
 }
 
-// readBitmap sets values[k] to the position of the k-th one bit, minus k. It returns false unless
-// exactly len(values) bits are set.
+// readBitmap decodes the high bits of each value from an Elias-Fano bitmap: values[k] is the
+// position of the k-th one bit, minus k. It returns false unless exactly len(values) bits are set.
 func readBitmap(values []uint32, bitmap []byte) bool {
 	for at := uint32(0); len(bitmap) > 0; {
 		var word uint64
@@ -396,8 +403,8 @@ func readBitmap(values []uint32, bitmap []byte) bool {
 		if n > len(values) {
 			return false
 		}
-		// A value is the position of its bit minus the number of one bits before it. The variable
-		// at holds that difference for the start of this word.
+		// A value is the number of zero bits before its one bit. The variable at counts the zero
+		// bits in all earlier words.
 		for j := range values[:n] {
 			values[j] = at + uint32(bits.TrailingZeros64(word)) - uint32(j)
 			word &= word - 1
@@ -408,8 +415,8 @@ func readBitmap(values []uint32, bitmap []byte) bool {
 	return len(values) == 0
 }
 
-// addLowBits completes each value with its l low bits from b, and adds low. It returns false if the
-// values are not sorted or exceed high.
+// addLowBits finishes Elias-Fano decoding in place. It appends l low bits from b to each value, and
+// adds the offset low. It returns false if the results are not sorted or exceed high.
 func addLowBits(values []uint32, b []byte, l uint, low, high uint32) bool {
 	mask := uint64(1)<<(l&31) - 1
 	previous, bit, unsorted := low, uint(0), uint32(0)
@@ -423,32 +430,33 @@ func addLowBits(values []uint32, b []byte, l uint, low, high uint32) bool {
 	return unsorted>>31 == 0 && previous <= high
 }
 
-// readLowBits completes each value with its l low bits from b, adds low, and appends the values to
-// bins[:used], whose last bin has the number low. It returns false if the values are not sorted,
-// exceed high or need too many bins.
+// readLowBits finishes Elias-Fano decoding, and appends the values to bins[:used] as bins. It
+// appends l low bits from b to each value, and adds the offset low. Any last bin of bins[:used] has
+// the index low. It returns false if the results are not sorted, exceed high or need too many bins.
 func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, high uint32) (int, bool) {
 	mask := uint64(1)<<(l&31) - 1
-	last, cell, n := used-1, ^uint32(0), uint64(0)
+	last, index, n := used-1, ^uint32(0), uint64(0)
 	if used > 0 {
-		cell, n = low, bins[last].count
+		index, n = low, bins[last].count
 	}
 	bit, unsorted := uint(0), uint32(0)
 	for _, v := range values {
 		v = low + v<<(l&31) + uint32(loadBits(b, bit)&mask)
 		bit += l
-		// Cell numbers are far below 2^31, so bit 31 of the difference reveals a decrease.
-		unsorted |= v - cell
+		// Bin indexes are far below 2^31, so bit 31 of the difference is set if the index has
+		// decreased.
+		unsorted |= v - index
 		// 1 if v is in the same bin as the previous value, else 0; a branch would be unpredictable
-		same := (uint64(v-cell) - 1) >> 63
+		same := (uint64(v-index) - 1) >> 63
 		last += 1 - int(same)
 		n = n&-same + 1
-		cell = v
+		index = v
 		if uint(last) >= uint(len(bins)) {
 			return 0, false
 		}
 		bins[last] = bin{int32(v), n}
 	}
-	return last + 1, unsorted>>31 == 0 && cell <= high
+	return last + 1, unsorted>>31 == 0 && index <= high
 }
 
 // hasZeroPadding reports whether the bits from position n to the end of their byte are zero.

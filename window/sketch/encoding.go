@@ -14,7 +14,7 @@ type codecBuffers struct {
 	sections layeredSections
 
 	binsToPack     []bin    // the bins of a sketch that is being packed
-	expandedLayers layerSet // the decoded layer while AppendExpanded converts a bit-packed sketch
+	unpackedLayers layerSet // the decoded layer while AppendExpanded converts a bit-packed sketch
 }
 
 var codecBufferPool = sync.Pool{New: func() any { return new(codecBuffers) }}
@@ -139,9 +139,9 @@ func (d *decodedSketch) verifyAndDecode(b []byte, tmp *[2]scratchBuffers) error 
 	return d.decodeAndValidate(body, tmp)
 }
 
-// decode decodes the body of an encoding, and stores its bins in tmp. It rejects non-canonical
-// fields and codes, but does not check the choice of payload format or the consistency of the bins
-// with the header. If merging is set, values need not be grouped into bins; see decodedSignBins.
+// decode decodes the body of an encoded sketch, using tmp for its bins. It rejects non-canonical
+// fields and codes. It does not check that the best payload format was chosen, or that the bins
+// agree with the header. If merging is set, it may save time by not grouping the values into bins.
 func (d *decodedSketch) decode(b []byte, tmp *[2]scratchBuffers, merging bool) error {
 	d.metadata = Sketch{}
 	rest, negatives, err := d.metadata.readHeader(b)
@@ -181,7 +181,7 @@ func (d *decodedSketch) decodeAndValidate(b []byte, tmp *[2]scratchBuffers) erro
 		return err
 	}
 	for sign := range d.binsBySign {
-		if p := &d.binsBySign[sign]; p.valueCount > 2 && p.cellSpan > 0 && !p.hasCanonicalPayload(&tmp[sign]) {
+		if p := &d.binsBySign[sign]; p.valueCount > 2 && p.encodedIndexSpan > 0 && !p.hasCanonicalPayload(&tmp[sign]) {
 			return corruptError("payload format is not the canonical one for these bins")
 		}
 	}

@@ -1,23 +1,24 @@
 package sketch
 
-// Ensemble holds the merge of many sketches, called its parts, and computes the merge of all parts
-// but one. It does so by subtracting that part's bins instead of merging the others again. It is
-// not safe for concurrent use.
+// Ensemble holds the merge of many sketches, and computes the merge of all sketches but one. It
+// does so by subtracting that sketch's bins instead of merging the others again. It is not safe for
+// concurrent use.
 type Ensemble struct {
-	numParts   int
-	partAt     func(i int) *Sketch
-	metadata   removableMetadata
-	mergeOfAll *Accumulator
+	numSketches int
+	sketchAt    func(i int) *Sketch
+	metadata    subtractableMetadata
+	mergeOfAll  *Accumulator
 
-	excludedPart              *Sketch      // the sketch that the last Without call excluded
-	excludedIsSubtracted      bool         // excludedPart is currently subtracted from mergeOfAll
-	metadataBeforeSubtraction Sketch       // the metadata of mergeOfAll before excludedPart was subtracted
-	exceedsMaxBins            bool         // mergeOfAll has more than MaxBins bins
-	resultBuffer              *Accumulator // holds the result when mergeOfAll cannot be returned directly
+	excludedSketch             *Sketch      // the sketch that the last Without call excluded
+	excludedSketchIsSubtracted bool         // excludedSketch is currently subtracted from mergeOfAll
+	metadataBeforeSubtraction  Sketch       // the metadata of mergeOfAll before excludedSketch was subtracted
+	exceedsMaxBins             bool         // mergeOfAll has more than MaxBins bins
+	resultBuffer               *Accumulator // holds the result when mergeOfAll cannot be returned directly
 
 	precision int
-	// the merges that mergeWithoutPartLayered caches, one per depth of its bisection
-	cachedMerges []mergeExcludingRange
+	// cache of mergeLayeredSketchesExcept: for each level of its bisection, the merge of the
+	// sketches outside the current half
+	cachedMerges []partialEnsembleMerge
 }
 
 // NewEnsemble returns an ensemble of the sketches in parts. It keeps them, so they must not be
@@ -31,7 +32,7 @@ func NewEnsemble(precision int, parts []*Sketch) *Ensemble {
 // part returns the i-th sketch, and may overwrite it in the next call. The rules for precisions of
 // NewEnsemble apply.
 func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
-	e := &Ensemble{precision: precision, numParts: parts, partAt: part, mergeOfAll: NewAccumulator(precision), resultBuffer: NewAccumulator(precision)}
+	e := &Ensemble{precision: precision, numSketches: parts, sketchAt: part, mergeOfAll: NewAccumulator(precision), resultBuffer: NewAccumulator(precision)}
 	e.metadata.add(New(precision))
 	for i := range parts {
 		p := part(i)
@@ -45,12 +46,13 @@ func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
 // All returns the merge of all sketches in the ensemble. The result is read-only, and valid until
 // the next call of a method of e.
 func (e *Ensemble) All() *Accumulator {
-	e.restoreExcludedPart()
-	return e.readOnlyView()
+	e.restoreExcludedSketch()
+	return e.mergeOfAllOrCopy()
 }
 
-// readOnlyView returns e.mergeOfAll, or a copy if computing an estimate would coarsen its bins.
-func (e *Ensemble) readOnlyView() *Accumulator {
+// mergeOfAllOrCopy returns the merge of all sketches for the caller to read. It returns a copy if
+// the merge exceeds MaxBins, because computing an estimate would then coarsen the bins.
+func (e *Ensemble) mergeOfAllOrCopy() *Accumulator {
 	if !e.exceedsMaxBins {
 		return e.mergeOfAll
 	}
@@ -59,12 +61,12 @@ func (e *Ensemble) readOnlyView() *Accumulator {
 	return e.resultBuffer
 }
 
-// restoreExcludedPart adds the sketch that Without subtracted back to e.mergeOfAll.
-func (e *Ensemble) restoreExcludedPart() {
-	if e.excludedIsSubtracted {
-		e.mergeOfAll.metadata, e.excludedIsSubtracted = e.metadataBeforeSubtraction, false
-		for sign, bins := range e.excludedPart.binsBySign() {
-			e.mergeOfAll.binsBySign[sign].addBins(bins, e.mergeOfAll.metadata.binShift-e.excludedPart.binShift)
+// restoreExcludedSketch adds the sketch that Without subtracted back to e.mergeOfAll.
+func (e *Ensemble) restoreExcludedSketch() {
+	if e.excludedSketchIsSubtracted {
+		e.mergeOfAll.metadata, e.excludedSketchIsSubtracted = e.metadataBeforeSubtraction, false
+		for sign, bins := range e.excludedSketch.binsBySign() {
+			e.mergeOfAll.binsBySign[sign].addBins(bins, e.mergeOfAll.metadata.binShift-e.excludedSketch.binShift)
 		}
 	}
 }
@@ -75,66 +77,67 @@ func (e *Ensemble) restoreExcludedPart() {
 // of i.
 func (e *Ensemble) Without(i int) *Accumulator {
 	if e.mergeOfAll.isLayered() {
-		return e.mergeWithoutPartLayered(i)
+		return e.mergeLayeredSketchesExcept(i)
 	}
-	e.restoreExcludedPart()
+	e.restoreExcludedSketch()
 	all := e.mergeOfAll
-	e.excludedPart = e.partAt(i)
-	head := e.metadata.metadataWithout(e.excludedPart)
+	e.excludedSketch = e.sketchAt(i)
+	head := e.metadata.metadataWithout(e.excludedSketch)
 	if head.binShift < all.metadata.binShift {
-		// The excluded sketch alone caused the coarse scale, so the other sketches must be merged
-		// again at a finer scale.
+		// Only the excluded sketch had forced the merge to a coarse scale. Subtraction cannot
+		// restore the finer scale, so merge the other sketches again.
 		e.resultBuffer.Reset(head.Precision())
-		for k := range e.numParts {
+		for k := range e.numSketches {
 			if k != i {
-				e.resultBuffer.Merge(e.partAt(k))
+				e.resultBuffer.Merge(e.sketchAt(k))
 			}
 		}
-		e.excludedPart = e.partAt(i)
+		e.excludedSketch = e.sketchAt(i)
 		return e.resultBuffer
 	}
-	e.metadataBeforeSubtraction, e.excludedIsSubtracted = all.metadata, true
-	for sign, bins := range e.excludedPart.binsBySign() {
-		all.binsBySign[sign].subtractBins(bins, all.metadata.binShift-e.excludedPart.binShift)
+	e.metadataBeforeSubtraction, e.excludedSketchIsSubtracted = all.metadata, true
+	for sign, bins := range e.excludedSketch.binsBySign() {
+		all.binsBySign[sign].subtractBins(bins, all.metadata.binShift-e.excludedSketch.binShift)
 	}
 	all.metadata = head
-	return e.readOnlyView()
+	return e.mergeOfAllOrCopy()
 }
 
 // LeftOut returns the sketch that the last Without call excluded. It is read-only, and valid until
 // the next call of Without.
-func (e *Ensemble) LeftOut() *Sketch { return e.excludedPart }
+func (e *Ensemble) LeftOut() *Sketch { return e.excludedSketch }
 
-// removableMetadata combines the counts, sums, extremes and scales of many sketches so that any one
-// sketch can be removed again. For that it keeps the two smallest minima, the two largest maxima,
-// and the number of sketches at each scale.
-type removableMetadata struct {
-	countByPrecisionShift, countBySourceShift, countByBinShift [numScales]int
+// subtractableMetadata combines the counts, sums, extremes and scales of many sketches so that any
+// one sketch can be removed again. For that it keeps the two smallest minima, the two largest
+// maxima, and the number of sketches at each scale.
+type subtractableMetadata struct {
+	sketchCountByPrecision, sketchCountBySourceScale, sketchCountByScale [numScales]int
 
-	nonEmptyCount, floatSketchCount, inexactExtremesCount int // numbers of sketches
-	count, zeroCount                                      uint64
-	sum                                                   int128
-	twoSmallestMins, twoLargestMaxes                      [2]Number
+	// numbers of sketches that have values, that have floats, and that have inexact extremes
+	nonEmptySketchCount, floatSketchCount, inexactExtremesCount int
+	count, zeroCount                                            uint64
+	sum                                                         int128
+	twoSmallestMins, twoLargestMaxes                            [2]Number
 }
 
-func (h *removableMetadata) add(s *Sketch) {
-	h.countByPrecisionShift[s.precisionShift]++
+func (h *subtractableMetadata) add(s *Sketch) {
+	h.sketchCountByPrecision[s.precisionShift]++
 	if s.count == 0 {
 		return
 	}
-	h.countBySourceShift[s.coarsestSourceShift]++
-	h.countByBinShift[s.binShift]++
-	if h.nonEmptyCount == 0 || s.min.less(h.twoSmallestMins[0]) {
+	h.sketchCountBySourceScale[s.coarsestSourceShift]++
+	h.sketchCountByScale[s.binShift]++
+	if h.nonEmptySketchCount == 0 || s.min.less(h.twoSmallestMins[0]) {
 		h.twoSmallestMins = [2]Number{s.min, h.twoSmallestMins[0]}
-	} else if h.nonEmptyCount == 1 || s.min.less(h.twoSmallestMins[1]) {
+	} else if h.nonEmptySketchCount == 1 || s.min.less(h.twoSmallestMins[1]) {
 		h.twoSmallestMins[1] = s.min
 	}
-	if h.nonEmptyCount == 0 || h.twoLargestMaxes[0].less(s.max) {
+	if h.nonEmptySketchCount == 0 || h.twoLargestMaxes[0].less(s.max) {
 		h.twoLargestMaxes = [2]Number{s.max, h.twoLargestMaxes[0]}
-	} else if h.nonEmptyCount == 1 || h.twoLargestMaxes[1].less(s.max) {
+	} else if h.nonEmptySketchCount == 1 || h.twoLargestMaxes[1].less(s.max) {
 		h.twoLargestMaxes[1] = s.max
 	}
-	h.nonEmptyCount++
+	h.nonEmptySketchCount++
 	h.floatSketchCount += boolToInt(s.hasFloats)
 	h.inexactExtremesCount += boolToInt(s.inexactExtremes)
 	h.count += s.count
@@ -149,16 +152,17 @@ func boolToInt(b bool) int {
 	return 0
 }
 
-// metadataWithout returns the metadata of the merge of all sketches except s.
-func (h *removableMetadata) metadataWithout(s *Sketch) Sketch {
-	o := Sketch{precisionShift: coarsestShift(&h.countByPrecisionShift, s.precisionShift, true)}
+// metadataWithout returns the count, sum, extremes and scales of all sketches except s, as a sketch
+// without bins.
+func (h *subtractableMetadata) metadataWithout(s *Sketch) Sketch {
+	o := Sketch{precisionShift: coarsestShift(&h.sketchCountByPrecision, s.precisionShift, true)}
 	hasValues := s.count > 0
 	if !hasValues {
 		s = new(Sketch) // an empty sketch contributes only its precision
 	}
-	o.coarsestSourceShift = max(o.precisionShift, coarsestShift(&h.countBySourceShift, s.coarsestSourceShift, hasValues))
-	o.binShift = max(o.coarsestSourceShift, coarsestShift(&h.countByBinShift, s.binShift, hasValues))
-	if h.nonEmptyCount == boolToInt(hasValues) {
+	o.coarsestSourceShift = max(o.precisionShift, coarsestShift(&h.sketchCountBySourceScale, s.coarsestSourceShift, hasValues))
+	o.binShift = max(o.coarsestSourceShift, coarsestShift(&h.sketchCountByScale, s.binShift, hasValues))
+	if h.nonEmptySketchCount == boolToInt(hasValues) {
 		return o
 	}
 	o.min, o.max = h.twoSmallestMins[0], h.twoLargestMaxes[0]
@@ -176,8 +180,9 @@ func (h *removableMetadata) metadataWithout(s *Sketch) Sketch {
 	return o
 }
 
-// coarsestShift returns the largest index of counts that has a non-zero count, or 0. If exclude is
-// set, it first subtracts one from the count at index excludedShift.
+// coarsestShift returns the coarsest scale that any sketch has, as 8 minus that scale. counts holds
+// the number of sketches for each such value. If exclude is set, one sketch at excludedShift is
+// ignored.
 func coarsestShift(counts *[numScales]int, excludedShift uint8, exclude bool) uint8 {
 	for i := len(counts) - 1; i > 0; i-- {
 		if n := counts[i]; n > 1 || n == 1 && !(exclude && i == int(excludedShift)) {
@@ -200,33 +205,34 @@ func (c *denseBins) subtractBins(bins []bin, d uint8) {
 }
 
 // A layered sketch cannot be subtracted from a merge, because the rounding of explicit buckets and
-// extremes cannot be undone. Instead, the ensemble bisects its list of sketches down to the
-// excluded one. For each half on that path, it caches the merge of all sketches outside the half.
-// Excluding each of n sketches in order thus merges every sketch log n times.
+// extremes cannot be undone. So the other sketches must be merged again. To make that cheap, the
+// ensemble halves its list repeatedly until only the excluded sketch is left. At each level it
+// caches the merge of everything outside the remaining half. Excluding each of n sketches in order
+// thus merges every sketch log n times.
 
-// mergeExcludingRange is the merge of all sketches of an ensemble outside the index range
+// partialEnsembleMerge is the merge of all sketches of an ensemble outside the index range
 // [excludedFrom, excludedTo).
-type mergeExcludingRange struct {
+type partialEnsembleMerge struct {
 	excludedFrom, excludedTo int
 	merged                   *Accumulator
 }
 
-// mergeWithoutPartLayered implements Without for an ensemble that contains a layered sketch.
-func (e *Ensemble) mergeWithoutPartLayered(i int) *Accumulator {
-	if i < 0 || i >= e.numParts {
+// mergeLayeredSketchesExcept implements Without for an ensemble that contains a layered sketch.
+func (e *Ensemble) mergeLayeredSketchesExcept(i int) *Accumulator {
+	if i < 0 || i >= e.numSketches {
 		panic("sketch: ensemble index out of range")
 	}
 	if len(e.cachedMerges) == 0 {
-		e.cachedMerges = append(e.cachedMerges, mergeExcludingRange{0, e.numParts, NewAccumulator(e.precision)})
+		e.cachedMerges = append(e.cachedMerges, partialEnsembleMerge{0, e.numSketches, NewAccumulator(e.precision)})
 	}
 	for depth := 0; ; depth++ {
 		at := e.cachedMerges[depth]
 		if at.excludedTo-at.excludedFrom == 1 {
-			e.excludedPart = e.partAt(i)
+			e.excludedSketch = e.sketchAt(i)
 			return at.merged
 		}
 		if depth+1 == len(e.cachedMerges) {
-			e.cachedMerges = append(e.cachedMerges, mergeExcludingRange{merged: NewAccumulator(e.precision)})
+			e.cachedMerges = append(e.cachedMerges, partialEnsembleMerge{merged: NewAccumulator(e.precision)})
 		}
 		next := &e.cachedMerges[depth+1]
 		if next.excludedFrom <= i && i < next.excludedTo {
@@ -241,7 +247,7 @@ func (e *Ensemble) mergeWithoutPartLayered(i int) *Accumulator {
 		next.merged.MergeAccumulator(at.merged)
 		for k := at.excludedFrom; k < at.excludedTo; k++ {
 			if k < next.excludedFrom || k >= next.excludedTo {
-				next.merged.Merge(e.partAt(k))
+				next.merged.Merge(e.sketchAt(k))
 			}
 		}
 	}

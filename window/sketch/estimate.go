@@ -66,8 +66,8 @@ func newEstimate(value float64, lower, upper Number) Estimate {
 	return e
 }
 
-// magnitudeErrorBound bounds the relative error of the magnitude v against any magnitude from near to
-// far.
+// magnitudeErrorBound bounds the relative error of the positive estimate v, if the true value lies
+// in [near, far].
 func magnitudeErrorBound(v, near, far float64) float64 {
 	e := math.Max((v-near)/near, (far-v)/far)
 	// Add a margin for the rounding of the inputs and of each operation, which totals less than
@@ -107,7 +107,7 @@ func (s *Sketch) orderStat(r uint64) orderStat {
 		if c := s.negative[k].count; r > c {
 			r -= c
 		} else {
-			return s.orderStatInBin(s.negative[k], true, r, neighbourCount(s.negative, k, -1), neighbourCount(s.negative, k, +1))
+			return s.orderStatInBin(s.negative[k], true, r, neighbourBinCount(s.negative, k, -1), neighbourBinCount(s.negative, k, +1))
 		}
 	}
 	if r <= s.zeroCount {
@@ -118,7 +118,7 @@ func (s *Sketch) orderStat(r uint64) orderStat {
 		if c := s.positive[k].count; r > c {
 			r -= c
 		} else {
-			return s.orderStatInBin(s.positive[k], false, r, neighbourCount(s.positive, k, -1), neighbourCount(s.positive, k, +1))
+			return s.orderStatInBin(s.positive[k], false, r, neighbourBinCount(s.positive, k, -1), neighbourBinCount(s.positive, k, +1))
 		}
 	}
 	panic("sketch: rank beyond count")
@@ -133,13 +133,13 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 	if l == u {
 		return o
 	}
-	if !s.hasWideBins() && isSpikeBin(b.count, before, after) {
+	if !s.hasWideBins() && isMuchFullerThanNeighbour(b.count, before, after) {
 		o.value = harmonicMean(l, u)
 		return o
 	}
-	fraction := truncatedFraction(j, b.count+1)
+	fraction := divideTo32BitFraction(j, b.count+1)
 	if s.hasWideBins() {
-		fraction = positionWithSlope(fraction, densitySlope(b.count, negative, before, after))
+		fraction = positionInSlopedBin(fraction, densitySlope(b.count, negative, before, after))
 	}
 	if !s.hasFloats && u-l <= 64 {
 		// Few integers fit in the bin, so interpolate linearly from 0.5 below its lower bound to
@@ -156,17 +156,18 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 // such bins always interpolate by rank.
 func (s *Sketch) hasWideBins() bool { return s.coarsestSourceShift > maxScale-MinPrecision }
 
-// isSpikeBin reports whether a narrow bin is much fuller than one of its neighbours. It then
-// probably holds a few repeated or rounded values, so its centre is a safer estimate than
+// isMuchFullerThanNeighbour reports whether a narrow bin is much fuller than one of its neighbours.
+// It then probably holds a few repeated or rounded values, so its centre is a safer estimate than
 // interpolation.
-func isSpikeBin(count, before, after uint64) bool {
+func isMuchFullerThanNeighbour(count, before, after uint64) bool {
 	quarter := (count + 3) / 4
 	return before < quarter || after < quarter
 }
 
-// densitySlope estimates how the density rises across a wide bin, from -1/2 to 1/2, given the counts of
-// its neighbours of smaller and of greater magnitude. It uses the smaller of the two differences,
-// and 0 at a peak. Steeper slopes would suit smooth data better, and rounded data worse.
+// densitySlope estimates the slope of the density within a wide bin, as a number from -1/2 to 1/2.
+// It compares the bin's count with the counts of both neighbours, and uses the smaller difference.
+// The slope is 0 at a peak or a trough. Steeper slopes would suit smooth data better, and rounded
+// data worse.
 func densitySlope(count uint64, negative bool, before, after uint64) float64 {
 	if negative {
 		before, after = after, before
@@ -179,18 +180,18 @@ func densitySlope(count uint64, negative bool, before, after uint64) float64 {
 	return math.Copysign(min(math.Abs(into), math.Abs(outOf))/n/2, into)
 }
 
-// positionWithSlope returns the relative position in a bin, in [0, 1), below which the given
+// positionInSlopedBin returns the relative position in a bin, in [0, 1), below which the given
 // fraction of the bin's values lie. It assumes that their density rises linearly from 1-slope to
 // 1+slope.
-func positionWithSlope(fraction, slope float64) float64 {
+func positionInSlopedBin(fraction, slope float64) float64 {
 	start := 1 - slope
 	t := 2 * fraction / (start + math.Sqrt(float64(start*start)+float64(4*slope*fraction)))
 	return min(t, 1-0x1p-32)
 }
 
-// neighbourCount returns the count of the bin adjacent to bins[k] in the given direction, or 0 if
-// it is empty.
-func neighbourCount(bins []bin, k, direction int) uint64 {
+// neighbourBinCount returns the count of the bin adjacent to bins[k] in the given direction, or 0
+// if it is empty.
+func neighbourBinCount(bins []bin, k, direction int) uint64 {
 	n := k + direction
 	if n < 0 || n >= len(bins) || bins[n].index != bins[k].index+int32(direction) {
 		return 0
@@ -206,8 +207,8 @@ func harmonicMean(l, u float64) float64 {
 	return l * (2 * u / (l + u))
 }
 
-// truncatedFraction returns j/n, j < n ≤ 2^62, rounded down to a multiple of 2^-32.
-func truncatedFraction(j, n uint64) float64 {
+// divideTo32BitFraction returns j/n, j < n ≤ 2^62, rounded down to a multiple of 2^-32.
+func divideTo32BitFraction(j, n uint64) float64 {
 	q, _ := bits.Div64(j>>32, j<<32, n)
 	return float64(q) * 0x1p-32
 }

@@ -46,12 +46,13 @@ const maxImportedScale = 20
 
 var errTooManyValues = fmt.Errorf("sketch: more than %d values", uint64(MaxCount))
 
-// Sketch converts the histogram to a sketch of the given precision. The sketch is no finer than the
-// histogram's bins, as its Cap shows. Its intervals contain the true quantiles, provided that the
+// Sketch converts the histogram to a sketch of the given precision. The sketch's bins are no finer
+// than the histogram's; see Sketch.Cap. Its intervals contain the true quantiles, provided that the
 // histogram's counts are right.
 //
-// The sketch is layered if the histogram has a Sum, or values below a ZeroThreshold. Otherwise call
-// Separate before merging it with finer sketches; a cluster does that itself.
+// The sketch is layered if the histogram has a Sum, or values below a ZeroThreshold. Call Separate
+// on an unlayered result before merging it with finer sketches, so that it does not coarsen them. A
+// cluster does that itself.
 //
 // It returns an error for a scale or threshold out of range, for a bin that contains no float64,
 // and for more than MaxCount values. It panics if the precision is not between 5 and 8.
@@ -97,9 +98,9 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	return s, nil
 }
 
-// splitZeroBucket splits the histogram into an explicit bucket for the values within a non-zero
-// ZeroThreshold, and a histogram of all other values. Min and Max each go to the result that
-// contains them.
+// splitZeroBucket removes the zero bucket from the histogram, and returns it as an explicit bucket.
+// It does so only if ZeroThreshold is not 0. Min and Max each stay with the result that contains
+// them.
 func (h Exponential) splitZeroBucket() (rangeSet, Exponential) {
 	if h.Zeros == 0 || h.ZeroThreshold == 0 {
 		return rangeSet{}, h
@@ -114,8 +115,8 @@ func (h Exponential) splitZeroBucket() (rangeSet, Exponential) {
 	return r, h
 }
 
-// setBins fills the zero-valued s with the histogram's zeros and bins, as an unlayered sketch of
-// the highest precision.
+// setBins converts the histogram's zeros and bins into s, which must be the zero Sketch. The result
+// is unlayered, and has the highest precision.
 func (h *Exponential) setBins(s *Sketch) error {
 	s.coarsestSourceShift = uint8(maxScale - min(h.Scale, maxScale))
 	s.binShift = s.coarsestSourceShift
@@ -202,8 +203,8 @@ func (s *Sketch) setExtremes(least, greatest *float64, bounds bool) {
 	}
 	s.inexactExtremes = bounds || !minKnown || !maxKnown
 	if s.isKnownToBeIntegers() {
-		// Apart from zeros, the values are all equal or are just the two extremes, so the sum is
-		// known.
+		// Every non-zero value equals the integer minimum or maximum, so the exact sum can be
+		// computed.
 		s.hasFloats = false
 		s.sum = signedProduct(int64(s.min.bits), s.count)
 		if s.min != s.max {

@@ -24,22 +24,23 @@ type frameHeader struct {
 }
 
 const (
-	cellsPerFrame = 8
+	binsPerFrame = 8
 
-	// The frames format is considered only for at least minFrameValues values, and only if more
-	// than one in maxCellsPerBin of the bins it would write is non-empty. Otherwise it would cost
-	// bytes and save little time.
-	minFrameValues = 1 << 12
-	maxCellsPerBin = 4
+	// The frames format writes the count of every bin, empty or not, so it suits only dense
+	// sketches. It needs at least minFrameValues values, and more than one non-empty bin in
+	// maxTotalBinsPerNonEmptyBin. Otherwise it would cost bytes and save little time.
+	minFrameValues             = 1 << 12
+	maxTotalBinsPerNonEmptyBin = 4
 )
 
-// appendFrames appends the frames payload of bins, whose cell numbers lie between low and low+span.
+// appendFrames appends the counts of bins in frames of eight consecutive bins. The encoded bin
+// indexes lie between low and low+span.
 func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 	w := bitWriter{output: b}
 	var before frameHeader
-	for at := low; at <= low+span; at += cellsPerFrame {
-		var counts [cellsPerFrame]uint64
-		for len(bins) > 0 && uint32(bins[0].index)-at < cellsPerFrame {
+	for at := low; at <= low+span; at += binsPerFrame {
+		var counts [binsPerFrame]uint64
+		for len(bins) > 0 && uint32(bins[0].index)-at < binsPerFrame {
 			counts[uint32(bins[0].index)-at] = bins[0].count
 			bins = bins[1:]
 		}
@@ -61,12 +62,12 @@ func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
 		for k, n := range counts {
 			word |= (n - least) << (uint(k) * f.bitWidth & 63)
 		}
-		w.putBits(word, cellsPerFrame*f.bitWidth)
+		w.putBits(word, binsPerFrame*f.bitWidth)
 	}
 	return w.flush()
 }
 
-// riceParameter returns the Rice parameter for the frame's smallest count.
+// riceParameter returns the Rice parameter with which the change in minCount is encoded.
 func (f frameHeader) riceParameter() uint { return max(f.bitWidth, 2) - 2 }
 
 // zigzag maps signed numbers of small magnitude to small unsigned ones; unzigzag is its inverse.
@@ -75,37 +76,37 @@ func unzigzag(v uint64) int64 { return int64(v>>1 ^ -(v & 1)) }
 
 // readFrames decodes the counts of span+1 consecutive bins, which must total count, and returns the
 // rest of b. It does not check that the frames are canonical.
-func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (cells []uint64, rest []byte, ok bool) {
-	if span >= maxCellsPerBin*MaxBins {
+func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (counts []uint64, rest []byte, ok bool) {
+	if span >= maxTotalBinsPerNonEmptyBin*MaxBins {
 		return nil, nil, false
 	}
-	n := int(span/cellsPerFrame) + 1
-	if cap(tmp.wordBuffer) < n*cellsPerFrame {
-		tmp.wordBuffer = make([]uint64, n*cellsPerFrame)
+	n := int(span/binsPerFrame) + 1
+	if cap(tmp.wordBuffer) < n*binsPerFrame {
+		tmp.wordBuffer = make([]uint64, n*binsPerFrame)
 	}
-	cells = tmp.wordBuffer[:n*cellsPerFrame]
+	counts = tmp.wordBuffer[:n*binsPerFrame]
 	// Pad a copy of the input, so that whole words can be loaded past its end.
 	tmp.framesPayload = append(append(tmp.framesPayload[:0], b...), make([]byte, 16)...)
-	end, ok := readAllFrames(cells, tmp.framesPayload, uint(len(b))*8, count)
+	end, ok := readAllFrames(counts, tmp.framesPayload, uint(len(b))*8, count)
 	if !ok || !hasZeroPadding(b, end) {
 		return nil, nil, false
 	}
 	left := uint64(0)
-	for _, n := range cells[span+1:] {
+	for _, n := range counts[span+1:] {
 		left |= n
 	}
-	if left > 0 || span >= MaxBins && countNonZero(cells) > MaxBins {
+	if left > 0 || span >= MaxBins && countNonZero(counts) > MaxBins {
 		return nil, nil, false
 	}
-	return cells[:span+1], b[(end+7)/8:], true
+	return counts[:span+1], b[(end+7)/8:], true
 }
 
-// readAllFrames decodes frames from the first size bits of b, which must be followed by 16 bytes of
-// padding. It returns the bit position after the last frame, or false unless the counts total
-// count.
-func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint, ok bool) {
+// readAllFrames decodes bin counts, eight per frame, from the first size bits of b. Those bits must
+// be followed by 16 bytes of padding. It returns the bit position after the last frame, and false
+// if the counts do not add up to count.
+func readAllFrames(counts []uint64, b []byte, size uint, count uint64) (bit uint, ok bool) {
 	var f frameHeader
-	for ; len(cells) > 0; cells = cells[cellsPerFrame:] {
+	for ; len(counts) > 0; counts = counts[binsPerFrame:] {
 		if bit > size {
 			return 0, false
 		}
@@ -133,24 +134,24 @@ func readAllFrames(cells []uint64, b []byte, size uint, count uint64) (bit uint,
 		if bit > size {
 			return 0, false // readCounts could otherwise load beyond the 16 bytes of padding
 		}
-		sum := f.readCounts((*[cellsPerFrame]uint64)(cells), b, bit)
-		if f.minCount > maxTotalCount/cellsPerFrame || sum > count {
+		sum := f.readCounts((*[binsPerFrame]uint64)(counts), b, bit)
+		if f.minCount > maxTotalCount/binsPerFrame || sum > count {
 			return 0, false
 		}
 		count -= sum
-		bit += cellsPerFrame * f.bitWidth
+		bit += binsPerFrame * f.bitWidth
 	}
 	return bit, bit <= size && count == 0
 }
 
 // readCounts decodes the frame's counts, starting at the given bit, and returns their sum. It
 // returns an impossibly large sum for invalid input.
-func (f frameHeader) readCounts(cells *[cellsPerFrame]uint64, b []byte, bit uint) (sum uint64) {
+func (f frameHeader) readCounts(counts *[binsPerFrame]uint64, b []byte, bit uint) (sum uint64) {
 	least, width := f.minCount, f.bitWidth&63
 	mask := uint64(1)<<width - 1
-	if width <= 56/cellsPerFrame {
+	if width <= 56/binsPerFrame {
 		word := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)
-		for i := 0; i < cellsPerFrame; i += 4 { // unrolled by hand, because the compiler does not
+		for i := 0; i < binsPerFrame; i += 4 { // unrolled by hand, because the compiler does not
 			n0 := word & mask
 			word >>= width
 			n1 := word & mask
@@ -159,16 +160,16 @@ func (f frameHeader) readCounts(cells *[cellsPerFrame]uint64, b []byte, bit uint
 			word >>= width
 			n3 := word & mask
 			word >>= width
-			cells[i], cells[i+1], cells[i+2], cells[i+3] = least+n0, least+n1, least+n2, least+n3
+			counts[i], counts[i+1], counts[i+2], counts[i+3] = least+n0, least+n1, least+n2, least+n3
 			sum += n0 + n1 + n2 + n3
 		}
-		return sum + cellsPerFrame*least
+		return sum + binsPerFrame*least
 	}
-	for i := range cells {
+	for i := range counts {
 		at := b[bit>>3:]
 		word := binary.LittleEndian.Uint64(at)>>(bit&7) | binary.LittleEndian.Uint64(at[8:])<<(64-bit&7)
-		cells[i] = least + word&mask
-		if sum += min(cells[i], maxTotalCount+1); sum > maxTotalCount || bit+width > uint(len(b)-16)*8 {
+		counts[i] = least + word&mask
+		if sum += min(counts[i], maxTotalCount+1); sum > maxTotalCount || bit+width > uint(len(b)-16)*8 {
 			return math.MaxUint64
 		}
 		bit += width

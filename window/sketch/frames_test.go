@@ -19,13 +19,13 @@ func TestReadFrames(t *testing.T) {
 			bins, count = append(bins, bin{int32(i), n}), count+n
 		}
 		b := appendFrames(nil, bins, 0, span)
-		cells, rest, ok := readFrames(&tmp, b, count, span)
+		decoded, rest, ok := readFrames(&tmp, b, count, span)
 		if !ok || len(rest) > 0 {
 			t.Fatalf("readFrames(%x) leaves %x, %v", b, rest, ok)
 		}
-		for i, n := range cells {
+		for i, n := range decoded {
 			if n != bins[i].count {
-				t.Fatalf("readFrames(%x) has %d in cell %d, want %d", b, n, i, bins[i].count)
+				t.Fatalf("readFrames(%x) has %d in bin %d, want %d", b, n, i, bins[i].count)
 			}
 		}
 		for cut := range b {

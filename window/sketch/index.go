@@ -11,27 +11,31 @@ const (
 	maxScale = 8
 	minScale = -11 // at this scale all of float64 fits in two bins per sign, so coarsening always ends
 
-	indexTableShift = 63 - maxScale // shifts a mantissa's fraction down to its index in indexTable
+	// a mantissa's fraction bits, shifted right by this much, give its index in indexTable
+	indexTableShift = 63 - maxScale
 )
 
-// indexTable reduces finding the bin of a mantissa to one load, one add and one shift. The range of
-// the mantissa's fraction is divided into 512 equal slices, and entry j covers slice j. A slice is
-// 0.5/256 wide and a bin at least 0.69/256, so a slice contains at most one bin bound. The entry is
-// the number of bins below the slice, plus an addend. The addend makes the fraction carry into the
-// bin number exactly if the fraction lies above the slice's bin bound.
-var indexTable = makeIndexTable()
+// indexTable finds the bin of a mantissa with one load, one add and one shift. It divides the
+// mantissa's range into 512 equal intervals, with one element for each. An interval is 0.5/256 wide
+// and a bin at least 0.69/256, so an interval contains at most one bin bound.
+//
+// An element holds the number of bins below its interval in the high bits, and an addend in the low
+// bits. Adding the mantissa's fraction carries into the high bits exactly if the mantissa is above
+// the interval's bin bound.
+var indexTable = makeMantissaToBinTable()
 
-func makeIndexTable() (t [2 << maxScale]uint64) {
+func makeMantissaToBinTable() (t [2 << maxScale]uint64) {
 	const low = uint64(1)<<indexTableShift - 1
-	below := 0 // number of bin bounds at or below the start of the current table entry, not counting the first
+	below := 0 // index in thresholds of the last bin bound at or below the start of table element j
 	for j := range t {
 		start := uint64(j) << indexTableShift
 		entry := uint64(below) << indexTableShift
 		if j == 0 {
-			// A power of two is an upper bound, so it belongs to the bin below.
+			// A bin includes its upper bound, so an exact power of two belongs to the bin below.
 			entry = math.MaxUint64
 		} else if below+1 < len(thresholds) {
-			// Shift out the mantissa's leading one at bit 63, which a fraction lacks.
+			// Drop the threshold's leading one bit, because the table is indexed by fraction bits
+			// only.
 			if bound := thresholds[below+1] << 1; bound <= start|low {
 				entry += low - (bound - start)
 				below++
@@ -112,9 +116,9 @@ func binLowerBoundFloat(i int32, shift uint8) float64 {
 	return 0
 }
 
-// binRange returns the smallest and largest number that bin i of the given sign can hold. In a
-// sketch of integers these are integers. Otherwise each is the int64 or float64 that lies nearer to
-// the bound. For a bin that contains no number, lower > upper.
+// binRange returns the smallest and largest number that bin i of the given sign can hold. They are
+// integers unless floats is set. With floats, each is the int64 or float64 closest to the bin's
+// bound. For a bin that contains no number, lower > upper.
 func binRange(i int32, shift uint8, negative, floats bool) (lower, upper Number) {
 	lower, upper = firstNumberInBin(i, shift, floats), lastNumberBeforeBin(i+1, shift, negative, floats)
 	if negative {

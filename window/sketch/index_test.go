@@ -179,11 +179,11 @@ func TestBinIndexMap_NumbersOnlyBinsWithIntegers(t *testing.T) {
 			if lower, upper := binRange(i, shift, false, false); upper.less(lower) {
 				continue
 			}
-			if got := c.cellOfIndex(i); got != want {
-				t.Fatalf("shift %d: cellOfIndex(%d) = %d, want %d", shift, i, got, want)
+			if got := c.encodeBinIndex(i); got != want {
+				t.Fatalf("shift %d: encodeBinIndex(%d) = %d, want %d", shift, i, got, want)
 			}
-			if got := c.indexOfCell(want); got != i {
-				t.Fatalf("shift %d: indexOfCell(%d) = %d, want %d", shift, want, got, i)
+			if got := c.decodeBinIndex(want); got != i {
+				t.Fatalf("shift %d: decodeBinIndex(%d) = %d, want %d", shift, want, got, i)
 			}
 			want++
 		}

@@ -24,9 +24,9 @@ type layerSet struct {
 	sum    exactSum // estimated sum of the values in layers and ranges; see setSum
 }
 
-// Layered reports whether the sketch has layers of other resolutions, explicit buckets or a
-// sender's sum. Such a sketch uses version 2 of the encoding, which releases up to 0.2.0 cannot
-// read.
+// Layered reports whether the sketch has layers of imported bins, explicit buckets, or a sum
+// reported by a sender. A layered sketch uses version 2 of the encoding, which releases up to 0.2.0
+// cannot read.
 func (s *Sketch) Layered() bool { return s.layerSet != nil }
 
 // Separate moves bins that are coarser than the precision into a layer, so that a merge does not
@@ -106,8 +106,8 @@ func (s *Sketch) withoutLayers() *Sketch {
 	return &b
 }
 
-// baseAndLayers yields the base of the sketch (its values outside layers and explicit buckets),
-// unless that is empty, and then each layer.
+// baseAndLayers first yields the values outside layers and explicit buckets as one sketch, if there
+// are any. It then yields each layer.
 func (s *Sketch) baseAndLayers() iter.Seq[*Sketch] {
 	return func(yield func(*Sketch) bool) {
 		if s.count > 0 && !yield(s.withoutLayers()) || s.layerSet == nil {
@@ -135,8 +135,8 @@ func (e *layerSet) merge(o *layerSet) {
 	e.sum.addSum(&o.sum)
 }
 
-// setPrecision gives the layers the precision of their sketch. Layers that were finer are merged
-// into one. e may be nil.
+// setPrecision sets the precision of all layers. Layers finer than the new precision are coarsened
+// and merged into one. e may be nil.
 func (e *layerSet) setPrecision(precision int) {
 	if e == nil {
 		return
@@ -187,7 +187,7 @@ func (e *layerSet) setSum(sent *float64) {
 
 // combinedMetadata is the count, extremes and sum of all values of a layered sketch.
 type combinedMetadata struct {
-	metadata                       Sketch // the combined fields; its bins are unused
+	metadata                       Sketch // count, extremes and sum of all values; its bins are unused
 	minIsExact, maxIsExact         bool
 	minIsUnbounded, maxIsUnbounded bool
 }
@@ -227,8 +227,8 @@ func (t *combinedMetadata) addRanges(r *rangeSet) {
 	t.minIsUnbounded, t.maxIsUnbounded = !t.minIsExact && !isFinite(r.min.value), !t.maxIsExact && !isFinite(r.max.value)
 }
 
-// addMetadata includes the count, extremes and sum of part. The combined minimum or maximum is
-// exact if it is the exact minimum or maximum of any included sketch.
+// addMetadata adds the count, extremes and sum of a sketch or layer. The combined minimum is exact
+// if it equals the exact minimum of any added sketch, and likewise the maximum.
 func (t *combinedMetadata) addMetadata(part *Sketch, exactMin, exactMax bool) {
 	before := t.metadata
 	t.metadata.binShift = t.metadata.mergeMetadata(part)
@@ -239,7 +239,7 @@ func (t *combinedMetadata) addMetadata(part *Sketch, exactMin, exactMax bool) {
 	}
 }
 
-// Resolution is the number of values that a sketch holds at one resolution.
+// Resolution counts the values of a sketch that are held at one scale, or in explicit buckets.
 type Resolution struct {
 	// Explicit is set for values in explicit buckets or below a zero threshold.
 	Explicit bool

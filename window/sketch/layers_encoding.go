@@ -50,7 +50,7 @@ const (
 	rangesMaxWritten = 1 << 3
 	rangesRounded    = 1 << 4
 
-	sumUnitsByteIndex = -unitExponent / 8 // index of the byte of an exactSum that contains the units bit
+	sumUnitsByteIndex = -unitExponent / 8 // index of the byte of an exactSum that contains the bit with the value 1
 
 	edgeKindBits = 4
 	edgeFloat    = 14
@@ -150,11 +150,11 @@ func (r *rangeSet) outermostEdges() (low, high float64) {
 
 func (r *rangeSet) appendTo(b []byte) []byte {
 	low, high := r.outermostEdges()
-	flags := boolToInt(r.min.isExact)*rangesMinExact | boolToInt(r.max.isExact)*rangesMaxExact | boolToInt(r.roundingBits > 0)*rangesRounded |
+	flags := boolToInt(r.min.isExact)*rangesMinExact | boolToInt(r.max.isExact)*rangesMaxExact | boolToInt(r.edgeRoundingBits > 0)*rangesRounded |
 		boolToInt(r.min.value != low)*rangesMinWritten | boolToInt(r.max.value != high)*rangesMaxWritten
 	b = append(b, byte(flags))
 	if flags&rangesRounded != 0 {
-		b = append(b, r.roundingBits)
+		b = append(b, r.edgeRoundingBits)
 	}
 	if flags&rangesMinWritten != 0 {
 		b = appendEdge(b, r.min.value)
@@ -180,7 +180,7 @@ func (r *rangeSet) decode(b []byte) error {
 	in := byteReader{unread: b}
 	flags := in.readByte()
 	if flags&rangesRounded != 0 {
-		r.roundingBits = in.readByte()
+		r.edgeRoundingBits = in.readByte()
 	}
 	r.min.isExact, r.max.isExact = flags&rangesMinExact != 0, flags&rangesMaxExact != 0
 	if flags&rangesMinWritten != 0 {
@@ -215,7 +215,8 @@ func (r *rangeSet) decode(b []byte) error {
 	return r.checkConsistency(low, high)
 }
 
-// checkConsistency rejects ranges that no values could produce. low and high are their outermost edges.
+// checkConsistency rejects ranges that no values could produce. low and high are their outermost
+// edges.
 func (r *rangeSet) checkConsistency(low, high float64) error {
 	least, greatest := r.min, r.max
 	switch {
@@ -224,11 +225,11 @@ func (r *rangeSet) checkConsistency(low, high float64) error {
 		least.isExact && least.value == low || greatest.isExact && !isFinite(greatest.value),
 		least.isExact && greatest.isExact && r.count == 1 && least != greatest:
 		return corruptError("min and max do not fit the explicit buckets")
-	case r.roundingBits > maxRoundingBits || r.roundingBits > 0 && r.count <= MaxRanges:
+	case r.edgeRoundingBits > maxRoundingBits || r.edgeRoundingBits > 0 && r.count <= MaxRanges:
 		return corruptError("explicit buckets are rounded too much, or although they fit MaxRanges")
 	}
 	for _, x := range r.ranges {
-		if x.high < least.value || x.low >= greatest.value || x.rounded(r.roundingBits) != x {
+		if x.high < least.value || x.low >= greatest.value || x.rounded(r.edgeRoundingBits) != x {
 			return corruptError("explicit bucket lies outside min and max, or its edges are not rounded")
 		}
 	}
@@ -283,13 +284,13 @@ type layeredSections struct {
 }
 
 type encodedSection struct {
-	body            []byte
-	isUnlayeredPart bool
-	sourceShift     uint8
+	body                 []byte
+	holdsUnlayeredValues bool
+	sourceShift          uint8
 }
 
-// splitBody decodes the sum and the explicit buckets of a version 2 body, and locates the sections that
-// hold bins.
+// splitBody decodes the sum and the explicit buckets of a version 2 body, and locates the sections
+// that hold bins.
 func (x *layeredSections) splitBody(body []byte) (err error) {
 	r := byteReader{unread: body}
 	flags := r.readByte()
@@ -297,8 +298,8 @@ func (x *layeredSections) splitBody(body []byte) (err error) {
 	x.sum.readFrom(&r)
 	layers, finest := int(flags>>flagLayersShift), uint8(0)
 	for i := 0; i <= layers && r.firstError == ""; i++ {
-		part := encodedSection{body: r.readBytes(r.readUvarint()), isUnlayeredPart: i == 0}
-		if part.isUnlayeredPart && len(part.body) == 0 {
+		part := encodedSection{body: r.readBytes(r.readUvarint()), holdsUnlayeredValues: i == 0}
+		if part.holdsUnlayeredValues && len(part.body) == 0 {
 			continue
 		}
 		var head Sketch
@@ -306,7 +307,7 @@ func (x *layeredSections) splitBody(body []byte) (err error) {
 		if part.sourceShift = head.coarsestSourceShift; head.precisionShift != x.precisionShift || part.sourceShift < finest {
 			r.fail("layers out of order, or of another precision")
 		}
-		if !part.isUnlayeredPart {
+		if !part.holdsUnlayeredValues {
 			finest = part.sourceShift + 1
 		}
 		x.sections = append(x.sections, part)
@@ -371,8 +372,8 @@ func (x *layeredSections) readLayered(body []byte, read func(encodedSection) (*S
 	return h, nil
 }
 
-// checkLayered implements Check for a layered encoding. It calls visit for each section while
-// buf.decodedSketch holds it.
+// checkLayered validates an encoded layered sketch. It calls visit for each layer, and for the
+// values outside layers, while buf.decodedSketch holds them.
 func (buf *codecBuffers) checkLayered(b []byte, visit func(encodedSection)) (Header, error) {
 	body, err := verifiedBody(b)
 	if err != nil {
@@ -399,7 +400,7 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *codecBuffers) error {
 	var base Sketch
 	e := new(layerSet)
 	h, err := buf.checkLayered(b, func(part encodedSection) {
-		if part.isUnlayeredPart {
+		if part.holdsUnlayeredValues {
 			buf.copyTo(&base)
 		} else {
 			e.layers = append(e.layers, Sketch{})
@@ -409,7 +410,7 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *codecBuffers) error {
 	if err != nil {
 		return err
 	}
-	base.Coarsen(h.Precision) // sets the precision of an empty base
+	base.Coarsen(h.Precision) // If all values are in layers, nothing has set the sketch's precision yet.
 	e.sum = buf.sections.sum
 	e.ranges.merge(&buf.sections.ranges)
 	*s = base

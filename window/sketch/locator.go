@@ -3,60 +3,63 @@ package sketch
 import "sort"
 
 // Sorting the ends of all bins of a layered sketch (see overlappingBins) costs far more than one
-// quantile needs. An orderStatLocator first brackets the r-th smallest value by the bin indexes
-// alone. It then sorts only the bins and explicit buckets that intersect the bracket.
+// quantile needs. An orderStatLocator first uses the bin indexes alone to find a narrow range that
+// contains the r-th smallest value. It then sorts only the bins and explicit buckets that overlap
+// this range.
 
-// orderKey orders numbers coarsely: by sign, then by their bin at the finest scale. Zero has key 0.
-type orderKey int32
+// signedBinIndex identifies a bin at the finest scale, including its sign. Its order is the order
+// of the bins' values. The value zero has the index 0.
+type signedBinIndex int32
 
-// orderKeyOffset exceeds the magnitude of every bin index. Adding it makes every index positive, so
-// that an orderKey can have the sign of its number.
-const orderKeyOffset = 1 << 20
+// signedBinIndexOffset exceeds the magnitude of every bin index. Adding it makes every index
+// positive, so that an signedBinIndex can have the sign of its number.
+const signedBinIndexOffset = 1 << 20
 
-func orderKeyOf(n Number) orderKey {
+func signedBinIndexOf(n Number) signedBinIndex {
 	if n == (Number{}) {
 		return 0
 	}
 	i, negative := n.binIndex()
 	if negative {
-		return -orderKey(i + orderKeyOffset)
+		return -signedBinIndex(i + signedBinIndexOffset)
 	}
-	return orderKey(i + orderKeyOffset)
+	return signedBinIndex(i + signedBinIndexOffset)
 }
 
-// orderKeyRange is the inclusive range of order keys from first to last.
-type orderKeyRange struct{ first, last orderKey }
+// signedBinRange is an inclusive range of bins at the finest scale.
+type signedBinRange struct{ first, last signedBinIndex }
 
-var allOrderKeys = orderKeyRange{-2 * orderKeyOffset, 2 * orderKeyOffset}
+var allSignedBins = signedBinRange{-2 * signedBinIndexOffset, 2 * signedBinIndexOffset}
 
-// orderKeysOfBin returns the range of orderKey values that a bin covers.
-func orderKeysOfBin(i int32, shift uint8, negative bool) orderKeyRange {
-	near, far := orderKey(i<<shift+orderKeyOffset), orderKey((i+1)<<shift-1+orderKeyOffset)
+// signedBinRangeOfBin returns the range of signedBinIndex values that a bin covers.
+func signedBinRangeOfBin(i int32, shift uint8, negative bool) signedBinRange {
+	near, far := signedBinIndex(i<<shift+signedBinIndexOffset), signedBinIndex((i+1)<<shift-1+signedBinIndexOffset)
 	if negative {
-		return orderKeyRange{-far, -near}
+		return signedBinRange{-far, -near}
 	}
-	return orderKeyRange{near, far}
+	return signedBinRange{near, far}
 }
 
-func (r *rangeSet) orderKeysOf(x valueRange) orderKeyRange {
+func (r *rangeSet) signedBinRangeOf(x valueRange) signedBinRange {
 	lower, upper := r.clippedEnds(x)
-	return orderKeyRange{orderKeyOf(lower.value), orderKeyOf(upper)}
+	return signedBinRange{signedBinIndexOf(lower.value), signedBinIndexOf(upper)}
 }
 
-// keyRangeCount is the range of orderKey values and the count of one bin or explicit bucket.
-type keyRangeCount struct {
-	orderKeyRange
-	count uint64 // for a bin, the count includes all lower bins of the same layer
+// countedBinRange describes one bin or explicit bucket by the finest-scale bins that it covers, and
+// by its count.
+type countedBinRange struct {
+	signedBinRange
+	count uint64 // number of values; for a bin, this includes all lower bins of the same layer
 }
 
 // orderStatLocator finds the r-th smallest value of a layered sketch by examining only the bins
 // near that rank.
 type orderStatLocator struct {
 	sourceSketch    *Sketch
-	bins            []keyRangeCount // the bins of all layers, concatenated; each layer ascends
-	layerEndOffsets []int           // offset in bins at which each layer ends
-	ranges          []keyRangeCount
-	nearbyBins      overlappingBins
+	bins            []countedBinRange // the bins of all layers, concatenated; each layer ascends
+	layerEndOffsets []int             // offset in bins at which each layer ends
+	ranges          []countedBinRange
+	binsNearRank    overlappingBins
 }
 
 // build indexes a layered sketch, and keeps a reference to it.
@@ -66,35 +69,35 @@ func (l *orderStatLocator) build(s *Sketch) {
 		upTo := uint64(0)
 		for k := len(part.negative) - 1; k >= 0; k-- {
 			upTo += part.negative[k].count
-			l.bins = append(l.bins, keyRangeCount{orderKeysOfBin(part.negative[k].index, part.binShift, true), upTo})
+			l.bins = append(l.bins, countedBinRange{signedBinRangeOfBin(part.negative[k].index, part.binShift, true), upTo})
 		}
 		upTo += part.zeroCount
-		l.bins = append(l.bins, keyRangeCount{count: upTo})
+		l.bins = append(l.bins, countedBinRange{count: upTo})
 		for _, b := range part.positive {
 			upTo += b.count
-			l.bins = append(l.bins, keyRangeCount{orderKeysOfBin(b.index, part.binShift, false), upTo})
+			l.bins = append(l.bins, countedBinRange{signedBinRangeOfBin(b.index, part.binShift, false), upTo})
 		}
 		l.layerEndOffsets = append(l.layerEndOffsets, len(l.bins))
 	}
 	for _, x := range s.layerSet.ranges.ranges {
-		l.ranges = append(l.ranges, keyRangeCount{s.layerSet.ranges.orderKeysOf(x), x.count})
+		l.ranges = append(l.ranges, countedBinRange{s.layerSet.ranges.signedBinRangeOf(x), x.count})
 	}
 }
 
-// keyAtRank returns the r-th smallest orderKey of all values. Each value takes the lower or the
-// upper key of its bin, as selected by the function end.
-func (l *orderStatLocator) keyAtRank(r uint64, end func(orderKeyRange) orderKey) orderKey {
-	return allOrderKeys.first + orderKey(sort.Search(int(allOrderKeys.last-allOrderKeys.first), func(offset int) bool {
-		limit, n, start := allOrderKeys.first+orderKey(offset), uint64(0), 0
+// signedBinIndexAtRank returns the finest-scale bin of the r-th smallest value, assuming that every
+// value lies at one end of its bin. The function end selects the lower or the upper end.
+func (l *orderStatLocator) signedBinIndexAtRank(r uint64, end func(signedBinRange) signedBinIndex) signedBinIndex {
+	return allSignedBins.first + signedBinIndex(sort.Search(int(allSignedBins.last-allSignedBins.first), func(offset int) bool {
+		limit, n, start := allSignedBins.first+signedBinIndex(offset), uint64(0), 0
 		for _, stop := range l.layerEndOffsets {
 			bins := l.bins[start:stop]
-			if k := sort.Search(len(bins), func(k int) bool { return end(bins[k].orderKeyRange) > limit }); k > 0 {
+			if k := sort.Search(len(bins), func(k int) bool { return end(bins[k].signedBinRange) > limit }); k > 0 {
 				n += bins[k-1].count
 			}
 			start = stop
 		}
 		for _, x := range l.ranges {
-			if end(x.orderKeyRange) <= limit {
+			if end(x.signedBinRange) <= limit {
 				n += x.count
 			}
 		}
@@ -103,8 +106,8 @@ func (l *orderStatLocator) keyAtRank(r uint64, end func(orderKeyRange) orderKey)
 }
 
 func (l *orderStatLocator) orderStat(r uint64) orderStat {
-	first := l.keyAtRank(r, func(k orderKeyRange) orderKey { return k.first })
-	last := l.keyAtRank(r, func(k orderKeyRange) orderKey { return k.last })
-	l.nearbyBins.build(l.sourceSketch, orderKeyRange{first, last})
-	return l.nearbyBins.orderStat(r)
+	first := l.signedBinIndexAtRank(r, func(k signedBinRange) signedBinIndex { return k.first })
+	last := l.signedBinIndexAtRank(r, func(k signedBinRange) signedBinIndex { return k.last })
+	l.binsNearRank.build(l.sourceSketch, signedBinRange{first, last})
+	return l.binsNearRank.orderStat(r)
 }

@@ -57,24 +57,24 @@ func (p *Profile) sumBounds() (lower, upper exactSum) {
 		lower.addInt128(p.metadata.sum)
 		return lower, lower
 	}
-	for i := range p.groups {
-		g := &p.groups[i]
+	for i := range p.intervals {
+		g := &p.intervals[i]
 		lower.add(g.lower, g.count)
 		upper.add(g.upper, g.count)
 	}
 	return lower, upper
 }
 
-// Trimmed returns the mean of the values between the quantiles from and to. A value that a cut
-// divides counts with the fraction that lies inside:
+// Trimmed returns the mean of the values between the quantiles from and to. A value that straddles
+// from or to counts with the fraction that lies inside:
 //
 //	1/(to-from) · ∫ x(⌈u·n⌉) du over [from, to]
 //
 // So Trimmed(0, Whole) is the mean, and Trimmed(Whole/4, 3*(Whole/4)) is the interquartile mean. It
 // panics unless from < to ≤ Whole.
 //
-// The interval is certified as follows. Let w be the weights of the sorted values x. They depend
-// only on the count, and are not negative. Each x lies in the interval [l, u] of its group, so
+// The interval is certified as follows. Let w be the weights of the sorted values x. The weights
+// depend only on the count, and are not negative. Each x has a certified interval [l, u], so
 //
 //	Σ w·l ≤ Σ w·x ≤ Σ w·u.
 //
@@ -97,21 +97,21 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 	var inside, outside [2]weightedSum // index 0 sums the lower bounds of the values, and index 1 the upper bounds
 	estimate := p.newMeanEstimator()
 	first, last := signedProduct(int64(from), n), signedProduct(int64(to), n)
-	for i := range p.groups {
-		g := &p.groups[i]
+	for i := range p.intervals {
+		g := &p.intervals[i]
 		start, end := signedProduct(int64(Whole), g.countBefore), signedProduct(int64(Whole), g.countBefore+g.count)
 		in := overlapLength(first, last, start, end)
-		addWeightedGroup(&inside, g, in)
+		addWeightedIntervalBounds(&inside, g, in)
 		estimate.add(g, in)
 		if !p.metadata.hasFloats {
-			addWeightedGroup(&outside, g, end.sub(start).sub(in))
+			addWeightedIntervalBounds(&outside, g, end.sub(start).sub(in))
 		}
 	}
 	lower, upper := inside[0].inBillionths(), inside[1].inBillionths()
 	if !p.metadata.hasFloats {
 		p.narrowByExactSum(&lower, &upper, outside[0].inBillionths(), outside[1].inBillionths())
 	}
-	return estimate.applyEstimate(newMeasure(&lower, &upper, last.sub(first).big()))
+	return estimate.withEstimatedMean(newMeasure(&lower, &upper, last.sub(first).big()))
 }
 
 func checkTrimQuantiles(from, to Billionths) {
@@ -134,16 +134,17 @@ func overlapLength(from, to, start, end int128) int128 {
 	return to.sub(from)
 }
 
-// addWeightedGroup adds the lower bound of g to to[0] and its upper bound to to[1], each with a
-// weight of w billionths.
-func addWeightedGroup(to *[2]weightedSum, g *valueGroup, w int128) {
+// addWeightedIntervalBounds adds the interval's lower bound to to[0] and its upper bound to to[1],
+// each multiplied by w billionths.
+func addWeightedIntervalBounds(to *[2]weightedSum, g *countedInterval, w int128) {
 	whole, part := bits.Div64(w.high, w.low, uint64(Whole))
 	to[0].add(g.lower, fixedPointWeight{whole, part})
 	to[1].add(g.upper, fixedPointWeight{whole, part})
 }
 
-// narrowByExactSum narrows the interval of a partial sum, in billionths. It uses the exact sum of
-// all values, and the bounds of the sum of the excluded values.
+// narrowByExactSum tightens the bounds of the sum of some values, given in billionths. That sum is
+// also the exact sum of all values minus the sum of the rest, which lies between leastRest and
+// mostRest.
 func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest exactSum) {
 	var all exactSum
 	all.addInt128(p.metadata.sum)
@@ -163,28 +164,31 @@ func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest e
 // one, and the highest ⌊(1-to)·count⌋ values by the next lower one. So Winsorised(0, Whole) is the
 // mean. It panics unless from < to ≤ Whole.
 //
-// The interval is certified like that of Trimmed. Each order statistic has a weight that depends
-// only on the count, and the two at the cuts also carry the weight of the values they replace. If
-// the exact sum S of integers is known, the winsorised sum is S, plus the increase from replacing
-// low values, minus the decrease from replacing high ones. Both are sums of differences between two
-// order statistics. Between two groups, such a difference is bounded by their ends; within one
-// group, it lies between 0 and the group's width.
+// The interval comes from the weighted sum of the values' certified bounds. The two replacement
+// values also carry the weight of the values that they replace.
+//
+// For integers, the exact sum gives a second interval. The winsorised sum is the exact sum, plus
+// the increase of the low values, minus the decrease of the high values. Each such change is the
+// difference of two values, and is bounded by their certified intervals. If both lie in the same
+// interval, the change is between 0 and its width.
 func (p *Profile) Winsorised(from, to Billionths) Measure {
 	checkTrimQuantiles(from, to)
 	n := p.metadata.count
 	if n == 0 {
 		return Measure{Empty: true}
 	}
-	low, _ := from.Of(n)          // number of low values that are replaced
-	high, _ := (Whole - to).Of(n) // number of high values that are replaced; low + high < n, since from < to
+	low, _ := from.Of(n) // number of low values that are replaced
+	// number of the highest values to replace; at least one value is kept, since from < to
+	high, _ := (Whole - to).Of(n)
 	if p.overlappingBins != nil && low+high == 0 {
 		return p.Mean()
 	}
-	floor, ceiling, estimate := p.groupAtRank(low+1), p.groupAtRank(n-high), p.newMeanEstimator()
+	floor, ceiling, estimate := p.intervalContainingRank(low+1), p.intervalContainingRank(n-high), p.newMeanEstimator()
 	var lower, upper exactSum
-	for i := range p.groups {
-		g := &p.groups[i]
-		// Count the group's values that are not replaced, which have the ranks low+1 to n-high.
+	for i := range p.intervals {
+		g := &p.intervals[i]
+		// Count the values in this interval that are kept. The kept values have the ranks low+1 to
+		// n-high.
 		begin, end := max(g.countBefore, low), min(g.countBefore+g.count, n-high)
 		count := uint64(0)
 		if begin < end {
@@ -211,31 +215,31 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 			upper = most
 		}
 	}
-	return estimate.applyEstimate(newMeasure(&lower, &upper, new(big.Int).SetUint64(n)))
+	return estimate.withEstimatedMean(newMeasure(&lower, &upper, new(big.Int).SetUint64(n)))
 }
 
-// groupAtRank returns the group of the r-th smallest value.
-func (p *Profile) groupAtRank(r uint64) *valueGroup {
-	low, high := 0, len(p.groups)-1
+// intervalContainingRank returns the interval that holds the r-th smallest value.
+func (p *Profile) intervalContainingRank(r uint64) *countedInterval {
+	low, high := 0, len(p.intervals)-1
 	for low < high {
 		middle := (low + high) / 2
-		if g := &p.groups[middle]; g.countBefore+g.count >= r {
+		if g := &p.intervals[middle]; g.countBefore+g.count >= r {
 			high = middle
 		} else {
 			low = middle + 1
 		}
 	}
-	return &p.groups[low]
+	return &p.intervals[low]
 }
 
-// winsorisedSumBounds returns the bounds of the sum of integers after winsorising. The low smallest
-// values are replaced by a value in the group floor, and the high largest by a value in the group
-// ceiling.
-func (p *Profile) winsorisedSumBounds(low, high uint64, floor, ceiling *valueGroup) (least, most exactSum) {
+// winsorisedSumBounds bounds the sum of integer values after winsorising. low and high are the
+// numbers of smallest and largest values that are replaced. Their replacements lie in the intervals
+// floor and ceiling.
+func (p *Profile) winsorisedSumBounds(low, high uint64, floor, ceiling *countedInterval) (least, most exactSum) {
 	least.addInt128(p.metadata.sum)
 	most = least
-	for i := range p.groups {
-		g := &p.groups[i]
+	for i := range p.intervals {
+		g := &p.intervals[i]
 		if g.countBefore < low {
 			count := min(g.count, low-g.countBefore)
 			if g != floor {
@@ -258,10 +262,10 @@ func (p *Profile) winsorisedSumBounds(low, high uint64, floor, ceiling *valueGro
 	return least, most
 }
 
-// Range returns the quantile to minus the quantile from, interpolated as by Quantile. Range(0.25,
+// Range returns the difference between two quantiles, Quantile(to) - Quantile(from). Range(0.25,
 // 0.75) is the interquartile range. It panics unless 0 ≤ from ≤ to ≤ 1.
 //
-// The higher quantile is never below the lower one, so the interval is clamped at zero.
+// The difference is never negative, so the interval is clamped at zero.
 func (p *Profile) Range(from, to float64) Measure {
 	if !(from <= to) {
 		panic("sketch: quantiles out of order")
@@ -291,13 +295,14 @@ func (p *Profile) layeredSumDividedBy(n uint64) Measure {
 	o := p.overlappingBins
 	s := o.sourceSketch
 	var lower, upper exactSum
-	// the estimate is doubled, so that adding a lower and an upper bound adds their midpoint
+	// Accumulate twice the estimated sum, so that a midpoint can be added as lower bound plus upper
+	// bound.
 	twice := s.layerSet.sum
 	twice.multiply(2)
 	isBase := s.count > 0
 	for part := range s.baseAndLayers() {
-		of := p // if one layer has all values, p is already its profile
-		if part != o.soleLayer() {
+		of := p // reuse p if this layer has all values; otherwise build the layer's own profile
+		if part != o.layerWithAllValues() {
 			of = part.Profile()
 		}
 		l, u := of.sumBounds()
@@ -350,13 +355,16 @@ func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 // meanEstimator estimates a trimmed or winsorised mean of a layered sketch. For any other sketch it
 // is nil, and its methods do nothing.
 //
-// It first assumes that each value lies at the midpoint of its interval. The sum that the senders
-// reported then gives the total error of that assumption. The error is distributed over the values
-// by the square of their interval's width, or entirely to the values without an upper bound.
+// It first assumes that each value lies at the midpoint of its interval. Comparing the sum of the
+// midpoints with the sum that the senders reported gives the total error. That error is spread over
+// the values in proportion to the square of their interval's width. If some values have no upper
+// bound, they take all of it.
 type meanEstimator struct {
-	overlappingBins *overlappingBins
-	maxGroupWidth   float64
-	sumCorrection   float64 // added to each value's midpoint, scaled by the value's share of the error
+	overlappingBins  *overlappingBins
+	maxIntervalWidth float64
+	// shift of a value from its interval's midpoint; multiplied by the value's share of the error
+	// in the sum
+	midpointCorrection float64
 
 	weightedSum, totalWeight float64
 	openBelow, openAbove     bool
@@ -367,23 +375,23 @@ func (p *Profile) newMeanEstimator() *meanEstimator {
 		return nil
 	}
 	w := &meanEstimator{overlappingBins: p.overlappingBins}
-	for i := range p.groups {
-		from, to := w.assumedEnds(&p.groups[i])
-		w.maxGroupWidth = max(w.maxGroupWidth, to-from)
+	for i := range p.intervals {
+		from, to := w.assumedEnds(&p.intervals[i])
+		w.maxIntervalWidth = max(w.maxIntervalWidth, to-from)
 	}
 	rest, shares := p.Sum().Float64(), 0.0
-	for i := range p.groups {
-		middle, share := w.midpoint(&p.groups[i])
-		n := float64(p.groups[i].count)
+	for i := range p.intervals {
+		middle, share := w.midpoint(&p.intervals[i])
+		n := float64(p.intervals[i].count)
 		rest, shares = rest-float64(n*middle), shares+float64(n*share)
 	}
 	if offset := rest / shares; isFinite(offset) {
-		w.sumCorrection = offset
+		w.midpointCorrection = offset
 	}
 	return w
 }
 
-func (w *meanEstimator) assumedEnds(g *valueGroup) (from, to float64) {
+func (w *meanEstimator) assumedEnds(g *countedInterval) (from, to float64) {
 	low, high := g.lower.Float64(), g.upper.Float64()
 	below, above := w.overlappingBins.unboundedEnds(g.lower, g.upper)
 	if below {
@@ -395,19 +403,19 @@ func (w *meanEstimator) assumedEnds(g *valueGroup) (from, to float64) {
 	return assumedFiniteEnds(low, high)
 }
 
-// midpoint returns the midpoint of a group's interval, and the factor by which w.sumCorrection
-// applies to each of its values.
-func (w *meanEstimator) midpoint(g *valueGroup) (middle, share float64) {
+// midpoint returns the midpoint of an interval, and the weight with which w.midpointCorrection
+// shifts each value in it.
+func (w *meanEstimator) midpoint(g *countedInterval) (middle, share float64) {
 	from, to := w.assumedEnds(g)
 	if _, above := w.overlappingBins.unboundedEnds(g.lower, g.upper); w.overlappingBins.maxIsUnbounded {
 		share = float64(boolToInt(above))
-	} else if ratio := (to - from) / w.maxGroupWidth; isFinite(ratio) {
+	} else if ratio := (to - from) / w.maxIntervalWidth; isFinite(ratio) {
 		share = float64(ratio * ratio)
 	}
 	return from/2 + to/2, share
 }
 
-func (w *meanEstimator) add(g *valueGroup, weight int128) {
+func (w *meanEstimator) add(g *countedInterval, weight int128) {
 	if w == nil || weight.sign() == 0 {
 		return
 	}
@@ -415,13 +423,13 @@ func (w *meanEstimator) add(g *valueGroup, weight int128) {
 	w.openBelow, w.openAbove = w.openBelow || below, w.openAbove || above
 	middle, share := w.midpoint(g)
 	n := Real{integer: weight}.Float64()
-	w.weightedSum += float64(n * (middle + float64(share*w.sumCorrection)))
+	w.weightedSum += float64(n * (middle + float64(share*w.midpointCorrection)))
 	w.totalWeight += n
 }
 
-// applyEstimate returns m with the estimated mean as its value, and unbounded on each side where an added
-// value is unbounded.
-func (w *meanEstimator) applyEstimate(m Measure) Measure {
+// withEstimatedMean returns m with its value replaced by the estimated mean. The result has no
+// lower or upper bound if one of the averaged values has none.
+func (w *meanEstimator) withEstimatedMean(m Measure) Measure {
 	if w == nil {
 		return m
 	}

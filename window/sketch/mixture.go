@@ -7,18 +7,17 @@ import (
 	"strconv"
 )
 
-// Mixture is a weighted combination of sketches, called its parts. Each part has a given weight,
-// regardless of its number of values, and its values share that weight evenly. It is not safe for
-// concurrent use.
+// Mixture is a weighted combination of sketches. Each sketch has a given weight, regardless of its
+// number of values, and its values share that weight evenly. It is not safe for concurrent use.
 //
-// Weights are summed in fixed point, with the total scaled to about 2^62, and each part rounded
-// down by less than one unit. If that cannot decide on which side of a quantile a value lies, exact
-// fractions do. So every tie is found, and the order of the parts does not matter.
+// Weights are summed in fixed point, with the total scaled to about 2^62. Each sketch's share is
+// rounded down by less than one unit. Where this rounding could change a quantile, exact fractions
+// are used instead. So every tie is found, and the order of the sketches does not matter.
 type Mixture struct {
-	parts          []*Sketch
+	sketches       []*Sketch
 	weights        []uint64
-	totalWeight    uint64 // sum of the weights of all parts
-	fixedPointUnit uint64 // fixed-point value of a weight of 1
+	totalWeight    uint64 // sum of the weights of all sketches
+	fixedPointUnit uint64 // factor that converts a weight to fixed point, so that the total is about 2^62
 
 	unweightedMerge      *Accumulator
 	hasEqualValueWeights bool // all values have the same weight
@@ -29,7 +28,9 @@ type Mixture struct {
 	scratchBins []bin        // reusable buffer for the bin weights of one input sketch
 	weightSteps []cumulativeWeightStep
 
-	weightedLayers *overlappingBins // replaces binWeights and weightSteps if any input sketch is layered
+	// all bins with weights in place of counts; used instead of weightSteps if any sketch is
+	// layered
+	weightedLayers *overlappingBins
 }
 
 // NewMixture returns the weighted mixture of the sketches in parts. It keeps them, so they must not
@@ -37,7 +38,7 @@ type Mixture struct {
 // precision. The weights must total at most 2^32. It panics for other weights, and if the precision
 // is not between 5 and 8.
 func NewMixture(precision int, parts []*Sketch, weights []uint64) *Mixture {
-	m := &Mixture{parts: parts, weights: weights, unweightedMerge: NewAccumulator(precision), hasEqualValueWeights: true}
+	m := &Mixture{sketches: parts, weights: weights, unweightedMerge: NewAccumulator(precision), hasEqualValueWeights: true}
 	for i, p := range parts {
 		m.unweightedMerge.Merge(p)
 		m.totalWeight += weights[i]
@@ -123,19 +124,19 @@ func checkFraction(fraction *big.Rat) {
 	}
 }
 
-// findWeightStep returns the index of the first element of m.weightSteps whose cumulative weight
-// reaches the given fraction of the total. It also returns that fraction in fixed point, and
-// whether the step's cumulative weight equals it exactly.
+// findWeightStep locates a weighted quantile. It returns the index of the first element of
+// m.weightSteps whose cumulative weight reaches the given fraction of the total. rank is the target
+// weight in fixed point, and exactly is true if the cumulative weight equals the target.
 func (m *Mixture) findWeightStep(fraction *big.Rat) (k int, rank uint64, exactly bool) {
 	checkFraction(fraction)
 	if m.weightSteps == nil {
 		m.buildWeightSteps()
 	}
 	rank = ceilFractionOf(fraction, m.totalWeight*m.fixedPointUnit)
-	// Each input sketch's weight is rounded down by less than 1. So a step certainly reaches the
-	// fraction if its cumulativeWeight is at least rank, and certainly does not if
-	// cumulativeWeight+slack is below rank.
-	slack := uint64(len(m.parts))
+	// Rounding has lowered each cumulative weight by less than 1 per sketch, and so by less than
+	// slack. The true weight therefore reaches rank if cumulativeWeight does, and falls short if
+	// cumulativeWeight+slack does.
+	slack := uint64(len(m.sketches))
 	first := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight+slack >= rank })
 	last := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight >= rank })
 	if first == last && m.weightSteps[last].cumulativeWeight > rank {
@@ -145,8 +146,8 @@ func (m *Mixture) findWeightStep(fraction *big.Rat) (k int, rank uint64, exactly
 	return k, rank, m.compareWeightAtStep(k, fraction) == 0
 }
 
-// orderStat estimates the value at the fixed-point cumulative weight rank, which lies within
-// m.weightSteps[k].
+// orderStat estimates the value at which the cumulative weight reaches rank, in fixed point. That
+// value belongs to m.weightSteps[k].
 func (m *Mixture) orderStat(k int, rank uint64) orderStat {
 	step, head := &m.weightSteps[k], &m.unweightedMerge.metadata
 	sign := positiveSign
@@ -173,10 +174,11 @@ func (m *Mixture) orderStat(k int, rank uint64) orderStat {
 // cumulativeWeightStep is one step of a mixture's cumulative weight: the values of one bin, or the
 // exact minimum or maximum. Steps are sorted by value.
 type cumulativeWeightStep struct {
-	kind             weightStepKind
-	binIndex         int32
-	containsMax      bool   // the bin contains the maximum, which has a step of its own
-	cumulativeWeight uint64 // weight up to and including this step, rounded down for each input sketch
+	kind        weightStepKind
+	binIndex    int32
+	containsMax bool // true if this bin also holds the exact maximum, whose weight is counted separately
+	// fixed-point weight of all values up to and including this bin, rounded down for each sketch
+	cumulativeWeight uint64
 }
 
 type weightStepKind uint8
@@ -189,17 +191,18 @@ const (
 	stepMax
 )
 
-// weightOf returns the fixed-point weight of n values of m.parts[part], rounded down.
+// weightOf returns the weight of n values of one sketch of the mixture, in fixed point and rounded
+// down.
 func (m *Mixture) weightOf(part int, n uint64) uint64 {
 	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointUnit)
-	w, _ := bits.Div64(high, low, m.parts[part].Count())
+	w, _ := bits.Div64(high, low, m.sketches[part].Count())
 	return w
 }
 
-// addPartWeights adds the weights of the values of m.parts[part] to m.binWeights. It rounds the
+// addSketchWeights adds the weight of each bin of one sketch to m.binWeights. It rounds the
 // cumulative weight at each bin, so that rounding errors do not accumulate.
-func (m *Mixture) addPartWeights(part int) {
-	p, d := m.parts[part], m.unweightedMerge.metadata.binShift-m.parts[part].binShift
+func (m *Mixture) addSketchWeights(part int) {
+	p, d := m.sketches[part], m.unweightedMerge.metadata.binShift-m.sketches[part].binShift
 	var n, before uint64
 	next := func(count uint64) uint64 {
 		n += count
@@ -222,8 +225,8 @@ func (m *Mixture) addPartWeights(part int) {
 
 // buildWeightSteps computes m.weightSteps.
 func (m *Mixture) buildWeightSteps() {
-	for i := range m.parts {
-		m.addPartWeights(i)
+	for i := range m.sketches {
+		m.addSketchWeights(i)
 	}
 	head := &m.unweightedMerge.metadata
 	if head.min == head.max {
@@ -245,20 +248,22 @@ func (m *Mixture) buildWeightSteps() {
 	}
 }
 
-// weightStepBuilder appends to the weightSteps of a mixture, one bin at a time.
+// weightStepBuilder builds a mixture's list of cumulative weights (weightSteps), one bin at a time.
 type weightStepBuilder struct {
 	*Mixture
-	valuesAtMinCount, valuesAtMaxCount uint64 // numbers of values known to equal the minimum, and the maximum
-	weightBelowMax                     uint64 // total weight without the values known to equal the maximum
-	addedCount                         uint64 // number of values added so far; cumulativeWeight is their weight
-	cumulativeWeight                   uint64
+	// numbers of values that are known to equal the overall minimum and the overall maximum
+	valuesAtMinCount, valuesAtMaxCount uint64
+	// fixed-point weight of all values except those known to equal the maximum
+	weightBelowMax   uint64
+	addedCount       uint64 // number of values in the bins added so far
+	cumulativeWeight uint64
 }
 
 // newWeightStepBuilder returns a builder for m.weightSteps. If the minimum is exact, it appends the
 // step for the minimum.
 func newWeightStepBuilder(m *Mixture) *weightStepBuilder {
 	l, low := &weightStepBuilder{Mixture: m}, uint64(0)
-	for i, p := range m.parts {
+	for i, p := range m.sketches {
 		lows, highs := m.countValuesAtExtremes(p)
 		l.valuesAtMinCount, l.valuesAtMaxCount = l.valuesAtMinCount+lows, l.valuesAtMaxCount+highs
 		low, l.weightBelowMax = low+m.weightOf(i, lows), l.weightBelowMax+m.weightOf(i, p.count-highs)
@@ -269,8 +274,8 @@ func newWeightStepBuilder(m *Mixture) *weightStepBuilder {
 	return l
 }
 
-// add appends the step for a bin. The exact minimum and maximum have steps of their own, so a bin
-// that holds no other value gets no step.
+// add appends a bin's cumulative weight to weightSteps. The exact minimum and maximum are listed
+// separately, so a bin that holds only those values is omitted.
 func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight uint64) {
 	if count == 0 {
 		return
@@ -290,8 +295,8 @@ func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight 
 	}
 }
 
-// countValuesAtExtremes returns how many values of p are known to equal the overall minimum, and the
-// overall maximum. Each is 0 or 1.
+// countValuesAtExtremes returns how many values of p are known to equal the overall minimum, and
+// the overall maximum. Each is 0 or 1.
 func (m *Mixture) countValuesAtExtremes(p *Sketch) (lows, highs uint64) {
 	head := &m.unweightedMerge.metadata
 	if head.inexactExtremes {
@@ -338,7 +343,7 @@ func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, fraction *big
 	// That keeps the common denominator small.
 	byDenominator := make(map[uint64]*big.Int)
 	term, factor := new(big.Int), new(big.Int)
-	for i, p := range m.parts {
+	for i, p := range m.sketches {
 		n, all := count(p), p.Count()
 		if n == 0 {
 			continue
@@ -362,7 +367,8 @@ func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, fraction *big
 	return all.numerator.Mul(all.numerator, fraction.Denom()).Cmp(wanted)
 }
 
-// countUpTo returns the number of values of p in all weight steps up to and including step.
+// countUpTo returns how many values of p lie in or below the bin, minimum or maximum that step
+// describes.
 func (m *Mixture) countUpTo(p *Sketch, step *cumulativeWeightStep) (n uint64) {
 	lows, highs := m.countValuesAtExtremes(p)
 	switch {

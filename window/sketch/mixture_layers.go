@@ -6,9 +6,9 @@ import (
 )
 
 // Layered sketches have no common bins in which to add weights. So the bounds of a weighted
-// quantile are found by binary search among the bin ends of all sketches. The quantile is at most x
-// if the values that are certainly at or below x reach the quantile's weight. The quantile is at
-// least x if the values that may be below x do not reach that weight.
+// quantile are found by binary search among the bin ends of all sketches. A bin end is an upper
+// bound if the bins entirely at or below it have enough weight to reach the quantile. It is a lower
+// bound if the bins that begin below it do not have enough weight.
 
 // layeredQuantile implements Mixture.quantile, or NearestRank if nearest is set, for a mixture that
 // contains a layered sketch.
@@ -20,7 +20,7 @@ func (m *Mixture) layeredQuantile(fraction *big.Rat, nearest bool) Estimate {
 	if fraction.IsInt() { // the fraction is 0 or 1: the minimum or the maximum
 		o := m.unweightedMerge.overlappingBins()
 		lower, upper := o.intervalAtRank(max(1, uint64(fraction.Sign())*o.metadata.count))
-		return o.orderStatWithin(lower, upper, &m.weightedLayers.model, float64(uint64(fraction.Sign())*m.weightedLayers.metadata.count)).estimate()
+		return o.orderStatInInterval(lower, upper, &m.weightedLayers.model, float64(uint64(fraction.Sign())*m.weightedLayers.metadata.count)).estimate()
 	}
 	a, tie := m.layeredOrderStat(fraction, 0)
 	if !tie || nearest {
@@ -32,8 +32,8 @@ func (m *Mixture) layeredQuantile(fraction *big.Rat, nearest bool) Estimate {
 }
 
 // layeredOrderStat returns the first value at which the cumulative weight reaches the given
-// fraction (minComparison = 0) or exceeds it (minComparison = 1). The two values are the same
-// unless tie is true.
+// fraction of the total. With minComparison = 1, the weight must exceed the fraction. tie is true
+// if the weight equals the fraction somewhere, so that the two variants may differ.
 func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orderStat, tie bool) {
 	o, rank := m.unweightedMerge.overlappingBins(), ceilFractionOf(fraction, m.totalWeight*m.fixedPointUnit)
 	reaches := func(count func(*Sketch) uint64) bool {
@@ -51,7 +51,7 @@ func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orde
 			return p.countValuesWhere(func(_ binEnd, upper Number) bool { return !o.upperEnds[k].value.less(upper) })
 		})
 	})
-	return o.orderStatWithin(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weightedLayers.model, float64(rank)), tie
+	return o.orderStatInInterval(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weightedLayers.model, float64(rank)), tie
 }
 
 // compareWeight compares the weight of some values with a fraction of the total weight. count
@@ -59,21 +59,20 @@ func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orde
 // point. Exact arithmetic is used only if the rounded weights cannot decide.
 func (m *Mixture) compareWeight(count func(*Sketch) uint64, fraction *big.Rat, rank uint64) int {
 	var weight uint64
-	for i, p := range m.parts {
+	for i, p := range m.sketches {
 		weight += m.weightOf(i, count(p))
 	}
 	switch {
 	case weight > rank:
 		return 1
-	case weight+uint64(len(m.parts)) < rank:
+	case weight+uint64(len(m.sketches)) < rank:
 		return -1
 	}
 	return m.compareWeightExactly(count, fraction)
 }
 
-// countValuesWhere returns the number of values in the bins and explicit buckets that satisfy a
-// condition. If a bin satisfies the condition, all lower bins of the same layer must satisfy it
-// too.
+// countValuesWhere sums the counts of the bins and explicit buckets for which satisfies returns
+// true. It uses binary search, so satisfies must also be true for all lower bins of the same layer.
 func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) bool) (n uint64) {
 	for part := range s.baseAndLayers() {
 		holds := func(b bin, negative bool) bool {
@@ -101,7 +100,7 @@ func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) boo
 // weights are rounded, so the result serves only for estimates, not for bounds.
 func (m *Mixture) mergeWeighted() *Accumulator {
 	all := NewAccumulator(m.unweightedMerge.metadata.Precision())
-	for i, p := range m.parts {
+	for i, p := range m.sketches {
 		weigh := func(count, total *uint64) {
 			if *count > 0 {
 				*count = max(1, m.weightOf(i, *count))

@@ -9,19 +9,20 @@ import (
 // Nothing in this file affects an interval. To give the same bits on every machine, each product is
 // rounded before it is added, and no machine-dependent function of package math is used.
 
-// binModel is the assumed distribution of count values between from and to. If those are equal, all
-// values are at that point.
+// binModel is the assumed distribution of the values within one bin, which reaches from the field
+// from to the field to. If both ends are equal, all values lie at that point.
 type binModel struct {
 	from, to float64
 	count    uint64
 
-	// Values are spread linearly, or logarithmically if logOfRatio is not 0. Their density rises from
-	// 1-slope to 1+slope across the bin.
-	logOfFrom, logOfRatio, densitySlope float64
+	// The values are spread on a linear axis, or on a logarithmic one if logOfEndRatio is not 0.
+	// Their density rises from 1-densitySlope to 1+densitySlope across the bin.
+	logOfLowerEnd, logOfEndRatio, densitySlope float64
 }
 
-// assumedFiniteEnds returns finite ends for a range, by Prometheus' assumptions. A range that is open
-// below begins at 0, and the values of a range that is open above lie at its edge.
+// assumedFiniteEnds replaces the infinite edges of an explicit bucket, as Prometheus does. A bucket
+// without a lower edge begins at 0. In a bucket without an upper edge, all values lie at the lower
+// edge.
 func assumedFiniteEnds(low, high float64) (from, to float64) {
 	if !isFinite(low) {
 		low = min(0, high)
@@ -32,9 +33,9 @@ func assumedFiniteEnds(low, high float64) (from, to float64) {
 	return low, high
 }
 
-// distributionOfBin returns the assumed distribution of the values in the bin from l to u, by the
-// same rules as orderStatInBin. before and after are the counts of the neighbouring bins of smaller
-// and of greater magnitude.
+// distributionOfBin returns the assumed distribution of the values in the bin from l to u. before
+// and after are the counts of the neighbouring bins of smaller and of greater magnitude. The
+// assumptions match those of orderStatInBin.
 func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, before, after uint64) binModel {
 	x := binModel{from: l, to: u, count: count}
 	switch {
@@ -42,15 +43,15 @@ func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, be
 	case s.hasWideBins():
 		x.spreadLogarithmically()
 		x.densitySlope = densitySlope(count, negative, before, after)
-	case isSpikeBin(count, before, after):
+	case isMuchFullerThanNeighbour(count, before, after):
 		x.from = min(max(harmonicMean(l, u), l), u)
 		x.to = x.from
 	}
 	return x
 }
 
-// distributionOfRange returns the assumed distribution of an explicit range. negative reports whether the
-// sketch has negative values.
+// distributionOfRange returns the assumed distribution of an explicit range. negative reports
+// whether the sketch has negative values.
 func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
 	low, high, exclusive := e.ranges.clip(r)
 	x := binModel{count: r.count}
@@ -66,16 +67,16 @@ func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
 		high = low // ignore the maximum, which may be far from all other values
 	}
 	if x.from, x.to = assumedFiniteEnds(low, high); !isFinite(r.high) && x.from > 0 {
-		x.spreadLogarithmically() // the sender's extremes give the unbounded last bucket finite ends
+		x.spreadLogarithmically() // this is the +Inf bucket, bounded by the sender's minimum and maximum
 	}
 	return x
 }
 
 // spreadLogarithmically spreads the values, which must have one sign, logarithmically.
 func (x *binModel) spreadLogarithmically() {
-	x.logOfFrom = portableLog(x.from)
-	if width := portableLog(x.to) - x.logOfFrom; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
-		x.logOfRatio = width
+	x.logOfLowerEnd = portableLog(x.from)
+	if width := portableLog(x.to) - x.logOfLowerEnd; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
+		x.logOfEndRatio = width
 	}
 }
 
@@ -84,11 +85,11 @@ func (x *binModel) spreadLogarithmically() {
 func (x *binModel) countUpTo(v float64, logV *float64) float64 {
 	var t float64
 	switch width := x.to - x.from; {
-	case x.logOfRatio != 0:
+	case x.logOfEndRatio != 0:
 		if math.IsNaN(*logV) {
 			*logV = portableLog(v)
 		}
-		t = (*logV - x.logOfFrom) / x.logOfRatio
+		t = (*logV - x.logOfLowerEnd) / x.logOfEndRatio
 	case isFinite(width):
 		t = (v - x.from) / width
 	default:
@@ -115,7 +116,7 @@ func portableLog(x float64) float64 {
 type distributionModel struct {
 	bins        []binModel
 	countBelow  uint64     // number of values below all listed bins
-	from, to    float64    // the outermost ends of the listed bins
+	from, to    float64    // lowest and highest end among the elements of bins
 	scratchBins []binModel // reusable buffer for valueAtRank
 }
 
@@ -129,7 +130,8 @@ func (s *distributionModel) add(x binModel) {
 	s.bins = append(s.bins, x)
 }
 
-// countUpTo estimates the number of values at or below v, or below v if strict is set.
+// countUpTo estimates how many values are at most v. If strict is set, it counts only values below
+// v.
 func (s *distributionModel) countUpTo(v float64, strict bool) float64 {
 	whole, part := sumModelCountsUpTo(s.bins, v, strict)
 	return float64(whole) + part

@@ -7,8 +7,8 @@ import (
 	"sort"
 )
 
-// overlappingBins computes order statistics and counts of a layered sketch, whose bins and ranges may
-// overlap. It sorts their lower ends and their upper ends separately.
+// overlappingBins computes order statistics and counts of a layered sketch, whose bins and ranges
+// may overlap. It sorts their lower ends and their upper ends separately.
 //
 // Each value lies between the ends of its bin or range, and order statistics are monotone in each
 // value. So the r-th smallest value lies between the r-th smallest lower end and the r-th smallest
@@ -20,14 +20,16 @@ type overlappingBins struct {
 	lowerEnds, upperEnds []binEnd // the lower and the upper ends of all bins and ranges, each ascending
 	model                distributionModel
 
-	pendingEnds [2][]binEnd // lower and upper ends of the layer that is being added
+	currentLayerEnds [2][]binEnd // lower and upper ends of the layer that is being added
 }
 
-// binEnd is the lower or upper end of a bin or range. An open end is ∓math.MaxFloat64.
+// binEnd is the lower or upper end of a bin or explicit bucket. An unbounded end is
+// ±math.MaxFloat64.
 type binEnd struct {
 	value       Number
-	isExclusive bool   // a lower end that the bin excludes
-	count       uint64 // number of values in the bin; overlappingBins.build makes it a running total
+	isExclusive bool // true if this is a lower end and the bin excludes it
+	// number of values in the bin; after overlappingBins.build, the cumulative count up to this end
+	count uint64
 }
 
 func compareBinEnds(a, b binEnd) int {
@@ -37,7 +39,7 @@ func compareBinEnds(a, b binEnd) int {
 	return cmp.Compare(boolToInt(a.isExclusive), boolToInt(b.isExclusive))
 }
 
-// clippedEnds returns the ends of a range, clipped to the extremes.
+// clippedEnds returns the ends of an explicit bucket, clipped to the known minimum and maximum.
 func (r *rangeSet) clippedEnds(x valueRange) (lower binEnd, upper Number) {
 	low, high, exclusive := r.clip(x)
 	return binEnd{edgeToNumber(low), exclusive && isFinite(low), x.count}, edgeToNumber(high)
@@ -45,7 +47,7 @@ func (r *rangeSet) clippedEnds(x valueRange) (lower binEnd, upper Number) {
 
 func (s *Sketch) overlappingBins() *overlappingBins {
 	o := new(overlappingBins)
-	o.build(s, allOrderKeys)
+	o.build(s, allSignedBins)
 	return o
 }
 
@@ -65,17 +67,17 @@ func (s *Sketch) orderStats() orderStatSource {
 	return l
 }
 
-// build collects the bins and explicit buckets of a layered sketch that intersect window, and
-// counts the values below window. It keeps a reference to the sketch.
-func (o *overlappingBins) build(s *Sketch, window orderKeyRange) {
+// build collects the bins and explicit buckets of a layered sketch that overlap the range wanted.
+// It only counts the values below that range. It keeps a reference to the sketch.
+func (o *overlappingBins) build(s *Sketch, wanted signedBinRange) {
 	o.combinedMetadata, o.sourceSketch = s.combinedMetadata(), s
 	o.lowerEnds, o.upperEnds, o.model.bins, o.model.countBelow = o.lowerEnds[:0], o.upperEnds[:0], o.model.bins[:0], 0
 	negative := false
 	for part := range s.baseAndLayers() {
-		o.addBins(part, window)
+		o.addBins(part, wanted)
 		negative = negative || len(part.negative) > 0
 	}
-	o.addRanges(s.layerSet, window, negative)
+	o.addRanges(s.layerSet, wanted, negative)
 	for _, ends := range [][]binEnd{o.lowerEnds, o.upperEnds} {
 		upTo := o.model.countBelow
 		for k := range ends {
@@ -85,41 +87,42 @@ func (o *overlappingBins) build(s *Sketch, window orderKeyRange) {
 	}
 }
 
-// soleLayer returns the layer that has all values, or nil. If there is one, no bins overlap.
-func (o *overlappingBins) soleLayer() *Sketch {
+// layerWithAllValues returns the layer that has all values, or nil. If there is one, no bins
+// overlap.
+func (o *overlappingBins) layerWithAllValues() *Sketch {
 	if layers := o.sourceSketch.layerSet.layers; len(layers) == 1 && layers[0].count == o.metadata.count {
 		return &layers[0]
 	}
 	return nil
 }
 
-// intersectsWindow reports whether the key range of a bin, values, intersects window. If the bin
-// lies below window, it adds count to o.model.countBelow.
-func (o *overlappingBins) intersectsWindow(values, window orderKeyRange, count uint64) bool {
-	if values.last < window.first {
+// overlapsWantedRange reports whether a bin, whose range is values, overlaps the range wanted. If
+// the bin lies below that range, its count is added to o.model.countBelow.
+func (o *overlappingBins) overlapsWantedRange(values, wanted signedBinRange, count uint64) bool {
+	if values.last < wanted.first {
 		o.model.countBelow += count
 		return false
 	}
-	return values.first <= window.last
+	return values.first <= wanted.last
 }
 
-func (o *overlappingBins) addBins(part *Sketch, window orderKeyRange) {
+func (o *overlappingBins) addBins(part *Sketch, wanted signedBinRange) {
 	add := func(bins []bin, k int, negative bool) {
 		lower, upper := part.binBounds(bins[k].index, negative)
 		o.appendBinEnds(binEnd{value: lower, count: bins[k].count}, upper)
-		o.model.add(part.distributionOfBin(lower.Float64(), upper.Float64(), bins[k].count, negative, neighbourCount(bins, k, -1), neighbourCount(bins, k, +1)))
+		o.model.add(part.distributionOfBin(lower.Float64(), upper.Float64(), bins[k].count, negative, neighbourBinCount(bins, k, -1), neighbourBinCount(bins, k, +1)))
 	}
 	for k, b := range slices.Backward(part.negative) {
-		if o.intersectsWindow(orderKeysOfBin(b.index, part.binShift, true), window, b.count) {
+		if o.overlapsWantedRange(signedBinRangeOfBin(b.index, part.binShift, true), wanted, b.count) {
 			add(part.negative, k, true)
 		}
 	}
-	if part.zeroCount > 0 && o.intersectsWindow(orderKeyRange{}, window, part.zeroCount) {
+	if part.zeroCount > 0 && o.overlapsWantedRange(signedBinRange{}, wanted, part.zeroCount) {
 		o.appendBinEnds(binEnd{count: part.zeroCount}, Number{})
 		o.model.add(binModel{count: part.zeroCount})
 	}
 	for k, b := range part.positive {
-		if o.intersectsWindow(orderKeysOfBin(b.index, part.binShift, false), window, b.count) {
+		if o.overlapsWantedRange(signedBinRangeOfBin(b.index, part.binShift, false), wanted, b.count) {
 			add(part.positive, k, false)
 		}
 	}
@@ -127,27 +130,27 @@ func (o *overlappingBins) addBins(part *Sketch, window orderKeyRange) {
 }
 
 // addRanges adds the explicit ranges. negative reports whether any bin has negative values.
-func (o *overlappingBins) addRanges(e *layerSet, window orderKeyRange, negative bool) {
+func (o *overlappingBins) addRanges(e *layerSet, wanted signedBinRange, negative bool) {
 	r := &e.ranges
 	negative = negative || slices.ContainsFunc(r.ranges, func(x valueRange) bool { return x.high < 0 })
 	for _, x := range r.ranges {
-		if window == allOrderKeys || o.intersectsWindow(r.orderKeysOf(x), window, x.count) {
+		if wanted == allSignedBins || o.overlapsWantedRange(r.signedBinRangeOf(x), wanted, x.count) {
 			o.appendBinEnds(r.clippedEnds(x))
 			o.model.add(e.distributionOfRange(x, negative))
 		}
 	}
-	slices.SortFunc(o.pendingEnds[0], compareBinEnds)
-	slices.SortFunc(o.pendingEnds[1], compareBinEnds)
+	slices.SortFunc(o.currentLayerEnds[0], compareBinEnds)
+	slices.SortFunc(o.currentLayerEnds[1], compareBinEnds)
 	o.mergePendingEnds()
 }
 
 func (o *overlappingBins) appendBinEnds(lower binEnd, upper Number) {
-	o.pendingEnds[0], o.pendingEnds[1] = append(o.pendingEnds[0], lower), append(o.pendingEnds[1], binEnd{value: upper, count: lower.count})
+	o.currentLayerEnds[0], o.currentLayerEnds[1] = append(o.currentLayerEnds[0], lower), append(o.currentLayerEnds[1], binEnd{value: upper, count: lower.count})
 }
 
 func (o *overlappingBins) mergePendingEnds() {
-	o.lowerEnds, o.upperEnds = mergeSortedBinEnds(o.lowerEnds, o.pendingEnds[0]), mergeSortedBinEnds(o.upperEnds, o.pendingEnds[1])
-	o.pendingEnds[0], o.pendingEnds[1] = o.pendingEnds[0][:0], o.pendingEnds[1][:0]
+	o.lowerEnds, o.upperEnds = mergeSortedBinEnds(o.lowerEnds, o.currentLayerEnds[0]), mergeSortedBinEnds(o.upperEnds, o.currentLayerEnds[1])
+	o.currentLayerEnds[0], o.currentLayerEnds[1] = o.currentLayerEnds[0][:0], o.currentLayerEnds[1][:0]
 }
 
 // mergeSortedBinEnds merges the sorted b into the sorted a, in place from the back.
@@ -183,28 +186,29 @@ func (o *overlappingBins) intervalAtRank(r uint64) (lower binEnd, upper Number) 
 	return binEndAtRank(o.lowerEnds, r), binEndAtRank(o.upperEnds, r).value
 }
 
-// unboundedEnds reports which ends of an interval are placeholders for an unbounded end.
+// unboundedEnds reports whether lower and upper stand for infinite ends, which are stored as
+// ±math.MaxFloat64.
 func (t *combinedMetadata) unboundedEnds(lower, upper Number) (below, above bool) {
 	return t.minIsUnbounded && lower == t.metadata.min && lower != upper, t.maxIsUnbounded && upper == t.metadata.max && lower != upper
 }
 
 func (o *overlappingBins) orderStat(r uint64) orderStat {
 	lower, upper := o.intervalAtRank(r)
-	return o.orderStatWithin(lower, upper, &o.model, float64(r)-0.5)
+	return o.orderStatInInterval(lower, upper, &o.model, float64(r)-0.5)
 }
 
-// orderStatWithin returns an order statistic with the given interval. Its estimate is the value at
-// the given rank in the assumed distribution s.
-func (t *combinedMetadata) orderStatWithin(lower binEnd, upper Number, s *distributionModel, rank float64) orderStat {
+// orderStatInInterval returns the value of the given rank, whose certified interval is [lower,
+// upper]. The estimate comes from the assumed distribution s.
+func (t *combinedMetadata) orderStatInInterval(lower binEnd, upper Number, s *distributionModel, rank float64) orderStat {
 	a := orderStat{lower: lower.value, upper: upper, value: s.valueAtRank(rank, lower.value.Float64(), upper.Float64())}
 	a.openBelow, a.openAbove = t.unboundedEnds(lower.value, upper)
 	a.lowerIsExclusive = lower.isExclusive
 	return a
 }
 
-// usePrometheusEstimate replaces the estimate of a q-quantile by the result of Prometheus'
+// withPrometheusEstimate replaces the estimate of a q-quantile by the result of Prometheus'
 // histogram_quantile, if all values are in explicit ranges. Prometheus uses the rank q·count.
-func (o *overlappingBins) usePrometheusEstimate(e Estimate, q float64) Estimate {
+func (o *overlappingBins) withPrometheusEstimate(e Estimate, q float64) Estimate {
 	if e.Exact || o.sourceSketch.layerSet.ranges.count < o.metadata.count {
 		return e
 	}
@@ -212,29 +216,30 @@ func (o *overlappingBins) usePrometheusEstimate(e Estimate, q float64) Estimate 
 	return orderStat{e.Lower, e.Upper, value, e.OpenBelow, e.OpenAbove, e.AboveLower}.estimate()
 }
 
-// upperLimit selects the numbers up to x, or below x if strict is set.
-type upperLimit struct {
+// valueUpperBound selects the numbers up to threshold, or only those below it if isExclusive is
+// set.
+type valueUpperBound struct {
 	threshold   Real
 	isExclusive bool
 }
 
 // includes reports whether a value at the bin end e is within the limit.
-func (l upperLimit) includes(e binEnd) bool {
+func (l valueUpperBound) includes(e binEnd) bool {
 	c := e.value.Real().Cmp(l.threshold)
 	return c < 0 || c == 0 && !l.isExclusive && !e.isExclusive
 }
 
-func (l upperLimit) countWithin(ends []binEnd) uint64 {
+func (l valueUpperBound) countWithin(ends []binEnd) uint64 {
 	if k := sort.Search(len(ends), func(k int) bool { return !l.includes(ends[k]) }); k > 0 {
 		return ends[k-1].count
 	}
 	return 0
 }
 
-// countEntirelyBetween counts the values whose bin or explicit bucket lies entirely between two
-// limits. The difference of the cumulative counts wrongly subtracts the bins that span both limits,
-// so their counts are added back.
-func (o *overlappingBins) countEntirelyBetween(from, to upperLimit) uint64 {
+// countEntirelyBetween counts the values whose bin or explicit bucket lies entirely between from
+// and to. It subtracts the bins that begin below from, from the bins that end within to. A bin that
+// reaches beyond both bounds is subtracted without having been counted, so it is added back.
+func (o *overlappingBins) countEntirelyBetween(from, to valueUpperBound) uint64 {
 	n := to.countWithin(o.upperEnds)
 	addSpanning := func(lower binEnd, upper Number) {
 		if from.includes(lower) && !to.includes(binEnd{value: upper}) {
@@ -247,7 +252,7 @@ func (o *overlappingBins) countEntirelyBetween(from, to upperLimit) uint64 {
 			k := sort.Search(len(bins), func(k int) bool {
 				_, upper := part.binBounds(bins[k].index, negative)
 				return to.includes(binEnd{value: upper}) == negative
-			}) - boolToInt(negative) // k is the lowest bin that extends beyond the upper limit
+			}) - boolToInt(negative) // k is the index of the lowest bin that ends above the bound to
 			if k >= 0 && k < len(bins) {
 				lower, upper := part.binBounds(bins[k].index, negative)
 				addSpanning(binEnd{value: lower, count: bins[k].count}, upper)
@@ -261,9 +266,10 @@ func (o *overlappingBins) countEntirelyBetween(from, to upperLimit) uint64 {
 	return n - min(n, from.countWithin(o.lowerEnds))
 }
 
-// countWithin bounds the number of values that are within the limit l. The lower bound counts the bins
-// whose upper end is within l, and the upper bound counts the bins whose lower end is within l.
-func (o *overlappingBins) countWithin(l upperLimit) Ranks {
+// countWithin bounds the number of values that are within the limit l. The lower bound counts the
+// bins whose upper end is within l, and the upper bound counts the bins whose lower end is within
+// l.
+func (o *overlappingBins) countWithin(l valueUpperBound) Ranks {
 	r := Ranks{Lower: l.countWithin(o.upperEnds), Upper: l.countWithin(o.lowerEnds)}
 	if o.minIsExact && l.includes(binEnd{value: o.metadata.min}) {
 		r.Lower = max(r.Lower, 1)
@@ -278,14 +284,15 @@ func (o *overlappingBins) countWithin(l upperLimit) Ranks {
 	return r
 }
 
-// appendValueGroups appends all values in ascending order, as groups of consecutive values that
-// have the same certified interval.
-func (o *overlappingBins) appendValueGroups(groups []valueGroup) []valueGroup {
+// appendCountedIntervals appends the certified intervals of all values in ascending order.
+// Consecutive values with the same interval share one element.
+func (o *overlappingBins) appendCountedIntervals(intervals []countedInterval) []countedInterval {
 	n := o.metadata.count
 	for below, i, j := uint64(0), 0, 0; below < n; {
-		g := valueGroup{lower: o.lowerEnds[i].value, upper: o.upperEnds[j].value, countBefore: below}
+		g := countedInterval{lower: o.lowerEnds[i].value, upper: o.upperEnds[j].value, countBefore: below}
 		last := min(o.lowerEnds[i].count, o.upperEnds[j].count)
-		if below == 0 || below == n-1 { // the minimum and maximum get their own groups, since they may be exact
+		// the minimum and maximum each get an interval of their own, since they may be exact
+		if below == 0 || below == n-1 {
 			last = below + 1
 			lower, upper := o.intervalAtRank(last)
 			g.lower, g.upper = lower.value, upper
@@ -293,10 +300,10 @@ func (o *overlappingBins) appendValueGroups(groups []valueGroup) []valueGroup {
 			last--
 		}
 		g.count, below = last-below, last
-		groups = append(groups, g)
+		intervals = append(intervals, g)
 		i, j = i+boolToInt(o.lowerEnds[i].count == below), j+boolToInt(o.upperEnds[j].count == below)
 	}
-	return groups
+	return intervals
 }
 
 // layeredBins returns the bins and ranges of a layered sketch, sorted by their lower ends.

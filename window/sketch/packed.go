@@ -35,8 +35,8 @@ const (
 	usualPrecisionShift = maxScale - 7
 	usualBinShift       = maxScale - 3
 
-	// packedOrigin is the binary exponent of the values whose bin indexes get the shortest codes.
-	// Most histograms hold latencies in seconds.
+	// packedOrigin makes values near 2^-4 the cheapest to encode, because most histograms hold
+	// latencies in seconds. The first bin's index is written relative to that value.
 	packedOrigin = -4
 
 	// A packed sketch has fewer than 2^packedCountBits values and spans fewer than MaxBins bins.
@@ -59,14 +59,15 @@ type packedSketch struct {
 	firstBinIndex, lastBinIndex int32
 	bins                        []bin // sorted by index; after decoding, an index may repeat
 
-	sumWholeUnits, sumFractionalUnits uint64 // the sum in the units of possibleSumRange, and the remainder in 2^-64 of a unit
+	// the sum of the values in fixed point, with 64 fraction bits; sumUnitShift defines the unit
+	scaledSumWholePart, scaledSumFraction uint64
 
 	input bitString // the encoded bytes during decoding
 }
 
 func (p *packedSketch) scale() uint { return uint(maxScale-p.binShift) & 15 }
 
-func (p *packedSketch) originIndex() int32 { return packedOrigin << p.scale() }
+func (p *packedSketch) referenceBinIndex() int32 { return packedOrigin << p.scale() }
 
 func (p *packedSketch) riceParameterForFirstBin() uint { return max(p.scale(), 3) - 3 }
 
@@ -74,22 +75,23 @@ func (p *packedSketch) riceParameterForSpan() uint { return p.scale() + uint(boo
 
 func (p *packedSketch) binIndexSpan() uint64 { return uint64(p.lastBinIndex - p.firstBinIndex) }
 
-func (p *packedSketch) isDense() bool { return 2*p.count > 3*p.binIndexSpan() }
+func (p *packedSketch) hasManyValuesPerBin() bool { return 2*p.count > 3*p.binIndexSpan() }
 
-// riceParameterForGaps returns the Rice parameter for gaps: roughly the binary logarithm of the mean gap.
+// riceParameterForGaps returns the Rice parameter for gaps: roughly the binary logarithm of the
+// mean gap.
 func (p *packedSketch) riceParameterForGaps() uint {
 	return bitLength(uint64(uint32(p.binIndexSpan()) / uint32(p.count) >> 1))
 }
 
-// updateMeanCount updates the running mean of bin counts. It has a short memory, so that it follows the
-// slopes of a distribution.
+// updateMeanCount updates the running mean of bin counts. It has a short memory, so that it follows
+// the slopes of a distribution.
 func updateMeanCount(mean runningMean, count uint64) runningMean {
 	return mean>>1 + runningMean(count<<3)
 }
 
-// riceParameterForCount returns the Rice parameter for a bin's count, given the running mean of the
-// previous counts. A small count differs from the mean by about the mean's square root. A large
-// count differs by the slope of the distribution.
+// riceParameterForCount returns the Rice parameter for a bin count's deviation from the running
+// mean of the previous counts. For small counts, the expected deviation is the mean's square root.
+// For large counts, the slope of the distribution dominates, so it is proportional to the mean.
 func riceParameterForCount(mean runningMean) uint {
 	n := int(bitLength(uint64(mean) >> 3))
 	return uint(max(n>>1, n-3))
@@ -107,27 +109,29 @@ func (p *packedSketch) setLayerMetadata(layer *Sketch) {
 	layer.min, layer.max = firstNumberInBin(p.firstBinIndex, p.binShift, true), lastNumberBeforeBin(p.lastBinIndex+1, p.binShift, false, true)
 }
 
-// sumBitOffset returns the position in an exactSum of the lowest bit of p.sumFractionalUnits.
+// sumBitOffset returns the bit position in an exactSum that corresponds to the lowest bit of the
+// packed sum.
 func (p *packedSketch) sumBitOffset() int {
 	return int(p.lastBinIndex>>p.scale()) - sumUnitShift - 64 - unitExponent
 }
 
 func (p *packedSketch) addSumTo(l *exactSum) {
-	l.addShifted(p.sumWholeUnits, p.sumFractionalUnits, p.sumBitOffset(), false)
+	l.addShifted(p.scaledSumWholePart, p.scaledSumFraction, p.sumBitOffset(), false)
 }
 
 // possibleSumRange returns an interval [least, least+2^width) that contains the sum of the values
-// in the bins. The unit is 2^(e-sumUnitShift), where e is the binary exponent of the highest bin.
-// Within that interval, the lowest width bits of a number determine its other bits. The interval
-// includes the rounding tolerance that setSum allows a sender.
+// in the bins. So only the lowest width bits of the sum need to be stored. The interval allows for
+// the rounding error that setSum tolerates in a sender's sum.
+//
+// The unit is 2^(e-sumUnitShift), where e is the binary exponent of the highest bin.
 func (p *packedSketch) possibleSumRange() (least uint64, width uint) {
 	top, step := p.lastBinIndex>>p.scale()+63-sumUnitShift, int32(1)<<p.binShift
 	for _, b := range p.bins {
 		i := b.index * step
 		least += thresholds[uint8(i)] >> (min(top-i>>maxScale, 63) & 63) * b.count
 	}
-	// Each bound was rounded down by less than 1, and each upper bound exceeds its lower bound by a
-	// fixed ratio.
+	// Compute how far the sum can exceed least. Each bin's lower bound was rounded down by less
+	// than 1, and its upper bound is a fixed multiple of the lower bound.
 	spread := least + p.count
 	if p.binShift < maxScale {
 		spread, _ = bits.Mul64(spread, thresholds[step]<<1)
@@ -135,8 +139,8 @@ func (p *packedSketch) possibleSumRange() (least uint64, width uint) {
 	return least - least>>19, uint(bits.Len64(spread + p.count + least>>17))
 }
 
-// appendPacked appends the packed form of a sketch that is one layer with these positive
-// bins and this sum. It returns dst and false if the sketch has no packed form.
+// appendPacked appends the bit-packed encoding of a sketch with one layer, given the layer's
+// positive bins and its sum. It returns dst and false if the sketch does not fit that encoding.
 func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte, bool) {
 	if !layer.hasFloats || !layer.inexactExtremes || layer.min.sign() <= 0 || layer.binShift != layer.coarsestSourceShift || layer.binShift > maxScale {
 		return dst, false
@@ -152,8 +156,8 @@ func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte,
 	p.setLayerMetadata(&implied)
 	least, width := p.possibleSumRange()
 	var fits bool
-	p.sumWholeUnits, p.sumFractionalUnits, fits = sum.bitsAt(p.sumBitOffset())
-	if !fits || (p.sumWholeUnits-least)>>width != 0 || p.sumWholeUnits < least || layer.min != implied.min || layer.max != implied.max {
+	p.scaledSumWholePart, p.scaledSumFraction, fits = sum.bitsAt(p.sumBitOffset())
+	if !fits || (p.scaledSumWholePart-least)>>width != 0 || p.scaledSumWholePart < least || layer.min != implied.min || layer.max != implied.max {
 		return dst, false
 	}
 	w := bitWriter{output: dst}
@@ -164,7 +168,7 @@ func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte,
 }
 
 func (p *packedSketch) writeHeader(w *bitWriter) {
-	first := zigzag(int64(p.firstBinIndex - p.originIndex()))
+	first := zigzag(int64(p.firstBinIndex - p.referenceBinIndex()))
 	tag := tagPacked | first&(1<<packedFirstBits-1)
 	if p.precisionShift == usualPrecisionShift && p.binShift == usualBinShift {
 		w.putBits(tag|packedUsualScalesFlag, 8)
@@ -181,14 +185,14 @@ func (p *packedSketch) writeHeader(w *bitWriter) {
 }
 
 func (p *packedSketch) writeBins(w *bitWriter) {
-	if p.isDense() {
+	if p.hasManyValuesPerBin() {
 		var mean runningMean
 		for i, bins := p.firstBinIndex, p.bins; i < p.lastBinIndex; i++ {
 			count := uint64(0)
 			if bins[0].index == i {
 				count, bins = bins[0].count, bins[1:]
 			}
-			w.writeRice(encodeDeviation(count, mean), riceParameterForCount(mean))
+			w.writeRice(encodeDeviationFromMean(count, mean), riceParameterForCount(mean))
 			mean = updateMeanCount(mean, count)
 		}
 		return
@@ -205,7 +209,7 @@ func (p *packedSketch) writeBins(w *bitWriter) {
 }
 
 func (p *packedSketch) writeSum(w *bitWriter, width uint) {
-	whole, fraction := bits.Reverse64(p.sumWholeUnits<<(64-width)), bits.Reverse64(p.sumFractionalUnits)
+	whole, fraction := bits.Reverse64(p.scaledSumWholePart<<(64-width)), bits.Reverse64(p.scaledSumFraction)
 	if fraction == 0 {
 		width = uint(bits.Len64(whole))
 	}
@@ -237,9 +241,9 @@ func (p *packedSketch) readHeader(b []byte) (at uint, ok bool) {
 	if first, at = p.input.riceAt(at, p.riceParameterForFirstBin()); p.count > 1 {
 		span, at = p.input.riceAt(at, p.riceParameterForSpan())
 	}
-	p.firstBinIndex = p.originIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
+	p.firstBinIndex = p.referenceBinIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
 	p.lastBinIndex = p.firstBinIndex + int32(span)
-	const limit = 1 << 20 // above any index that hasValidBinIndexes accepts, and small enough not to overflow
+	const limit = 1 << 20 // rejects huge decoded numbers, which would overflow int32; every valid index is smaller
 	return at, first < limit && span < limit && at <= p.input.sizeBits() && p.hasValidBinIndexes()
 }
 
@@ -249,7 +253,7 @@ func (p *packedSketch) decode(b []byte, tmp *scratchBuffers) bool {
 	switch {
 	case !ok:
 		return false
-	case p.isDense():
+	case p.hasManyValuesPerBin():
 		at, ok = p.readBinCounts(at, tmp)
 	default:
 		at, ok = p.readBinGaps(at, tmp)
@@ -258,7 +262,7 @@ func (p *packedSketch) decode(b []byte, tmp *scratchBuffers) bool {
 }
 
 func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
-	p.bins = tmp.sizedBins(int(p.count))
+	p.bins = tmp.resizeBins(int(p.count))
 	p.bins[0], p.bins[p.count-1] = bin{p.firstBinIndex, 1}, bin{p.lastBinIndex, 1}
 	inner, index, k := p.bins[1:p.count-1], int64(p.firstBinIndex), p.riceParameterForGaps()
 	for i := range inner {
@@ -275,7 +279,7 @@ func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
 }
 
 func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) {
-	bins := tmp.sizedBins(int(p.binIndexSpan()) + 1)
+	bins := tmp.resizeBins(int(p.binIndexSpan()) + 1)
 	var mean runningMean
 	used, left := 0, p.count
 	for i := p.firstBinIndex; i < p.lastBinIndex; i++ {
@@ -286,12 +290,12 @@ func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) 
 		} else {
 			at += n
 		}
-		count := decodeDeviation(deviation, mean)
+		count := decodeDeviationFromMean(deviation, mean)
 		if count >= left {
 			return 0, false
 		}
 		left, mean = left-count, updateMeanCount(mean, count)
-		bins[used] = bin{i, count} // an empty bin is overwritten by the next one
+		bins[used] = bin{i, count} // if count is 0, used does not advance, and the next bin overwrites this one
 		used += boolToInt(count > 0)
 	}
 	bins[used] = bin{p.lastBinIndex, left}
@@ -302,7 +306,7 @@ func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) 
 func (p *packedSketch) readSum(at uint) bool {
 	least, width := p.possibleSumRange()
 	whole := bits.Reverse64(p.input.peek64(at)) >> ((64 - width) & 63)
-	p.sumWholeUnits = least + (whole-least)&lowMask(width)
-	p.sumFractionalUnits = bits.Reverse64(p.input.peek64(at + width))
+	p.scaledSumWholePart = least + (whole-least)&lowMask(width)
+	p.scaledSumFraction = bits.Reverse64(p.input.peek64(at + width))
 	return p.input.sizeBits() < at+width+64+8
 }

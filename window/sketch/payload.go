@@ -11,9 +11,9 @@ func appendPayload(b []byte, bins []bin, count uint64, low, span uint32, tmp *sc
 			return plan.appendPayload(append(b, formatEliasFano), bins, tmp)
 		}
 	}
-	if mayUseFramesPayload(bins, count, span) {
+	if isDenseEnoughForFrames(bins, count, span) {
 		start := len(b) + 1
-		if b = appendFrames(append(b, formatFrames), bins, low, span); prefersFramesPayload(len(b)-start, riceEstimate) {
+		if b = appendFrames(append(b, formatFrames), bins, low, span); prefersFramesOverRiceCoding(len(b)-start, riceEstimate) {
 			return b
 		}
 		b = b[:start-1]
@@ -21,10 +21,11 @@ func appendPayload(b []byte, bins []bin, count uint64, low, span uint32, tmp *sc
 	return appendRice(append(b, formatRice), bins, count, low, span)
 }
 
-// estimateRiceSize returns a measure that is roughly proportional to the size of the Rice payload,
-// for comparing that payload with a faster format. For each bin, it adds the bit length of the
-// product of the bin's count and its distance from the previous bin. Computing the exact size would
-// take as long as encoding, and would hardly save bytes.
+// estimateRiceSize returns a number that is roughly proportional to the size of the bins in Rice
+// coding. It serves to choose between Rice coding and a faster format. Computing the exact size
+// would take as long as encoding, and would hardly save bytes.
+//
+// Each bin contributes the bit length of its count times its distance from the previous bin.
 func estimateRiceSize(bins []bin, low uint32) (riceEstimate uint) {
 	before := int32(low) - 1
 	for k := range bins {
@@ -34,10 +35,10 @@ func estimateRiceSize(bins []bin, low uint32) (riceEstimate uint) {
 	return riceEstimate
 }
 
-// prefersEliasFano reports whether to choose an Elias-Fano payload of the given size in bytes. That
-// is the case unless the Rice payload would be smaller by more than about a ninth. riceEstimate is
-// the result of estimateRiceSize. If most values have a bin of their own, the long gaps change the
-// ratio between that estimate and the true size.
+// prefersEliasFano reports whether to encode the bins with Elias-Fano, which takes size bytes,
+// instead of Rice coding. Elias-Fano is faster, so it wins unless Rice coding is smaller by more
+// than about a ninth. riceEstimate comes from estimateRiceSize. That estimate needs another factor
+// if most values have a bin of their own.
 func prefersEliasFano(size int, riceEstimate uint, bins int, count uint64) bool {
 	if 4*uint64(bins) > 3*count {
 		return 4*uint(size) <= riceEstimate
@@ -45,30 +46,32 @@ func prefersEliasFano(size int, riceEstimate uint, bins int, count uint64) bool 
 	return 48*uint(size) <= 11*riceEstimate
 }
 
-// prefersFramesPayload reports whether to choose a frames payload of the given size in bytes. That
-// is the case unless the Rice payload would be smaller by more than a sixth, which happens if
-// counts fluctuate, as with rounded values.
-func prefersFramesPayload(size int, riceEstimate uint) bool { return 4*uint(size) <= riceEstimate }
-
-func mayUseFramesPayload(bins []bin, count uint64, span uint32) bool {
-	return count >= minFrameValues && uint64(span) < maxCellsPerBin*uint64(len(bins))
+// prefersFramesOverRiceCoding reports whether to encode the bin counts in fixed-width frames, which
+// take size bytes. Frames are faster, so they win unless Rice coding is smaller by more than a
+// sixth. That happens if the counts fluctuate, as with rounded values.
+func prefersFramesOverRiceCoding(size int, riceEstimate uint) bool {
+	return 4*uint(size) <= riceEstimate
 }
 
-// hasCanonicalPayload reports whether the decoded format is the one that appendPayload would
-// choose, and whether frames have the bytes that it would write.
+func isDenseEnoughForFrames(bins []bin, count uint64, span uint32) bool {
+	return count >= minFrameValues && uint64(span) < maxTotalBinsPerNonEmptyBin*uint64(len(bins))
+}
+
+// hasCanonicalPayload reports whether the bins were encoded in the format that appendPayload would
+// choose. For the frames format, it also checks that encoding them again gives the same bytes.
 func (p *decodedSignBins) hasCanonicalPayload(tmp *scratchBuffers) bool {
-	count, riceEstimate := p.valueCount-2, estimateRiceSize(p.bins, p.lowestCell)
+	count, riceEstimate := p.valueCount-2, estimateRiceSize(p.bins, p.lowestEncodedIndex)
 	if p.payloadFormat == formatEliasFano {
 		return prefersEliasFano(len(p.payload)-1, riceEstimate, len(p.bins), count)
 	}
-	if count <= maxEliasFanoValues && prefersEliasFano(planEliasFano(p.bins, int(count), p.lowestCell, p.cellSpan).sizeBytes, riceEstimate, len(p.bins), count) {
+	if count <= maxEliasFanoValues && prefersEliasFano(planEliasFano(p.bins, int(count), p.lowestEncodedIndex, p.encodedIndexSpan).sizeBytes, riceEstimate, len(p.bins), count) {
 		return false
 	}
-	if !mayUseFramesPayload(p.bins, count, p.cellSpan) {
+	if !isDenseEnoughForFrames(p.bins, count, p.encodedIndexSpan) {
 		return p.payloadFormat == formatRice
 	}
-	tmp.framesPayload = appendFrames(tmp.framesPayload[:0], p.bins, p.lowestCell, p.cellSpan)
-	if !prefersFramesPayload(len(tmp.framesPayload), riceEstimate) {
+	tmp.framesPayload = appendFrames(tmp.framesPayload[:0], p.bins, p.lowestEncodedIndex, p.encodedIndexSpan)
+	if !prefersFramesOverRiceCoding(len(tmp.framesPayload), riceEstimate) {
 		return p.payloadFormat == formatRice
 	}
 	return p.payloadFormat == formatFrames && bytes.Equal(p.payload[1:], tmp.framesPayload)

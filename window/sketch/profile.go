@@ -5,22 +5,22 @@ import (
 	"sort"
 )
 
-// Profile is a view of a sketch for computing counts, histograms and means cheaply. It lists the
-// values as groups in ascending order, each with an interval that contains all its values.
+// Profile is a view of a sketch for computing counts, histograms and means cheaply. It lists
+// intervals in ascending order, each with the number of values that it is certain to contain.
 type Profile struct {
 	metadata        Sketch // count, extremes, sum and scales; its bins are unused
 	orderStats      orderStatSource
-	groups          []valueGroup
+	intervals       []countedInterval
 	overlappingBins *overlappingBins // nil unless the sketch is layered
 }
 
-// valueGroup is a run of count consecutive order statistics that all lie in [lower, upper]. No
-// value of a group exceeds any value of the next, but in a layered sketch their intervals may
-// overlap.
-type valueGroup struct {
+// countedInterval is the certified interval [lower, upper] of count values with consecutive ranks.
+// Its values are never above the values of the next interval. In a layered sketch, the intervals
+// themselves may overlap.
+type countedInterval struct {
 	lower, upper Number
 	count        uint64
-	countBefore  uint64 // number of values in all earlier groups
+	countBefore  uint64 // number of values in all earlier intervals
 }
 
 // Profile returns the profile of s. It is valid until s changes.
@@ -32,9 +32,9 @@ func (s *Sketch) Profile() *Profile {
 	}
 	p.reset(s, s)
 	for b := range s.unlayeredBins() {
-		p.appendGroup(b.Lower, b.Upper, b.Count)
+		p.appendInterval(b.Lower, b.Upper, b.Count)
 	}
-	p.splitMaxIntoOwnGroup()
+	p.splitMaxIntoOwnInterval()
 	return p
 }
 
@@ -53,69 +53,69 @@ func (a *Accumulator) Profile() *Profile {
 	for k := len(counts) - 1; k >= 0; k-- {
 		if counts[k] > 0 {
 			l, u := a.metadata.binBounds(sign.usedFrom+int32(k), true)
-			p.appendGroup(l, u, counts[k])
+			p.appendInterval(l, u, counts[k])
 		}
 	}
 	if a.metadata.zeroCount > 0 {
-		p.appendGroup(Number{}, Number{}, a.metadata.zeroCount)
+		p.appendInterval(Number{}, Number{}, a.metadata.zeroCount)
 	}
 	sign = &a.binsBySign[positiveSign]
 	for k, count := range sign.usedCounts() {
 		if count > 0 {
 			l, u := a.metadata.binBounds(sign.usedFrom+int32(k), false)
-			p.appendGroup(l, u, count)
+			p.appendInterval(l, u, count)
 		}
 	}
-	p.splitMaxIntoOwnGroup()
+	p.splitMaxIntoOwnInterval()
 	return p
 }
 
 func (p *Profile) setOverlappingBins(o *overlappingBins) {
-	*p = Profile{metadata: o.metadata, orderStats: o, groups: o.appendValueGroups(p.groups[:0]), overlappingBins: o}
-	if layer := o.soleLayer(); layer != nil {
+	*p = Profile{metadata: o.metadata, orderStats: o, intervals: o.appendCountedIntervals(p.intervals[:0]), overlappingBins: o}
+	if layer := o.layerWithAllValues(); layer != nil {
 		p.orderStats = layer
 	}
 }
 
-// reset empties the profile. If the minimum is exact, reset adds it as a group of its own, and
-// appendGroup later omits it from its bin.
+// reset empties the profile. An exact minimum gets an interval of its own here, so appendInterval
+// later omits it from its bin.
 func (p *Profile) reset(head *Sketch, source orderStatSource) {
-	p.metadata, p.orderStats, p.groups, p.overlappingBins = *head, source, p.groups[:0], nil
+	p.metadata, p.orderStats, p.intervals, p.overlappingBins = *head, source, p.intervals[:0], nil
 	p.metadata.negative, p.metadata.positive = nil, nil
 	if !p.metadata.inexactExtremes && p.metadata.count > 0 {
-		p.groups = append(p.groups, valueGroup{p.metadata.min, p.metadata.min, 1, 0})
+		p.intervals = append(p.intervals, countedInterval{p.metadata.min, p.metadata.min, 1, 0})
 	}
 }
 
-func (p *Profile) appendGroup(lower, upper Number, count uint64) {
-	below := p.valueCountInGroups()
+func (p *Profile) appendInterval(lower, upper Number, count uint64) {
+	below := p.valueCountInIntervals()
 	if lower == p.metadata.min && !p.metadata.inexactExtremes {
-		count-- // the minimum is in this bin, and already has its own group
+		count-- // the minimum is in this bin, but already has an interval of its own
 	}
 	if count > 0 {
-		p.groups = append(p.groups, valueGroup{lower, upper, count, below})
+		p.intervals = append(p.intervals, countedInterval{lower, upper, count, below})
 	}
 }
 
-// valueCountInGroups returns the number of values in all groups so far.
-func (p *Profile) valueCountInGroups() uint64 {
-	if len(p.groups) == 0 {
+// valueCountInIntervals returns the number of values in the intervals added so far.
+func (p *Profile) valueCountInIntervals() uint64 {
+	if len(p.intervals) == 0 {
 		return 0
 	}
-	last := &p.groups[len(p.groups)-1]
+	last := &p.intervals[len(p.intervals)-1]
 	return last.countBefore + last.count
 }
 
-// splitMaxIntoOwnGroup moves the maximum from the last bin into a group of its own, if it is exact.
-func (p *Profile) splitMaxIntoOwnGroup() {
+// splitMaxIntoOwnInterval moves an exact maximum out of the last bin, into the interval [max, max].
+func (p *Profile) splitMaxIntoOwnInterval() {
 	if p.metadata.inexactExtremes || p.metadata.count < 2 {
 		return
 	}
-	last := &p.groups[len(p.groups)-1]
+	last := &p.intervals[len(p.intervals)-1]
 	if last.count--; last.count == 0 {
-		p.groups = p.groups[:len(p.groups)-1]
+		p.intervals = p.intervals[:len(p.intervals)-1]
 	}
-	p.groups = append(p.groups, valueGroup{p.metadata.max, p.metadata.max, 1, p.metadata.count - 1})
+	p.intervals = append(p.intervals, countedInterval{p.metadata.max, p.metadata.max, 1, p.metadata.count - 1})
 }
 
 // Count returns the number of values.
@@ -145,12 +145,12 @@ func (p *Profile) Extent() (low, high Number) {
 // Integers reports whether every value is an integer in the range of int64.
 func (p *Profile) Integers() bool { return !p.metadata.hasFloats }
 
-// Nearest returns the smallest magnitude that a non-zero value can have, or 0 if there is no such
-// value. It ignores explicit buckets that reach zero.
+// Nearest returns a lower bound on the magnitude of the non-zero value nearest to zero, or 0 if all
+// values are zero. It ignores explicit buckets that reach zero.
 func (p *Profile) Nearest() Number {
 	var nearest Number
-	for i := range p.groups {
-		g := &p.groups[i]
+	for i := range p.intervals {
+		g := &p.intervals[i]
 		switch {
 		case g.upper.sign() < 0:
 			nearest = g.upper.neg()
@@ -196,19 +196,19 @@ func (s *Sketch) Rank(x Number) Ranks { return s.Profile().AtMost(x.Real()) }
 
 // AtMost returns the number of values that are at most x, which may be infinite.
 func (p *Profile) AtMost(x Real) Ranks {
-	return p.rank(x, false, func(g *valueGroup) bool { return g.upper.Real().Cmp(x) <= 0 })
+	return p.rank(x, false, func(g *countedInterval) bool { return g.upper.Real().Cmp(x) <= 0 })
 }
 
 // Below returns the number of values that are less than x, which may be infinite.
 func (p *Profile) Below(x Real) Ranks {
-	return p.rank(x, true, func(g *valueGroup) bool { return g.upper.Real().Cmp(x) < 0 })
+	return p.rank(x, true, func(g *countedInterval) bool { return g.upper.Real().Cmp(x) < 0 })
 }
 
 // Between returns the number of values between from and to, where from ≤ to. openFrom and openTo
 // exclude the respective end.
 //
-// Each end leaves only the bin that it cuts uncertain. So unless bins overlap, the difference of
-// the two ranks is as narrow as the bins allow.
+// Only the values in the two bins that contain from and to are uncertain. So unless bins overlap,
+// the bounds are as narrow as the bins allow.
 func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	upTo, before := p.AtMost, p.Below
 	if openTo {
@@ -220,31 +220,31 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	if from == to && (openFrom || openTo) {
 		return Ranks{}
 	}
-	return p.tightenLowerCountBound(upTo(to).minus(before(from)), upperLimit{from, !openFrom}, upperLimit{to, openTo})
+	return p.tightenLowerCountBound(upTo(to).minus(before(from)), valueUpperBound{from, !openFrom}, valueUpperBound{to, openTo})
 }
 
-// tightenLowerCountBound raises the lower bound of a count between two limits in a layered sketch.
-// The count was computed as the difference of two ranks. In that difference, a bucket that spans
-// both limits cancels other values that are certainly between them.
-func (p *Profile) tightenLowerCountBound(r Ranks, from, to upperLimit) Ranks {
-	if p.overlappingBins != nil && r.Lower < r.Value && p.overlappingBins.soleLayer() == nil {
+// tightenLowerCountBound improves the lower bound of r, the number of values between from and to in
+// a layered sketch. r is the difference of two cumulative counts. Its lower bound is too low if a
+// wide bucket reaches beyond both from and to.
+func (p *Profile) tightenLowerCountBound(r Ranks, from, to valueUpperBound) Ranks {
+	if p.overlappingBins != nil && r.Lower < r.Value && p.overlappingBins.layerWithAllValues() == nil {
 		r.Lower = max(r.Lower, min(r.Value, p.overlappingBins.countEntirelyBetween(from, to)))
 	}
 	return r
 }
 
 // rank returns the number of values that are at most x, or below x if strict is set. isWithin
-// reports whether all values of a group qualify. If x cuts the next group, any number of that
-// group's values may qualify too.
-func (p *Profile) rank(x Real, strict bool, isWithin func(*valueGroup) bool) Ranks {
+// reports whether a whole interval meets that condition. The values of the interval that contains x
+// are uncertain, and widen the result's bounds.
+func (p *Profile) rank(x Real, strict bool, isWithin func(*countedInterval) bool) Ranks {
 	if p.overlappingBins != nil {
-		return p.overlappingBins.countWithin(upperLimit{x, strict})
+		return p.overlappingBins.countWithin(valueUpperBound{x, strict})
 	}
-	k := sort.Search(len(p.groups), func(k int) bool { return !isWithin(&p.groups[k]) })
-	if k == len(p.groups) {
+	k := sort.Search(len(p.intervals), func(k int) bool { return !isWithin(&p.intervals[k]) })
+	if k == len(p.intervals) {
 		return Ranks{p.metadata.count, p.metadata.count, p.metadata.count}
 	}
-	g := &p.groups[k]
+	g := &p.intervals[k]
 	r := Ranks{g.countBefore, g.countBefore, g.countBefore}
 	if c := x.Cmp(g.lower.Real()); c < 0 || strict && c == 0 {
 		return r
@@ -254,10 +254,9 @@ func (p *Profile) rank(x Real, strict bool, isWithin func(*valueGroup) bool) Ran
 	return r
 }
 
-// estimateBelow estimates how many of the group's values are below x, or at most x unless strict is
-// set. It assumes that they are spread evenly over the group's interval, or over the integers in
-// it.
-func (g *valueGroup) estimateBelow(x float64, integers, strict bool) uint64 {
+// estimateBelow estimates how many values in the interval are at most x, or below x if strict is
+// set. It assumes that they are spread evenly over the interval, or over the integers in it.
+func (g *countedInterval) estimateBelow(x float64, integers, strict bool) uint64 {
 	l, u := g.lower.Float64(), g.upper.Float64()
 	width := u - l
 	if integers { // treat each integer as an interval of width 1
@@ -303,7 +302,7 @@ func (p *Profile) Histogram(edges []Number) Histogram {
 		h.Below[i] = p.Below(e.Real())
 		h.Counts[i] = h.Below[i].minus(before)
 		if i > 0 && p.overlappingBins != nil {
-			h.Counts[i] = p.tightenLowerCountBound(h.Counts[i], upperLimit{edges[i-1].Real(), true}, upperLimit{e.Real(), true})
+			h.Counts[i] = p.tightenLowerCountBound(h.Counts[i], valueUpperBound{edges[i-1].Real(), true}, valueUpperBound{e.Real(), true})
 		}
 		before = h.Below[i]
 	}

@@ -44,7 +44,7 @@ func BenchmarkProfile(b *testing.B) {
 			for b.Loop() {
 				c.f()
 			}
-			b.ReportMetric(float64(len(p.groups)), "groups")
+			b.ReportMetric(float64(len(p.intervals)), "groups")
 		})
 	}
 }

@@ -28,15 +28,15 @@ func TestProfile_SingleLayerShortcutsEqualGeneralResult(t *testing.T) {
 		}
 		s.Separate()
 		p := s.Profile()
-		if p.overlappingBins == nil || p.overlappingBins.soleLayer() == nil {
+		if p.overlappingBins == nil || p.overlappingBins.layerWithAllValues() == nil {
 			t.Skip("no single layer")
 		}
 		lower, upper := p.sumBounds()
-		if wantLower, wantUpper := p.overlappingBins.soleLayer().Profile().sumBounds(); lower != wantLower || upper != wantUpper {
+		if wantLower, wantUpper := p.overlappingBins.layerWithAllValues().Profile().sumBounds(); lower != wantLower || upper != wantUpper {
 			t.Errorf("the bounds of the sum differ from the layer's bounds")
 		}
 		ends := rapid.SliceOfNDistinct(rapid.IntRange(-80, 80), 2, 2, rapid.ID).Draw(t, "ends")
-		from, to := upperLimit{realOf(float64(slices.Min(ends)) / 4), rapid.Bool().Draw(t, "from")}, upperLimit{realOf(float64(slices.Max(ends)) / 4), rapid.Bool().Draw(t, "to")}
+		from, to := valueUpperBound{realOf(float64(slices.Min(ends)) / 4), rapid.Bool().Draw(t, "from")}, valueUpperBound{realOf(float64(slices.Max(ends)) / 4), rapid.Bool().Draw(t, "to")}
 		if r, inside := p.Between(from.threshold, to.threshold, !from.isExclusive, to.isExclusive), p.overlappingBins.countEntirelyBetween(from, to); r.Lower < min(r.Value, inside) {
 			t.Errorf("Between(%v, %v) = %+v, but %d values are certainly inside", from, to, r, inside)
 		}

@@ -83,7 +83,7 @@ func TestProfile_IntervalsContainTrueValues(t *testing.T) {
 		p := s.Profile()
 		a.Reset(precision)
 		a.Merge(s)
-		if q := a.Profile(); !slices.Equal(p.groups, q.groups) || p.Sum() != q.Sum() || p.Range(0.25, 0.75) != q.Range(0.25, 0.75) {
+		if q := a.Profile(); !slices.Equal(p.intervals, q.intervals) || p.Sum() != q.Sum() || p.Range(0.25, 0.75) != q.Range(0.25, 0.75) {
 			rt.Fatalf("of the accumulator: %+v, want %+v", q, p)
 		}
 		slices.SortFunc(ns, Number.Cmp)

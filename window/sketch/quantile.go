@@ -21,8 +21,8 @@ func (s *Sketch) Median() Estimate {
 // result is monotone in q.
 func (s *Sketch) Quantile(q float64) Estimate { return quantile(s.orderStats(), s.Count(), q) }
 
-// orderStatSource looks up the r-th smallest value. Sketch and Accumulator implement it for values
-// outside layers; overlappingBins and orderStatLocator implement it for layered sketches.
+// orderStatSource looks up the r-th smallest value. Sketch and Accumulator implement it for
+// unlayered sketches. overlappingBins and orderStatLocator implement it for layered ones.
 type orderStatSource interface {
 	// orderStat returns the r-th smallest value, for 1 ≤ r ≤ count.
 	orderStat(r uint64) orderStat
@@ -40,7 +40,7 @@ func quantile(s orderStatSource, count uint64, q float64) Estimate {
 		panic("sketch: q out of range")
 	}
 	if o, ok := s.(*overlappingBins); ok {
-		return o.usePrometheusEstimate(linearQuantile(s, count, q), q)
+		return o.withPrometheusEstimate(linearQuantile(s, count, q), q)
 	}
 	return linearQuantile(s, count, q)
 }

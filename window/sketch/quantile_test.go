@@ -203,7 +203,7 @@ func TestQuantile_MonotoneInsideABin(t *testing.T) {
 	for _, c := range []uint64{3, 1000, 1<<40 - 5} {
 		last := 0.0
 		for j := range uint64(3000) {
-			v := interpolateGeometric(1e9, 1.0027e9, truncatedFraction(c/3+min(j, c/3), c+1))
+			v := interpolateGeometric(1e9, 1.0027e9, divideTo32BitFraction(c/3+min(j, c/3), c+1))
 			if v < last {
 				t.Fatalf("count %d: rank %d gives %v, after %v", c, j, v, last)
 			}

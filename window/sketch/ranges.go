@@ -34,8 +34,9 @@ func (r valueRange) isZeroBucket() bool {
 	return r.low < 0 && r.high > 0 && isFinite(r.high) && r == zeroBucketRange(r.high, r.count)
 }
 
-// rounded returns the narrowest range around r whose edges have the given number of low zero bits.
-// Rounding by a few bits and then by more gives the same as rounding by more at once.
+// rounded widens r by rounding both edges outwards, until the given number of low bits of each
+// float64 is zero. Rounding in several steps gives the same result as rounding once by the largest
+// number of bits.
 func (r valueRange) rounded(bits uint8) valueRange {
 	if bits > 0 {
 		r.low, r.high = 0-roundUp(-r.low, bits), roundUp(r.high, bits)
@@ -51,16 +52,16 @@ func roundUp(x float64, bits uint8) float64 {
 	return math.Float64frombits(min((magnitude+mask)&^mask, math.Float64bits(math.Inf(1))))
 }
 
-// rangeExtreme is the minimum or maximum of a set of ranges. Unless exact is set, it is only a bound,
-// and may be infinite.
+// rangeExtreme is the minimum or maximum of the values in explicit buckets. Unless isExact is set,
+// it is only a bound, and may be infinite.
 type rangeExtreme struct {
 	value   float64
 	isExact bool
 }
 
-// outermost returns the smaller of e and o for direction -1, and the larger for +1. Of two equal
+// moreExtreme returns the smaller of e and o for direction -1, and the larger for +1. Of two equal
 // extremes, it prefers the exact one.
-func (e rangeExtreme) outermost(o rangeExtreme, direction int) rangeExtreme {
+func (e rangeExtreme) moreExtreme(o rangeExtreme, direction int) rangeExtreme {
 	switch cmp.Compare(o.value, e.value) {
 	case 0:
 		e.isExact = e.isExact || o.isExact
@@ -72,14 +73,17 @@ func (e rangeExtreme) outermost(o rangeExtreme, direction int) rangeExtreme {
 
 // rangeSet holds the buckets of explicit histograms. They may overlap.
 type rangeSet struct {
-	ranges       []valueRange // sorted and distinct; each has a non-zero count
-	count        uint64
-	min, max     rangeExtreme
-	roundingBits uint8 // number of low bits rounded off the edges; the fewest that leave at most MaxRanges ranges
+	ranges   []valueRange // sorted and distinct; each has a non-zero count
+	count    uint64
+	min, max rangeExtreme
+	// number of low bits rounded off each float64 edge, so that at most MaxRanges distinct buckets
+	// remain
+	edgeRoundingBits uint8
 }
 
-// newRangeSet returns the ranges of one histogram. list must be sorted and non-empty. An extreme is
-// ignored unless it lies in the outermost range.
+// newRangeSet returns the set of one histogram's explicit buckets. list must be sorted and
+// non-empty. The minimum least and the maximum greatest are ignored unless they lie in the first
+// and the last bucket.
 func newRangeSet(list []valueRange, least, greatest *float64, bounds bool) rangeSet {
 	first, last := list[0], list[len(list)-1]
 	r := rangeSet{ranges: list, min: rangeExtreme{value: first.low}, max: rangeExtreme{value: last.high}}
@@ -109,14 +113,14 @@ func (r *rangeSet) merge(o *rangeSet) {
 	if r.count == 0 {
 		r.min, r.max = o.min, o.max
 	}
-	r.min, r.max = r.min.outermost(o.min, -1), r.max.outermost(o.max, +1)
+	r.min, r.max = r.min.moreExtreme(o.min, -1), r.max.moreExtreme(o.max, +1)
 	r.count += o.count
-	if o.roundingBits > r.roundingBits {
-		r.roundEdges(o.roundingBits)
+	if o.edgeRoundingBits > r.edgeRoundingBits {
+		r.roundEdges(o.edgeRoundingBits)
 	}
 	known, at := len(r.ranges), 0
 	for _, x := range o.ranges {
-		x = x.rounded(r.roundingBits)
+		x = x.rounded(r.edgeRoundingBits)
 		for at < known && r.ranges[at].sortsBefore(x) {
 			at++
 		}
@@ -127,20 +131,20 @@ func (r *rangeSet) merge(o *rangeSet) {
 		}
 	}
 	if len(r.ranges) > known {
-		r.roundEdges(r.roundingBits)
+		r.roundEdges(r.edgeRoundingBits)
 		r.fitToMaxRanges()
 	}
 }
 
 func (r *rangeSet) fitToMaxRanges() {
 	for len(r.ranges) > MaxRanges {
-		r.roundEdges(r.roundingBits + 1)
+		r.roundEdges(r.edgeRoundingBits + 1)
 	}
 }
 
 // roundEdges rounds all edges outwards, sorts the ranges and merges equal ones.
 func (r *rangeSet) roundEdges(bits uint8) {
-	r.roundingBits = bits
+	r.edgeRoundingBits = bits
 	for i, x := range r.ranges {
 		r.ranges[i] = x.rounded(bits)
 	}

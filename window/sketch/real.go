@@ -13,7 +13,7 @@ import (
 // representation, so Reals can be compared with ==. The zero value is 0.
 type Real struct {
 	integer int128  // the value, if it is an integer
-	float   float64 // the value, if it is not an integer; the field integer is then 0
+	float   float64 // the number, if it is not an integer; the integer field is then 0
 }
 
 // integerBits is the maximum bit length of an integer Real. It holds any sum of 2^62 int64 values,

@@ -14,20 +14,22 @@ import (
 //
 // The zero value is an empty recorder, ready for use. It is not safe for concurrent use.
 type Recorder struct {
-	// pages holds the counters of the positive values between 2^o and 2^(o+1) at index
-	// 2o-firstPageIndex. The counters of the negative values follow at the next index. pages is
-	// empty while the bins are kept as a list.
+	// pages holds one array of counters per sign and power of two. The positive values between 2^o
+	// and 2^(o+1) are at index 2o-firstPageIndex, and the negative ones at the next index. pages is
+	// empty while sparseSketch holds the bins.
 	pages          []*counterPage
 	firstPageIndex int
 
-	// The count, sum and extremes of the values in pages.
-	pagedValueCount    uint64
+	// These fields hold the count, sum and extremes of the values that were added to the counter
+	// arrays (pages).
+	valueCountInPages  uint64
 	sum                int128 // sum of the integer values only
 	minInt, maxInt     int64
 	minFloat, maxFloat float64
 
-	// sparseSketch holds all values while there are few bins. Once its bins have moved to pages, it
-	// keeps the count, sum and extremes of those bins, and receives only zeros.
+	// sparseSketch holds all values while there are few bins. With many bins, they move to the
+	// counter arrays (pages). sparseSketch then keeps the count, sum and extremes of the moved
+	// values, and receives only zeros.
 	sparseSketch Sketch
 }
 
@@ -46,7 +48,7 @@ func (r *Recorder) AddInt(v int64) {
 		return
 	}
 	r.pages[at].increment(uint8(i))
-	r.pagedValueCount++
+	r.valueCountInPages++
 	if v < r.minInt {
 		r.minInt = v
 	}
@@ -70,8 +72,9 @@ func (r *Recorder) AddInts(vs []int64) {
 	}
 }
 
-// addIntsToPages is the loop of AddInts, with the running totals in registers. It stops at the first
-// value that is zero or has no page, and returns the number of values added.
+// addIntsToPages is the fast path of AddInts, and keeps the sum and extremes in registers. It stops
+// at the first value that is zero or has no counter allocated, and returns the number of values
+// added.
 func (r *Recorder) addIntsToPages(vs []int64) int {
 	pages, first := r.pages, r.firstPageIndex
 	least, greatest := r.minInt, r.maxInt
@@ -92,7 +95,7 @@ func (r *Recorder) addIntsToPages(vs []int64) int {
 		high += uint64(sign) + carry
 		n++
 	}
-	r.pagedValueCount += uint64(n)
+	r.valueCountInPages += uint64(n)
 	r.minInt, r.maxInt, r.sum = least, greatest, int128{high, low}
 	return n
 }
@@ -100,7 +103,8 @@ func (r *Recorder) addIntsToPages(vs []int64) int {
 // AddIntN adds v n times. Adding it zero times does nothing.
 func (r *Recorder) AddIntN(v int64, n uint64) { r.addSlow(v, n) }
 
-// addSlow adds v n times. It also handles zeros, the list of bins, and missing pages.
+// addSlow adds v n times. It handles the cases that the fast path cannot: a zero, a recorder with
+// few bins, and a counter that is not allocated yet.
 func (r *Recorder) addSlow(v int64, n uint64) {
 	if len(r.pages) == 0 || v == 0 {
 		r.sparseSketch.AddIntN(v, n)
@@ -112,7 +116,7 @@ func (r *Recorder) addSlow(v int64, n uint64) {
 	}
 	i, negative := Int(v).binIndex()
 	r.ensurePage(i, negative).add(uint8(i), n)
-	r.pagedValueCount += n
+	r.valueCountInPages += n
 	r.minInt, r.maxInt = min(r.minInt, v), max(r.maxInt, v)
 	r.sum = r.sum.add(signedProduct(v, n))
 }
@@ -142,19 +146,19 @@ func (r *Recorder) AddN(v float64, n uint64) error {
 	if n > 0 {
 		i := binIndexOfFloat(math.Abs(v))
 		r.ensurePage(i, v < 0).add(uint8(i), n)
-		r.pagedValueCount += n
+		r.valueCountInPages += n
 		r.minFloat, r.maxFloat = min(r.minFloat, v), max(r.maxFloat, v)
 	}
 	return nil
 }
 
 // Count returns the number of values added since the last Drain.
-func (r *Recorder) Count() uint64 { return r.pagedValueCount + r.sparseSketch.count }
+func (r *Recorder) Count() uint64 { return r.valueCountInPages + r.sparseSketch.count }
 
 // Sketch returns the values so far as a sketch of precision 8.
 func (r *Recorder) Sketch() *Sketch {
 	s := r.sparseSketch.Clone()
-	if r.pagedValueCount > 0 {
+	if r.valueCountInPages > 0 {
 		head := r.metadataOfPages()
 		s.mergeMetadata(&head)
 	}
@@ -180,20 +184,21 @@ func (r *Recorder) Drain() *Sketch {
 			r.pages[k] = nil
 		}
 	}
-	r.resetPagedTotals()
+	r.resetMetadataOfPages()
 	return s
 }
 
-// resetPagedTotals resets the count, sum and extremes of the values in pages.
-func (r *Recorder) resetPagedTotals() {
-	r.pagedValueCount, r.sum = 0, int128{}
+// resetMetadataOfPages resets the count, sum and extremes of the values in pages.
+func (r *Recorder) resetMetadataOfPages() {
+	r.valueCountInPages, r.sum = 0, int128{}
 	r.minInt, r.maxInt = math.MaxInt64, math.MinInt64
 	r.minFloat, r.maxFloat = math.Inf(1), math.Inf(-1)
 }
 
-// metadataOfPages returns the count, sum and extremes of the values in pages, as a sketch without bins.
+// metadataOfPages returns the count, sum and extremes of the values in pages, as a sketch without
+// bins.
 func (r *Recorder) metadataOfPages() Sketch {
-	h := Sketch{count: r.pagedValueCount, sum: r.sum}
+	h := Sketch{count: r.valueCountInPages, sum: r.sum}
 	h.hasFloats = r.minFloat <= r.maxFloat
 	switch {
 	case !h.hasFloats:
@@ -218,7 +223,7 @@ func (r *Recorder) switchToPagesIfDense() {
 	if r.sparseSketch.NumBins() <= maxSparseBins {
 		return
 	}
-	r.resetPagedTotals()
+	r.resetMetadataOfPages()
 	r.moveBinsToPages()
 }
 

@@ -74,13 +74,13 @@ func (s *Sketch) referenceReadBins(r *byteReader, negative bool, count uint64) b
 	}
 	c := binIndexMapOf(s.binShift, s.hasFloats)
 	outer, inner, known := s.extremesOfSign(negative)
-	high := c.cellOfValue(outer)
+	high := c.encodedBinIndexOf(outer)
 	low := high
 	if known {
-		low = c.cellOfValue(inner)
+		low = c.encodedBinIndexOf(inner)
 	} else if count > 1 {
 		span := r.readUvarint()
-		if span > uint64(high-c.cellOfValue(smallestPositiveValue(s.hasFloats))) {
+		if span > uint64(high-c.encodedBinIndexOf(smallestPositiveValue(s.hasFloats))) {
 			return false
 		}
 		low = high - uint32(span)
@@ -113,7 +113,7 @@ func (s *Sketch) referenceReadBins(r *byteReader, negative bool, count uint64) b
 		}
 	}
 	for k := range bins {
-		bins[k].index = c.indexOfCell(uint32(bins[k].index))
+		bins[k].index = c.decodeBinIndex(uint32(bins[k].index))
 	}
 	if negative {
 		s.negative = bins

@@ -34,7 +34,7 @@ func referenceAppendBins(s *Sketch, b []byte, negative bool, source []bin) []byt
 	c := binIndexMapOf(s.binShift, s.hasFloats)
 	var bins []bin
 	for _, x := range source {
-		bins = append(bins, bin{int32(c.cellOfIndex(x.index)), x.count})
+		bins = append(bins, bin{int32(c.encodeBinIndex(x.index)), x.count})
 	}
 	last := len(bins) - 1
 	low, high := uint32(bins[0].index), uint32(bins[last].index)
@@ -158,7 +158,7 @@ func (p *referenceBits) writeRice(bins []bin, count uint64, low, span uint32) {
 			if x.index == at {
 				n, bins = x.count, bins[1:]
 			}
-			deviation := encodeDeviation(n, m.meanCount)
+			deviation := encodeDeviationFromMean(n, m.meanCount)
 			p.putRice(deviation, m.meanDeviation.riceParameter())
 			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(deviation)
 			at++
@@ -181,7 +181,7 @@ func (p *referenceBits) readBins(count uint64, low, span uint32) (bins []bin, ok
 		var n uint64
 		if m.meanCount >= denseModeThreshold {
 			deviation := p.readRice(m.meanDeviation.riceParameter())
-			n = decodeDeviation(deviation, m.meanCount)
+			n = decodeDeviationFromMean(deviation, m.meanCount)
 			m.meanCount, m.meanDeviation = m.meanCount.next(n), m.meanDeviation.next(deviation)
 		} else {
 			gap := p.readRice(m.meanGap.riceParameter())
@@ -273,7 +273,7 @@ func referenceLowBits(n int, span uint32) (l uint, low, high int) {
 
 func referenceEliasFano(x []uint32, low, span uint32) []byte {
 	var gaps, lower, upper referenceBits
-	t, high, start := tailValueCount(len(x)), low+span, expectedTailGap(span)
+	t, high, start := tailValueCount(len(x)), low+span, expectedOutermostValueGap(span)
 	gap := start
 	for _, v := range x[:t] {
 		gaps.putRice(uint64(v-low), gap.riceParameter())
@@ -300,7 +300,7 @@ func referenceEliasFano(x []uint32, low, span uint32) []byte {
 func (p *referenceBits) skipToByteBoundary() { p.readPos = (p.readPos + 7) / 8 * 8 }
 
 func (p *referenceBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool) {
-	t, high, start := tailValueCount(n), uint64(low)+uint64(span), expectedTailGap(span)
+	t, high, start := tailValueCount(n), uint64(low)+uint64(span), expectedOutermostValueGap(span)
 	first := uint64(low)
 	x := make([]uint64, n)
 	gap := start

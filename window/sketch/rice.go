@@ -6,11 +6,13 @@ import (
 	"slices"
 )
 
-// The Rice payload encodes the bins in ascending order of their cell numbers (see cells.go), in one
-// of two modes. In sparse mode, each step writes the number of empty bins before the next non-empty
-// bin, and that bin's count minus one. In dense mode, each step writes the count of one bin, empty
-// or not, as its deviation from the running mean; gaps would waste a bit per bin there. The mode,
-// the mean and the Rice parameters are derived from the previous steps, so only the codes are
+// The Rice payload encodes the bins in ascending order of their encoded indexes (see
+// encoded_index.go), in one of two modes. Sparse mode writes two numbers per non-empty bin: the
+// number of empty bins before it, and its count minus one. Dense mode writes the count of every
+// bin, empty or not, as its deviation from the running mean. That saves the bit per bin that a gap
+// would cost.
+//
+// The mode, the mean and the Rice parameters are derived from the previous bins, so they are not
 // written.
 
 // The constants below were tuned on real data and on the distributions in the tests. They are part
@@ -19,8 +21,8 @@ import (
 // runningMean is a moving average over about the last eight inputs, in units of 1/16.
 type runningMean uint64
 
-// runningMeanLimit caps the inputs of a runningMean, to prevent overflow. Larger inputs would not
-// change any code.
+// runningMeanLimit caps the inputs of a runningMean, to prevent overflow. The cap does not change
+// the encoded bytes.
 const runningMeanLimit = 1 << 54
 
 // next returns the mean after one more value. A value is capped at about four times the mean, so
@@ -42,20 +44,21 @@ func bitLength(v uint64) uint { return uint(bits.Len64(v<<1|1)) - 1 }
 // copy it to local variables, because a method per step would keep it out of registers.
 type riceModel struct {
 	meanCount         runningMean // mean number of values per bin, including empty bins
-	meanDeviation     runningMean // mean result of encodeDeviation in dense mode
+	meanDeviation     runningMean // in dense mode, how far the bin counts deviate from meanCount on average
 	meanGap           runningMean // mean number of empty bins before a non-empty bin
 	meanCountMinusOne runningMean // mean of a non-empty bin's count minus one, in sparse mode
 }
 
-// newRiceModel initialises the model for count values in span+1 consecutive bins. The model always
-// starts in sparse mode, because most distributions have sparse ends.
+// newRiceModel returns the initial coder state for count values in span+1 consecutive bins. It
+// always starts by coding the gaps between bins (sparse mode), because most distributions have
+// sparse ends.
 func newRiceModel(count uint64, span uint32) riceModel {
-	cells := uint64(span) + 1
-	d := runningMean(min(count, runningMeanLimit) << 4 / cells)
+	numBins := uint64(span) + 1
+	d := runningMean(min(count, runningMeanLimit) << 4 / numBins)
 	return riceModel{
 		meanCount:         min(d, 16),
 		meanDeviation:     d / 2,
-		meanGap:           runningMean(cells << 4 / (count + 1)),
+		meanGap:           runningMean(numBins << 4 / (count + 1)),
 		meanCountMinusOne: d / 2,
 	}
 }
@@ -64,10 +67,10 @@ func newRiceModel(count uint64, span uint32) riceModel {
 // per bin.
 const denseModeThreshold runningMean = 24
 
-// encodeDeviation maps the count n to a number that is small if n is near the mean. Counts below
-// and above the mean alternate, as in zigzag coding. Counts of at least twice the mean have no
-// counterpart below the mean, and map to themselves.
-func encodeDeviation(n uint64, density runningMean) uint64 {
+// encodeDeviationFromMean maps the count n to a number that is small if n is near the mean. Counts
+// below and above the mean alternate, as in zigzag coding. Counts of at least twice the mean have
+// no counterpart below the mean, and map to themselves.
+func encodeDeviationFromMean(n uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	d := int64(n - mean)
 	deviation := uint64(d<<1 ^ d>>63)
@@ -77,7 +80,7 @@ func encodeDeviation(n uint64, density runningMean) uint64 {
 	return deviation
 }
 
-func decodeDeviation(v uint64, density runningMean) uint64 {
+func decodeDeviationFromMean(v uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	n := mean + (v>>1 ^ -(v & 1))
 	if v >= 2*mean {
@@ -86,14 +89,14 @@ func decodeDeviation(v uint64, density runningMean) uint64 {
 	return n
 }
 
-// impliedDensity approximates n/(gap+1), the mean count of a bin with n values and the gap empty
-// bins before it.
-func impliedDensity(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
+// meanCountOverGap approximates n/(gap+1): the mean count of a bin with n values and of the empty
+// bins before it, whose number is gap.
+func meanCountOverGap(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
 
-// appendRice appends the Rice payload of bins, which hold count values and have cell numbers from
-// low to low+span.
+// appendRice appends bins in Rice coding. They hold count values, and their encoded indexes lie
+// between low and low+span.
 func appendRice(b []byte, bins []bin, count uint64, low, span uint32) []byte {
-	w := riceWriter{riceModel: newRiceModel(count, span), output: b, nextCell: int32(low)}
+	w := riceWriter{riceModel: newRiceModel(count, span), output: b, nextEncodedIndex: int32(low)}
 	for len(bins) > 0 {
 		if w.meanCount < denseModeThreshold {
 			bins = bins[w.writeSparse(bins):]
@@ -107,22 +110,23 @@ func appendRice(b []byte, bins []bin, count uint64, low, span uint32) []byte {
 	return w.output
 }
 
-// riceWriter is the state of encoding a Rice payload. Its loops keep that state in local variables,
-// and store whole words.
+// riceWriter holds the state for encoding bins in Rice coding. For speed, its loops copy the state
+// to local variables and write 64 bits at a time.
 type riceWriter struct {
 	riceModel
-	output    []byte // the completed bytes
-	bitBuffer uint64 // bits that do not fill a byte of the output yet
-	bitCount  uint   // number of bits in bitBuffer; fewer than 8
-	nextCell  int32  // cell number of the next bin to encode
+	output           []byte // the completed bytes
+	bitBuffer        uint64 // bits that do not fill a byte of the output yet
+	bitCount         uint   // number of bits in bitBuffer; fewer than 8
+	nextEncodedIndex int32  // encoded index of the next bin to write
 }
 
-// maxStepBytes exceeds the size of the codes for one bin plus the 8-byte word that is stored with
-// them.
+// maxStepBytes is enough buffer space to encode one bin, including the 8 bytes that a 64-bit write
+// may touch.
 const maxStepBytes = 32
 
-// growForRiceCode returns b extended to its full capacity, with at least maxStepBytes after pos.
-func growForRiceCode(b []byte, pos int) []byte {
+// growBufferForRiceCode grows b until at least maxStepBytes follow pos, and returns it resliced to
+// its full capacity.
+func growBufferForRiceCode(b []byte, pos int) []byte {
 	b = slices.Grow(b[:pos], max(maxStepBytes, pos))
 	return b[:cap(b)]
 }
@@ -131,16 +135,16 @@ func growForRiceCode(b []byte, pos int) []byte {
 // bins written.
 func (w *riceWriter) writeSparse(bins []bin) (used int) {
 	density, gaps, extras := w.meanCount, w.meanGap, w.meanCountMinusOne
-	acc, n, at, pos, b := w.bitBuffer, w.bitCount, w.nextCell, len(w.output), w.output[:cap(w.output)]
+	acc, n, at, pos, b := w.bitBuffer, w.bitCount, w.nextEncodedIndex, len(w.output), w.output[:cap(w.output)]
 	for k := range bins {
 		if pos+maxStepBytes > len(b) {
-			b = growForRiceCode(b, pos)
+			b = growBufferForRiceCode(b, pos)
 		}
 		gap, more := uint64(uint32(bins[k].index-at)), bins[k].count-1
 		at = bins[k].index + 1
 		gapK, excessK := gaps.riceParameter()&63, extras.riceParameter()&63
 		q, p := gap>>gapK, more>>excessK
-		// Write both codes at once, unless they are long.
+		// Write the Rice codes of the gap and of the count in one operation, unless they are long.
 		if bits := uint(q+p) + 2 + gapK + excessK; max(q, p) < riceEscape && bits <= 56 {
 			code := 1<<(p&63) - 1 | more&(1<<excessK-1)<<((p+1)&63)
 			code = 1<<(q&63) - 1 | gap&(1<<gapK-1)<<((q+1)&63) | code<<((uint(q)+1+gapK)&63)
@@ -157,13 +161,13 @@ func (w *riceWriter) writeSparse(bins []bin) (used int) {
 			b, pos, acc, n = long.output[:cap(long.output)], len(long.output), long.bitBuffer, long.bitCount
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(impliedDensity(more+1, gap))
+		density = density.next(meanCountOverGap(more+1, gap))
 		if used = k + 1; density >= denseModeThreshold {
 			break
 		}
 	}
 	w.meanCount, w.meanGap, w.meanCountMinusOne = density, gaps, extras
-	w.bitBuffer, w.bitCount, w.nextCell, w.output = acc, n, at, b[:pos]
+	w.bitBuffer, w.bitCount, w.nextEncodedIndex, w.output = acc, n, at, b[:pos]
 	return used
 }
 
@@ -171,17 +175,17 @@ func (w *riceWriter) writeSparse(bins []bin) (used int) {
 // the number of non-empty bins written.
 func (w *riceWriter) writeDense(bins []bin) (used int) {
 	density, spread := w.meanCount, w.meanDeviation
-	acc, n, at, pos, b := w.bitBuffer, w.bitCount, w.nextCell, len(w.output), w.output[:cap(w.output)]
+	acc, n, at, pos, b := w.bitBuffer, w.bitCount, w.nextEncodedIndex, len(w.output), w.output[:cap(w.output)]
 	for used < len(bins) && density >= denseModeThreshold {
 		if pos+maxStepBytes > len(b) {
-			b = growForRiceCode(b, pos)
+			b = growBufferForRiceCode(b, pos)
 		}
 		// Whether the next bin is empty is unpredictable, so avoid a branch.
 		found := (uint64(uint32(bins[used].index-at)) - 1) >> 63
 		count := bins[used].count & -found
 		used += int(found)
 		at++
-		deviation := encodeDeviation(count, density)
+		deviation := encodeDeviationFromMean(count, density)
 		deviationK := spread.riceParameter() & 63
 		if q := deviation >> deviationK; q < riceEscape && uint(q)+1+deviationK <= 48 {
 			acc |= (1<<(q&63) - 1 | deviation&(1<<deviationK-1)<<((q+1)&63)) << (n & 63)
@@ -198,20 +202,20 @@ func (w *riceWriter) writeDense(bins []bin) (used int) {
 		density, spread = density.next(count), spread.next(deviation)
 	}
 	w.meanCount, w.meanDeviation = density, spread
-	w.bitBuffer, w.bitCount, w.nextCell, w.output = acc, n, at, b[:pos]
+	w.bitBuffer, w.bitCount, w.nextEncodedIndex, w.output = acc, n, at, b[:pos]
 	return used
 }
 
-// readRice decodes count values into bins that use the memory of tmp, and returns the rest of b. On
-// success the bins lie between low and low+span, number at most MaxBins, and were encoded
-// canonically.
+// readRice decodes Rice-coded bins that hold count values, and returns them with the rest of b. The
+// bins use the memory of tmp. It checks that there are at most MaxBins, that their indexes lie
+// between low and low+span, and that they were encoded canonically.
 func readRice(tmp *scratchBuffers, b []byte, count uint64, low, span uint32) (bins []bin, rest []byte, ok bool) {
 	// Allocate one spare element, which an empty bin may temporarily occupy.
-	bins = tmp.sizedBins(int(min(count, uint64(span)+1, MaxBins)) + 1)
+	bins = tmp.resizeBins(int(min(count, uint64(span)+1, MaxBins)) + 1)
 	m := newRiceModel(count, span)
 	to := riceReader{
 		bitReader: bitReader{input: b}, riceModel: m, bins: bins,
-		remainingValues: count, nextCell: uint64(low), lastCell: uint64(low) + uint64(span), maxGap: uint64(span),
+		remainingValues: count, nextEncodedIndex: uint64(low), lastEncodedIndex: uint64(low) + uint64(span), maxGap: uint64(span),
 	}
 	for to.remainingValues > 0 {
 		if to.meanCount < denseModeThreshold {
@@ -234,8 +238,9 @@ type riceReader struct {
 	bins    []bin
 	numBins int
 
-	remainingValues            uint64 // number of values still to decode
-	nextCell, lastCell, maxGap uint64 // cell numbers of the next and the last bin, and the largest valid gap
+	remainingValues uint64 // number of values still to decode
+	// encoded indexes of the next and the last bin, and the most empty bins that a gap may skip
+	nextEncodedIndex, lastEncodedIndex, maxGap uint64
 }
 
 // readSparse decodes gaps and counts until the bins become dense. It returns false for invalid
@@ -248,7 +253,8 @@ func (r *riceReader) readSparse() bool {
 		if r.pos+8 <= len(r.input) {
 			acc, held = r.refillLocalBuffer(acc, held)
 		}
-		// Decode both codes at once, unless they are long or near the end of the input.
+		// Decode the Rice codes of the gap and of the count together, unless they are long or near
+		// the end of the input.
 		q := trailingOnes(acc)
 		rest := acc >> ((q + 1) & 63)
 		gap := uint64(q)<<gapK | rest&(1<<gapK-1)
@@ -265,16 +271,16 @@ func (r *riceReader) readSparse() bool {
 			acc, held = r.bitBuffer, r.bitCount
 		}
 		n := more + 1
-		r.nextCell += min(gap, r.maxGap+1)
-		if r.nextCell > r.lastCell || more >= r.remainingValues || r.failed || r.numBins >= len(r.bins) {
+		r.nextEncodedIndex += min(gap, r.maxGap+1)
+		if r.nextEncodedIndex > r.lastEncodedIndex || more >= r.remainingValues || r.failed || r.numBins >= len(r.bins) {
 			return false
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(impliedDensity(n, gap))
-		r.bins[r.numBins] = bin{int32(r.nextCell), n}
+		density = density.next(meanCountOverGap(n, gap))
+		r.bins[r.numBins] = bin{int32(r.nextEncodedIndex), n}
 		r.numBins++
 		r.remainingValues -= n
-		r.nextCell++
+		r.nextEncodedIndex++
 	}
 	r.meanCount, r.meanGap, r.meanCountMinusOne = density, gaps, extras
 	r.bitBuffer, r.bitCount = acc, held
@@ -302,18 +308,18 @@ func (r *riceReader) readDense() bool {
 			deviation = r.readRice(deviationK)
 			acc, held = r.bitBuffer, r.bitCount
 		}
-		n := decodeDeviation(deviation, density)
-		if r.nextCell > r.lastCell || n > r.remainingValues || r.failed || r.numBins >= len(r.bins) {
+		n := decodeDeviationFromMean(deviation, density)
+		if r.nextEncodedIndex > r.lastEncodedIndex || n > r.remainingValues || r.failed || r.numBins >= len(r.bins) {
 			return false
 		}
 		density, spread = density.next(n), spread.next(deviation)
 		// Store an empty bin too, and let the next bin overwrite it.
-		r.bins[r.numBins] = bin{int32(r.nextCell), n}
+		r.bins[r.numBins] = bin{int32(r.nextEncodedIndex), n}
 		if n > 0 {
 			r.numBins++
 		}
 		r.remainingValues -= n
-		r.nextCell++
+		r.nextEncodedIndex++
 	}
 	r.meanCount, r.meanDeviation = density, spread
 	r.bitBuffer, r.bitCount = acc, held

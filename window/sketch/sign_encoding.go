@@ -6,18 +6,18 @@ import (
 	"slices"
 )
 
-// The bins of one sign are encoded by ascending magnitude. They are identified by cell numbers,
-// which skip the bins that can hold no value (see cells.go). The minimum and maximum of the sketch
-// determine the highest cell, and also the lowest if all values have this sign. One value in each
-// of those two cells is implied, and the payload holds all other values.
+// The bins of one sign are encoded by ascending magnitude. Their encoded indexes skip the bins that
+// can hold no value (see encoded_index.go). The minimum and maximum of the sketch determine the
+// highest bin, and also the lowest bin if all values have this sign. One value in each of those two
+// bins is implied, and the payload holds all other values.
 //
 //	+---------------+- - - - - -+- - - - -
-//	| highest cell  | u8 format | payload
+//	| highest index | u8 format | payload
 //	| minus lowest  |           |
 //	+---------------+- - - - - -+- - - - -
 //
 // The first field is omitted if the minimum and maximum determine it, or if there is only one
-// value. Format and payload are omitted if there are at most two values, or all are in one cell.
+// value. Format and payload are omitted if there are at most two values, or all are in one bin.
 // payload.go chooses the format.
 const (
 	formatEliasFano = 0
@@ -25,25 +25,26 @@ const (
 	formatFrames    = 2
 )
 
-// decodedSignBins holds the decoded positive or negative values of a sketch. Bins are identified by
-// their cell number in the encoding (see cells.go). One value is implied in cell lowestCell and one
-// in cell lowestCell+cellSpan, and the field bins holds all other values. If cellSpan is 0, all
-// values are in lowestCell.
+// decodedSignBins holds the decoded positive or negative values of a sketch. Its bins still have
+// the indexes used in the encoding (see encoded_index.go). The field bins omits one value of the
+// lowest bin and one of the highest, because the encoding implies them. If encodedIndexSpan is 0,
+// all values are in the lowest bin.
 type decodedSignBins struct {
-	indexMap             binIndexMap
-	isNegative           bool
-	valueCount           uint64
-	lowestCell, cellSpan uint32
-	bins                 []bin // ascending bins, whose index field holds the cell number of the encoding
+	indexMap                             binIndexMap
+	isNegative                           bool
+	valueCount                           uint64
+	lowestEncodedIndex, encodedIndexSpan uint32
+	bins                                 []bin // bins in ascending order, with the indexes used in the encoding
 
-	// A decoder that only merges need not group all values into bins. It may leave values in
-	// ungroupedCells, as one sorted cell number per value, or in eliasFanoBitmap, which covers
-	// bitmapCellCount cells from firstBitmapCell on.
-	ungroupedCells  []uint32
-	eliasFanoBitmap []byte
-	firstBitmapCell uint32
-	bitmapCellCount uint32
-	frameCounts     []uint64 // counts of consecutive bins from lowestCell on, if the payload has the frames format
+	// For a merge, the decoder saves time by not grouping all values into bins. It may leave them
+	// in encodedIndexPerValue, which has each value's bin in ascending order. Or it may leave them
+	// in eliasFanoBitmap, which covers bitmapBinCount bins from bitmapFirstEncodedIndex on.
+	encodedIndexPerValue    []uint32
+	eliasFanoBitmap         []byte
+	bitmapFirstEncodedIndex uint32
+	bitmapBinCount          uint32
+	// count of every bin from the lowest on, including empty bins; set only for the frames format
+	frameCounts []uint64
 
 	payloadFormat byte
 	payload       []byte // the encoded payload, including its format byte
@@ -51,16 +52,16 @@ type decodedSignBins struct {
 
 // scratchBuffers holds reusable buffers for encoding and decoding.
 type scratchBuffers struct {
-	cellNumbers []uint32
-	bins        []bin
-	wordBuffer  []uint64 // an Elias-Fano bitmap being written, or the counts decoded from frames
+	encodedIndexes []uint32
+	bins           []bin
+	wordBuffer     []uint64 // holds an Elias-Fano bitmap during encoding, or bin counts during decoding
 
 	framesPayload  []byte
 	encodedSection []byte // the encoding of one layer, or of the explicit buckets
 }
 
-// sizedBins returns a reused slice of n bins with arbitrary contents.
-func (tmp *scratchBuffers) sizedBins(n int) []bin {
+// resizeBins returns a reused slice of n bins with arbitrary contents.
+func (tmp *scratchBuffers) resizeBins(n int) []bin {
 	if cap(tmp.bins) < n {
 		tmp.bins = make([]bin, n)
 	}
@@ -75,8 +76,9 @@ func resizeValues(values *[]uint32, n int) []uint32 {
 	return (*values)[:n]
 }
 
-// extremesOfSign returns, as outer, the negative or positive value of largest magnitude. If all
-// values have that sign, known is true and inner is the value of smallest magnitude.
+// extremesOfSign returns the extremes among the negative or the positive values. outer is the value
+// of largest magnitude. inner is the value of smallest magnitude, and is known only if all values
+// have this sign.
 func (s *Sketch) extremesOfSign(negative bool) (outer, inner Number, known bool) {
 	if negative {
 		return s.min, s.max, s.max.sign() < 0
@@ -84,14 +86,15 @@ func (s *Sketch) extremesOfSign(negative bool) (outer, inner Number, known bool)
 	return s.max, s.min, s.min.sign() > 0
 }
 
-// appendBinsOfSign encodes the bins of one sign, which hold count values. source may alias tmp.bins.
+// appendBinsOfSign encodes the bins of one sign, which hold count values. source may alias
+// tmp.bins.
 func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, count uint64, tmp *scratchBuffers) []byte {
 	if count <= 1 {
 		return b
 	}
 	c := binIndexMapOf(s.binShift, s.hasFloats)
-	bins := tmp.sizedBins(len(source))
-	c.indexesToCells(bins, source)
+	bins := tmp.resizeBins(len(source))
+	c.encodeBinIndexes(bins, source)
 	last := len(bins) - 1
 	low, high := uint32(bins[0].index), uint32(bins[last].index)
 	if _, _, known := s.extremesOfSign(negative); !known {
@@ -113,26 +116,26 @@ func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, count u
 func (s *Sketch) readBinsOfSign(p *decodedSignBins, b []byte, negative bool, count uint64, tmp *scratchBuffers, merging bool) ([]byte, error) {
 	*p = decodedSignBins{indexMap: binIndexMapOf(s.binShift, s.hasFloats), isNegative: negative, valueCount: count}
 	outer, inner, known := s.extremesOfSign(negative)
-	high := p.indexMap.cellOfValue(outer)
+	high := p.indexMap.encodedBinIndexOf(outer)
 	r := byteReader{unread: b}
 	switch {
 	case known:
-		p.lowestCell = p.indexMap.cellOfValue(inner)
-		p.cellSpan = high - p.lowestCell
+		p.lowestEncodedIndex = p.indexMap.encodedBinIndexOf(inner)
+		p.encodedIndexSpan = high - p.lowestEncodedIndex
 	case count > 1:
 		span := r.readUvarint()
-		if span > uint64(high-p.indexMap.cellOfValue(smallestPositiveValue(s.hasFloats))) {
+		if span > uint64(high-p.indexMap.encodedBinIndexOf(smallestPositiveValue(s.hasFloats))) {
 			r.fail("lowest bin out of range")
 		}
-		p.cellSpan = uint32(span)
-		p.lowestCell = high - p.cellSpan
+		p.encodedIndexSpan = uint32(span)
+		p.lowestEncodedIndex = high - p.encodedIndexSpan
 	default:
-		p.lowestCell = high
+		p.lowestEncodedIndex = high
 	}
-	if count == 1 && p.cellSpan > 0 {
+	if count == 1 && p.encodedIndexSpan > 0 {
 		r.fail("one value in two bins")
 	}
-	if count > 2 && p.cellSpan > 0 {
+	if count > 2 && p.encodedIndexSpan > 0 {
 		p.readPayload(&r, tmp, merging)
 	}
 	return r.unread, r.err()
@@ -150,9 +153,9 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, mergin
 	case p.payloadFormat == formatEliasFano && count <= maxEliasFanoValues:
 		r.unread, ok = p.readEliasFano(tmp, r.unread, merging)
 	case p.payloadFormat == formatRice:
-		p.bins, r.unread, ok = readRice(tmp, r.unread, count, p.lowestCell, p.cellSpan)
+		p.bins, r.unread, ok = readRice(tmp, r.unread, count, p.lowestEncodedIndex, p.encodedIndexSpan)
 	case p.payloadFormat == formatFrames:
-		if p.frameCounts, r.unread, ok = readFrames(tmp, r.unread, count, p.cellSpan); ok && !merging {
+		if p.frameCounts, r.unread, ok = readFrames(tmp, r.unread, count, p.encodedIndexSpan); ok && !merging {
 			p.countsToBins(tmp)
 		}
 	}
@@ -165,17 +168,17 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, mergin
 // countsToBins converts p.frameCounts, which include zeros, to a list of at most MaxBins non-empty
 // bins.
 func (p *decodedSignBins) countsToBins(tmp *scratchBuffers) {
-	bins := tmp.sizedBins(MaxBins + 1)
+	bins := tmp.resizeBins(MaxBins + 1)
 	used := uint64(0)
 	for k, n := range p.frameCounts {
-		bins[used] = bin{int32(p.lowestCell) + int32(k), n} // an empty bin is overwritten by the next one
+		bins[used] = bin{int32(p.lowestEncodedIndex) + int32(k), n} // an empty bin is overwritten by the next one
 		used += (n | -n) >> 63
 	}
 	p.bins, p.frameCounts = bins[:used], nil
 }
 
-// smallestPositiveValue returns the smallest positive number that a sketch with or without floats can
-// hold.
+// smallestPositiveValue returns the smallest positive number that a sketch with or without floats
+// can hold.
 func smallestPositiveValue(floats bool) Number {
 	if floats {
 		return finiteNumber(math.SmallestNonzeroFloat64)
@@ -191,37 +194,36 @@ func totalCount(bins []bin) (n uint64) {
 	return n
 }
 
-// splitOutermostCells returns the count of the lowest bin, the bins in between, and the count of
-// the highest bin. If there is only one bin, low counts all values.
-func (p *decodedSignBins) splitOutermostCells() (low uint64, between []bin, high uint64) {
-	if p.cellSpan == 0 {
+// splitOutermostBins returns the count of the lowest bin, the bins in between, and the count of the
+// highest bin. If there is only one bin, low counts all values.
+func (p *decodedSignBins) splitOutermostBins() (low uint64, between []bin, high uint64) {
+	if p.encodedIndexSpan == 0 {
 		return p.valueCount, nil, 0
 	}
 	low, between, high = 1, p.bins, 1
-	if len(between) > 0 && uint32(between[0].index) == p.lowestCell {
+	if len(between) > 0 && uint32(between[0].index) == p.lowestEncodedIndex {
 		low += between[0].count
 		between = between[1:]
 	}
-	if last := len(between) - 1; last >= 0 && uint32(between[last].index) == p.lowestCell+p.cellSpan {
+	if last := len(between) - 1; last >= 0 && uint32(between[last].index) == p.lowestEncodedIndex+p.encodedIndexSpan {
 		high += between[last].count
 		between = between[:last]
 	}
 	return low, between, high
 }
 
-// appendTo appends the decoded bins, converted from the cell numbers of the encoding to bin
-// indexes.
+// appendTo appends the decoded bins, with their encoded indexes converted to bin indexes.
 func (p *decodedSignBins) appendTo(bins []bin) []bin {
 	if p.valueCount == 0 {
 		return bins
 	}
-	low, between, high := p.splitOutermostCells()
-	bins = append(bins, bin{p.indexMap.indexOfCell(p.lowestCell), low})
+	low, between, high := p.splitOutermostBins()
+	bins = append(bins, bin{p.indexMap.decodeBinIndex(p.lowestEncodedIndex), low})
 	at := len(bins)
 	bins = slices.Grow(bins, len(between)+1)[:at+len(between)]
-	p.indexMap.cellsToIndexes(bins[at:], between)
+	p.indexMap.decodeBinIndexes(bins[at:], between)
 	if high > 0 {
-		bins = append(bins, bin{p.indexMap.indexOfCell(p.lowestCell + p.cellSpan), high})
+		bins = append(bins, bin{p.indexMap.decodeBinIndex(p.lowestEncodedIndex + p.encodedIndexSpan), high})
 	}
 	return bins
 }

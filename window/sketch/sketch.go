@@ -74,8 +74,8 @@ var (
 type Sketch struct {
 	layerSet *layerSet // nil unless the sketch is layered
 
-	// The remaining fields describe the base of the sketch, that is, the values that are not in
-	// layerSet.
+	// The remaining fields describe only the values outside layers and explicit buckets. In an
+	// unlayered sketch, those are all values.
 	negative, positive []bin // non-empty bins of each sign, by ascending magnitude
 
 	count           uint64

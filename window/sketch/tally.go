@@ -7,15 +7,17 @@ import (
 )
 
 const (
-	// tallyOctaves is the number of powers of two that a Tally covers: the integers from 1 to 2^40,
-	// or 18 minutes in nanoseconds. For larger values, the per-bin sums would overflow too often.
+	// tallyOctaves is the number of powers of two that a Tally covers. It accepts the integers from
+	// 1 to 2^40, which is 18 minutes in nanoseconds. For larger values, the per-bin sums would
+	// overflow too often.
 	tallyOctaves = 41
 
 	tallyCountBits = 24
 	tallyCountMask = 1<<tallyCountBits - 1
 
-	// tallyStopBits masks the highest bit of the count and of the sum in a bin's word. Add fails if
-	// either bit is set, so neither field can overflow. Close sets all bits of every word.
+	// Each bin's count and sum share one 64-bit word, and tallyStopBits masks the highest bit of
+	// both. Add fails if either bit is set, so neither can overflow. Close sets all bits of every
+	// word.
 	tallyStopBits   = 1<<63 | 1<<(tallyCountBits-1)
 	tallyClosedWord = math.MaxUint64
 )
@@ -40,8 +42,8 @@ const (
 type Tally struct {
 	minAccepted, maxAccepted atomic.Int64 // the inclusive range that Add accepts; empty while maxAccepted is 0
 
-	// pages holds, at index o+1, the words of the bins between 2^o and 2^(o+1). A bin includes its
-	// upper bound, so the value 1 is in the page at index 0.
+	// pages holds the counters, one array per power of two. The bins between 2^o and 2^(o+1) are at
+	// index o+1. A bin includes its upper bound, so the value 1 is at index 0.
 	pages [tallyOctaves]atomic.Pointer[tallyPage]
 }
 
@@ -94,7 +96,7 @@ func (t *Tally) Widen(v int64, r *Recorder) {
 	}
 	if p[uint8(i)].Load()&tallyStopBits != 0 {
 		// the bin's counter is full, so move its content to the recorder
-		r.addTallyWord(int32(i), p[uint8(i)].Swap(0))
+		r.addPackedCountAndSum(int32(i), p[uint8(i)].Swap(0))
 	}
 	if least := t.minAccepted.Load(); least == 0 || v < least {
 		t.minAccepted.Store(v)
@@ -113,7 +115,7 @@ func (t *Tally) Close(r *Recorder) {
 			continue
 		}
 		for slot := range p {
-			r.addTallyWord(int32((at-1)<<maxScale+slot), p[slot].Swap(tallyClosedWord))
+			r.addPackedCountAndSum(int32((at-1)<<maxScale+slot), p[slot].Swap(tallyClosedWord))
 		}
 	}
 }
@@ -142,8 +144,9 @@ func (t *Tally) Count() (n uint64) {
 	return n
 }
 
-// addTallyWord adds the count and sum that a Tally has packed into word to bin i.
-func (r *Recorder) addTallyWord(i int32, word uint64) {
+// addPackedCountAndSum adds the values of one Tally counter to bin i. word holds both their count
+// and their sum.
+func (r *Recorder) addPackedCountAndSum(i int32, word uint64) {
 	n := word & tallyCountMask
 	if n == 0 {
 		return
@@ -151,11 +154,11 @@ func (r *Recorder) addTallyWord(i int32, word uint64) {
 	if len(r.pages) == 0 {
 		// The recorder still keeps its bins as a list. Move them to arrays of counters; the minimum
 		// and maximum stay in r.sparseSketch.
-		r.resetPagedTotals()
+		r.resetMetadataOfPages()
 		r.moveBinsToPages()
 	}
 	r.ensurePage(i, false).add(uint8(i), n)
-	r.pagedValueCount += n
+	r.valueCountInPages += n
 	r.sum = r.sum.add(signedProduct(int64(binLowerBoundInt(i, 0)), n))
 	var carry uint64
 	r.sum.low, carry = bits.Add64(r.sum.low, word>>tallyCountBits, 0)

@@ -93,4 +93,4 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 
 // ErrUnknownFile means that the directory sync after a rename failed, so a restart could find
 // either file.
-var ErrUnknownFile = errors.New("the rename may not be durable")
+var ErrUnknownFile = errors.New("the state file was replaced, but the replacement may not survive a crash")

@@ -351,22 +351,22 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 // MetaPages returns the two meta pages as of the start of the transaction. In the file they may
 // have been overwritten since, unlike the transaction's other pages.
 func MetaPages(tx *bbolt.Tx, size int) ([]byte, error) {
-	w := &prefixWriter{limitBytes: size}
+	w := &truncatingWriter{limitBytes: size}
 	if _, err := tx.WriteTo(w); len(w.prefix) < size {
 		return nil, errors.Join(errors.New("cannot read the meta pages"), err)
 	}
 	return w.prefix, nil
 }
 
-// prefixWriter keeps the first limit bytes, and then returns an error to end the copy.
-type prefixWriter struct {
+// truncatingWriter keeps the first limitBytes bytes, and then returns an error to end the copy.
+type truncatingWriter struct {
 	prefix     []byte
 	limitBytes int
 }
 
 var errPrefixComplete = errors.New("prefix is complete")
 
-func (w *prefixWriter) Write(p []byte) (int, error) {
+func (w *truncatingWriter) Write(p []byte) (int, error) {
 	if len(w.prefix) >= w.limitBytes {
 		return 0, errPrefixComplete
 	}

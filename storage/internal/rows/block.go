@@ -73,7 +73,8 @@ func (f *blockFrame) contains(k Key) bool {
 	return (f.previousBlockKey.less(k) || f.previousBlockKey == firstKey) && !f.key.less(k)
 }
 
-// firstID returns the lowest ID with the given start that comes after the previous block.
+// firstID returns the lowest record ID (metric and node) that this block may hold for the given
+// Key.Start.
 func (f *blockFrame) firstID(start int64) uint64 {
 	if f.previousBlockKey.Start == start {
 		return f.previousBlockKey.metricAndNodeID() + 1

@@ -10,17 +10,18 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// The body of a block lists the distinct nodes of its records, which are few, since neighbouring
-// metrics mostly come from the same pods. A record then has the position
+// The body of a block begins with the distinct node numbers of its records. There are few, because
+// neighbouring metrics mostly come from the same pods. Each record then has the position
 //
 //	metric * number of nodes + index of its node
 //
-// and is described by its gap, the number of free positions before it, and its size.
+// A record's header holds its size and its gap, which is the number of unused positions before it.
 //
-//	body:   uvarint nodes . per node: uvarint gap to the one before . per record: entry . values
-//	entry:  u8 gap * 32 + size . uvarint (gap - 7), if gap is 7 . uvarint size, if size is 0
+//	body:   uvarint nodes . per node: uvarint gap to the one before . per record: header . values
+//	header: u8 gap * 32 + size . uvarint (gap - 7), if gap is 7 . uvarint size, if size is 0
 //
-// So most records of a fleet cost one byte beside their value. The body of an empty block is one 0.
+// Most records therefore cost one byte beside their value. The body of an empty block is a zero
+// byte.
 const (
 	headerSizeBits = 5
 	longGapMarker  = 1<<(8-headerSizeBits) - 1
@@ -35,8 +36,8 @@ const (
 	// maxDecompressedBodyBytes limits the size of a block's body after decompression.
 	maxDecompressedBodyBytes = 64 << 10
 
-	// A body is stored compressed only if that saves 1/minSavingDivisor of its size. With less,
-	// readers would pay for decompression and gain little.
+	// A block is stored compressed only if that saves at least 1/minSavingDivisor of its size. For
+	// a smaller saving, decompression would cost readers more than they gain.
 	minSavingDivisor = 16
 )
 
@@ -162,7 +163,8 @@ func decodeNodes(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) 
 	return dst, b, true
 }
 
-// decodeRecordHeaders fills in the records, and returns their values.
+// decodeRecordHeaders sets the ID, offset and size of each record, and returns the bytes that hold
+// the records' values.
 func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (data []byte, ok bool) {
 	var metric, index, total uint64
 	width := uint64(len(nodes))

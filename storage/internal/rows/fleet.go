@@ -37,9 +37,9 @@ type FleetRowAt struct {
 	FleetRow
 }
 
-// ChunkBuckets is how many buckets a chunk spans; a chunk is a run of one metric's fleet rows that
-// are stored together. A larger value saves seeks in long queries, but adds seeks for recent data
-// and keeps expired rows on disk for longer.
+// ChunkBuckets is the number of consecutive buckets for which a metric's fleet rows are stored
+// together, as one chunk. A larger value saves seeks in long queries, but adds seeks for recent
+// data and keeps expired rows on disk for longer.
 const ChunkBuckets = 60
 
 // Fleet holds the fleet rows of one tier, in two tables. New rows go to the recent table, by
@@ -52,38 +52,38 @@ const ChunkBuckets = 60
 //
 // Each row has one place, which PackingProgress decides. Late rows go straight to their chunk.
 type Fleet struct {
-	bucketSeconds            int64
-	recentTable, packedTable fleetTable
-	packingProgress          PackingProgress
-	err                      error // error from reading packingProgress
-	encodeBuf                []byte
+	bucketSeconds                    int64
+	recentRowsTable, packedRowsTable fleetTable
+	packingProgress                  PackingProgress
+	err                              error // error from reading packingProgress
+	encodeBuf                        []byte
 
 	// OldestRecent is the earliest start among the rows that this transaction put into the recent
 	// table.
 	OldestRecent int64
 }
 
-// fleetTable is a table of fleet rows in which each Key.Start covers secondsPerKey seconds.
+// fleetTable is a table of fleet rows in which each Key.Start covers secondsPerKeyStart seconds.
 type fleetTable struct {
 	*Table
-	secondsPerKey window.Width
+	secondsPerKeyStart window.Width
 }
 
-// packedBefore returns the time before which the rows of a metric are in the packed table.
-func (f *Fleet) packedBefore(metric uint32) int64 {
+// packedRowsEnd returns the time before which the rows of a metric are in the packed table.
+func (f *Fleet) packedRowsEnd(metric uint32) int64 {
 	if metric < f.packingProgress.Metric {
-		return f.packingProgress.Start + int64(f.packedTable.secondsPerKey)
+		return f.packingProgress.Start + int64(f.packedRowsTable.secondsPerKeyStart)
 	}
 	return f.packingProgress.Start
 }
 
 // tableAndKeyOf returns the table and the key of the bucket that contains time at.
 func (f *Fleet) tableAndKeyOf(metric uint32, at int64) (*fleetTable, Key) {
-	t := &f.recentTable
-	if at < f.packedBefore(metric) {
-		t = &f.packedTable
+	t := &f.recentRowsTable
+	if at < f.packedRowsEnd(metric) {
+		t = &f.packedRowsTable
 	}
-	start := t.secondsPerKey.Floor(at)
+	start := t.secondsPerKeyStart.Floor(at)
 	return t, Key{Start: start, Metric: metric, Node: uint32((at - start) / f.bucketSeconds)}
 }
 
@@ -105,7 +105,7 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 	if t, k := f.tableAndKeyOf(metric, start); !t.noteReadError(k, f.err) {
 		f.encodeBuf = row.Append(f.encodeBuf[:0])
 		t.Put(k, f.encodeBuf)
-		if t == &f.recentTable {
+		if t == &f.recentRowsTable {
 			f.OldestRecent = min(f.OldestRecent, start)
 		}
 	}
@@ -118,31 +118,31 @@ func (f *Fleet) Delete(metric uint32, start int64) {
 	}
 }
 
-// Drop deletes the fleet rows before a time, in whole blocks, until it has deleted at least limit.
-// It returns their number, and whether none are left. Packed rows are deleted only once their whole
-// span of ChunkBuckets buckets precedes that time.
+// Drop deletes the fleet rows before a time, a whole block at a time, and stops once it has deleted
+// limit rows. It returns the number deleted, and whether no such rows are left. In the packed
+// table, a chunk of ChunkBuckets buckets is deleted only once all of it precedes that time.
 func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
-	packed, packedDone := f.packedTable.Drop(math.MinInt64, f.packedTable.secondsPerKey.Floor(before), limit)
-	rows, done = f.recentTable.Drop(math.MinInt64, before, limit-packed)
+	packed, packedDone := f.packedRowsTable.Drop(math.MinInt64, f.packedRowsTable.secondsPerKeyStart.Floor(before), limit)
+	rows, done = f.recentRowsTable.Drop(math.MinInt64, before, limit-packed)
 	return packed + rows, packedDone && done
 }
 
 // FleetCursor iterates forwards over the rows of one metric. It keeps its own decoded block, so
 // that cursors of many metrics can advance together.
 type FleetCursor struct {
-	fleet        *Fleet
-	metric       uint32
-	minNextStart int64 // lower bound for the start of the next row
+	fleet                *Fleet
+	metric               uint32
+	earliestNextRowStart int64 // lower bound for the start of the next row
 
-	table        *fleetTable
-	block        *block // nil if the next row has to be looked up
-	recordIndex  int    // index of the next record to examine in block
-	tableVersion uint64 // value of table.recordVersion when recordIndex was computed
+	table                   *fleetTable
+	block                   *block // nil if the next row has to be looked up
+	recordIndex             int    // index of the next record to examine in block
+	recordChangeCountAtSeek uint64 // value of table.recordChangeCount when recordIndex was computed
 }
 
 // Cursor returns a cursor before the first row of a metric.
 func (f *Fleet) Cursor(metric uint32) FleetCursor {
-	return FleetCursor{fleet: f, metric: metric, minNextStart: window.Width(f.bucketSeconds).Floor(window.MinTime)}
+	return FleetCursor{fleet: f, metric: metric, earliestNextRowStart: window.Width(f.bucketSeconds).Floor(window.MinTime)}
 }
 
 // Valid reports whether the cursor came from Fleet.Cursor.
@@ -152,13 +152,13 @@ func (c *FleetCursor) Valid() bool { return c.fleet != nil }
 // the span are skipped permanently. On error, Start is the time that it looked for.
 func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	f := c.fleet
-	if c.minNextStart < span.From {
-		c.minNextStart = window.Width(f.bucketSeconds).Ceil(span.From)
+	if c.earliestNextRowStart < span.From {
+		c.earliestNextRowStart = window.Width(f.bucketSeconds).Ceil(span.From)
 	}
-	for c.minNextStart < span.To {
-		if b := c.block; b == nil || c.tableVersion != c.table.recordVersion || c.minNextStart >= b.start+int64(c.table.secondsPerKey) {
+	for c.earliestNextRowStart < span.To {
+		if b := c.block; b == nil || c.recordChangeCountAtSeek != c.table.recordChangeCount || c.earliestNextRowStart >= b.start+int64(c.table.secondsPerKeyStart) {
 			if err := c.seek(); err != nil {
-				return FleetRowAt{Start: c.minNextStart}, err
+				return FleetRowAt{Start: c.earliestNextRowStart}, err
 			}
 			continue
 		}
@@ -169,11 +169,11 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 		}
 		start := b.start + int64(uint32(b.records[c.recordIndex].id))*f.bucketSeconds
 		if start >= span.To {
-			c.minNextStart = start
+			c.earliestNextRowStart = start
 			break
 		}
-		if c.recordIndex++; start >= c.minNextStart {
-			c.minNextStart = start + f.bucketSeconds
+		if c.recordIndex++; start >= c.earliestNextRowStart {
+			c.earliestNextRowStart = start + f.bucketSeconds
 			row, err := ParseFleetRow(b.value(c.recordIndex - 1))
 			return FleetRowAt{start, row}, err
 		}
@@ -181,37 +181,37 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	return FleetRowAt{}, nil
 }
 
-// seek finds the block that covers c.minNextStart. If no block does, it advances c.minNextStart to
-// the next one.
+// seek finds the block that covers c.earliestNextRowStart. If no block does, it advances
+// c.earliestNextRowStart to the next one.
 func (c *FleetCursor) seek() error {
 	f := c.fleet
 	if c.block = nil; f.err != nil {
 		return f.err
 	}
-	t, k := f.tableAndKeyOf(c.metric, c.minNextStart)
+	t, k := f.tableAndKeyOf(c.metric, c.earliestNextRowStart)
 	b, err := t.blockFor(k)
 	switch {
 	case err != nil:
 		return err
 	case b.isStored:
-		c.table, c.block, c.tableVersion = t, b, t.recordVersion
+		c.table, c.block, c.recordChangeCountAtSeek = t, b, t.recordChangeCount
 		c.recordIndex, _ = b.search(k.metricAndNodeID())
-	case t == &f.packedTable:
-		c.minNextStart = min(b.nextBlockStart, f.packedBefore(c.metric))
+	case t == &f.packedRowsTable:
+		c.earliestNextRowStart = min(b.nextBlockStart, f.packedRowsEnd(c.metric))
 	default:
-		c.minNextStart = b.nextBlockStart
+		c.earliestNextRowStart = b.nextBlockStart
 	}
 	return nil
 }
 
 // skipRestOfBlock advances the cursor to the end of the range of its block.
 func (c *FleetCursor) skipRestOfBlock() {
-	b, length := c.block, int64(c.table.secondsPerKey)
+	b, length := c.block, int64(c.table.secondsPerKeyStart)
 	// If the block ends within this metric's rows, the remaining rows are in the next block.
 	if last := keyFromID(0, b.lastID); c.recordIndex == len(b.records) && last.Metric == c.metric {
 		length = min(length, (int64(last.Node)+1)*c.fleet.bucketSeconds)
 	}
-	c.minNextStart, c.block = max(c.minNextStart, b.start+length), nil
+	c.earliestNextRowStart, c.block = max(c.earliestNextRowStart, b.start+length), nil
 }
 
 // Rows yields the rows of a metric that start in a span, the oldest first. It stops after an error.
@@ -232,7 +232,8 @@ func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, erro
 func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
 	return func(yield func(FleetRowAt, error) bool) {
 		var found []FleetRowAt
-		// doubling the length crosses a long gap in few steps
+		// Read backwards in spans of doubling length, to cross a long period without rows in few
+		// steps.
 		for length := f.bucketSeconds; span.From < span.To; length *= 2 {
 			part := window.Span{From: max(span.From, span.To-length), To: span.To}
 			found = found[:0]

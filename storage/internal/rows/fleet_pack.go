@@ -10,9 +10,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// PackingProgress is the watermark of a tier's packed fleet rows. All rows before Start are packed,
-// and so are the rows of metrics below Metric in the chunk span that begins at Start. It is stored
-// in the meta table, under the name of the packed table:
+// PackingProgress records which fleet rows of a tier have moved from the recent table to the packed
+// table. All rows before Start have moved. In the next ChunkBuckets buckets, the rows of the metric
+// numbers below Metric have moved too. It is stored in the meta table, under the name of the packed
+// table:
 //
 //	zigzag start . uvarint metric
 type PackingProgress struct {
@@ -23,7 +24,7 @@ type PackingProgress struct {
 var errMalformedFleetRow = errors.New("malformed fleet row")
 
 func (f *Fleet) readPackingProgress(r *Reader) (PackingProgress, error) {
-	key := []byte(f.packedTable.name)
+	key := []byte(f.packedRowsTable.name)
 	meta := r.Tx.Bucket([]byte(TableMeta))
 	if meta == nil {
 		return PackingProgress{}, ErrNoTable
@@ -32,28 +33,29 @@ func (f *Fleet) readPackingProgress(r *Reader) (PackingProgress, error) {
 	in := binread.Reader{Rest: payload, Err: err}
 	p := PackingProgress{Start: in.Varint("start"), Metric: uint32(in.Number("metric", math.MaxUint32))}
 	if err := in.Done(); err != nil {
-		return PackingProgress{}, fmt.Errorf("read the progress of fleet row packing from the meta table: %w", err)
+		return PackingProgress{}, fmt.Errorf("read the record of which fleet rows have been regrouped by metric: %w", err)
 	}
 	return p, nil
 }
 
 func (f *Fleet) setPackingProgress(p PackingProgress) {
 	f.packingProgress, f.err = p, nil
-	f.packedTable.writer.Put(TableMeta, []byte(f.packedTable.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
+	f.packedRowsTable.writer.Put(TableMeta, []byte(f.packedRowsTable.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
 
 // Pack moves fleet rows from the recent table to the packed table, one aligned span of ChunkBuckets
-// buckets at a time. It packs the spans that end by the time closed. An empty span is marked as
-// packed only if it ends by the time abandoned, or precedes a span with rows.
+// buckets at a time. It packs the spans that end at or before closed. An empty span may still
+// receive rows, so it counts as packed only if it ends at or before abandoned, or if a later span
+// is packed.
 //
-// Pack stops after the metric with which it reaches limit rows, and reports whether it is done. An
-// error comes from reading the recent rows, and leaves the tables consistent. Cursors must not be
-// used across a call.
+// Once Pack has moved limit rows, it finishes the current metric and stops. It reports whether all
+// spans are done. An error comes from reading the recent rows, and leaves the tables consistent.
+// Cursors must not be used across a call.
 func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, err error) {
 	if f.err != nil {
 		return 0, false, f.err
 	}
-	p, length := f.packingProgress, f.packedTable.secondsPerKey
+	p, length := f.packingProgress, f.packedRowsTable.secondsPerKeyStart
 	defer func() {
 		if p != f.packingProgress {
 			f.setPackingProgress(p)
@@ -62,7 +64,7 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 	// Finish a partly packed span even if the clock was rewound.
 	for end := length.Floor(closed); p.Start < end || p.Metric > 0; {
 		if p.Metric == 0 {
-			first, err := f.recentTable.First(Key{Start: p.Start}, end)
+			first, err := f.recentRowsTable.First(Key{Start: p.Start}, end)
 			if err != nil {
 				return moved, false, err
 			}
@@ -75,22 +77,25 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 		if moved >= limit {
 			return moved, false, nil
 		}
-		n, finished, err := f.packSpan(&p, limit-moved)
+		n, finished, err := f.moveSpanToPackedTable(&p, limit-moved)
 		if moved += n; err != nil || !finished {
 			return moved, false, err
 		}
 		p = PackingProgress{Start: p.Start + int64(length)}
-		f.recentTable.Drop(math.MinInt64, p.Start, math.MaxInt)
+		f.recentRowsTable.Drop(math.MinInt64, p.Start, math.MaxInt)
 	}
 	return moved, true, nil
 }
 
-// packSpan moves the rows of the span at p.Start, metric by metric, and advances p.Metric.
-func (f *Fleet) packSpan(p *PackingProgress, limit int) (moved int, done bool, err error) {
-	var heads, chunk [ChunkBuckets]Record // per bucket: its next row, and the current metric's row
+// moveSpanToPackedTable moves the rows of the span at p.Start, metric by metric, and advances
+// p.Metric.
+func (f *Fleet) moveSpanToPackedTable(p *PackingProgress, limit int) (moved int, done bool, err error) {
+	// For each bucket of the span, heads holds the next unread row, and chunk holds the row of the
+	// current metric.
+	var heads, chunk [ChunkBuckets]Record
 	advance := func(i int, metric uint32) (err error) {
 		start := p.Start + int64(i)*f.bucketSeconds
-		heads[i], err = f.recentTable.First(Key{Start: start, Metric: metric}, start+1)
+		heads[i], err = f.recentRowsTable.First(Key{Start: start, Metric: metric}, start+1)
 		return err
 	}
 	for i := range heads {
@@ -120,7 +125,7 @@ func (f *Fleet) packSpan(p *PackingProgress, limit int) (moved int, done bool, e
 		}
 		for i := range chunk {
 			if chunk[i].Value != nil {
-				f.packedTable.Put(Key{Start: p.Start, Metric: metric, Node: uint32(i)}, chunk[i].Value)
+				f.packedRowsTable.Put(Key{Start: p.Start, Metric: metric, Node: uint32(i)}, chunk[i].Value)
 				moved++
 			}
 		}
@@ -133,15 +138,15 @@ func (f *Fleet) packSpan(p *PackingProgress, limit int) (moved int, done bool, e
 // rows. It skips recent rows that have already been packed.
 func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged func(table string, key []byte, err error) error) error {
 	if f.err != nil {
-		return damaged(f.packedTable.name, nil, f.err)
+		return damaged(f.packedRowsTable.name, nil, f.err)
 	}
-	for _, t := range []*fleetTable{&f.packedTable, &f.recentTable} {
+	for _, t := range []*fleetTable{&f.packedRowsTable, &f.recentRowsTable} {
 		err := t.Check(func(r Record) error {
 			start := r.Start + int64(r.Node)*f.bucketSeconds
 			place, key := f.tableAndKeyOf(r.Metric, start)
 			row, err := ParseFleetRow(r.Value)
 			switch {
-			case place != t && t == &f.recentTable && start >= f.packingProgress.Start:
+			case place != t && t == &f.recentRowsTable && start >= f.packingProgress.Start:
 				return nil
 			case place != t || key != r.Key:
 				return damaged(t.name, r.Key.Append(nil), errors.New("fleet row is in the wrong table or under the wrong key"))
@@ -163,5 +168,5 @@ func (w *Writer) CreateTier(width window.Width) {
 		w.CreateBlocks(name)
 	}
 	f := w.Fleet(width)
-	f.setPackingProgress(PackingProgress{Start: f.packedTable.secondsPerKey.Floor(window.MinTime)})
+	f.setPackingProgress(PackingProgress{Start: f.packedRowsTable.secondsPerKeyStart.Floor(window.MinTime)})
 }

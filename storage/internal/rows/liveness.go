@@ -58,8 +58,8 @@ const (
 // LiveSpan is a period in which a series had values or reports without a long gap.
 type LiveSpan struct {
 	First, Last int64  // starts of base buckets
-	Signal      Signal // the value, report or end in the bucket at Last
-	Reported    bool   // the span includes a SignalReport
+	Signal      Signal // kind of event in the last bucket: a value, a liveness report or the series' end
+	Reported    bool   // true if the series had a liveness report in this span
 }
 
 // SeriesLiveness records when one series was live.
@@ -115,7 +115,8 @@ func (row *LivenessRow) Append(b []byte) []byte {
 	return b
 }
 
-// PresentIn returns LivenessRow.Present of an encoded row, without decoding its series.
+// PresentIn returns the bit mask of the nodes in an encoded liveness row, without decoding the rest
+// of the row.
 func PresentIn(b []byte) (uint64, error) {
 	r := binread.Reader{Rest: b}
 	present := r.Uint64("series")

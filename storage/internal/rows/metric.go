@@ -34,7 +34,8 @@ func (e *Ends) Extend(start int64) {
 	e.First, e.Last = min(e.First, start), max(e.Last, start)
 }
 
-// Clip returns the part of a span in which rows may start.
+// Clip narrows span to the time from the start of the first row to the start of the last row,
+// inclusive.
 func (e Ends) Clip(span window.Span) window.Span {
 	if !e.Exists {
 		return window.Span{}
@@ -114,11 +115,12 @@ func appendFirstAndLastRows(b []byte, ends []Ends) []byte {
 	return b
 }
 
-// Coarsened is a span in which a metric has no usable fleet rows finer than Tier. It arises when a
-// node is deleted or quarantined after its finer rows have expired, so that its values cannot be
-// removed from the finer fleet rows. Its bounds are bucket boundaries of Tier. A metric's coarsened
-// spans are disjoint and ascending, and depend only on the log. They hide the finer rows until
-// those would have expired anyway.
+// Coarsened is a span in which a metric has no usable fleet rows finer than Tier. That happens if a
+// node is deleted or quarantined after its finer node rows have expired. The node's values then
+// cannot be removed from the finer fleet rows. Queries ignore those rows until they expire.
+//
+// The span's bounds are bucket boundaries of Tier. A metric's coarsened spans are disjoint and
+// ascending, and depend only on the log.
 type Coarsened struct {
 	Span window.Span
 	Tier int // finest remaining tier

@@ -6,7 +6,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Reader opens the tables of blocks in one transaction, each once. It must not be copied after
+// Reader opens and caches the block-encoded tables of one transaction. It must not be copied after
 // its first use.
 type Reader struct {
 	Tx *bbolt.Tx
@@ -62,7 +62,7 @@ func (r *Reader) Nodes(w window.Width) *Table {
 func (r *Reader) Fleet(w window.Width) *Fleet {
 	t := r.tablesOfTier(w)
 	if t.fleet == nil {
-		f := &Fleet{bucketSeconds: int64(w), recentTable: fleetTable{r.Blocks(RecentTable(w)), w}, packedTable: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
+		f := &Fleet{bucketSeconds: int64(w), recentRowsTable: fleetTable{r.Blocks(RecentTable(w)), w}, packedRowsTable: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
 		f.OldestRecent = window.MaxTime
 		f.packingProgress, f.err = f.readPackingProgress(r)
 		t.fleet = f

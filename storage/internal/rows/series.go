@@ -44,7 +44,7 @@ func (s Series) Get(k SeriesKey) (Counters, error) {
 	return ParseCounters(value)
 }
 
-// Of yields the series of a metric by node. It stops after an error.
+// Of yields the series of a metric in order of node number. It stops after an error.
 func (s Series) Of(metric uint32) iter.Seq2[SeriesRow, error] {
 	return func(yield func(SeriesRow, error) bool) {
 		for r, err := range s.table.Records(Key{Start: int64(metric)}, int64(metric)+1) {

@@ -32,18 +32,20 @@ type Table struct {
 	cachedBlocks  map[int64]*block
 	lastUsedBlock *block
 
-	recordVersion     uint64 // counts record changes, which invalidate positions within blocks
-	createdBlockCount uint64 // a change of this count invalidates the cached key ranges that had no block
+	recordChangeCount uint64 // counts record changes, which invalidate positions within blocks
+	// number of blocks created so far; a change invalidates cached lookups that found no block
+	createdBlockCount uint64
 }
 
-// maxCachedBlocks limits Table.cachedBlocks, at about 5 KiB each. It exceeds the 2,880 buckets of
-// node rows that a standard tier keeps at most. With a smaller limit, a query or delete that goes
-// through the buckets of one metric after another would decode a block for each row.
+// maxCachedBlocks limits Table.cachedBlocks, at about 5 KiB per block. A standard tier keeps node
+// rows for at most 2,880 buckets, so one block per bucket fits. With a smaller limit, a query or
+// delete that reads metric after metric would decode a block for every row.
 const maxCachedBlocks = 4096
 
 var errBlockMissing = errors.New("the block that should hold the record is missing")
 
-// block is a decoded block, or a gap: a range of IDs that has no stored block.
+// block is a decoded block of records. It may instead describe a gap, which is a range of keys that
+// has no stored block.
 type block struct {
 	start           int64
 	firstID, lastID uint64 // inclusive range of IDs that the block may hold
@@ -57,7 +59,7 @@ type block struct {
 	// These fields are set only for a gap, which has no stored block. They hold the starts of the
 	// neighbouring blocks, and the value of Table.createdBlockCount when the gap was found.
 	previousBlockStart, nextBlockStart int64
-	createdCountAtLookup               uint64
+	createdBlockCountAtLookup          uint64
 }
 
 func (b *block) value(at int) []byte {
@@ -119,7 +121,7 @@ func (t *Table) blockFor(k Key) (*block, error) {
 	if b == nil || b.start != k.Start {
 		b = t.cachedBlocks[k.Start]
 	}
-	if id := k.metricAndNodeID(); b != nil && b.firstID <= id && id <= b.lastID && (b.isStored || b.createdCountAtLookup == t.createdBlockCount) {
+	if id := k.metricAndNodeID(); b != nil && b.firstID <= id && id <= b.lastID && (b.isStored || b.createdBlockCountAtLookup == t.createdBlockCount) {
 		t.lastUsedBlock = b
 		return b, nil
 	}
@@ -140,7 +142,7 @@ func (t *Table) blockFor(k Key) (*block, error) {
 			return nil, err
 		}
 	} else {
-		b.previousBlockStart, b.nextBlockStart, b.createdCountAtLookup = f.previousBlockKey.Start, f.key.Start, t.createdBlockCount
+		b.previousBlockStart, b.nextBlockStart, b.createdBlockCountAtLookup = f.previousBlockKey.Start, f.key.Start, t.createdBlockCount
 	}
 	if t.cachedBlocks == nil {
 		t.cachedBlocks = make(map[int64]*block)
@@ -210,8 +212,9 @@ func (t *Table) First(from Key, end int64) (Record, error) {
 	return Record{}, nil
 }
 
-// SkipGap returns the earliest start that may have records at or after from. It decodes no block of
-// a later start, so the blocks cached there stay cached.
+// SkipGap skips a range of keys without blocks. It returns the lowest Key.Start that may have
+// records at or after from. It decodes no later block, so it does not displace the blocks cached
+// for later starts.
 func (t *Table) SkipGap(from Key) int64 {
 	if b, err := t.blockFor(from); err == nil && !b.isStored {
 		return b.nextBlockStart

@@ -6,11 +6,12 @@ import (
 	"slices"
 )
 
-// Changes are made to cached blocks, and reach the bbolt bucket when a block is evicted from the
-// cache. The chain of stored blocks is always valid, because a new block is stored empty before it
-// gets its first record.
+// Writes change cached blocks, and reach bbolt when a block is evicted from the cache. Each stored
+// block names its predecessor. These links are always valid, because a new block is stored empty
+// before it gets its first record.
 //
-// The methods in this file are for the tables of a Writer. They report errors in Writer.Err.
+// Only the tables of a Writer may use the methods in this file. The methods report errors in
+// Writer.Err.
 
 // maxCachedBlockBytes is the size at which a growing cached block is split and stored. The next
 // change decodes the last part again, which a smaller limit would make more frequent.
@@ -34,7 +35,7 @@ func (t *Table) Put(k Key, value []byte) {
 		b.records = slices.Insert(b.records, at, r)
 	}
 	b.searchHint, b.dirty = at+1, true
-	if t.recordVersion++; len(b.data) >= maxCachedBlockBytes {
+	if t.recordChangeCount++; len(b.data) >= maxCachedBlockBytes {
 		t.evictBlock(b)
 	}
 }
@@ -47,7 +48,7 @@ func (t *Table) Delete(k Key) {
 	}
 	if at, ok := b.search(k.metricAndNodeID()); ok {
 		b.records, b.searchHint, b.dirty = slices.Delete(b.records, at, at+1), at, true
-		t.recordVersion++
+		t.recordChangeCount++
 	}
 }
 
@@ -188,8 +189,8 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	return records, done
 }
 
-// previousBlockKey returns the key of the block that precedes first, which is the first block at or
-// after from.
+// previousBlockKey returns the key of the last block that starts before from. first is the key of
+// the block that follows it.
 func (t *Table) previousBlockKey(first []byte, from int64) Key {
 	if from == firstKey.Start {
 		return firstKey
@@ -208,12 +209,12 @@ func (t *Table) previousBlockKey(first []byte, from int64) Key {
 	return previous
 }
 
-// deleteBlocks deletes consecutive blocks that start before to, and extends the next block over
-// their range. If that block is corrupt, or follows a missing block of a later start, it is left
-// unchanged so that the corruption stays detectable.
+// deleteBlocks deletes consecutive blocks that start before the time to, and extends the following
+// block over their key range. It does not extend a block that is corrupt, or whose link names a
+// missing block at or after to. That keeps the corruption detectable.
 func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
 	t.hasFrameAtCursor = false
-	t.recordVersion++
+	t.recordChangeCount++
 	for _, key := range keys {
 		t.writer.recordError(t.name, t.bucket.Delete(key))
 	}

@@ -24,13 +24,13 @@ const FirstTotal = 1 << 31
 //	zigzag from . uvarint (to - from)            of the unbuilt span; missing if it is empty
 type Grouping struct {
 	Name  string
-	Label string // empty for the total of the whole name
+	Label string // label whose values each have a total; empty if one total covers all metrics of the name
 	// ByNode is true if the totals have node rows as well as fleet rows.
 	ByNode bool
 	// Retired is true if the totals no longer receive values, and their rows are to be deleted.
 	Retired bool
-	// Unbuilt is the span in which the totals are invalid: any row that overlaps it may be wrong,
-	// missing or stale.
+	// Unbuilt is the span of time for which the totals still have to be computed. Rows that overlap
+	// it may be wrong, missing or stale.
 	Unbuilt window.Span
 }
 

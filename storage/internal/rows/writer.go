@@ -27,7 +27,7 @@ type Writer struct {
 	Reader
 	// Err is the first error. Nothing is written after it.
 	Err error
-	// Damaged builds the error for a corrupt block that a write needed.
+	// Damaged builds the error to report when a write finds a corrupt block.
 	Damaged func(table, key string, err error) error
 
 	buckets map[string]*bbolt.Bucket
