@@ -134,7 +134,8 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	}
 	for i, s := range r.Stats {
 		m.Stats[i] = statToProto(s)
-		// without coarse histograms, an infinite bound is an overflow and not an unbounded end
+		// Only low-resolution histograms can leave an end unbounded. In a result without them, an
+		// infinite bound is a float64 overflow.
 		if r.Resolutions != nil {
 			m.Stats[i].OpenBelow, m.Stats[i].OpenAbove = trueOrNil(s.Lower.Infinite() < 0), trueOrNil(s.Upper.Infinite() > 0)
 		}
@@ -220,18 +221,18 @@ func distributionResultFromProto(m *dmtv1.Shape, r *window.Result) error {
 	return prefixField("histogram.", err)
 }
 
-// boundedCount is a message with a count and its bounds.
-type boundedCount interface {
+// countWithBoundsMessage is a protobuf message with a count and its lower and upper bound.
+type countWithBoundsMessage interface {
 	GetCount() uint64
 	GetLower() uint64
 	GetUpper() uint64
 }
 
-func ranksFromProto(c boundedCount) sketch.Ranks {
+func ranksFromProto(c countWithBoundsMessage) sketch.Ranks {
 	return sketch.Ranks{Lower: c.GetLower(), Upper: c.GetUpper(), Value: c.GetCount()}
 }
 
-func checkCount(field string, c boundedCount, n uint64) error {
+func checkCount(field string, c countWithBoundsMessage, n uint64) error {
 	if c.GetLower() <= c.GetCount() && c.GetCount() <= c.GetUpper() && c.GetUpper() <= n {
 		return nil
 	}

@@ -36,8 +36,8 @@ const (
 	ReasonTooOld = "too_old"
 	ReasonTooNew = "too_new"
 
-	// Reasons for a request that conflicts with the cluster's state, sent with the code
-	// failed_precondition.
+	// The following error reasons mean that a request conflicts with the cluster's state. Their RPC
+	// status code is failed_precondition.
 	ReasonPrecision           = "precision"
 	ReasonClusterID           = "cluster_id"
 	ReasonTooOldToDeduplicate = "too_old_to_deduplicate"
@@ -45,19 +45,21 @@ const (
 	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
 	ReasonHoldsData           = "holds_data"     // a joining server already holds data
 
-	// The reason for a temporary condition, sent with the code unavailable.
-	ReasonMemberUnknown = "member_unknown" // a member has not reported its supported formats
+	// ReasonMemberUnknown means that a member has not yet reported which cluster formats it
+	// supports. The condition is temporary, so the RPC status code is unavailable.
+	ReasonMemberUnknown = "member_unknown"
 
 	ReasonClock = "clock" // the log clock cannot be set to the requested time
 
-	ReasonUnknownMetric = "unknown_metric" // sent with the code not_found
-	ReasonNoData        = "no_data"        // sent with the code not_found
-	ReasonUnknownMember = "unknown_member" // sent with the code not_found
+	ReasonUnknownMetric = "unknown_metric" // the metric does not exist (status not_found)
+	ReasonNoData        = "no_data"        // the query found no values (status not_found)
+	ReasonUnknownMember = "unknown_member" // no member has the given ID (status not_found)
 
-	ReasonUnknownRun          = "unknown_run"          // sent with the code not_found
-	ReasonUnknownVerification = "unknown_verification" // sent with the code not_found
-	ReasonConflict            = "conflict"             // already_exists: the name was used before with different content
-	ReasonRunning             = "running"              // already_exists: the member is already running elsewhere
+	ReasonUnknownRun          = "unknown_run"          // no compaction has the given run number (status not_found)
+	ReasonUnknownVerification = "unknown_verification" // no verification has the given ID (status not_found)
+	// an ID or name was reused with different content (status already_exists)
+	ReasonConflict = "conflict"
+	ReasonRunning  = "running" // the member is already running elsewhere (status already_exists)
 
 	// Reasons for an exceeded limit or overload, sent with the code resource_exhausted.
 	ReasonTooLarge      = "too_large"
@@ -84,8 +86,9 @@ const (
 
 	ReasonDamagedRecord = "damaged_record" // a stored record is corrupt; sent with the code data_loss
 
-	// Reasons for denied access. The first three are sent with the code unauthenticated, and the
-	// reasons from ReasonNotMember to ReasonOrigin with permission_denied.
+	// The following error reasons mean that access is denied. ReasonNeedsTLS,
+	// ReasonNeedsCredentials and ReasonBadToken have the RPC status code unauthenticated. The
+	// reasons from ReasonNotMember to ReasonOrigin have the code permission_denied.
 	ReasonNeedsTLS         = "needs_tls"         // the connection is not encrypted
 	ReasonNeedsCredentials = "needs_credentials" // the request has neither a token nor a certificate
 	ReasonBadToken         = "bad_token"         // the token is unknown, expired or revoked
@@ -94,8 +97,8 @@ const (
 	ReasonLimited          = "limited" // the token is restricted to other metrics or nodes
 	ReasonOrigin           = "origin"  // a cross-origin request from a browser
 
-	ReasonUnknownToken = "unknown_token" // sent with the code not_found
-	ReasonLastAdmin    = "last_admin"    // failed_precondition: no admin token would remain
+	ReasonUnknownToken = "unknown_token" // no token has the given name (status not_found)
+	ReasonLastAdmin    = "last_admin"    // the change would leave no admin token (status failed_precondition)
 )
 
 // ErrorDetail is the machine-readable part of an error, as in tracker.proto.

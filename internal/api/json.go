@@ -25,7 +25,9 @@ func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 	}
 	w := jsonValidator{dec: json.NewDecoder(bytes.NewReader(b)), elementLimit: maxElements}
 	if strings.HasSuffix(string(d.Name()), "Response") {
-		w.elementLimit = math.MaxInt // a client limits responses by their size in bytes instead
+		// Responses may have any number of list elements, because the client limits their size in
+		// bytes.
+		w.elementLimit = math.MaxInt
 	}
 	w.dec.UseNumber()
 	token, err := w.nextToken()
@@ -58,11 +60,13 @@ func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 
 // jsonValidator reads JSON tokens and tracks the path of the current value.
 type jsonValidator struct {
-	dec                  *json.Decoder
-	path                 []pathElement
-	elementCount         int // number of list and map elements seen so far
-	elementLimit         int
-	unquotedNumberRanges []struct{ from, to int } // byte ranges of the numbers given for string fields
+	dec          *json.Decoder
+	path         []pathElement
+	elementCount int // number of list and map elements seen so far
+	elementLimit int
+	// unquotedNumberRanges holds the byte ranges of the JSON numbers that appear where the message
+	// expects a string. checkJSON puts quotes around them.
+	unquotedNumberRanges []struct{ from, to int }
 }
 
 // pathElement is an object key or, if key is empty, a list index.

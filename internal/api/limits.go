@@ -47,7 +47,7 @@ const (
 	// MaxValues and the number of real sketches that fit into MaxRequestBytes.
 	maxElements = 131_072
 
-	// MaxElements is the largest result of Elements for a decoded request.
+	// MaxElements is the most list and map elements that one decoded request can contain.
 	MaxElements = maxElements
 
 	// maxErrorTextBytes bounds the text of an error, which gRPC sends in a

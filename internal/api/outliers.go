@@ -26,7 +26,9 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	}
 	q.Quantiles = nil
 	o := window.OutliersQuery{Query: q, Top: int(r.GetTop()), MinCount: r.GetMinCount()}
-	if r.Top != nil && o.Top == 0 { // Check would treat an explicit 0 as the default
+	// Reject an explicit top of 0 here, because OutliersQuery.Check would replace 0 with the
+	// default.
+	if r.Top != nil && o.Top == 0 {
 		return window.OutliersQuery{}, &window.InputError{
 			Field: "top", Reason: window.ReasonRange, Limit: fmt.Sprintf("1 to %d", window.MaxOutliers),
 			Message: fmt.Sprintf("0 is not between 1 and %d", window.MaxOutliers),
@@ -94,9 +96,9 @@ func floatToProto(f float64) *structpb.Value {
 	return numberToProto(n)
 }
 
-// intervalToProto converts an interval. coarse reports whether the result includes low-resolution
-// histograms. Only then is an infinite end marked as unbounded; otherwise it stems from a float64
-// overflow.
+// intervalToProto converts an interval to its protobuf message. Set coarse if the result includes
+// low-resolution histograms; an infinite end is then marked as unbounded. Without such histograms,
+// an infinite end is a float64 overflow and gets no mark.
 func intervalToProto(i window.Interval, coarse bool) *dmtv1.Interval {
 	if !i.Defined() {
 		return nil
@@ -181,8 +183,8 @@ func intervalFromProto(prefix string, m *dmtv1.Interval) (i window.Interval, err
 	if i.Upper, err = floatFromProto("upper", upper, math.Inf(1)); err != nil {
 		return i, prefixField(prefix, err)
 	}
-	// A null value is beyond the float64 range. It is -Inf if the lower bound is, and otherwise
-	// +Inf.
+	// The estimate is sent as null if it overflows a float64. Decode null as -Inf if the lower
+	// bound is -Inf, and as +Inf otherwise.
 	beyond := math.Inf(1)
 	if math.IsInf(i.Lower, -1) {
 		beyond = math.Inf(-1)

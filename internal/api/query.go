@@ -64,8 +64,9 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	if err := cmp.Or(cmp.Or(errs[:]...), distributionQueryFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
-	// The width of the finest tier is not known here. One second divides every width, so this Check
-	// rejects nothing that the caller's Check would accept.
+	// Query.Check needs the width of a base bucket, which is unknown here. Pass one second, which
+	// divides every width, so that no valid query is rejected. The caller checks the query again
+	// with the real width.
 	checked, err := q.Check(now, 1)
 	if err != nil {
 		return window.Query{}, err

@@ -11,7 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// resolutionsToProto returns nil for an empty list.
+// resolutionsToProto converts the number of values at each histogram resolution to a protobuf
+// message. It returns nil for an empty list.
 func resolutionsToProto(list []sketch.Resolution) *dmtv1.Resolutions {
 	if len(list) == 0 {
 		return nil

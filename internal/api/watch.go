@@ -49,7 +49,8 @@ func SameAnswer(a, b *dmtv1.QueryResponse) bool {
 	plain := func(r *dmtv1.QueryResponse) *dmtv1.QueryResponse {
 		c := proto.CloneOf(r)
 		c.AppliedIndex, c.BucketsMerged = 0, 0
-		c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil // each result has its own span
+		// Ignore the span of the whole response. The span of each single result is still compared.
+		c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil
 		return c
 	}
 	return proto.Equal(plain(a), plain(b))

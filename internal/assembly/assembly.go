@@ -27,15 +27,17 @@ const (
 	// scrape interval, or every scrape is delayed by quietPeriod.
 	idleTimeout = 10 * time.Minute
 
-	// maxBatchPoints is the number of points at which a batch accepts no further histogram. It
-	// limits the memory of a commit; smaller batches cost more fsyncs.
+	// maxBatchPoints limits the points that are committed together: a Batch of this size takes no
+	// further histogram. A larger limit needs more memory per commit, and a smaller limit costs
+	// more fsyncs.
 	maxBatchPoints = 8192
 
 	// maxGaugeNames limits how many metric names are remembered as gauge histograms.
 	maxGaugeNames = 1024
 )
 
-// Series identifies a classic histogram as scraped by one Prometheus replica.
+// Series identifies one classic histogram (one label set on one target), and the Prometheus replica
+// that scrapes it.
 type Series struct {
 	Metric  window.Metric
 	Node    string
@@ -77,8 +79,8 @@ type Input struct {
 // Event is a kind of outcome that an Assembler counts for its metrics.
 type Event uint8
 
-// The events that an Assembler counts. Complete to Gauge are outcomes of one scrape of one
-// histogram.
+// An Assembler counts the following events. Each event from Complete to Gauge describes what
+// happened to one scrape of one histogram.
 const (
 	Complete   Event = iota // the scrape became a point with all its buckets
 	Partial                 // the scrape became a point with some buckets missing
@@ -99,21 +101,24 @@ func (e Event) String() string {
 // Batch holds the scrapes that are ready to be committed. The caller commits the points, and then
 // calls Finish.
 type Batch struct {
-	// Points are in ascending order of time for each histogram.
+	// Points holds the assembled scrapes. The points of each histogram are in time order.
 	Points []intake.Point
-	// LastSampleAt holds the newest sample time of each histogram that shares its target and metric name
-	// with a new histogram. The caller passes it to stream.NewSession.
+	// LastSampleAt maps streams to the time of their newest sample. When the batch contains a new
+	// histogram, the map covers all histograms with the same target and metric name. The caller
+	// passes the map to stream.NewSession.
 	LastSampleAt map[stream.Key]int64
-	// Events counts the events since the previous batch, indexed by Event.
+	// Events holds how often each kind of Event has occurred since the previous Batch.
 	Events [Events]uint64
 	// SizeBytes is the estimated memory of the Assembler.
 	SizeBytes int
-	// HasBacklog is true if some input samples were not accepted, because their histogram has too many
-	// pending scrapes. The sender must retry them later.
+	// HasBacklog is true if some input samples were not accepted, because their histogram has too
+	// many pending scrapes. The sender must retry them later.
 	HasBacklog bool
 
-	histograms          []*histogram
-	sampleTimesReported map[*siblingHistograms]bool // marks the histograms that LastSampleAt already covers
+	histograms []*histogram
+	// isInLastSampleAt marks the sets of histograms whose sample times were already added to
+	// LastSampleAt.
+	isInLastSampleAt map[*sameNameHistograms]bool
 }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
@@ -122,17 +127,17 @@ type Assembler struct {
 	// MaxBytes bounds the estimated memory of the histograms. Zero means DefaultMaxBytes.
 	MaxBytes int
 
-	mu                    sync.Mutex // guards the fields below, and all state reachable from them
-	histogramsByID        map[seriesID]*histogram
-	siblingsByID          map[siblingsID]*siblingHistograms
-	idleHistograms        list.List // histograms without pending or ready scrapes, least recently used first
-	busyHistograms        list.List // histograms with pending or ready scrapes
-	sizeBytes             int
-	orphanSamples         orphanCache
-	gaugeDeclaredAtByName map[string]time.Time
-	lastOverflowAt        time.Time // when a sample was last dropped
-	eventCounts           [Events]uint64
-	numAddCalls           uint64
+	mu                     sync.Mutex // guards the fields below, and all state reachable from them
+	histogramsByID         map[seriesID]*histogram
+	sameNameHistogramsByID map[targetAndMetricName]*sameNameHistograms
+	idleHistograms         list.List // histograms without pending or ready scrapes, least recently used first
+	busyHistograms         list.List // histograms with pending or ready scrapes
+	sizeBytes              int
+	sumsWithoutHistogram   sumWithoutHistogramCache
+	gaugeDeclaredAtByName  map[string]time.Time
+	lastSampleDroppedAt    time.Time // when the memory limit or the bucket limit last caused a sample to be dropped
+	eventCounts            [Events]uint64
+	numAddCalls            uint64
 }
 
 type seriesID struct {
@@ -142,9 +147,9 @@ type seriesID struct {
 
 func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
 
-// UnknownStreams returns the stream keys of the input's histograms that are not in memory. The
-// caller reads their checkpoints, and passes the result of stream.LayoutOf for each checkpoint to
-// Add.
+// UnknownStreams lists the streams of the histograms that appear in the input but are not yet in
+// memory. The caller must read the checkpoint of each listed stream, convert it with
+// stream.LayoutOf, and pass the results to Add.
 func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -164,9 +169,9 @@ func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 	return keys
 }
 
-// Add records the samples of a request, and returns the scrapes of the affected histograms that are
-// ready to be committed. stored holds the bucket edges from the checkpoint of each stream that
-// UnknownStreams has listed.
+// Add records the samples of a request. It returns the scrapes of those samples' histograms that
+// are now ready to be committed. The argument stored maps each stream listed by UnknownStreams to
+// the bucket edges in its checkpoint.
 func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -182,8 +187,8 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, b, now); h != nil && h.lastAddCallNumber != a.numAddCalls {
-				touched, h.lastAddCallNumber = append(touched, h), a.numAddCalls
+			if h := a.addSample(s, stored, b, now); h != nil && h.lastTouchedByAddCall != a.numAddCalls {
+				touched, h.lastTouchedByAddCall = append(touched, h), a.numAddCalls
 			}
 		}
 	}
@@ -202,10 +207,10 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 	case known:
 		a.moveToList(&a.busyHistograms, h) // prevent h from being evicted to free memory for its own sample
 	case s.Part != Bucket:
-		a.orphanSamples.add(s)
+		a.sumsWithoutHistogram.add(s)
 		return nil
 	case !a.evictUntilBelow(a.admissionLimitBytes()):
-		a.recordOverflow(now)
+		a.recordDroppedSample(now)
 		return nil
 	default:
 		h = a.createHistogram(s, stored)
@@ -226,11 +231,11 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 		limit = a.admissionLimitBytes()
 	}
 	if !a.evictUntilBelow(limit) || !h.addSample(s, now) {
-		a.recordOverflow(now)
+		a.recordDroppedSample(now)
 		return h
 	}
 	if startsScrape {
-		if sum, ok := a.orphanSamples.findSum(s); ok {
+		if sum, ok := a.sumsWithoutHistogram.findSumOfSameScrape(s); ok {
 			h.addSample(&sum, now)
 		}
 	}
@@ -240,15 +245,15 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 
 func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
 	if a.histogramsByID == nil {
-		a.histogramsByID, a.siblingsByID = make(map[seriesID]*histogram), make(map[siblingsID]*siblingHistograms)
+		a.histogramsByID, a.sameNameHistogramsByID = make(map[seriesID]*histogram), make(map[targetAndMetricName]*sameNameHistograms)
 	}
-	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSamples.isGauge(s.Series)}
+	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.sumsWithoutHistogram.isGauge(s.Series)}
 	layout, ok := stored[h.Stream.Key]
 	if ok {
 		h.initExpectedEdges(layout)
 	}
 	a.histogramsByID[h.id()] = h
-	a.addToSiblings(h, ok && layout.Replica == h.Replica)
+	a.addToSameNameHistograms(h, ok && layout.Replica == h.Replica)
 	a.moveToList(&a.busyHistograms, h)
 	a.updateSize(h)
 	return h
@@ -293,22 +298,22 @@ func (a *Assembler) Due(now time.Time) *Batch {
 func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now time.Time) {
 	h.resolvePendingScrapes(stalls, now, &a.eventCounts)
 	if _, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]; !h.isGauge && !declared {
-		h.queueEarlyBaseline()
-	} else if h.numScrapesCommitting == 0 {
+		h.queueProvisionalBaseline()
+	} else if h.numScrapesBeingCommitted == 0 {
 		a.eventCounts[Gauge] += uint64(len(h.readyScrapes))
 		h.readyScrapes = nil
 	}
-	if len(h.readyScrapes) > 0 && h.numScrapesCommitting == 0 && len(b.Points) < maxBatchPoints && !h.awaitsOlderSiblingCheckpoint(now) {
-		appeared := h.earliestAppearance(now.Sub(a.lastOverflowAt) < partialScrapeTimeout)
+	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && len(b.Points) < maxBatchPoints && !h.mustWaitForOlderHistogram(now) {
+		appeared := h.earliestPossibleCreation(now.Sub(a.lastSampleDroppedAt) < partialScrapeTimeout)
 		for _, sc := range h.readyScrapes {
 			b.Points = intake.Append(b.Points, h.toPoint(sc, appeared))
 		}
 		if !h.hasCheckpoint {
-			b.reportSampleTimes(h.siblings)
+			b.addLastSampleTimes(h.sameNameHistograms)
 		}
-		h.numScrapesCommitting, b.histograms = len(h.readyScrapes), append(b.histograms, h)
+		h.numScrapesBeingCommitted, b.histograms = len(h.readyScrapes), append(b.histograms, h)
 	}
-	a.updateSizeAndList(h)
+	a.updateSizeAndIdleState(h)
 }
 
 func (a *Assembler) attachStats(b *Batch) *Batch {
@@ -323,14 +328,14 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
 		if a.histogramsByID[h.id()] != h {
-			continue // Reset has removed the histogram
+			continue // a call to Assembler.Reset has discarded this histogram during the commit
 		}
 		if !retry {
-			h.hasCheckpoint, h.siblings.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesCommitting-1].isEarlyBaseline, true
-			h.readyScrapes = dropFirst(h.readyScrapes, h.numScrapesCommitting)
+			h.hasCheckpoint, h.sameNameHistograms.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline, true
+			h.readyScrapes = dropOldestScrapes(h.readyScrapes, h.numScrapesBeingCommitted)
 		}
-		h.numScrapesCommitting = 0
-		a.updateSizeAndList(h)
+		h.numScrapesBeingCommitted = 0
+		a.updateSizeAndIdleState(h)
 	}
 }
 
@@ -338,7 +343,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 func (a *Assembler) Reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.histogramsByID, a.siblingsByID, a.gaugeDeclaredAtByName, a.orphanSamples, a.sizeBytes = nil, nil, nil, orphanCache{}, 0
+	a.histogramsByID, a.sameNameHistogramsByID, a.gaugeDeclaredAtByName, a.sumsWithoutHistogram, a.sizeBytes = nil, nil, nil, sumWithoutHistogramCache{}, 0
 	a.idleHistograms.Init()
 	a.busyHistograms.Init()
 }

@@ -123,8 +123,8 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f.send(1, "1=1", "1:[1 2][1 2 1]9")
 	f.send(1, "1=1", "")
 	f.wait(time.Hour, "")
-	if len(f.histogramsByID)+len(f.siblingsByID)+f.sizeBytes != 0 {
-		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.siblingsByID), f.sizeBytes)
+	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+f.sizeBytes != 0 {
+		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.sameNameHistogramsByID), f.sizeBytes)
 	}
 }
 
@@ -299,11 +299,11 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 			t.Fatalf("%d bytes, want about %d at most", b.SizeBytes, f.MaxBytes)
 		}
 	}
-	for set := range 2*maxOrphanSamples + 1 {
+	for set := range 2*maxCachedSums + 1 {
 		add(1+set, "sum=1")
 	}
-	if n := len(f.orphanSamples.newerGeneration) + len(f.orphanSamples.olderGeneration); n > 2*maxOrphanSamples {
-		t.Errorf("%d orphans, want at most %d", n, 2*maxOrphanSamples)
+	if n := len(f.sumsWithoutHistogram.newerGeneration) + len(f.sumsWithoutHistogram.olderGeneration); n > 2*maxCachedSums {
+		t.Errorf("%d orphans, want at most %d", n, 2*maxCachedSums)
 	}
 	f.wantEvents(Evicted, 0)
 

@@ -24,10 +24,10 @@ const (
 	// scrapes for complete.
 	quietPeriod = 10 * time.Second
 
-	// partialScrapeTimeout is how long a scrape waits for expected buckets, or for a later scrape
-	// that includes its values. It must exceed the scrape interval, or partial scrapes with coarse
-	// buckets are committed after a leader change. A longer timeout delays values when buckets
-	// disappear without stale markers.
+	// partialScrapeTimeout is how long an incomplete scrape waits, either for its missing buckets
+	// or for a later scrape that makes it redundant. The timeout must exceed the scrape interval.
+	// Otherwise a leader change would cause incomplete scrapes to be committed, which have coarser
+	// buckets. A longer timeout delays values when buckets disappear without stale markers.
 	partialScrapeTimeout = 2 * time.Minute
 
 	// maxEdges limits the bucket edges of one histogram, and with them the work per sample. Further
@@ -55,45 +55,58 @@ var (
 // nanoseconds.
 type histogram struct {
 	Series
-	siblings *siblingHistograms
+	sameNameHistograms *sameNameHistograms
 
 	expectedSeries   []bucketSeries // series that each scrape should have, in ascending order of le
 	edgesRedefinedAt int64          // time of the last scrape that redefined expectedSeries
 
-	pendingScrapes       []*scrape // scrapes that may still receive samples, oldest first
-	readyScrapes         []*scrape // scrapes that are waiting to be committed, oldest first
-	numScrapesCommitting int       // number of ready scrapes in the batch being committed
+	pendingScrapes           []*scrape // scrapes that may still receive samples, oldest first
+	readyScrapes             []*scrape // scrapes that are waiting to be committed, oldest first
+	numScrapesBeingCommitted int       // number of ready scrapes in the batch being committed
 
 	firstSampleAt, newestSampleAt int64 // oldest and newest sample times, ignoring stale markers
 	lastResolvedScrapeAt          int64 // time of the newest scrape that has left pendingScrapes
-	hasConfirmedEdges             bool  // expectedSeries comes from a scrape that was considered complete
-	// a checkpoint was found, or a point other than an early baseline was committed
+	// edgesLearnedFromScrape is true once the expected bucket edges were taken from a scrape that
+	// was considered complete.
+	edgesLearnedFromScrape bool
+	// hasCheckpoint is true if the histogram's stream has a checkpoint. A provisional baseline,
+	// committed while the first scrape was still arriving, does not qualify.
 	hasCheckpoint bool
 	isGauge       bool
 
-	lastUsedAt        time.Time
-	lastAddCallNumber uint64 // value of Assembler.numAddCalls when the last sample was added
-	idleOrBusyList    *list.List
-	listElement       *list.Element
-	sizeBytes         int
+	lastUsedAt time.Time
+	// lastTouchedByAddCall is the number of the last call of Assembler.Add that gave this histogram
+	// a sample.
+	lastTouchedByAddCall uint64
+	idleOrBusyList       *list.List
+	listElement          *list.Element
+	sizeBytes            int
 }
 
 // bucketSeries tracks one bucket series, or the sum series, of a classic histogram.
 type bucketSeries struct {
-	le             float64
-	firstSampleAt  int64     // time of the series' oldest sample; 0 if the series is listed in the checkpoint
+	le float64
+	// firstSampleAt is the time of the series' oldest sample. It is 0 if the series was learned
+	// from the stream's checkpoint instead of from a sample.
+	firstSampleAt  int64
 	newestSampleAt int64     // time of the series' newest sample
 	lastArrivalAt  time.Time // wall-clock time at which the newest sample arrived
 }
 
 // scrape holds the samples of a histogram at one time.
 type scrape struct {
-	startedAt, scrapedAt                 int64
-	samples                              []scrapeSample // samples in ascending order of le
-	firstArrivalAt, quietPeriodStartedAt time.Time      // wall-clock times, unlike the fields above
+	startedAt, scrapedAt int64
+	samples              []scrapeSample // samples in ascending order of le
+	// These wall-clock times record when the scrape's first sample arrived, and when the wait for
+	// further samples last restarted.
+	firstArrivalAt, waitForSamplesStartedAt time.Time
 
-	numSamplesInEarlyBaseline int  // number of samples when this scrape was last copied as an early baseline
-	isEarlyBaseline           bool // true for an early copy that may only set a baseline
+	// numSamplesQueuedAsBaseline is how many samples the scrape had when a copy of it was last
+	// queued as a provisional baseline.
+	numSamplesQueuedAsBaseline int
+	// isProvisionalBaseline marks a copy of a scrape that is still arriving. The copy can set the
+	// stream's baseline, but never adds values.
+	isProvisionalBaseline bool
 }
 
 type scrapeSample struct {
@@ -101,8 +114,9 @@ type scrapeSample struct {
 	isStale   bool
 }
 
-// initExpectedEdges sets the expected edges from a checkpoint. A checkpoint omits the edges between empty
-// buckets, so the first scrape still waits for quietPeriod.
+// initExpectedEdges takes the bucket edges that scrapes should have from the stream's checkpoint.
+// These edges may be incomplete, because a checkpoint omits an edge between two empty buckets. The
+// first scrape therefore still waits quietPeriod for further buckets.
 func (h *histogram) initExpectedEdges(stored stream.Layout) {
 	h.hasCheckpoint = true
 	if stored.HasSum {
@@ -136,8 +150,8 @@ func (h *histogram) addSample(s *Sample, now time.Time) bool {
 	if s.Part == Sum {
 		le = sumEdge
 	}
-	// Record the edge even if the sample is too late for its scrape: later scrapes must wait for
-	// this bucket.
+	// Remember that this bucket exists, even if its scrape was already committed or discarded.
+	// Later scrapes must wait for the bucket.
 	if !s.Stale && s.At >= h.edgesRedefinedAt && !h.observeEdge(le, s.At, now) {
 		return false
 	}
@@ -165,7 +179,7 @@ func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
 		}
 		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at})
 	}
-	e, g := &h.expectedSeries[i], h.siblings
+	e, g := &h.expectedSeries[i], h.sameNameHistograms
 	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
 		g.lastLateBucketSampleAt = max(g.lastLateBucketSampleAt, at)
 	}
@@ -184,20 +198,23 @@ func (sc *scrape) findSample(le float64) (int, bool) {
 // addSample adds a sample to the scrape. It returns false if the scrape has too many samples.
 func (sc *scrape) addSample(v scrapeSample, now time.Time) bool {
 	switch i, found := sc.findSample(v.le); {
-	// Allow twice maxEdges samples, because stale markers do not count towards the limit on edges.
+	// Reject the sample if the scrape is full. A scrape may hold twice maxEdges samples, because it
+	// can contain stale markers for old edges besides the samples of its current edges.
 	case !found && len(sc.samples) >= 2*maxEdges && v.le != infEdge:
 		return false
 	case !found:
-		sc.samples, sc.quietPeriodStartedAt = slices.Insert(sc.samples, i, v), now
-	case sc.samples[i].isStale: // a live sample replaces a stale marker, as when le="1" is renamed to le="1.0"
+		sc.samples, sc.waitForSamplesStartedAt = slices.Insert(sc.samples, i, v), now
+	// A real sample replaces a stale marker for the same edge. Both arrive together when le="1" is
+	// renamed to le="1.0".
+	case sc.samples[i].isStale:
 		sc.samples[i] = v
 	}
 	return true
 }
 
-// liveValue returns the sample value at edge le. It returns false if the sample is missing or is a
-// stale marker.
-func (sc *scrape) liveValue(le float64) (float64, bool) {
+// nonStaleValueAtEdge returns the sample value at edge le. It returns false if the sample is
+// missing or is a stale marker.
+func (sc *scrape) nonStaleValueAtEdge(le float64) (float64, bool) {
 	if i, found := sc.findSample(le); found && !sc.samples[i].isStale {
 		return sc.samples[i].value, true
 	}
@@ -217,9 +234,10 @@ func (sc *scrape) lacksSampleOf(e bucketSeries) bool {
 	return !found && e.firstSampleAt <= sc.scrapedAt
 }
 
-// resolvePendingScrapes moves scrapes from pendingScrapes to readyScrapes, or discards them, until
-// it reaches a scrape that must wait. If stalls is nil, a scrape that changes the set of bucket
-// edges always waits.
+// resolvePendingScrapes goes through the pending scrapes, oldest first, and either discards each or
+// marks it ready for commit. It stops at the first scrape that must wait for more samples. The
+// argument stalls identifies the targets whose samples arrive late. If stalls is nil, every scrape
+// with a changed set of bucket edges must wait.
 func (h *histogram) resolvePendingScrapes(stalls stallTimeByTarget, now time.Time, events *[Events]uint64) {
 	for len(h.pendingScrapes) > 0 {
 		sc := h.pendingScrapes[0]
@@ -231,24 +249,25 @@ func (h *histogram) resolvePendingScrapes(stalls stallTimeByTarget, now time.Tim
 			event = sc.validate(event)
 			events[event]++
 		}
-		h.pendingScrapes, h.lastResolvedScrapeAt = dropFirst(h.pendingScrapes, 1), sc.scrapedAt
+		h.pendingScrapes, h.lastResolvedScrapeAt = dropOldestScrapes(h.pendingScrapes, 1), sc.scrapedAt
 		if event == Complete || event == Partial {
 			h.readyScrapes = append(h.readyScrapes, sc)
 		}
 	}
 }
 
-// classifyScrape returns Complete, Partial or Skipped for the oldest pending scrape sc, or false if
-// sc must wait.
+// classifyScrape decides whether sc, the oldest pending scrape, is Complete, Partial or Skipped. It
+// returns false if sc must wait for more samples.
 func (h *histogram) classifyScrape(sc *scrape, stalls stallTimeByTarget, now time.Time) (Event, bool) {
 	if h.changesExpectedEdges(sc) {
 		if stalls.isTargetStalled(h, sc) && now.Sub(sc.firstArrivalAt) < partialScrapeTimeout {
-			sc.quietPeriodStartedAt = now // the lagging shard may need several requests to catch up
+			// restart the wait, because the late samples may arrive in several requests
+			sc.waitForSamplesStartedAt = now
 		}
-		if stalls == nil || now.Sub(sc.quietPeriodStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now) {
+		if stalls == nil || now.Sub(sc.waitForSamplesStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now) {
 			return 0, false
 		}
-		if h.canSkipFirstScrape(sc) {
+		if h.canSkipIncompleteFirstScrape(sc) {
 			return Skipped, true
 		}
 		h.redefineExpectedEdges(sc)
@@ -257,14 +276,14 @@ func (h *histogram) classifyScrape(sc *scrape, stalls stallTimeByTarget, now tim
 	if h.isComplete(sc) {
 		return Complete, true
 	}
-	// A shard sends the samples of a series in order. Once a later scrape is complete, the
-	// missing samples are lost.
+	// Prometheus sends the samples of each series in order. If a later scrape is already complete,
+	// the samples that this scrape lacks will therefore never arrive.
 	later := slices.IndexFunc(h.pendingScrapes, h.isComplete)
 	if later < 0 {
 		if now.Sub(sc.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(sc, now) {
 			return 0, false
 		}
-		h.dropEdgesBefore(sc.scrapedAt)
+		h.forgetSeriesSilentSince(sc.scrapedAt)
 		later = slices.IndexFunc(h.pendingScrapes[1:], h.isComplete) + 1
 	}
 	if later > 0 && h.pendingScrapes[later].includesValuesOf(sc) {
@@ -279,31 +298,32 @@ func (h *histogram) isComplete(sc *scrape) bool {
 	return found && !slices.ContainsFunc(h.expectedSeries, sc.lacksSampleOf)
 }
 
-// changesExpectedEdges reports whether sc is the first scrape, adds edges, or has stale markers for some
-// edges. In these cases the expected edges cannot show whether sc is complete.
+// changesExpectedEdges reports whether sc is the first scrape, adds edges, or has stale markers for
+// some edges. In these cases the expected edges cannot show whether sc is complete.
 func (h *histogram) changesExpectedEdges(sc *scrape) bool {
-	if _, ok := sc.liveValue(infEdge); !ok {
+	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok {
 		return false
 	}
-	if !h.hasConfirmedEdges {
+	if !h.edgesLearnedFromScrape {
 		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && sc.lacksSampleOf(e) })
 	}
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == sc.scrapedAt }) ||
 		slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return v.isStale })
 }
 
-// canSkipFirstScrape reports whether sc is the first scrape of h and can be skipped, because the
-// next scrape has more buckets and includes its values. The very first scrape of a metric name on a
-// target is not skipped while it is needed as a baseline.
-func (h *histogram) canSkipFirstScrape(sc *scrape) bool {
-	if h.hasConfirmedEdges || len(h.pendingScrapes) < 2 || !h.hasCheckpoint && !h.siblings.hasInheritedCheckpoint && h.firstSampleAt == h.siblings.firstSampleAt {
+// canSkipIncompleteFirstScrape reports whether sc is the histogram's first scrape, and the next
+// scrape makes it redundant by having more buckets and all of its values. It returns false if sc
+// belongs to the target's first scrape of this metric name and is still needed as a baseline.
+func (h *histogram) canSkipIncompleteFirstScrape(sc *scrape) bool {
+	if h.edgesLearnedFromScrape || len(h.pendingScrapes) < 2 || !h.hasCheckpoint && !h.sameNameHistograms.hadCheckpointBeforeLoad && h.firstSampleAt == h.sameNameHistograms.firstSampleAt {
 		return false
 	}
 	next := h.pendingScrapes[1]
 	return len(next.samples) > len(sc.samples) && h.isComplete(next) && next.includesValuesOf(sc)
 }
 
-// hasLaggingSeries reports whether a series that sc lacks is still delivering older scrapes.
+// hasLaggingSeries reports whether a bucket missing from sc may still arrive, because older samples
+// of that bucket's series have arrived recently.
 func (h *histogram) hasLaggingSeries(sc *scrape, now time.Time) bool {
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
 		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt.After(sc.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && sc.lacksSampleOf(e)
@@ -311,12 +331,13 @@ func (h *histogram) hasLaggingSeries(sc *scrape, now time.Time) bool {
 }
 
 func (h *histogram) redefineExpectedEdges(sc *scrape) {
-	h.dropEdgesBefore(sc.scrapedAt)
-	h.hasConfirmedEdges, h.edgesRedefinedAt = true, sc.scrapedAt
+	h.forgetSeriesSilentSince(sc.scrapedAt)
+	h.edgesLearnedFromScrape, h.edgesRedefinedAt = true, sc.scrapedAt
 }
 
-// dropEdgesBefore stops expecting the series that have no sample at or after the time at.
-func (h *histogram) dropEdgesBefore(at int64) {
+// forgetSeriesSilentSince removes a bucket or sum series from the expected series if its newest
+// sample is older than the given time.
+func (h *histogram) forgetSeriesSilentSince(at int64) {
 	h.expectedSeries = slices.DeleteFunc(h.expectedSeries, func(e bucketSeries) bool { return e.newestSampleAt < at })
 }
 
@@ -327,18 +348,19 @@ func (sc *scrape) includesValuesOf(earlier *scrape) bool {
 		return false
 	}
 	return !slices.ContainsFunc(earlier.samples, func(old scrapeSample) bool {
-		v, ok := sc.liveValue(old.le)
+		v, ok := sc.nonStaleValueAtEdge(old.le)
 		return ok && !old.isStale && old.le != sumEdge && v < old.value
 	})
 }
 
-// validate returns Incomplete if the scrape lacks +Inf, Invalid if its counts are invalid, and
-// otherwise outcome. A skipped scrape is not checked.
+// validate checks the samples of the scrape. It returns Incomplete if the +Inf bucket is missing,
+// and Invalid if the counts are invalid. If the scrape is valid, or the given outcome is Skipped,
+// it returns the given outcome.
 func (sc *scrape) validate(outcome Event) Event {
 	if outcome == Skipped {
 		return outcome
 	}
-	if _, ok := sc.liveValue(infEdge); !ok {
+	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok {
 		return Incomplete
 	}
 	below := 0.0
@@ -356,7 +378,7 @@ func (sc *scrape) validate(outcome Event) Event {
 
 // toPoint converts a scrape to a point of the histogram's stream.
 func (h *histogram) toPoint(sc *scrape, appeared int64) intake.Point {
-	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: sc.isEarlyBaseline, End: sc.isEndMarker()}
+	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: sc.isProvisionalBaseline, End: sc.isEndMarker()}
 	if !p.End {
 		p.Start, p.Appeared, p.Explicit = sc.startedAt, appeared, sc.toExplicitBuckets()
 	}
@@ -381,8 +403,8 @@ func (sc *scrape) toExplicitBuckets() *sketch.Explicit {
 	return e
 }
 
-// dropFirst removes the first n scrapes, and frees the slice when it becomes empty.
-func dropFirst(scrapes []*scrape, n int) []*scrape {
+// dropOldestScrapes removes the first n scrapes, and frees the slice when it becomes empty.
+func dropOldestScrapes(scrapes []*scrape, n int) []*scrape {
 	if n == len(scrapes) {
 		return nil
 	}

@@ -10,17 +10,17 @@ import (
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.
 const (
-	histogramBytes    = 640 // includes the histogram's map and list entries, and one siblingHistograms struct
+	histogramBytes    = 640 // one histogram, its map and list entries, and one sameNameHistograms struct
 	scrapeBytes       = 112
 	bucketSeriesBytes = 48
 	sampleBytes       = 24
 )
 
-// maxOrphanSamples limits each of the two generations of the cache for _sum samples without a known
-// histogram, to about 4 MiB. A sum that arrives before its buckets is needed for only a few
-// seconds, and only at a histogram's first scrape. With a smaller limit, more first scrapes lack
-// their sum.
-const maxOrphanSamples = 1 << 15
+// maxCachedSums limits the cache of _sum samples whose histogram is not in memory. The cache
+// consists of two maps, and each may hold this many samples, about 4 MiB. A cached sum is needed
+// only at a histogram's first scrape, for the few seconds until the buckets arrive. With a smaller
+// limit, more first scrapes lack their sum.
+const maxCachedSums = 1 << 15
 
 func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) }
 
@@ -39,9 +39,9 @@ func (a *Assembler) evictUntilBelow(limit int) bool {
 	return a.sizeBytes < limit
 }
 
-func (a *Assembler) recordOverflow(now time.Time) {
+func (a *Assembler) recordDroppedSample(now time.Time) {
 	a.eventCounts[Overflow]++
-	a.lastOverflowAt = now
+	a.lastSampleDroppedAt = now
 }
 
 // updateSize updates the memory estimate after h has changed.
@@ -56,9 +56,9 @@ func (a *Assembler) updateSize(h *histogram) {
 	h.sizeBytes = size
 }
 
-// updateSizeAndList updates the memory estimate of h, and moves h to the idle list if it has no
+// updateSizeAndIdleState updates the memory estimate of h, and moves h to the idle list if it has no
 // scrapes left.
-func (a *Assembler) updateSizeAndList(h *histogram) {
+func (a *Assembler) updateSizeAndIdleState(h *histogram) {
 	a.updateSize(h)
 	if len(h.pendingScrapes)+len(h.readyScrapes) == 0 {
 		a.moveToList(&a.idleHistograms, h)
@@ -83,40 +83,42 @@ func histogramOf(e *list.Element) *histogram {
 
 func (a *Assembler) removeHistogram(h *histogram) {
 	h.idleOrBusyList.Remove(h.listElement)
-	a.removeFromSiblings(h)
+	a.removeFromSameNameHistograms(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes
 }
 
-// orphanCache holds the _sum and _gcount samples of histograms that are not in memory. Most of
-// these samples belong to summaries and counters, so the cache has its own limit and never
+// sumWithoutHistogramCache holds the _sum and _gcount samples of histograms that are not in memory.
+// Most of these samples belong to summaries and counters, so the cache has its own limit and never
 // displaces a histogram. When the newer generation is full, it replaces the older generation.
-type orphanCache struct{ newerGeneration, olderGeneration map[orphanID]orphanSample }
-
-type orphanID struct {
-	streamKey   stream.Key
-	replicaHash uint64
-	sampleAt    int64 // sample time, or 0 for a series that marks a gauge histogram
+type sumWithoutHistogramCache struct {
+	newerGeneration, olderGeneration map[cachedSumID]cachedSumSample
 }
 
-type orphanSample struct {
+type cachedSumID struct {
+	streamKey   stream.Key
+	replicaHash uint64
+	sampleAt    int64 // time of a _sum sample; 0 for a series such as _gcount, which only gauge histograms have
+}
+
+type cachedSumSample struct {
 	value   float64
 	isStale bool
 }
 
-func (o *orphanCache) add(s *Sample) {
-	if o.newerGeneration == nil || len(o.newerGeneration) >= maxOrphanSamples {
-		o.newerGeneration, o.olderGeneration = make(map[orphanID]orphanSample), o.newerGeneration
+func (o *sumWithoutHistogramCache) add(s *Sample) {
+	if o.newerGeneration == nil || len(o.newerGeneration) >= maxCachedSums {
+		o.newerGeneration, o.olderGeneration = make(map[cachedSumID]cachedSumSample), o.newerGeneration
 	}
-	id := orphanID{s.Series.Stream.Key, s.Series.Replica, s.At}
+	id := cachedSumID{s.Series.Stream.Key, s.Series.Replica, s.At}
 	if s.Part == GaugeMark {
 		id.sampleAt = 0
 	}
-	o.newerGeneration[id] = orphanSample{s.Value, s.Stale}
+	o.newerGeneration[id] = cachedSumSample{s.Value, s.Stale}
 }
 
-func (o *orphanCache) find(s *Series, at int64) (orphanSample, bool) {
-	id := orphanID{s.Stream.Key, s.Replica, at}
+func (o *sumWithoutHistogramCache) find(s *Series, at int64) (cachedSumSample, bool) {
+	id := cachedSumID{s.Stream.Key, s.Replica, at}
 	found, ok := o.newerGeneration[id]
 	if !ok {
 		found, ok = o.olderGeneration[id]
@@ -124,13 +126,13 @@ func (o *orphanCache) find(s *Series, at int64) (orphanSample, bool) {
 	return found, ok
 }
 
-// findSum returns the cached _sum sample from the same scrape as other.
-func (o *orphanCache) findSum(other *Sample) (Sample, bool) {
+// findSumOfSameScrape returns the cached _sum sample from the same scrape as other.
+func (o *sumWithoutHistogramCache) findSumOfSameScrape(other *Sample) (Sample, bool) {
 	found, ok := o.find(other.Series, other.At)
 	return Sample{Series: other.Series, Part: Sum, Stale: found.isStale, Value: found.value, At: other.At}, ok
 }
 
-func (o *orphanCache) isGauge(s *Series) bool {
+func (o *sumWithoutHistogramCache) isGauge(s *Series) bool {
 	_, ok := o.find(s, 0)
 	return ok
 }

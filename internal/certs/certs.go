@@ -44,7 +44,9 @@ func (f Files) Given() bool { return f != Files{} }
 type Identity struct {
 	files      Files
 	parseFiles func(fileContents) (credentials, error)
-	serverName string // if set, verified in a member's certificate instead of its host name
+	// serverName, if set, is the name that a dialled member's certificate must have. If it is
+	// empty, the certificate must match the dialled host name.
+	serverName string
 
 	mu           sync.Mutex // guards the fields below
 	lastReadAt   time.Time
@@ -225,7 +227,9 @@ func ServerConfig(certificates, secret *Identity) *tls.Config {
 // current at each handshake, but trusts the CA that was loaded when Client was called.
 func (id *Identity) Client() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS12, // for reverse proxies; members accept only 1.3
+		// A reverse proxy in front of the cluster may support only TLS 1.2. Members themselves
+		// require TLS 1.3.
+		MinVersion: tls.VersionTLS12,
 		RootCAs:    id.currentCredentials().caPool,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			cert := id.currentCredentials().cert // empty if the client has no certificate

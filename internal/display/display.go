@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// wideRelativeError is the relative error above which an interval counts as wide, and its
-	// estimate is rounded by at most wideRoundingTolerance. It exceeds the error of every precision
-	// that a cluster can have.
+	// wideRelativeError is the relative error above which an interval counts as wide. It exceeds
+	// the error of a sketch at any supported precision. The estimate in a wide interval is rounded
+	// by at most wideRoundingTolerance.
 	wideRelativeError = 0.025
 
-	// wideRoundingTolerance is the largest relative change that rounding may make to the value of a
-	// wide interval. Choosing the shortest decimal anywhere in the interval would lose the
-	// estimate: 1.4 in (1, 2.5] would become 1.
+	// wideRoundingTolerance limits how far the estimate in a wide interval may be rounded for
+	// display, relative to its value. Without this limit, any number in the interval could be
+	// shown: the estimate 1.4 in (1, 2.5] would be rounded to 1.
 	wideRoundingTolerance = 0.002
 )
 

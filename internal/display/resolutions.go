@@ -19,8 +19,8 @@ const Manual = "docs/histograms.md#narrowing-an-interval"
 // before every real scale.
 const explicitScale = math.MinInt
 
-// Widths collects the histogram resolutions that cause wide intervals in a set of results, to
-// explain them to the user. The zero value is empty.
+// Widths explains to the user why some query results have wide intervals. It records the
+// resolutions of the histograms behind those results. The zero value is ready for use.
 type Widths struct {
 	numResults, numWideResults int
 	// the counts are floats, because overlapping windows could overflow an integer
@@ -73,13 +73,13 @@ func (w *Widths) Line() string {
 	case 0:
 		return ""
 	case w.numResults:
-		return fmt.Sprintf("wide intervals: of the values, %s; see %s", w.formatShares(), Manual)
+		return fmt.Sprintf("wide intervals: of the values, %s; see %s", w.formatPercentByResolution(), Manual)
 	}
-	return fmt.Sprintf("wide intervals in %d of %d results: of their values, %s; see %s", w.numWideResults, w.numResults, w.formatShares(), Manual)
+	return fmt.Sprintf("wide intervals in %d of %d results: of their values, %s; see %s", w.numWideResults, w.numResults, w.formatPercentByResolution(), Manual)
 }
 
-// formatShares lists the percentage of values at each resolution, coarsest first.
-func (w *Widths) formatShares() string {
+// formatPercentByResolution lists the percentage of values at each resolution, coarsest first.
+func (w *Widths) formatPercentByResolution() string {
 	scales, total := slices.Sorted(maps.Keys(w.valueCountByScale)), 0.0
 	for _, scale := range scales {
 		total += w.valueCountByScale[scale]

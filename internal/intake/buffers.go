@@ -8,17 +8,17 @@ import (
 )
 
 const (
-	// binsPerChunk is the number of bins that Buffers allocates at a time. Larger chunks waste memory
-	// on small requests. With smaller chunks, more histograms need a separate allocation.
+	// binsPerChunk is the number of bins that Buffers allocates at a time. Larger chunks waste
+	// memory on small requests. With smaller chunks, more histograms need a separate allocation.
 	binsPerChunk = 4096
 
-	// MaxReusedPoints is the largest number of points at which a request's buffers are still
-	// returned to the pool. It is twice the default batch size of an OpenTelemetry Collector. With
-	// a larger limit, a rare large request would pin more memory.
+	// MaxReusedPoints limits the size of pooled buffers: a buffer that held more points is
+	// discarded after its request. The limit is twice the default batch size of an OpenTelemetry
+	// Collector. With a larger limit, a rare large request would pin more memory.
 	MaxReusedPoints = 16384
 
-	// maxReusedChunks is the largest number of bin chunks, 8 MiB in total, at which a request's
-	// buffers are still returned to the pool.
+	// maxReusedChunks limits the memory for histogram bins in pooled buffers, to 8 MiB. A buffer
+	// with more chunks of bins is discarded after its request.
 	maxReusedChunks = 128
 )
 

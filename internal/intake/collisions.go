@@ -23,10 +23,10 @@ const (
 // Collisions warns when different incoming names map to the same metric or label, as a.b
 // and a-b do. It warns once for each metric or label. It is safe for concurrent use.
 type Collisions struct {
-	log                *slog.Logger
-	maxNames           int
-	seed               maphash.Seed
-	hasSeenChangedName atomic.Bool // true once any incoming name had to be changed to make it valid
+	log                 *slog.Logger
+	maxNames            int
+	seed                maphash.Seed
+	hasSanitisedAnyName atomic.Bool // true once any incoming name had to be changed to make it valid
 
 	mu              sync.Mutex
 	firstNameByHash map[uint64]firstSeenName // keyed by the hash of the mapped name
@@ -34,9 +34,9 @@ type Collisions struct {
 
 // firstSeenName is the first incoming name that was mapped to a given metric or label.
 type firstSeenName struct {
-	hash          uint64
-	truncatedName string
-	hasWarned     bool
+	hash              uint64
+	truncatedName     string
+	isCollisionLogged bool
 }
 
 // NewCollisions returns a Collisions that tracks up to limit metrics and labels, using at most
@@ -48,7 +48,7 @@ func NewCollisions(limit int, log *slog.Logger) *Collisions {
 // Active reports whether any observed name had to be changed to make it valid. Until then no
 // collision is possible, so a caller may skip valid names, provided that its senders will send them
 // again.
-func (c *Collisions) Active() bool { return c.hasSeenChangedName.Load() }
+func (c *Collisions) Active() bool { return c.hasSanitisedAnyName.Load() }
 
 // ObserveMetric records that an incoming name was mapped to metric.
 func (c *Collisions) ObserveMetric(metric, incoming string) {
@@ -58,12 +58,13 @@ func (c *Collisions) ObserveMetric(metric, incoming string) {
 	}
 }
 
-// ObserveLabel records an incoming label name of metric m.
+// ObserveLabel records a label name of metric m as the sender spelled it. It logs a warning if
+// another spelling maps to the same label.
 func (c *Collisions) ObserveLabel(m window.Metric, incoming string) {
 	var buffer [128]byte
 	label, ok := appendName(buffer[:0], incoming, false)
 	if !ok {
-		return // the name is invalid, so the label had no value and is not part of m
+		return // a label with an invalid name is accepted only if its value is empty, and is then not stored
 	}
 	key := maphash.Comparable(c.seed, [2]uint64{maphash.String(c.seed, m.Name()), maphash.Bytes(c.seed, label)})
 	if first, collides := c.recordName(key, incoming, string(label) != incoming); collides {
@@ -72,11 +73,12 @@ func (c *Collisions) ObserveLabel(m window.Metric, incoming string) {
 	}
 }
 
-// recordName records an incoming name under key. The first time that a different name arrives for
-// the same key, it returns the original name and true.
+// recordName remembers the sender's spelling of a name, under the hash (key) of its mapped form. It
+// reports a collision, and returns the first spelling, when a second spelling maps to the same key.
+// Each collision is reported only once.
 func (c *Collisions) recordName(key uint64, incoming string, mapped bool) (first string, collides bool) {
-	if mapped && !c.hasSeenChangedName.Load() {
-		c.hasSeenChangedName.Store(true)
+	if mapped && !c.hasSanitisedAnyName.Load() {
+		c.hasSanitisedAnyName.Store(true)
 	}
 	hash := maphash.String(c.seed, incoming)
 	c.mu.Lock()
@@ -85,8 +87,8 @@ func (c *Collisions) recordName(key uint64, incoming string, mapped bool) (first
 	switch {
 	case !ok && len(c.firstNameByHash) < c.maxNames:
 		c.firstNameByHash[key] = firstSeenName{hash: hash, truncatedName: truncatedCopy(incoming)}
-	case ok && !known.hasWarned && known.hash != hash:
-		c.firstNameByHash[key] = firstSeenName{hasWarned: true}
+	case ok && !known.isCollisionLogged && known.hash != hash:
+		c.firstNameByHash[key] = firstSeenName{isCollisionLogged: true}
 		return known.truncatedName, true
 	}
 	return "", false

@@ -57,9 +57,8 @@ type Intake struct {
 	// type.
 	Rejected, Ignored map[string]uint64
 
-	// Describe, if set, returns the original name and labels that were mapped to m, formatted by
-	// the package-level function Describe. The Intake then warns once for each metric to which two
-	// different original names are mapped.
+	// Describe, if set, enables a warning when two different incoming names map to the same metric.
+	// It must return the incoming name and labels of m, formatted with intake.Describe.
 	Describe func(raw RawName, m window.Metric) string
 
 	openTarget       func(window.Metric) Target
@@ -76,10 +75,11 @@ type Intake struct {
 // key: looking up a series by it is ten times cheaper than building the metric.
 type RawName struct{ Name, Labels string }
 
-// Series is one metric with its labels.
+// Series receives the values of one metric, and passes them to that metric's Target with a weight
+// for their sample rate.
 type Series struct {
-	target  Target
-	weigher SampleWeigher
+	valueRecorder     Target
+	sampleRateWeigher SampleWeigher
 }
 
 // logRateLimit is the state that rate-limits log messages for one rejection reason.
@@ -112,7 +112,7 @@ func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Se
 		if len(in.seriesByMetric) >= in.maxSeries {
 			return nil, errTooManySeries
 		}
-		s = &Series{target: in.openTarget(m)}
+		s = &Series{valueRecorder: in.openTarget(m)}
 		in.seriesByMetric[m] = s
 	}
 	if in.Describe != nil {
@@ -128,12 +128,12 @@ func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Se
 
 // Add records a value that was sampled at the given rate. A rate of 1 means no sampling.
 func (s *Series) Add(v sketch.Number, rate float64) error {
-	n := s.weigher.Weight(rate)
+	n := s.sampleRateWeigher.Weight(rate)
 	if i, ok := v.Int64(); ok {
-		s.target.AddIntN(i, n)
+		s.valueRecorder.AddIntN(i, n)
 		return nil
 	}
-	if err := s.target.AddN(v.Float64(), n); err != nil {
+	if err := s.valueRecorder.AddN(v.Float64(), n); err != nil {
 		return errors.Join(errInvalidValue, err)
 	}
 	return nil

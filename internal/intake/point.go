@@ -22,9 +22,10 @@ type Point struct {
 	stream.Point
 }
 
-// StreamKey returns the checkpoint key for a stream's identity in the sending system. The key
-// begins with part of process, the Hash of the process's identity. One export changes the
-// checkpoints of all streams of a process, and adjacent keys touch fewer pages of the state file.
+// StreamKey returns the key under which a stream's checkpoint is stored. The argument stream is the
+// stream's serialised identity, and process is a hash of the sending process. All keys of one
+// process share a prefix, so that an export, which updates all of them, touches few pages of the
+// state file.
 func StreamKey(process uint64, stream []byte) [16]byte {
 	return StreamKeyOfSum(process, sha256.Sum256(stream))
 }
@@ -32,7 +33,7 @@ func StreamKey(process uint64, stream []byte) [16]byte {
 // StreamKeyOfSum returns the checkpoint key of a stream from the SHA-256 of the stream's identity.
 // process is the Hash of the process's identity, and supplies the first four bytes.
 func StreamKeyOfSum(process uint64, sum [sha256.Size]byte) [16]byte {
-	// the key's other 12 bytes distinguish the streams of a process
+	// The first four bytes of the key identify the process, and the other twelve the stream.
 	binary.BigEndian.PutUint32(sum[:], uint32(process>>32))
 	return [16]byte(sum[:16])
 }
@@ -50,7 +51,7 @@ type Hasher struct {
 	lastHash  uint64
 }
 
-// Hash returns the Hash of b.
+// Hash returns intake.Hash(b). It reuses the previous result if b equals the previous input.
 func (h *Hasher) Hash(b []byte) uint64 {
 	if h.lastHash == 0 || !bytes.Equal(b, h.lastInput) {
 		h.lastInput, h.lastHash = append(h.lastInput[:0], b...), Hash(b)
@@ -58,8 +59,8 @@ func (h *Hasher) Hash(b []byte) uint64 {
 	return h.lastHash
 }
 
-// GroupOfHash shortens a result of Hash to a non-zero 32-bit value, for the field
-// stream.Identity.Group.
+// GroupOfHash shortens a 64-bit hash to the non-zero 32-bit value of stream.Identity.Group, which
+// links the streams of one metric name.
 func GroupOfHash(hash uint64) uint32 { return max(1, uint32(hash>>32)) }
 
 // FiniteOrNil returns a pointer to v, or nil if v is infinite or NaN.

@@ -124,7 +124,9 @@ type listener struct {
 	network *Network
 	addr    netip.AddrPort
 
-	stateChanged *sync.Cond // signals a new connection or Close; its lock, network.mu, guards the fields below
+	// stateChanged is signalled when a connection arrives or the listener closes. Its lock is
+	// network.mu, which guards the fields below.
+	stateChanged *sync.Cond
 	backlog      []*Conn
 	closed       bool
 }

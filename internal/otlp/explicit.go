@@ -63,7 +63,7 @@ func checkBucketCounts(p *metrics.HistogramDataPoint) *intake.Rejection {
 	switch {
 	case buckets > intake.MaxBuckets:
 		return errManyBuckets
-	// +Inf is listed as a bound, in the style of Prometheus
+	// Accept as many bounds as buckets if the last bound is +Inf, as in Prometheus.
 	case buckets == bounds && math.IsInf(p.ExplicitBounds[bounds-1], 1):
 	case buckets != bounds+1:
 		return errBucketCounts

@@ -23,8 +23,9 @@ type attributeList = []*common.KeyValue
 // create a new node at every restart.
 var nodeAttributes = []string{"host.name", "k8s.pod.name", "service.instance.id"}
 
-// processAttributes distinguish processes that share an instance ID. At cluster format 1, they and
-// the node make up the whole identity of a sender.
+// processAttributes are the resource attributes that tell apart two processes with the same
+// instance ID. At cluster format 1, a sender is identified by these attributes and its node name
+// alone.
 var processAttributes = []string{"service.namespace", "service.name", "service.instance.id", "host.name", "container.id", "process.pid"}
 
 // nodeNameOf returns the node name of a resource, and a warning if the name had to be taken from
@@ -159,9 +160,9 @@ func (k *identityBytes) appendAttributes(from attributeList) {
 	}
 }
 
-// prefixHasher computes the SHA-256 of many keys with a common prefix. The prefix, which identifies
-// the instrument, is most of each key, and is hashed only once.
-type prefixHasher struct {
+// sharedPrefixHasher computes the SHA-256 of many keys with a common prefix. The prefix, which
+// identifies the instrument, is most of each key, and is hashed only once.
+type sharedPrefixHasher struct {
 	digest      resumableHash
 	prefixState []byte // saved state of digest after hashing the prefix
 	result      [sha256.Size]byte
@@ -173,7 +174,7 @@ type resumableHash interface {
 	encoding.BinaryUnmarshaler
 }
 
-func (h *prefixHasher) setPrefix(prefix identityBytes) {
+func (h *sharedPrefixHasher) setPrefix(prefix identityBytes) {
 	if h.digest == nil {
 		h.digest = sha256.New().(resumableHash) // sha256.New documents that its result implements these interfaces
 	}
@@ -186,7 +187,7 @@ func (h *prefixHasher) setPrefix(prefix identityBytes) {
 }
 
 // sum returns the SHA-256 of the prefix followed by rest.
-func (h *prefixHasher) sum(rest identityBytes) [sha256.Size]byte {
+func (h *sharedPrefixHasher) sum(rest identityBytes) [sha256.Size]byte {
 	if err := h.digest.UnmarshalBinary(h.prefixState); err != nil {
 		panic("otlp: restore the state of SHA-256: " + err.Error())
 	}

@@ -93,7 +93,7 @@ func Decode(body []byte, f Format, o Options) ([]Point, *Response, error) {
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}
-	d := decoder{options: o, response: new(Response)}
+	d := decoder{options: o, exportResponse: new(Response)}
 	data, err := unmarshal(body, f, &d.memoryEstimate)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the export request: %w", err)
@@ -103,7 +103,7 @@ func Decode(body []byte, f Format, o Options) ([]Point, *Response, error) {
 			return nil, nil, fmt.Errorf("read the export request: %w", d.err)
 		}
 	}
-	return o.Buffers.Points(), d.response, nil
+	return o.Buffers.Points(), d.exportResponse, nil
 }
 
 // maxKeyBytes bounds the total size of the stream keys of a request. Each key repeats
@@ -112,28 +112,30 @@ const maxKeyBytes = 256 << 20
 
 // decoder collects the points of a request.
 type decoder struct {
-	options  Options
-	response *Response
+	options        Options
+	exportResponse *Response
 
-	memoryEstimate intake.MemoryEstimate
-	totalKeyBytes  int
-	err            error // set once a limit is exceeded; no points are added after that
+	memoryEstimate      intake.MemoryEstimate
+	totalStreamKeyBytes int
+	err                 error // set once a limit is exceeded; no points are added after that
 
 	currentResource resourceInfo
 	labelBuffer     intake.Labels
 
 	attributeBuffer identityBytes // serialised attributes of the current point
-	// legacyKeyHasher hashes stream identities that include the process, for cluster format 1.
-	// instrumentHasher hashes them without the process.
-	legacyKeyHasher, instrumentHasher prefixHasher
+	// Each stream has two keys. format1KeyHasher computes its key at cluster format 1, from the
+	// process and the instrument. instrumentHasher hashes the instrument without the process, for
+	// later formats.
+	format1KeyHasher, instrumentHasher sharedPrefixHasher
 }
 
 // instrument holds the data shared by all points of one OTLP metric.
 type instrument struct {
-	name           string
-	identity       identityBytes // serialised process, scope, name, unit and type
-	resourceLabels []window.Label
-	isPrefixHashed bool // the decoder's prefix hashers are set to this instrument's key
+	name string
+	// shared prefix of the stream identities: process, scope, metric name, unit and type
+	identity         identityBytes
+	resourceLabels   []window.Label
+	isIdentityHashed bool // the decoder's hashers have already hashed this instrument's identity
 
 	isCollisionChecked    bool          // the name has been passed to Options.Collisions
 	lastCheckedAttributes attributeList // attributes whose keys were last passed to Options.Collisions
@@ -152,8 +154,8 @@ func (d *decoder) decodeResource(r *metrics.ResourceMetrics) {
 	}
 }
 
-// decodeMetric decodes the points of a metric. scope is the serialised identity of its process and
-// instrumentation scope.
+// decodeMetric decodes the points of an OTLP metric. The argument scope holds the bytes that
+// identify the sending process and its instrumentation scope.
 func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 	in := instrument{name: m.Name, identity: scope, resourceLabels: appendResourceLabel(d.currentResource.labels, "unit", m.Unit)}
 	in.identity.appendString(m.Name)
@@ -164,7 +166,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
 			point, rejection := convertExponentialPoint(p, temporality, d.options.Buffers)
-			point.CoarseClock = d.currentResource.allowsZeroDuration(p.Count)
+			point.CoarseClock = d.currentResource.allowsStartEqualToTimestamp(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Histogram:
@@ -172,7 +174,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.Histogram.GetDataPoints() {
 			point, rejection := convertExplicitPoint(p, temporality)
-			point.CoarseClock = d.currentResource.allowsZeroDuration(p.Count)
+			point.CoarseClock = d.currentResource.allowsStartEqualToTimestamp(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Gauge:
@@ -182,7 +184,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString("sum " + data.Sum.GetAggregationTemporality().String())
 		d.decodeNumberPoints(&in, data.Sum.GetDataPoints(), valueKindOfSum(data.Sum))
 	case *metrics.Metric_Summary:
-		d.response.rejectPoints(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
+		d.exportResponse.rejectPoints(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
 	}
 }
 
@@ -195,7 +197,7 @@ func histogramTypeName(t metrics.AggregationTemporality) string { return "histog
 // Options.Values is set.
 func (d *decoder) decodeNumberPoints(in *instrument, points []*metrics.NumberDataPoint, kind valueKind) {
 	if !d.options.Values {
-		d.response.Ignored += uint64(len(points))
+		d.exportResponse.Ignored += uint64(len(points))
 		return
 	}
 	for _, p := range points {
@@ -208,7 +210,7 @@ func (d *decoder) decodeNumberPoints(in *instrument, points []*metrics.NumberDat
 // rejection is not nil, or if the node or labels are invalid. An invalid end marker is dropped
 // silently, because it has no values to lose.
 func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint32, p stream.Point, rejection *intake.Rejection) {
-	if !d.addToKeyBytes(in.identity) || d.err != nil {
+	if !d.chargeStreamKeyBytes(in.identity) || d.err != nil {
 		return
 	}
 	r := &d.currentResource
@@ -221,10 +223,10 @@ func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint3
 	case rejection != nil && !hasRecordedValue(flags):
 		return
 	case rejection != nil:
-		d.response.rejectPoints(in.name, 1, rejection)
+		d.exportResponse.rejectPoints(in.name, 1, rejection)
 		return
 	case r.nodeWarning != nil && !p.End:
-		d.response.addWarning(in.name, 1, r.nodeWarning)
+		d.exportResponse.addWarning(in.name, 1, r.nodeWarning)
 	}
 	d.checkNameCollisions(in, m, attributes)
 	point := Point{Metric: m, Node: r.node, Stream: d.streamIdentity(in, attributes, p), Point: p}
@@ -232,23 +234,23 @@ func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint3
 	d.err = d.memoryEstimate.AddPoint(&point)
 }
 
-// cloneIdentity returns a copy of k that the caller may append to, or nil if the request has exceeded
-// maxKeyBytes.
+// cloneIdentity returns a copy of k that the caller may append to, or nil if the request has
+// exceeded maxKeyBytes.
 func (d *decoder) cloneIdentity(k identityBytes) identityBytes {
-	if !d.addToKeyBytes(k) {
+	if !d.chargeStreamKeyBytes(k) {
 		return nil
 	}
 	return slices.Clone(k)
 }
 
-// addToKeyBytes adds the size of k to the request's total, and reports whether the total is within
-// maxKeyBytes.
-func (d *decoder) addToKeyBytes(k identityBytes) bool {
-	if d.totalKeyBytes+len(k) > maxKeyBytes {
+// chargeStreamKeyBytes adds the size of k to the request's total, and reports whether the total is
+// within maxKeyBytes.
+func (d *decoder) chargeStreamKeyBytes(k identityBytes) bool {
+	if d.totalStreamKeyBytes+len(k) > maxKeyBytes {
 		d.err = intake.ErrTooLarge
 		return false
 	}
-	d.totalKeyBytes += len(k)
+	d.totalStreamKeyBytes += len(k)
 	return true
 }
 

@@ -21,7 +21,8 @@ const (
 // builtinLabels are the resource labels that are always stored, without configuration.
 var builtinLabels = []string{"job", "service_name", "unit"}
 
-// MaxResourceLabels bounds Options.ResourceLabels.
+// MaxResourceLabels is the most resource attributes that an operator may keep as labels. It leaves
+// room for the three built-in labels job, service_name and unit.
 const MaxResourceLabels = window.MaxResourceLabels - 3
 
 // CheckResourceLabels returns an error if attributes cannot be Options.ResourceLabels.
@@ -36,7 +37,7 @@ func CheckResourceLabels(attributes []string) error {
 		case !ok || len(name) > window.MaxLabelValueBytes:
 			return fmt.Errorf("attribute %.80q is not a valid label name", a)
 		case slices.Contains(taken, name):
-			return fmt.Errorf("attribute %q maps to the label %s, which is already kept", a, name)
+			return fmt.Errorf("attribute %q maps to the label %s, which is already kept as a resource label", a, name)
 		}
 		taken = append(taken, name)
 	}
@@ -45,18 +46,22 @@ func CheckResourceLabels(attributes []string) error {
 
 // resourceInfo holds the data shared by all points of one OTLP resource.
 type resourceInfo struct {
-	node           string
-	nodeRejection  *intake.Rejection // reason to reject all points of the resource, or nil
-	nodeWarning    *intake.Rejection // warning to report for each point of the resource, or nil
-	hasCoarseClock bool              // the SDK's clock has only millisecond resolution; see stream.Point.CoarseClock
-	labels         []window.Label    // resource labels, without the unit
+	node                string
+	nodeRejection       *intake.Rejection // reason to reject all points of the resource, or nil
+	nodeWarning         *intake.Rejection // warning to report for each point of the resource, or nil
+	hasMillisecondClock bool              // the SDK's clock has only millisecond resolution; see stream.Point.CoarseClock
+	labels              []window.Label    // resource labels, without the unit
 
 	sender                  *stream.Sender
 	serviceName, instanceID string
-	processIdentity         identityBytes // prefix of the stream identities at cluster format 1
+	// processIdentity holds the serialised node name and process attributes. At cluster format 1,
+	// every stream identity of the resource begins with these bytes.
+	processIdentity identityBytes
 
-	processHash, senderHash uint64 // stream key prefixes, for cluster format 1 and for later formats
-	streamGroupHasher       intake.Hasher
+	// Each of these hashes supplies the first bytes of the resource's stream keys: processHash at
+	// cluster format 1, and senderHash at later formats.
+	processHash, senderHash uint64
+	nameAndStartTimeHasher  intake.Hasher
 }
 
 func newResourceInfo(from attributeList, o Options) resourceInfo {
@@ -64,12 +69,12 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	r.node, r.nodeWarning, r.nodeRejection = nodeNameOf(from, o.NodeAttribute)
 	r.sender = senderOf(from, r.node, o.NodeAttribute)
 
-	// The JavaScript SDK's clock has millisecond resolution. If a Collector has scraped the
-	// program, the timestamps come from the Collector's finer clock instead. A scraped resource
-	// still has the language attribute, but also has the target's URL scheme.
+	// The JavaScript SDK has a clock with only millisecond resolution. That does not matter if a
+	// Collector has scraped the program, because the Collector then sets the timestamps. A scraped
+	// resource is recognised by its URL scheme attribute.
 	scraped := attributeText(from, "url.scheme")+attributeText(from, "http.scheme") != ""
 	language := attributeText(from, "telemetry.sdk.language")
-	r.hasCoarseClock = (language == "nodejs" || language == "webjs") && !scraped
+	r.hasMillisecondClock = (language == "nodejs" || language == "webjs") && !scraped
 
 	// Do not send a warning to the Go SDK. By default it sets no attribute that identifies the
 	// node, and it would turn the warning into an error on every export.
@@ -95,10 +100,10 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	return r
 }
 
-// allowsZeroDuration reports whether a point with count values may be new although its start time
-// equals its timestamp. See stream.Point.CoarseClock.
-func (r *resourceInfo) allowsZeroDuration(count uint64) bool {
-	return r.hasCoarseClock && count <= maxZeroDurationValues
+// allowsStartEqualToTimestamp reports whether a point with count values may be new although its
+// start time equals its timestamp. See stream.Point.CoarseClock.
+func (r *resourceInfo) allowsStartEqualToTimestamp(count uint64) bool {
+	return r.hasMillisecondClock && count <= maxZeroDurationValues
 }
 
 // appendResourceLabel appends a label unless its value is empty. An invalid value is repaired, not
@@ -111,9 +116,9 @@ func appendResourceLabel(labels []window.Label, name, value string) []window.Lab
 	return append(slices.Clip(labels), window.Label{Name: window.ResourcePrefix + name, Value: intake.RepairLabelValue(value)})
 }
 
-// senderOf identifies the process that a resource describes. Without an instance ID, all attributes
-// are part of the identity. With an instance ID, the identity covers only the node and
-// processAttributes, so other attributes may change.
+// senderOf returns the identity of the process that an OTLP resource describes. If the resource has
+// no instance ID, the identity is a hash of all its attributes. Otherwise it is a hash of only the
+// node name and the attributes listed in processAttributes, so that other attributes may change.
 func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 	hasID := attributeText(from, instanceID) != ""
 	s := new(stream.Sender)
@@ -121,8 +126,9 @@ func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 	for _, a := range from {
 		name := a.GetKey()
 		identifies := !hasID || slices.Contains(processAttributes, name)
-		// Also record the attributes that can supply the node name. If such an attribute is added
-		// later, the node may change, and the sender must still be recognised.
+		// Skip an attribute unless it identifies the sender or can supply the node name. If a
+		// sender later gains an attribute of the second kind, its node name may change, and the
+		// recorded attributes let package stream recognise it.
 		if !identifies && name != nodeAttribute && !slices.Contains(nodeAttributes, name) {
 			continue
 		}
@@ -160,21 +166,21 @@ func hashAttribute(a *common.KeyValue) uint64 {
 // to.
 func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Point) stream.Identity {
 	r, instrument := &d.currentResource, in.identity[len(d.currentResource.processIdentity):]
-	if !in.isPrefixHashed {
-		d.legacyKeyHasher.setPrefix(in.identity)
+	if !in.isIdentityHashed {
+		d.format1KeyHasher.setPrefix(in.identity)
 		d.instrumentHasher.setPrefix(instrument)
-		in.isPrefixHashed = true
+		in.isIdentityHashed = true
 	}
 	d.attributeBuffer = d.attributeBuffer[:0]
 	d.attributeBuffer.appendAttributes(from)
-	id := stream.Identity{LegacyKey: intake.StreamKeyOfSum(r.processHash, d.legacyKeyHasher.sum(d.attributeBuffer)), Sender: r.sender}
+	id := stream.Identity{LegacyKey: intake.StreamKeyOfSum(r.processHash, d.format1KeyHasher.sum(d.attributeBuffer)), Sender: r.sender}
 	name := d.instrumentHasher.sum(d.attributeBuffer)
 	var buffer [256]byte
 	text := append(binary.BigEndian.AppendUint64(buffer[:0], r.sender.ID), name[:]...)
 	if p.Cumulative {
 		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
 		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument...)
-		id.Group = intake.GroupOfHash(r.streamGroupHasher.Hash(text))
+		id.Group = intake.GroupOfHash(r.nameAndStartTimeHasher.Hash(text))
 	} else {
 		id.Key = intake.StreamKey(r.senderHash, text)
 	}

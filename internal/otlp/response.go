@@ -27,20 +27,20 @@ type Response struct {
 	// sender: nearly all senders export such points, and would log an error at every export.
 	Ignored uint64
 
-	rejectionsByReason    intake.RejectionSummaries
-	numRejected           uint64
-	rejectionsAndWarnings []responseNote
-	numUnlistedRejections uint64 // points rejected for reasons that did not fit within maxNotes
+	rejectionsByReason        intake.RejectionSummaries
+	numRejected               uint64
+	rejectionsAndWarnings     []rejectionOrWarning
+	numRejectedWithoutMessage uint64 // points rejected for reasons that did not fit within maxNotes
 }
 
-// responseNote is one rejection or warning in a response, with the number of points that it applies
-// to.
-type responseNote struct {
-	isRejection     bool
-	reason          intake.Rejection
-	firstMetric     string // name of the first affected metric
-	hasOtherMetrics bool
-	numPoints       uint64
+// rejectionOrWarning is one rejection or warning in a response, with the number of points that it
+// applies to.
+type rejectionOrWarning struct {
+	isRejection           bool
+	reason                intake.Rejection
+	firstMetric           string // name of the first affected metric
+	affectsSeveralMetrics bool
+	numPoints             uint64
 }
 
 // Reject records that a point was rejected, and the reason.
@@ -48,9 +48,9 @@ func (r *Response) Reject(p Point, rejection *intake.Rejection) {
 	r.rejectPoints(p.Metric.Name(), 1, rejection)
 }
 
-// RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and conflicts
-// become rejections, a baseline becomes a warning, and other verdicts are not reported. err must
-// concern the point itself.
+// RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and
+// conflicts become rejections, a baseline becomes a warning, and other verdicts are not reported.
+// err must concern the point itself.
 func (r *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {
 	switch {
 	case err != nil:
@@ -68,22 +68,22 @@ func (r *Response) rejectPoints(metric string, points uint64, rejection *intake.
 	}
 	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
 	r.numRejected += points
-	if !r.addNote(responseNote{true, *rejection, metric, false, points}) {
-		r.numUnlistedRejections += points
+	if !r.addNote(rejectionOrWarning{true, *rejection, metric, false, points}) {
+		r.numRejectedWithoutMessage += points
 	}
 }
 
 func (r *Response) addWarning(metric string, points uint64, warning *intake.Rejection) {
-	r.addNote(responseNote{false, *warning, metric, false, points})
+	r.addNote(rejectionOrWarning{false, *warning, metric, false, points})
 }
 
 // addNote merges n into the note with the same reason, or appends it. It returns false if there are
 // already maxNotes notes.
-func (r *Response) addNote(n responseNote) bool {
+func (r *Response) addNote(n rejectionOrWarning) bool {
 	for i := range r.rejectionsAndWarnings {
 		if old := &r.rejectionsAndWarnings[i]; old.reason == n.reason && old.isRejection == n.isRejection {
 			old.numPoints += n.numPoints
-			old.hasOtherMetrics = old.hasOtherMetrics || old.firstMetric != n.firstMetric
+			old.affectsSeveralMetrics = old.affectsSeveralMetrics || old.firstMetric != n.firstMetric
 			return true
 		}
 	}
@@ -110,13 +110,13 @@ func (r *Response) Text() string {
 			verb = "refused"
 		}
 		metric := strconv.Quote(intake.Shorten(n.firstMetric, maxNameTextBytes))
-		if n.hasOtherMetrics {
+		if n.affectsSeveralMetrics {
 			metric += " and others"
 		}
 		parts = append(parts, fmt.Sprintf("%s %s of %s: %s", verb, formatPointCount(n.numPoints), metric, intake.Shorten(n.reason.Message, maxReasonTextBytes)))
 	}
-	if r.numUnlistedRejections > 0 {
-		parts = append(parts, fmt.Sprintf("refused %s for other reasons", formatPointCount(r.numUnlistedRejections)))
+	if r.numRejectedWithoutMessage > 0 {
+		parts = append(parts, fmt.Sprintf("refused %s for other reasons", formatPointCount(r.numRejectedWithoutMessage)))
 	}
 	return strings.Join(parts, ". ")
 }

@@ -47,8 +47,8 @@ func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.M
 	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
 }
 
-// estimateDecodedSize adds the estimated decoded size of message b, of type d, to memory. packedFields
-// counts the packed fields of the current point.
+// estimateDecodedSize adds the estimated decoded size of message b, of type d, to memory.
+// packedFields counts the packed fields of the current point.
 func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
 	if depth > maxDepth {
 		return errors.New("protobuf messages are nested too deeply")
@@ -76,7 +76,7 @@ func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect
 			}
 		case f.IsPacked() && wireType == protowire.BytesType:
 			if *packedFields++; *packedFields > maxPackedFields {
-				return errors.New("the buckets of a point are split into too many fields")
+				return errors.New("the bucket counts of a point are split into too many fields in the protobuf encoding")
 			}
 			if f.Kind() == protoreflect.Uint64Kind {
 				elements += intake.CountVarints(content)

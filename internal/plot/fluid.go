@@ -45,14 +45,14 @@ func (d *svgBuilder) drawStretchedToWidth(draw func()) {
 // chart has no title, so the legend is shifted up.
 func (d *svgBuilder) drawInLegendCoordinates(draw func()) {
 	if d.opts.Fluid {
-		d.printf(`<g transform="translate(%s -30)">`+"\n", formatPixels(-d.fluidLeftMargin-12))
+		d.printf(`<g transform="translate(%s -30)">`+"\n", formatPixels(-d.cssLeftMarginPixels-12))
 		defer d.WriteString("</g>\n")
 	}
 	draw()
 }
 
-// drawFluidTimeTicks draws one set of time axis labels for each class of screen width.
-func (d *svgBuilder) drawFluidTimeTicks() {
+// drawResponsiveTimeTicks draws one set of time axis labels for each class of screen width.
+func (d *svgBuilder) drawResponsiveTimeTicks() {
 	for _, set := range fluidTickSets {
 		d.printf(`<g class="%s">`+"\n", set.class)
 		for _, t := range timeTicks(d.Span, d.opts.Zone, set.maxTicks) {

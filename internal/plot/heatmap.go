@@ -14,12 +14,12 @@ import (
 // Heatmap shows how the distribution of a metric changes over time. It holds one histogram per
 // step, all with the same edges.
 type Heatmap struct {
-	series           Series // the steps that have data; their quantile estimates are not set
-	rowLayout        Rows
-	histograms       []*sketch.Histogram // one histogram for each point of the series
-	firstBin         int                 // index of the histogram bin that is drawn as the lowest row
-	rowCount         int
-	maxValuesPerCell uint64 // most values in any cell, at least 1
+	series              Series // series holds the time steps that have data. Its quantile estimates are not set.
+	rowLayout           Rows
+	histograms          []*sketch.Histogram // one histogram for each point of the series
+	lowestDrawnBinIndex int                 // index of the histogram bin that is drawn as the lowest row
+	rowCount            int
+	maxValuesPerCell    uint64 // most values in any cell, at least 1
 }
 
 // HeatmapOf builds a heat map from the result of a query. The query must have a step and edges, and
@@ -35,7 +35,7 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 	for _, r := range a.Results {
 		switch {
 		case r.Node != window.AllNodes || r.Span.From < end || r.Span.To > a.Span.To || r.Span.Empty():
-			return Heatmap{}, fmt.Errorf("plot %s: result for node %q in %v is not the next step of a series over all nodes", name, r.Node, r.Span)
+			return Heatmap{}, fmt.Errorf("plot %s: unexpected result for node %q in %v: results must merge all nodes and be in time order", name, r.Node, r.Span)
 		case r.Histogram == nil || len(r.Histogram.Edges) == 0 || len(r.Histogram.Counts) != len(r.Histogram.Edges)+1:
 			return Heatmap{}, fmt.Errorf("plot %s: no histogram in %v", name, r.Span)
 		case h.rowLayout.edges != nil && (!slices.Equal(h.rowLayout.edges, r.Histogram.Edges) || h.rowLayout.closedSide != r.Closed):
@@ -52,7 +52,7 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 		above = above || counts[len(counts)-1].Value > 0
 	}
 	if h.rowCount = len(h.rowLayout.edges) + 1; !below {
-		h.firstBin, h.rowCount = 1, h.rowCount-1
+		h.lowestDrawnBinIndex, h.rowCount = 1, h.rowCount-1
 	}
 	if !above {
 		h.rowCount--
@@ -60,8 +60,8 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 	return h, nil
 }
 
-// Heatmap builds the heat map for the result a of r.Query, using the value axis of r. s must be the
-// Series built from the same result.
+// Heatmap builds a heat map with the rows of r. The argument a must be the result of the query that
+// r.Query returned, and s must be the Series built from a.
 func (r Rows) Heatmap(a window.Answer, s Series) (Heatmap, error) {
 	h, err := HeatmapOf(a, s.Step)
 	if err != nil {
@@ -83,19 +83,19 @@ func (h Heatmap) In(zone window.Zone) Heatmap {
 // rowRange returns the lower and upper edge of row i. Row 0 is the lowest.
 func (h Heatmap) rowRange(i int) (from, to sketch.Real) {
 	from, to = sketch.Inf(-1), sketch.Inf(1)
-	if at := h.firstBin + i; at > 0 {
+	if at := h.lowestDrawnBinIndex + i; at > 0 {
 		from = h.rowLayout.edges[at-1].Real()
 	}
-	if at := h.firstBin + i; at < len(h.rowLayout.edges) {
+	if at := h.lowestDrawnBinIndex + i; at < len(h.rowLayout.edges) {
 		to = h.rowLayout.edges[at].Real()
 	}
 	return from, to
 }
 
-// shadeLevel returns the shade of a cell, from 0 for an empty cell up to levels. The shade grows
+// cellShadeLevel returns the shade of a cell, from 0 for an empty cell up to levels. The shade grows
 // with the square root of the count, so that small counts stay visible next to large ones.
-func (h Heatmap) shadeLevel(point, row, levels int) int {
-	count := h.histograms[point].Counts[h.firstBin+row].Value
+func (h Heatmap) cellShadeLevel(point, row, levels int) int {
+	count := h.histograms[point].Counts[h.lowestDrawnBinIndex+row].Value
 	return int(math.Ceil(math.Sqrt(float64(count)/float64(h.maxValuesPerCell)) * float64(levels)))
 }
 
@@ -119,7 +119,7 @@ func (h Heatmap) Terminal(o TerminalOptions) string {
 		for i, p := range h.series.Points {
 			at := h.series.stepIndexOf(p) * width
 			for k := range width {
-				line[at+k] = shadeRunes[h.shadeLevel(i, row, len(shadeRunes)-1)]
+				line[at+k] = shadeRunes[h.cellShadeLevel(i, row, len(shadeRunes)-1)]
 			}
 		}
 		from, _ := h.rowRange(row)

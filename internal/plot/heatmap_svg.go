@@ -63,17 +63,18 @@ type heatCell struct {
 	density        float64 // number of values per second, divided by the cell's height
 }
 
-// cellsOfStep returns the non-empty cells of a step, from bottom to top. bounds holds the heights
-// of the row boundaries.
+// cellsInColumn returns the non-empty cells of the heat map column for one time step, from bottom
+// to top. The argument bounds holds the heights of the row boundaries.
 //
-// If the heat map has a value axis, rows that split a single bin of the step's sketch are merged
-// into one cell. The rank bounds in Histogram.Below reveal such rows: an edge is dropped if it lies
-// inside a bin and no other bin begins in the row above it.
-func (h Heatmap) cellsOfStep(point int, bounds []float64) (cells []heatCell) {
+// If the heat map has a value axis, one bin of the step's sketch may span several rows. Those rows
+// are merged into one cell. To find them, the function reads Histogram.Below, which bounds the
+// number of values below each edge. It drops an edge that lies inside a bin, unless another bin
+// begins in the row above the edge.
+func (h Heatmap) cellsInColumn(point int, bounds []float64) (cells []heatCell) {
 	histogram := h.histograms[point]
 	c := heatCell{}
 	for row := range h.rowCount {
-		bin := h.firstBin + row
+		bin := h.lowestDrawnBinIndex + row
 		c.toRow, c.valueCount = row+1, c.valueCount+histogram.Counts[bin].Value
 		if h.rowLayout.valueAxis != nil && bin > 0 && bin+1 < len(histogram.Below) {
 			if top := histogram.Below[bin]; !top.Exact() && histogram.Below[bin+1].Upper == top.Upper {
@@ -81,7 +82,7 @@ func (h Heatmap) cellsOfStep(point int, bounds []float64) (cells []heatCell) {
 			}
 		}
 		if c.valueCount > 0 {
-			bottom := h.firstBin + c.fromRow - 1
+			bottom := h.lowestDrawnBinIndex + c.fromRow - 1
 			c.isExact = (bottom < 0 || histogram.Below[bottom].Exact()) && (bin == len(histogram.Below) || histogram.Below[bin].Exact())
 			seconds := max(h.series.Points[point].Span.Seconds(), 1)
 			c.density = float64(c.valueCount) / float64(seconds) / max(bounds[c.toRow]-bounds[c.fromRow], 1e-9)
@@ -95,10 +96,10 @@ func (h Heatmap) cellsOfStep(point int, bounds []float64) (cells []heatCell) {
 // overflowRowHeights returns the heights of the rows for values below and above the value axis.
 // Such a row has height 0 if it is empty.
 func (h Heatmap) overflowRowHeights() (below, above float64) {
-	if h.firstBin == 0 {
+	if h.lowestDrawnBinIndex == 0 {
 		below = overflowRowHeight
 	}
-	if h.firstBin+h.rowCount > len(h.rowLayout.edges) {
+	if h.lowestDrawnBinIndex+h.rowCount > len(h.rowLayout.edges) {
 		above = overflowRowHeight
 	}
 	return below, above
@@ -111,7 +112,7 @@ func (h Heatmap) rowBoundaries() []float64 {
 	for i := 1; i <= h.rowCount; i++ {
 		bounds[i] = float64(i) / float64(h.rowCount)
 		if h.rowLayout.valueAxis != nil && i < h.rowCount {
-			bounds[i] = below + float64((1-below-above)*h.rowLayout.valueAxis.heightOf(h.rowLayout.edges[h.firstBin+i-1].Float64()))
+			bounds[i] = below + float64((1-below-above)*h.rowLayout.valueAxis.heightOf(h.rowLayout.edges[h.lowestDrawnBinIndex+i-1].Float64()))
 		}
 	}
 	return bounds
@@ -126,7 +127,7 @@ func (h Heatmap) valueTicks(height float64) (ticks []valueTick) {
 	}
 	if h.rowLayout.valueAxis == nil {
 		for i := range h.rowLayout.edges {
-			add(float64(i+1-h.firstBin)/float64(max(1, h.rowCount)), "", h.rowLayout.edgeText(i, false))
+			add(float64(i+1-h.lowestDrawnBinIndex)/float64(max(1, h.rowCount)), "", h.rowLayout.formatRowEdge(i, false))
 		}
 		return ticks
 	}
@@ -162,7 +163,7 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	cells := make([][]heatCell, len(h.series.Points))
 	largestCount := uint64(1)
 	for i := range cells {
-		cells[i] = h.cellsOfStep(i, bounds)
+		cells[i] = h.cellsInColumn(i, bounds)
 		for _, c := range cells[i] {
 			largestCount = max(largestCount, c.valueCount)
 		}
@@ -170,7 +171,7 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	d.writeHeader(h.description(o.Zone, largestCount))
 	d.drawGaps()
 	d.drawAxes()
-	d.drawHeatCells(cells, bounds, h.saturationDensity(cells))
+	d.drawHeatCells(cells, bounds, h.colourScaleMaxDensity(cells))
 	d.drawMarkedSpan()
 	d.drawTitleAndCaption()
 	d.drawHeatLegend(largestCount)
@@ -181,13 +182,13 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	return d.Bytes()
 }
 
-// saturationDensity returns the density at the top of the colour scale. It ignores the rows for
+// colourScaleMaxDensity returns the density at the top of the colour scale. It ignores the rows for
 // values beyond the axis, because their height is arbitrary.
-func (h Heatmap) saturationDensity(cells [][]heatCell) float64 {
+func (h Heatmap) colourScaleMaxDensity(cells [][]heatCell) float64 {
 	var densities []float64
 	for _, step := range cells {
 		for _, c := range step {
-			if bin := h.firstBin + c.fromRow; h.rowLayout.valueAxis == nil || bin > 0 && bin < len(h.rowLayout.edges) {
+			if bin := h.lowestDrawnBinIndex + c.fromRow; h.rowLayout.valueAxis == nil || bin > 0 && bin < len(h.rowLayout.edges) {
 				densities = append(densities, c.density)
 			}
 		}
@@ -207,7 +208,7 @@ func (c heatCell) colourLevel(saturation float64) int {
 func (d *svgBuilder) drawHeatCells(cells [][]heatCell, bounds []float64, saturation float64) {
 	perPixel := 10.0
 	if d.opts.Fluid {
-		perPixel = 1 // whole coordinates make the SVG paths a third shorter
+		perPixel = 1 // round coordinates to integers, which makes the SVG paths a third shorter
 	}
 	round := func(v float64) float64 { return math.Round(v * perPixel) }
 	text := func(v float64) string { return strconv.FormatFloat(v/perPixel, 'f', -1, 64) }
@@ -253,24 +254,25 @@ func (d *svgBuilder) drawHeatLegend(largestCount uint64) {
 	})
 }
 
-// encodeRowsForScript encodes the rows for the web UI's script. The result is a JSON array with one
-// [height of the top, lower edge, upper edge] per row, from bottom to top. An unbounded row has the
-// same text, such as "above 5", for both edges.
+// encodeRowsForScript describes the heat map's rows in JSON, for the web UI's script. Each row,
+// from bottom to top, is an array of three elements: the height of the row's top, its lower edge as
+// text, and its upper edge as text. An unbounded row has one text, such as "above 5", for both
+// edges.
 func (h Heatmap) encodeRowsForScript(bounds []float64) string {
 	rows := make([][3]any, h.rowCount)
 	for row := range rows {
 		var from, to string
-		switch bin := h.firstBin + row; {
+		switch bin := h.lowestDrawnBinIndex + row; {
 		case bin == 0 && h.rowLayout.hasZeroRow:
 			from, to = "0", "0"
 		case bin == 0:
-			from = map[window.Closed]string{window.ClosedLeft: "below ", window.ClosedRight: "at most "}[h.rowLayout.closedSide] + h.rowLayout.edgeText(0, false)
+			from = map[window.Closed]string{window.ClosedLeft: "below ", window.ClosedRight: "at most "}[h.rowLayout.closedSide] + h.rowLayout.formatRowEdge(0, false)
 			to = from
 		case bin == len(h.rowLayout.edges):
-			from = map[window.Closed]string{window.ClosedLeft: "at least ", window.ClosedRight: "above "}[h.rowLayout.closedSide] + h.rowLayout.edgeText(bin-1, false)
+			from = map[window.Closed]string{window.ClosedLeft: "at least ", window.ClosedRight: "above "}[h.rowLayout.closedSide] + h.rowLayout.formatRowEdge(bin-1, false)
 			to = from
 		default:
-			from, to = h.rowLayout.edgeText(bin-1, true), h.rowLayout.edgeText(bin, false)
+			from, to = h.rowLayout.formatRowEdge(bin-1, true), h.rowLayout.formatRowEdge(bin, false)
 		}
 		rows[row] = [3]any{math.Round(bounds[row+1]*1e4) / 1e4, h.series.Unit.Format(from), h.series.Unit.Format(to)}
 	}

@@ -147,11 +147,11 @@ func TestHeatmap_GapsStayEmptyAndCellsAreDrawn(t *testing.T) {
 	}
 	for i, histogram := range h.histograms {
 		drawn := make([]uint64, h.rowCount)
-		for _, c := range h.cellsOfStep(i, h.rowBoundaries()) {
+		for _, c := range h.cellsInColumn(i, h.rowBoundaries()) {
 			drawn[c.fromRow] = c.valueCount
 		}
 		for row := range h.rowCount {
-			if count := histogram.Counts[h.firstBin+row].Value; drawn[row] != count || (h.shadeLevel(i, row, len(shadeRunes)-1) > 0) != (count > 0) {
+			if count := histogram.Counts[h.lowestDrawnBinIndex+row].Value; drawn[row] != count || (h.cellShadeLevel(i, row, len(shadeRunes)-1) > 0) != (count > 0) {
 				t.Errorf("step %d, row %d: %d values, drawn %d", i, row, count, drawn[row])
 			}
 		}

@@ -58,7 +58,7 @@ func SeriesOf(a window.Answer, step window.Width) (Series, error) {
 	end := a.Span.From
 	for _, r := range a.Results {
 		if r.Node != window.AllNodes || r.Span.From < end || r.Span.To > a.Span.To || r.Span.Empty() {
-			return Series{}, fmt.Errorf("plot %s: result for node %q in %v is not the next step of a series over all nodes", escapeUnprintable(s.Metric), r.Node, r.Span)
+			return Series{}, fmt.Errorf("plot %s: unexpected result for node %q in %v: results must merge all nodes and be in time order", escapeUnprintable(s.Metric), r.Node, r.Span)
 		}
 		end = r.Span.To
 		p := Point{Span: r.Span, Count: r.Count}
@@ -66,7 +66,7 @@ func SeriesOf(a window.Answer, step window.Width) (Series, error) {
 			q := Quantiles()[i]
 			found, ok := r.Quantile(q)
 			if !ok {
-				return Series{}, fmt.Errorf("plot %s: no quantile %v in %v", escapeUnprintable(s.Metric), q, r.Span)
+				return Series{}, fmt.Errorf("plot %s: the result lacks the quantile %v for the span %v", escapeUnprintable(s.Metric), q, r.Span)
 			}
 			if found.Empty {
 				return Series{}, fmt.Errorf("plot %s: no values in %v", escapeUnprintable(s.Metric), r.Span)

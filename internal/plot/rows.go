@@ -16,7 +16,7 @@ import (
 //
 // Classic histograms with the same bucket edges get one row per histogram bucket. Other data gets a
 // linear or logarithmic axis. The row edges of a logarithmic axis are also edges of the sketches'
-// bins, so the counts are exact. If a step's bins are coarser than the rows, Heatmap.cellsOfStep
+// bins, so the counts are exact. If a step's bins are coarser than the rows, Heatmap.cellsInColumn
 // merges the rows again.
 
 const (
@@ -29,8 +29,8 @@ const (
 	// extreme values squeeze all others into a few rows.
 	outlierShare = 0.001
 
-	// outlierReach is how far the axis extends towards the outliers, as a fraction of the axis
-	// length without outliers.
+	// outlierReach sets the margin that the value axis leaves for outliers at each end. It is a
+	// fraction of the range of the remaining values.
 	outlierReach = 0.5
 
 	// minLogRatio is the smallest ratio of highest to lowest value for which the axis is
@@ -50,12 +50,13 @@ type Rows struct {
 	// valueAxis runs from the first edge to the last. It is nil if all rows have the same height.
 	valueAxis       *valueAxis
 	hasOnlyIntegers bool // all values are integers, and the edges lie halfway between integers
-	hasZeroRow      bool // all values below the first edge are 0
+	hasZeroRow      bool // the lowest row of the heat map holds only values that are exactly 0
 }
 
 // SurveyQuery returns q changed to request the quantiles and rough histogram that RowsOf needs.
 func SurveyQuery(q window.Query) window.Query {
-	// Use nearest-rank quantiles, which hasOnlyIntegers relies on.
+	// Request nearest-rank quantiles. Interpolated quantiles could be fractional even if all values
+	// are integers, which would mislead hasOnlyIntegers.
 	q.Step, q.Quantiles, q.Method = 0, Quantiles(), window.NearestRank
 	q.Bins, q.BinScale, q.Closed = window.MaxEdges, window.LogBins, window.ClosedAuto
 	return q
@@ -78,7 +79,8 @@ func RowsOf(survey window.Result) (Rows, bool) {
 		return Rows{edges: h.Edges, closedSide: window.ClosedRight}, true
 	}
 	first, last := h.Edges[0].Float64(), h.Edges[len(h.Edges)-1].Float64()
-	// clamp to the edges, because min and max may be unbounded
+	// Limit the range to the histogram's outer edges, because the minimum and maximum may be
+	// unbounded.
 	low, high := min(max(survey.Min.Float64(), first), last), max(min(survey.Max.Float64(), last), first)
 	open := survey.Extremes != nil && survey.Extremes.Max.OpenAbove && survey.Extremes.Max.Lower.Float64() > low
 	if open {
@@ -86,7 +88,8 @@ func RowsOf(survey window.Result) (Rows, bool) {
 	}
 	r := Rows{closedSide: window.ClosedRight, hasOnlyIntegers: hasOnlyIntegers(survey)}
 	edges, log := r.chooseEdges(survey, low, high)
-	// the histogram bucket without an upper bound goes into the row above the axis
+	// If the highest histogram bucket has no upper bound, end the axis at that bucket's lower edge.
+	// Its values are drawn in the extra row above the axis.
 	if open && edges[len(edges)-1] > high {
 		edges = append(slices.DeleteFunc(edges, func(e float64) bool { return e >= high }), high)
 	}
@@ -141,9 +144,9 @@ func hasOnlyIntegers(survey window.Result) bool {
 	})
 }
 
-// rangeWithoutOutliers narrows the range from low to high if a few values lie far from all the
-// others. It ignores the values below the edge at index start. It measures distances after applying
-// scale, whose inverse is unscale.
+// rangeWithoutOutliers returns the range [low, high], narrowed to exclude a few values that lie far
+// from all others. Values below the histogram edge with the index start are ignored. Distances are
+// measured on the axis: the function scale maps a value to the axis, and unscale maps it back.
 func rangeWithoutOutliers(survey window.Result, start int, low, high float64, scale, unscale func(float64) float64) (from, to float64) {
 	h := survey.Histogram
 	ignored := h.Below[start].Value
@@ -168,7 +171,7 @@ func rangeWithoutOutliers(survey window.Result, start int, low, high float64, sc
 // bin that contains high. It uses the finest scale that needs at most maxHeatmapRows rows. It
 // returns nil near the limits of float64, where no such bins exist.
 func exponentialBinEdges(low, high float64) []float64 {
-	const margin = 1e-9 // larger than the rounding error of the logarithms
+	const margin = 1e-9 // padding that covers the rounding error of the logarithms below
 	for scale := sketch.MaxPrecision; ; scale-- {
 		first := math.Floor(math.Ldexp(math.Log2(low)-margin, scale))
 		last := math.Ceil(math.Ldexp(math.Log2(high)+margin, scale))
@@ -204,7 +207,8 @@ func linearEdges(low, high float64, integers bool) (edges []float64) {
 		high += pad
 	}
 	if low < high {
-		// start slightly lower, because a row excludes its lower edge
+		// Lower the start a little. A row excludes its lower edge, so the minimum would otherwise
+		// fall below the first row.
 		low = max(low-(high/2-low/2)/1e3, -math.MaxFloat64)
 	}
 	for _, t := range linearAxis(low, high, maxHeatmapRows-2).ticks {
@@ -272,11 +276,11 @@ func (r Rows) edgeLabel(i int) string {
 	if r.valueAxis.isLogarithmic && r.edges[i].Float64() > 1000 {
 		r.hasOnlyIntegers = false
 	}
-	return r.edgeText(i, false)
+	return r.formatRowEdge(i, false)
 }
 
-// edgeText formats edge i as the lower or the upper end of a row.
-func (r Rows) edgeText(i int, lower bool) string {
+// formatRowEdge formats edge i as the lower or the upper end of a row.
+func (r Rows) formatRowEdge(i int, lower bool) string {
 	v, digits := r.edges[i].Float64(), 15
 	switch {
 	case r.valueAxis == nil:

@@ -38,7 +38,7 @@ func fineHeatmap(t *testing.T, steps ...*sketch.Sketch) Heatmap {
 	}
 	for i, s := range steps {
 		var drawn uint64
-		for _, c := range h.cellsOfStep(i, h.rowBoundaries()) {
+		for _, c := range h.cellsInColumn(i, h.rowBoundaries()) {
 			drawn += c.valueCount
 		}
 		if drawn != s.Count() {
@@ -82,8 +82,8 @@ func cellAt(h Heatmap, step int, v float64) heatCell {
 	if bin < 0 {
 		bin = len(h.rowLayout.edges)
 	}
-	for _, c := range h.cellsOfStep(step, h.rowBoundaries()) {
-		if c.fromRow <= bin-h.firstBin && bin-h.firstBin < c.toRow {
+	for _, c := range h.cellsInColumn(step, h.rowBoundaries()) {
+		if c.fromRow <= bin-h.lowestDrawnBinIndex && bin-h.lowestDrawnBinIndex < c.toRow {
 			return c
 		}
 	}
@@ -110,8 +110,8 @@ func classicHistogram(t *testing.T, bounds []float64, counts ...uint64) *sketch.
 func TestRows_ShowThreeModes(t *testing.T) {
 	values := logNormalModes(0.02, 0.08, 0.2)
 	h := fineHeatmap(t, sketchOf(t, values...))
-	cells := h.cellsOfStep(0, h.rowBoundaries())
-	level := func(v float64) int { return cellAt(h, 0, v).colourLevel(h.saturationDensity([][]heatCell{cells})) }
+	cells := h.cellsInColumn(0, h.rowBoundaries())
+	level := func(v float64) int { return cellAt(h, 0, v).colourLevel(h.colourScaleMaxDensity([][]heatCell{cells})) }
 	for _, valley := range [][3]float64{{0.02, 0.04, 0.08}, {0.08, 0.126, 0.2}} {
 		if left, middle, right := level(valley[0]), level(valley[1]), level(valley[2]); middle+6 > min(left, right) {
 			t.Errorf("levels at %v = %d, %d, %d, want a valley of 6 levels", valley, left, middle, right)
@@ -142,7 +142,7 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 	bounds := []float64{0.01, 0.025, 0.1, 0.25}
 	buckets := classicHistogram(t, bounds, 5, 100, 200, 50, 7)
 	h := fineHeatmap(t, buckets)
-	if got, want := encodeCellsForScript(h.cellsOfStep(0, h.rowBoundaries())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
+	if got, want := encodeCellsForScript(h.cellsInColumn(0, h.rowBoundaries())), "5,100,200,50,7"; got != want || labelsOf(h) != "10 ms|25 ms|100 ms|250 ms" {
 		t.Errorf("classic cells = %s at %s, want %s at the buckets' edges", got, labelsOf(h), want)
 	}
 
@@ -161,13 +161,13 @@ func TestRows_AreNoFinerThanTheData(t *testing.T) {
 		t.Errorf("the cell of a coarse bin is %+v, (%v, %v], want exactly 900 in (1/32, 1/16]", c, from, to)
 	}
 	if c := cellAt(h, 2, 0.03); c != cellAt(h, 2, 0.09) || c.isExact || c == cellAt(h, 2, 0.02) {
-		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", encodeCellsForScript(h.cellsOfStep(2, h.rowBoundaries())))
+		t.Errorf("a classic bucket beside fine steps is not one estimated cell: %s", encodeCellsForScript(h.cellsInColumn(2, h.rowBoundaries())))
 	}
 
 	mixed := classicHistogram(t, []float64{0.003, 0.03, 0.2}, 1, 100, 100, 3)
 	mixed.Merge(buckets)
 	h = fineHeatmap(t, mixed)
-	if cells := h.cellsOfStep(0, h.rowBoundaries()); len(cells) > 8 || cellAt(h, 0, 1e9).valueCount < 7 {
+	if cells := h.cellsInColumn(0, h.rowBoundaries()); len(cells) > 8 || cellAt(h, 0, 1e9).valueCount < 7 {
 		t.Errorf("cells of two layouts = %s, want at most 8, and the open bucket in the last", encodeCellsForScript(cells))
 	}
 }
@@ -198,7 +198,7 @@ func TestRows_GiveEachIntegerOneRow(t *testing.T) {
 		values = append(values, float64(v+1))
 	}
 	h := fineHeatmap(t, sketchOf(t, values...))
-	if cells := h.cellsOfStep(0, h.rowBoundaries()); cells[9].toRow != 10 || !strings.Contains(h.encodeRowsForScript(h.rowBoundaries()), `"3 s","3 s"`) {
+	if cells := h.cellsInColumn(0, h.rowBoundaries()); cells[9].toRow != 10 || !strings.Contains(h.encodeRowsForScript(h.rowBoundaries()), `"3 s","3 s"`) {
 		t.Errorf("cells of 1 to 1000 = %s in %s, want no gaps between them", encodeCellsForScript(cells), h.encodeRowsForScript(h.rowBoundaries()))
 	}
 }

@@ -27,18 +27,20 @@ const autoLogDecades = 3
 
 // valueAxis maps values to heights from 0 at the bottom to 1 at the top.
 type valueAxis struct {
-	isLogarithmic bool
-	isNegative    bool // the axis is logarithmic and all values are negative
-	// ends of the axis: values if it is linear, their base-10 logarithms if it is logarithmic
-	lo, hi                float64
-	overflowScaleExponent int // a linear axis scales values by 2^overflowScaleExponent, so that differences do not overflow
-	ticks                 []valueTick
+	isLogarithmic     bool
+	isNegativeLogAxis bool // set only for a logarithmic axis, if all its values are negative
+	// lo and hi are the ends of the axis. A logarithmic axis stores their base-10 logarithms.
+	lo, hi float64
+	// A linear axis multiplies each value by 2 to the power of binaryScaleExponent before it
+	// subtracts values, so that the difference cannot overflow.
+	binaryScaleExponent int
+	ticks               []valueTick
 }
 
 type valueTick struct {
 	height float64 // height on the axis, from 0 to 1
 	label  string
-	value  float64 // value at the tick; logAxis leaves it unset
+	value  float64 // value at the tick; set only on a linear axis
 }
 
 // newValueAxis returns an axis that covers all values. It has round ends and approximately the
@@ -58,7 +60,7 @@ func newValueAxis(values []float64, s Scale, ticks int) valueAxis {
 }
 
 func logAxis(near0, far float64, negative bool, ticks int) valueAxis {
-	a := valueAxis{isLogarithmic: true, isNegative: negative, lo: math.Floor(near0), hi: math.Ceil(far)}
+	a := valueAxis{isLogarithmic: true, isNegativeLogAxis: negative, lo: math.Floor(near0), hi: math.Ceil(far)}
 	if a.lo == a.hi {
 		a.hi++
 	}
@@ -96,7 +98,9 @@ func linearAxis(lo, hi float64, ticks int) valueAxis {
 		lo, hi = lo-around, hi+around
 		lo, hi = max(lo, -math.MaxFloat64), min(hi, math.MaxFloat64)
 	}
-	if hi-lo < 1e-290 { // smaller tick steps cannot be formatted exactly in decimal
+	// Widen an extremely narrow range, because its ticks could not be formatted exactly as
+	// decimals.
+	if hi-lo < 1e-290 {
 		lo, hi = min(lo, -1e-290), max(hi, 1e-290)
 	}
 	// Halve before subtracting, because hi-lo could overflow.
@@ -115,7 +119,7 @@ func linearAxis(lo, hi float64, ticks int) valueAxis {
 	first, last := math.Floor(lo/unit), math.Ceil(hi/unit)
 	a := valueAxis{lo: timesPowerOfTen(first*times, exponent), hi: timesPowerOfTen(last*times, exponent)}
 	_, e := math.Frexp(max(math.Abs(a.lo), math.Abs(a.hi)))
-	a.overflowScaleExponent = -e - 1
+	a.binaryScaleExponent = -e - 1
 	for k := first; k <= last; k++ {
 		v := timesPowerOfTen(k*times, exponent)
 		a.ticks = append(a.ticks, valueTick{a.heightOf(v), a.tickLabel(v, exponent), v})
@@ -174,15 +178,15 @@ func (a valueAxis) heightOf(v float64) float64 {
 	var h float64
 	switch {
 	case math.IsInf(v, 0):
-		h = v // the return statement clamps an infinite bound to the end of the axis
+		h = v // an infinite value is clamped to the end of the axis below
 	case a.isLogarithmic:
 		h = (math.Log10(math.Abs(v)) - a.lo) / (a.hi - a.lo)
-		if a.isNegative {
+		if a.isNegativeLogAxis {
 			h = 1 - h
 		}
 	default:
-		lo, hi := math.Ldexp(a.lo, a.overflowScaleExponent), math.Ldexp(a.hi, a.overflowScaleExponent)
-		h = (math.Ldexp(v, a.overflowScaleExponent) - lo) / (hi - lo)
+		lo, hi := math.Ldexp(a.lo, a.binaryScaleExponent), math.Ldexp(a.hi, a.binaryScaleExponent)
+		h = (math.Ldexp(v, a.binaryScaleExponent) - lo) / (hi - lo)
 	}
 	return min(max(h, 0), 1)
 }

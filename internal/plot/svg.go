@@ -29,8 +29,8 @@ type SVGOptions struct {
 	// Fluid produces a chart for an HTML page that fills the available width and has no title or
 	// caption. Width is then ignored. Fluid applies to Series and Heatmap.
 	Fluid bool
-	// MinLabelWidth is the minimum width of the value axis labels, in characters. Stacked charts
-	// with the same value have aligned time axes.
+	// MinLabelWidth is the minimum width of the value axis labels, in characters. Give charts that
+	// are drawn above one another the same MinLabelWidth, so that their time axes line up.
 	MinLabelWidth int
 	// Scale is the scale of the value axis.
 	Scale Scale
@@ -39,8 +39,8 @@ type SVGOptions struct {
 	NoTail bool
 	// Zone is the time zone of the time labels. Nil means UTC.
 	Zone *time.Location
-	// Steps adds an invisible area with a tooltip and a time span over each step that has data, for
-	// interactive pages.
+	// Steps makes the chart interactive. Each time step with data gets an invisible rectangle that
+	// carries a tooltip and the step's time span.
 	Steps bool
 	// Marked is a time span to highlight. An empty span highlights nothing.
 	Marked window.Span
@@ -152,7 +152,7 @@ func (o SVGOptions) withDefaults() SVGOptions {
 func (d *svgBuilder) computePlotArea() {
 	labels := digitWidthPixels * float64(max(d.opts.MinLabelWidth, longestLabel(d.axis.ticks)))
 	if d.opts.Fluid {
-		d.fluidLeftMargin, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.opts.Height)-24
+		d.cssLeftMarginPixels, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.opts.Height)-24
 		return
 	}
 	d.left, d.right = 18+labels, float64(d.opts.Width)-18
@@ -180,7 +180,7 @@ type svgBuilder struct {
 	opts                     SVGOptions
 	axis                     valueAxis
 	left, right, top, bottom float64 // pixel coordinates of the plot area, which lies inside the axes
-	fluidLeftMargin          float64 // with SVGOptions.Fluid, width of the CSS margin that holds the value labels
+	cssLeftMarginPixels      float64 // with SVGOptions.Fluid, width of the CSS margin that holds the value labels
 }
 
 // timeToX returns the x coordinate of a Unix time.
@@ -219,7 +219,7 @@ func (d *svgBuilder) drawTextAt(x string, y float64, attrs, text string) {
 func (d *svgBuilder) writeHeader(description string) {
 	size, css := fmt.Sprintf(`viewBox="0 0 %d %d" width="%d"`, d.opts.Width, d.opts.Height, d.opts.Width), chartCSS
 	if d.opts.Fluid {
-		size = fmt.Sprintf(`style="margin-left:%spx;width:calc(100%% - %[1]spx);overflow:visible"`, formatPixels(d.fluidLeftMargin))
+		size = fmt.Sprintf(`style="margin-left:%spx;width:calc(100%% - %[1]spx);overflow:visible"`, formatPixels(d.cssLeftMarginPixels))
 		css += "\n" + fluidStyle
 	}
 	d.printf(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" %s height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
@@ -279,7 +279,7 @@ func (d *svgBuilder) drawAxes() {
 	d.drawValueGrid()
 	d.drawHorizontalLine(d.bottom, axisLineAttrs)
 	if d.opts.Fluid {
-		d.drawFluidTimeTicks()
+		d.drawResponsiveTimeTicks()
 		return
 	}
 	for _, t := range timeTicks(d.Span, d.opts.Zone, int(d.right-d.left)/80) {
@@ -348,7 +348,8 @@ func (d *svgBuilder) curveVertices(run []Point, value func(Point) float64) []str
 	return vertices
 }
 
-// The legend symbols, as unfinished SVG elements with a format verb for the x coordinate.
+// These format strings begin the SVG elements of the legend's symbols. The caller fills in the x
+// coordinate, and appends further attributes and the closing bracket.
 const (
 	legendLineSymbol  = `<path d="M%s 38h20" `
 	legendBoxSymbol   = `<rect x="%s" y="32" width="20" height="11" `

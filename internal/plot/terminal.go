@@ -17,8 +17,8 @@ const (
 	MaxRows    = 200
 )
 
-// Margin is the typical width of the value axis in columns. The remaining columns are available for
-// points.
+// Margin is the number of terminal columns that the value axis and its labels typically take. The
+// chart is drawn in the remaining columns.
 const Margin = 14
 
 // TerminalOptions configure a terminal chart. The zero value suits a terminal of 80 columns.
@@ -44,8 +44,8 @@ type terminalCurve struct {
 }
 
 func terminalCurves() []terminalCurve {
-	// Set the line caps so that a line neither extends into the gap before it nor stops short of
-	// the gap after it.
+	// Choose the first and last character of each line segment, so that the line covers exactly the
+	// time steps that have data.
 	median := asciigraph.CharSet{StartCap: " ", EndCap: "─"}
 	dots, cross := asciigraph.CreateCharSet("·"), asciigraph.CreateCharSet("×")
 	dots.StartCap, cross.StartCap = " ", " "
@@ -76,7 +76,7 @@ func (o TerminalOptions) withDefaults() TerminalOptions {
 func (s Series) Terminal(o TerminalOptions) string {
 	o = o.withDefaults()
 	v := newValueAxis(s.axisValues(true), o.Scale, o.Height/3)
-	labels, left := v.rowLabels(o.Height)
+	labels, left := v.terminalRowLabels(o.Height)
 	// Every step gets the same whole number of columns.
 	width := max(1, (o.Width-left)/max(1, s.stepCount()))
 	var lines [][]float64
@@ -104,9 +104,9 @@ func (s Series) Terminal(o TerminalOptions) string {
 	return b.String()
 }
 
-// rowLabels returns the label of each terminal row from bottom to top, which is blank if the row
-// has no tick. It also returns the width of the labels and the axis in columns.
-func (a valueAxis) rowLabels(rows int) (labels []string, left int) {
+// terminalRowLabels returns the label of each terminal row from bottom to top, which is blank if
+// the row has no tick. It also returns the width of the labels and the axis in columns.
+func (a valueAxis) terminalRowLabels(rows int) (labels []string, left int) {
 	labels = make([]string, rows+1)
 	for _, t := range a.ticks {
 		labels[int(math.Round(t.height*float64(rows)))] = t.label

@@ -10,10 +10,10 @@ import (
 // unchanged.
 type Unit struct {
 	symbol string
-	// prefixedSymbols lists the unit's symbols with SI prefixes, each 1000 times the previous one.
-	// It is nil for a unit without prefixes. symbol equals prefixedSymbols[symbolIndex].
-	prefixedSymbols []string
-	symbolIndex     int
+	// symbolsWithSIPrefix lists the unit's symbols with SI prefixes, each 1000 times the previous
+	// one. It is nil for a unit without prefixes. symbol equals symbolsWithSIPrefix[symbolIndex].
+	symbolsWithSIPrefix []string
+	symbolIndex         int
 }
 
 var (
@@ -69,13 +69,14 @@ func (u Unit) Format(text string) string {
 
 func (u Unit) formatNumber(text string) string {
 	v, err := strconv.ParseFloat(strings.ReplaceAll(text, ",", ""), 64)
-	if err != nil || v == 0 || u.prefixedSymbols == nil {
+	if err != nil || v == 0 || u.symbolsWithSIPrefix == nil {
 		return text + " " + u.symbol
 	}
 	mantissa, power, _ := strings.Cut(strconv.FormatFloat(v, 'e', -1, 64), "e")
 	exponent, _ := strconv.Atoi(power) // cannot fail: FormatFloat writes a numeric exponent
-	exponent += 3 * u.symbolIndex      // make the exponent relative to the smallest prefixed unit
-	index := min(max(exponent/3, 0), len(u.prefixedSymbols)-1)
+	// convert to the smallest unit in the list, such as from milliseconds to nanoseconds
+	exponent += 3 * u.symbolIndex
+	index := min(max(exponent/3, 0), len(u.symbolsWithSIPrefix)-1)
 	exponent -= 3 * index
 	const exactDigits = 15 // number of decimal digits that a float64 preserves
 	digits := len(strings.NewReplacer("-", "", ".", "").Replace(mantissa))
@@ -83,5 +84,5 @@ func (u Unit) formatNumber(text string) string {
 		return text + " " + u.symbol
 	}
 	v, _ = strconv.ParseFloat(mantissa+"e"+strconv.Itoa(exponent), 64)
-	return formatDecimal(v, -1) + " " + u.prefixedSymbols[index]
+	return formatDecimal(v, -1) + " " + u.symbolsWithSIPrefix[index]
 }

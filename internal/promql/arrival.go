@@ -8,9 +8,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file infers how often senders report, which is not stored, from the time buckets that hold
-// their values. Reading the buckets of all nodes would cost more than most queries. So a few nodes
-// are sampled, and the node counts in the fleet rows show whether other nodes report less often.
+// The interval at which senders report is not stored, so this file infers it from the time buckets
+// that have values. Reading the buckets of all nodes would cost more than most queries, so only a
+// few nodes are sampled. The node counts in the fleet rows then show whether any other node reports
+// less often.
 
 const (
 	// numSampledNodes is the number of nodes whose buckets are read to infer the reporting
@@ -24,46 +25,47 @@ const (
 	jobLabel = "job"
 )
 
-// arrivalPattern describes how often the values of a selector arrive. It is the zero value if they
-// arrive irregularly.
-type arrivalPattern struct {
-	intervalSeconds int64 // the senders' reporting interval; 0 if they have different intervals
-	// periodSeconds is the shortest window of whole buckets that always contains the same number of
-	// points from each sender.
-	periodSeconds int64
+// reportingSchedule describes how often the values of a selector arrive. It is the zero value if
+// they arrive irregularly.
+type reportingSchedule struct {
+	reportingIntervalSeconds int64 // the senders' reporting interval; 0 if they have different intervals
+	// repeatPeriodSeconds is the length of the shortest window that always contains the same number
+	// of points from each sender, wherever it begins. It is a multiple of the base bucket width.
+	repeatPeriodSeconds int64
 }
 
-// inferArrivalPattern infers the reporting interval of the senders of r from the values before the
-// time end.
-func (v *evaluation) inferArrivalPattern(r *sketchQuery, end int64) (a arrivalPattern, err error) {
+// inferReportingSchedule infers the reporting interval of the senders of r from the values before
+// the time end.
+func (v *evaluation) inferReportingSchedule(r *sketchQuery, end int64) (a reportingSchedule, err error) {
 	base := int64(v.Tiers.Base())
-	// Ten buckets are enough to find the common intervals. If the first search finds no interval,
-	// few buckets have values, so the search of 150 buckets is cheap too.
+	// Search the last 10 base buckets first, which reveals the common reporting intervals. If that
+	// fails, search the last 150. The longer search is cheap too, because few of its buckets have
+	// values.
 	for _, buckets := range []int64{10, 150} {
 		starts, err := v.bucketsWithValues(r.resolvedSelector, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err
 		}
 		for _, list := range starts {
-			switch interval := inferInterval(list); {
+			switch interval := inferReportingInterval(list); {
 			case interval == 0:
-			case a.periodSeconds == 0:
-				a = arrivalPattern{interval, lcm(base, interval)}
-			case interval != a.intervalSeconds:
-				a = arrivalPattern{0, lcm(a.periodSeconds, interval)}
+			case a.repeatPeriodSeconds == 0:
+				a = reportingSchedule{interval, lcm(base, interval)}
+			case interval != a.reportingIntervalSeconds:
+				a = reportingSchedule{0, lcm(a.repeatPeriodSeconds, interval)}
 			}
 		}
-		if a.periodSeconds > 0 {
+		if a.repeatPeriodSeconds > 0 {
 			break
 		}
 	}
-	if a.periodSeconds == 0 || a.periodSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
-		// The window is a multiple of all common intervals, so the senders that were not sampled
-		// cannot change the result.
+	if a.repeatPeriodSeconds == 0 || a.repeatPeriodSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
+		// Skip the check for slower senders. Either no interval was found, or the query's windows
+		// are a multiple of every common reporting interval anyway.
 		return a, nil
 	}
-	if slower, err := v.hasSlowerSenders(r.resolvedSelector, a.periodSeconds, end); slower || err != nil {
-		return arrivalPattern{0, lcm(a.periodSeconds, commonPeriodSeconds)}, err
+	if slower, err := v.hasNodeReportingLessOften(r.resolvedSelector, a.repeatPeriodSeconds, end); slower || err != nil {
+		return reportingSchedule{0, lcm(a.repeatPeriodSeconds, commonPeriodSeconds)}, err
 	}
 	return a, nil
 }
@@ -76,8 +78,8 @@ func countByJobQuery(s *resolvedSelector) storage.WindowsQuery {
 	return s.storageQuery(window.Query{})
 }
 
-// bucketsWithValues returns the start times of the finest-tier buckets that have values, for each
-// sender on a few sampled nodes.
+// bucketsWithValues samples a few nodes that match s. For each sender on those nodes, it returns
+// the start times of the base buckets that have the sender's values.
 func (v *evaluation) bucketsWithValues(s *resolvedSelector, span window.Span) (map[string][]int64, error) {
 	ids, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(span), numSampledNodes)
 	if err != nil || len(ids) == 0 {
@@ -101,9 +103,9 @@ func (v *evaluation) bucketsWithValues(s *resolvedSelector, span window.Span) (m
 	return starts, ignoreUnknownMetric(err)
 }
 
-// hasSlowerSenders reports whether some node has values in the last commonPeriodSeconds, but not in
-// every window of length period.
-func (v *evaluation) hasSlowerSenders(s *resolvedSelector, period, end int64) (slower bool, _ error) {
+// hasNodeReportingLessOften reports whether any node sends values less often than once per period,
+// in seconds. It considers only nodes that sent values in the last minute (commonPeriodSeconds).
+func (v *evaluation) hasNodeReportingLessOften(s *resolvedSelector, period, end int64) (slower bool, _ error) {
 	base, q := int64(v.Tiers.Base()), countByJobQuery(s)
 	whole := window.Span{From: end - base*((commonPeriodSeconds+base-1)/base), To: end}
 	if period >= whole.Seconds() {
@@ -114,7 +116,9 @@ func (v *evaluation) hasSlowerSenders(s *resolvedSelector, period, end int64) (s
 	}
 	numShortWindows := len(q.Windows)
 	q.Windows = append(q.Windows, whole)
-	numMissingNodes := 0 // number of nodes without values, summed over all label sets and short windows
+	// numMissingNodes counts one for each node, label set and short window in which that node has
+	// no values, although it has values in the whole span.
+	numMissingNodes := 0
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		for i := range part.Results {
 			if r := &part.Results[i]; r.Span == whole {
@@ -128,10 +132,10 @@ func (v *evaluation) hasSlowerSenders(s *resolvedSelector, period, end int64) (s
 	return numMissingNodes > 0, ignoreUnknownMetric(err)
 }
 
-// inferInterval returns a sender's reporting interval, given the ascending start times of the
-// buckets that have its values. It returns 0 if the times are too few or irregular. It measures two
-// consecutive gaps at a time, because points every 15 s leave alternating gaps of 10 and 20 s.
-func inferInterval(starts []int64) int64 {
+// inferReportingInterval returns a sender's reporting interval, given the ascending start times of
+// the buckets that have its values. It returns 0 if the times are too few or irregular. It measures
+// two consecutive gaps at a time, because points every 15 s leave alternating gaps of 10 and 20 s.
+func inferReportingInterval(starts []int64) int64 {
 	if len(starts) < 4 {
 		return 0
 	}

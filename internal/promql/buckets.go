@@ -12,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxRegexpExpansions limits how many strings a regular expression on the le label is expanded to,
-// in order to list its bucket edges. If the expression matches more strings, dmt chooses the edges,
-// and the expression only filters them.
+// maxRegexpExpansions limits the bucket edges that a regular expression such as le=~"0.1|0.5" can
+// list. If the expression matches more strings, dmt chooses the bucket edges itself, and uses the
+// expression only to filter them.
 const maxRegexpExpansions = 100
 
 const infLabel = "+Inf"
@@ -25,12 +25,12 @@ type leBucket struct {
 	edge    sketch.Real
 }
 
-// bucketFilter holds a selector's matchers on the le label. A sketch can count the values up to any
-// edge, so every edge that a matcher lists exists, regardless of the senders' buckets.
+// bucketFilter holds a selector's matchers on the le label. A matcher may name any bucket edge,
+// even one that no sender uses, because a sketch can count the values below any edge.
 type bucketFilter struct {
-	matchers       []*labels.Matcher
-	hasListedEdges bool       // some matcher accepts only a finite list of edges
-	listedBuckets  []leBucket // edges from a matcher's finite list that all matchers accept
+	matchers              []*labels.Matcher
+	matcherNamesEdges     bool       // a matcher names its edges explicitly, as in le=~"0.1|0.5"
+	bucketsNamedByMatcher []leBucket // the explicitly named buckets that satisfy all matchers
 }
 
 func (f *bucketFilter) addMatcher(m *labels.Matcher) {
@@ -38,10 +38,10 @@ func (f *bucketFilter) addMatcher(m *labels.Matcher) {
 		return
 	}
 	f.matchers = append(f.matchers, m)
-	if texts, ok := expandMatcher(m); ok && !f.hasListedEdges {
-		f.hasListedEdges, f.listedBuckets = true, parseBuckets(texts)
+	if texts, ok := expandMatcher(m); ok && !f.matcherNamesEdges {
+		f.matcherNamesEdges, f.bucketsNamedByMatcher = true, parseBuckets(texts)
 	}
-	f.listedBuckets = slices.DeleteFunc(f.listedBuckets, func(b leBucket) bool { return !f.accepts(b) })
+	f.bucketsNamedByMatcher = slices.DeleteFunc(f.bucketsNamedByMatcher, func(b leBucket) bool { return !f.accepts(b) })
 }
 
 // selectsAll reports whether the filter has no matchers.
@@ -49,12 +49,12 @@ func (f *bucketFilter) selectsAll() bool { return len(f.matchers) == 0 }
 
 // selectsAtMostOne reports whether the filter selects at most one bucket.
 func (f *bucketFilter) selectsAtMostOne() bool {
-	return f.hasListedEdges && len(f.listedBuckets) <= 1
+	return f.matcherNamesEdges && len(f.bucketsNamedByMatcher) <= 1
 }
 
-// mayFormHistogram reports whether the selected buckets can make up a histogram: the filter selects
-// +Inf, and may select at least one other bucket.
-func (f *bucketFilter) mayFormHistogram() bool {
+// selectsInfAndOtherBuckets reports whether the selected buckets can make up a histogram: the
+// filter selects +Inf, and may select at least one other bucket.
+func (f *bucketFilter) selectsInfAndOtherBuckets() bool {
 	return !f.selectsAtMostOne() && f.accepts(leBucket{leValue: infLabel})
 }
 
@@ -149,7 +149,7 @@ func expandRegexp(re *syntax.Regexp) (texts []string, ok bool) {
 }
 
 func expandConcat(subs []*syntax.Regexp) ([]string, bool) {
-	const maxLength = 64 // longer than any number
+	const maxLength = 64 // no bucket edge has more characters than this
 	texts := []string{""}
 	for _, sub := range subs {
 		ends, ok := expandRegexp(sub)

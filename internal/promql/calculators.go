@@ -29,7 +29,7 @@ func (v *evaluation) evaluateSubexpr(p subexpr, isRoot bool) ([]prom.Series, err
 	}
 	series, err := v.computeSeries(r, isRoot)
 	if errors.Is(err, errNodesCollide) {
-		if _, err := v.delegateOrReject(*p.expr, err.Error()); err != nil {
+		if _, err := v.assignToUpstreamOrReject(*p.expr, err.Error()); err != nil {
 			return nil, err
 		}
 		return v.upstreamSeries(v.ctx, *p.expr, p.instants)
@@ -41,7 +41,9 @@ func (v *evaluation) evaluateSubexpr(p subexpr, isRoot bool) ([]prom.Series, err
 		series, err = v.upstreamSeries(ctx, *p.expr, p.instants)
 		return len(series) > 0, err
 	}) {
-		r.wrapResult = nil // the upstream has already applied the enclosing function
+		// The upstream evaluated the whole subexpression, so the local engine must not apply its
+		// outer function, such as absent, again.
+		r.wrapResult = nil
 	}
 	return series, v.ctx.Err()
 }
@@ -59,12 +61,12 @@ func (v *evaluation) computeSeries(r *sketchQuery, isRoot bool) ([]prom.Series, 
 	case kindQuantile:
 		return r.quantileSeries(v)
 	case kindPresence:
-		return computeFloatSeries(v, r, constantCalculator(1, 1))
+		return computeFloatSeries(v, r, newConstantResultCalculator(1, 1))
 	}
 	return v.bucketSeries(r, isRoot)
 }
 
-func computeFloatSeries[R any](v *evaluation, r *sketchQuery, calc windowCalculator[R, float64]) ([]prom.Series, error) {
+func computeFloatSeries[R any](v *evaluation, r *sketchQuery, calc windowResultCalculator[R, float64]) ([]prom.Series, error) {
 	groups, err := runSketchQuery(v, r, calc)
 	series := make([]prom.Series, len(groups))
 	for i, g := range groups {
@@ -82,12 +84,12 @@ func groupToSeries[V any](g labelGroup[V], at Instants, number func(V) float64) 
 	return prom.Series{Metric: g.labels, Floats: points}
 }
 
-// constantCalculator returns a windowCalculator that computes value for each window with values,
-// and valueIfEmpty for each window without values.
-func constantCalculator(value, valueIfEmpty float64) windowCalculator[bool, float64] {
-	return windowCalculator[bool, float64]{
+// newConstantResultCalculator returns a calculator whose result depends only on whether a window
+// has data. The result is the first argument if it does, and valueIfEmpty otherwise.
+func newConstantResultCalculator(value, valueIfEmpty float64) windowResultCalculator[bool, float64] {
+	return windowResultCalculator[bool, float64]{
 		reduceResult: func(*window.Result) bool { return true },
-		computeValue: func(found, _ bool, _ windowCoverage) float64 {
+		computeValue: func(found, _ bool, _ windowWithStoredSpans) float64 {
 			if found {
 				return value
 			}
@@ -96,129 +98,135 @@ func constantCalculator(value, valueIfEmpty float64) windowCalculator[bool, floa
 	}
 }
 
-// requestedFraction returns the fraction of the partly covered time buckets that lies within the
-// requested window.
-func (c windowCoverage) requestedFraction() float64 {
+// edgeBucketFractionInWindow applies to a window that cuts through time buckets at its ends. It
+// returns the fraction of those buckets' time that lies inside the requested window.
+func (c windowWithStoredSpans) edgeBucketFractionInWindow() float64 {
 	if !c.isWidened() {
 		return 1
 	}
 	return float64(c.requested.Intersect(c.Outer).Seconds()-c.Inner.Seconds()) / float64(c.Outer.Seconds()-c.Inner.Seconds())
 }
 
-// applyRateAndFactors converts a count or sum to the result of r. It divides by the window length
-// for rate and irate, and applies the constant factors.
-func (r *sketchQuery) applyRateAndFactors(amount float64, w windowCoverage) float64 {
+// applyRateAndConstantFactors converts a count or sum to the result of r. It divides by the window
+// length for rate and irate, and applies the constant factors.
+func (r *sketchQuery) applyRateAndConstantFactors(amount float64, w windowWithStoredSpans) float64 {
 	if r.rateFunction != "increase" {
 		amount /= float64(w.requested.Seconds())
 	}
-	return amount * r.factor / r.divisor
+	return amount * r.resultMultiplier / r.resultDivisor
 }
 
-// countInWindow estimates or bounds a count in the requested window, as r.bound selects. outer is
-// that estimate or bound for all time buckets that overlap the window, and inner for the buckets
-// entirely inside it.
-func (r *sketchQuery) countInWindow(outer, inner float64, w windowCoverage) float64 {
+// prorateCountToWindow returns the count for the requested window: an estimate, a lower bound or an
+// upper bound, as r.bound selects. The argument outer is the count in all time buckets that overlap
+// the window. The argument inner is the count in the buckets that lie entirely inside the window.
+func (r *sketchQuery) prorateCountToWindow(outer, inner float64, w windowWithStoredSpans) float64 {
 	most := outer
 	if w.Expired {
 		most = math.Inf(1)
 	}
-	return r.applyRateAndFactors(r.bound.selectValue(inner, inner+w.requestedFraction()*(outer-inner), most), w)
+	return r.applyRateAndConstantFactors(r.estimateOrBound.pickEstimateOrBound(inner, inner+w.edgeBucketFractionInWindow()*(outer-inner), most), w)
 }
 
-func (r *sketchQuery) countCalculator() windowCalculator[float64, float64] {
-	return windowCalculator[float64, float64]{
+func (r *sketchQuery) countCalculator() windowResultCalculator[float64, float64] {
+	return windowResultCalculator[float64, float64]{
 		reduceResult:             func(result *window.Result) float64 { return float64(result.Count) },
-		needsFullyCoveredBuckets: r.bound != upperBound,
-		computeValue:             r.countInWindow,
+		needsFullyCoveredBuckets: r.estimateOrBound != upperBound,
+		computeValue:             r.prorateCountToWindow,
 	}
 }
 
-// sumOrMeanStats holds the statistics from which a sum or mean over a window is computed. value is
-// the estimate or bound of the sum or mean, and count is the number of values. minOrMax is the
-// minimum if a lower bound is requested, and the maximum if an upper bound is.
-type sumOrMeanStats struct{ value, count, minOrMax float64 }
+// sumOrMeanStats holds the inputs for computing a sum or a mean over a window.
+type sumOrMeanStats struct {
+	sumOrMean float64 // the sum or the mean, as an estimate or as a bound
+	count     float64 // number of values
+
+	// worstCaseValue is the smallest value in the window if a lower bound is requested, and the
+	// largest if an upper bound is requested.
+	worstCaseValue float64
+}
 
 func (r *sketchQuery) sumOrMeanStatsOf(result *window.Result) sumOrMeanStats {
 	s := result.Stats[0]
 	least, greatest := extremesOf(result)
-	return sumOrMeanStats{r.bound.selectValue(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.bound.selectValue(least, 0, greatest)}
+	return sumOrMeanStats{r.estimateOrBound.pickEstimateOrBound(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.estimateOrBound.pickEstimateOrBound(least, 0, greatest)}
 }
 
-// unboundedValue returns the result for a completely unknown number: -Inf or +Inf for a bound, and
-// NaN for the estimate.
-func (r *sketchQuery) unboundedValue() float64 {
-	return r.bound.selectValue(math.Inf(-1), math.NaN(), math.Inf(1))
+// resultWhenUnknown returns the result for a window whose values are unknown. A lower bound is then
+// -Inf, an upper bound is +Inf, and an estimate is NaN.
+func (r *sketchQuery) resultWhenUnknown() float64 {
+	return r.estimateOrBound.pickEstimateOrBound(math.Inf(-1), math.NaN(), math.Inf(1))
 }
 
-func (r *sketchQuery) sumCalculator() windowCalculator[sumOrMeanStats, float64] {
-	return windowCalculator[sumOrMeanStats, float64]{
+func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats, float64] {
+	return windowResultCalculator[sumOrMeanStats, float64]{
 		query: window.Query{Stats: []window.Stat{{Kind: window.Sum}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: true,
-		computeValue: func(outer, inner sumOrMeanStats, w windowCoverage) float64 {
-			total := inner.value
+		computeValue: func(outer, inner sumOrMeanStats, w windowWithStoredSpans) float64 {
+			total := inner.sumOrMean
 			switch additional := outer.count - inner.count; {
-			case r.bound == estimate:
-				total += w.requestedFraction() * (outer.value - inner.value)
+			case r.estimateOrBound == estimate:
+				total += w.edgeBucketFractionInWindow() * (outer.sumOrMean - inner.sumOrMean)
 			case w.Expired:
-				total = r.unboundedValue()
+				total = r.resultWhenUnknown()
 			case additional > 0:
-				total += additional * r.bound.selectValue(min(0, outer.minOrMax), 0, max(0, outer.minOrMax))
+				total += additional * r.estimateOrBound.pickEstimateOrBound(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
 			}
-			return r.applyRateAndFactors(total, w)
+			return r.applyRateAndConstantFactors(total, w)
 		},
 	}
 }
 
-func (r *sketchQuery) meanCalculator() windowCalculator[sumOrMeanStats, float64] {
-	return windowCalculator[sumOrMeanStats, float64]{
-		query: window.Query{Stats: []window.Stat{{Kind: window.Mean}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: r.bound != estimate,
-		computeValue: func(outer, inner sumOrMeanStats, w windowCoverage) float64 {
+func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats, float64] {
+	return windowResultCalculator[sumOrMeanStats, float64]{
+		query: window.Query{Stats: []window.Stat{{Kind: window.Mean}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: r.estimateOrBound != estimate,
+		computeValue: func(outer, inner sumOrMeanStats, w windowWithStoredSpans) float64 {
 			switch additional := outer.count - inner.count; {
-			case r.bound != estimate && w.Expired:
-				return r.unboundedValue()
+			case r.estimateOrBound != estimate && w.Expired:
+				return r.resultWhenUnknown()
 			case outer.count == 0:
 				return math.NaN()
 			case additional <= 0:
-				return inner.value
-			// Worst case: all values of the partly covered buckets are in the window, and equal the
-			// minimum (for a lower bound) or the maximum (for an upper bound).
+				return inner.sumOrMean
+			// Assume the worst about the time buckets that the window cuts through: all their
+			// values lie in the window, and each equals the minimum (for a lower bound) or the
+			// maximum (for an upper bound).
 			default:
-				return (inner.count*inner.value + additional*outer.minOrMax) / outer.count
+				return (inner.count*inner.sumOrMean + additional*outer.worstCaseValue) / outer.count
 			}
 		},
 	}
 }
 
-// fractionCounts holds the selected estimate or bound of the number of values in a range, and the
-// total number of values.
+// fractionCounts holds the numerator and denominator of histogram_fraction. The numerator is an
+// estimate, a lower bound or an upper bound, as the selector requests.
 type fractionCounts struct{ countInRange, totalCount float64 }
 
 // fractionSeries evaluates histogram_fraction: the fraction of the values in (from, to].
 func (r *sketchQuery) fractionSeries(v *evaluation) ([]prom.Series, error) {
-	from, to := r.constantArgs[0], r.constantArgs[1]
+	from, to := r.histogramFunctionArgs[0], r.histogramFunctionArgs[1]
 	switch {
 	case math.IsNaN(from) || math.IsNaN(to):
-		return computeFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
+		return computeFloatSeries(v, r, newConstantResultCalculator(math.NaN(), math.NaN()))
 	case from >= to:
-		return computeFloatSeries(v, r, constantCalculator(0, math.NaN()))
+		return computeFloatSeries(v, r, newConstantResultCalculator(0, math.NaN()))
 	}
-	return computeFloatSeries(v, r, windowCalculator[fractionCounts, float64]{
+	return computeFloatSeries(v, r, windowResultCalculator[fractionCounts, float64]{
 		query: window.Query{Counts: []window.Range{{From: floatToReal(from), To: floatToReal(to), OpenFrom: true, OpenTo: math.IsInf(to, 1)}}},
 		reduceResult: func(result *window.Result) fractionCounts {
 			return fractionCounts{r.pickRangeCount(result.Counts[0]), float64(result.Count)}
 		},
-		needsFullyCoveredBuckets: r.bound != estimate,
-		computeValue: func(outer, inner fractionCounts, w windowCoverage) float64 {
-			if r.bound != estimate && w.Expired {
-				return r.bound.selectValue(0, 0, 1)
+		needsFullyCoveredBuckets: r.estimateOrBound != estimate,
+		computeValue: func(outer, inner fractionCounts, w windowWithStoredSpans) float64 {
+			if r.estimateOrBound != estimate && w.Expired {
+				return r.estimateOrBound.pickEstimateOrBound(0, 0, 1)
 			}
 			additional := max(0, outer.totalCount-inner.totalCount)
-			return (inner.countInRange + r.bound.selectValue(0, 0, additional)) / (inner.totalCount + additional)
+			return (inner.countInRange + r.estimateOrBound.pickEstimateOrBound(0, 0, additional)) / (inner.totalCount + additional)
 		},
 	})
 }
 
 func (r *sketchQuery) pickRangeCount(c window.RangeCount) float64 {
-	return r.bound.selectValue(float64(c.Lower), float64(c.Value), float64(c.Upper))
+	return r.estimateOrBound.pickEstimateOrBound(float64(c.Lower), float64(c.Value), float64(c.Upper))
 }
 
 func floatToReal(f float64) sketch.Real {
@@ -228,9 +236,9 @@ func floatToReal(f float64) sketch.Real {
 	return sketch.Inf(int(math.Copysign(1, f)))
 }
 
-// quantileMethod returns the quantile definition to use. The short window of irate has few values,
-// so a quantile interpolated between two of them could be far from both, and from Prometheus'
-// result.
+// quantileMethod returns the quantile definition: nearest rank for irate, and linear interpolation
+// otherwise. The short window of irate has few values. Interpolating between two distant values
+// would give a result far from the one that Prometheus computes.
 func (r *sketchQuery) quantileMethod() window.Method {
 	if r.rateFunction == "irate" {
 		return window.NearestRank
@@ -239,26 +247,26 @@ func (r *sketchQuery) quantileMethod() window.Method {
 }
 
 func (r *sketchQuery) quantileSeries(v *evaluation) ([]prom.Series, error) {
-	q := r.constantArgs[0]
+	q := r.histogramFunctionArgs[0]
 	if !(q >= 0 && q <= 1) {
 		v.Warn("the quantile %v is not between 0 and 1", q)
 		beyond := q * math.Inf(1)
-		return computeFloatSeries(v, r, constantCalculator(beyond, beyond))
+		return computeFloatSeries(v, r, newConstantResultCalculator(beyond, beyond))
 	}
-	if r.factor == 0 { // multiplying by 0 leaves an empty histogram
-		return computeFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
+	if r.resultMultiplier == 0 { // multiplying by 0 leaves an empty histogram
+		return computeFloatSeries(v, r, newConstantResultCalculator(math.NaN(), math.NaN()))
 	}
-	if r.bound != estimate {
+	if r.estimateOrBound != estimate {
 		return computeFloatSeries(v, r, r.quantileBoundCalculator(q))
 	}
 	type quantile struct {
 		value float64
 		found bool
 	}
-	return computeFloatSeries(v, r, windowCalculator[quantile, float64]{
+	return computeFloatSeries(v, r, windowResultCalculator[quantile, float64]{
 		query:        window.Query{Quantiles: []float64{q}, Method: r.quantileMethod()},
 		reduceResult: func(result *window.Result) quantile { return quantile{result.Estimates[0].Float64(), true} },
-		computeValue: func(outer, _ quantile, _ windowCoverage) float64 {
+		computeValue: func(outer, _ quantile, _ windowWithStoredSpans) float64 {
 			if !outer.found {
 				return math.NaN()
 			}
@@ -267,43 +275,47 @@ func (r *sketchQuery) quantileSeries(v *evaluation) ([]prom.Series, error) {
 	})
 }
 
-// uncertainFractions are the levels at which quantile bounds are queried. Each level is the
-// fraction of the values read that may lie outside the requested window, because the window was
-// widened to whole time buckets. More levels would give tighter bounds, but take longer.
+// uncertainFractions serves to bound a quantile when the window was widened to whole time buckets.
+// Some fraction of the values read then lies outside the requested window. That fraction is known
+// only after the query, so the query computes a bound for each fraction in this list. A longer list
+// would give tighter bounds, but take longer.
 var uncertainFractions = [...]float64{0, 0.002, 0.02, 0.1, 0.3, 1}
 
-// quantileBounds holds one bound of a quantile for each entry of uncertainFractions.
+// quantileBounds holds candidates for the lower or upper bound of a quantile. Candidate i is valid
+// if at most uncertainFractions[i] of the values lie outside the requested window.
 type quantileBounds struct {
-	count  float64
-	bounds [len(uncertainFractions)]float64
+	count           float64
+	candidateBounds [len(uncertainFractions)]float64
 }
 
-// quantileBoundCalculator computes the lower or upper bound of a quantile in the requested window.
+// quantileBoundCalculator computes the lower or upper bound of the q-quantile in the requested
+// window.
 //
-// Suppose that the overlapping time buckets hold n values, of which up to e lie outside the window.
-// Removing those moves each remaining value down by at most e ranks. So with f = e/(n-1), the
-// window's q-quantile lies between the quantiles q - q*f and q + (1-q)*f of all n values.
-func (r *sketchQuery) quantileBoundCalculator(q float64) windowCalculator[quantileBounds, float64] {
-	calc := windowCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
+// The time buckets that overlap the window hold n values, and up to e of them lie outside the
+// window. Leaving out e values lowers the rank of any other value by at most e. Let f be e/(n-1).
+// The q-quantile of the window then lies between two quantiles of all n values: q - q*f and q +
+// (1-q)*f.
+func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[quantileBounds, float64] {
+	calc := windowResultCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
 	for _, f := range uncertainFractions {
-		calc.query.Quantiles = append(calc.query.Quantiles, r.bound.selectValue(q-q*f, q, min(1, q+(1-q)*f)))
+		calc.query.Quantiles = append(calc.query.Quantiles, r.estimateOrBound.pickEstimateOrBound(q-q*f, q, min(1, q+(1-q)*f)))
 	}
 	calc.reduceResult = func(result *window.Result) quantileBounds {
 		b := quantileBounds{count: float64(result.Count)}
 		for i, e := range result.Estimates {
-			b.bounds[i] = r.bound.selectValue(lowerEnd(e.Estimate), 0, upperEnd(e.Estimate))
+			b.candidateBounds[i] = r.estimateOrBound.pickEstimateOrBound(lowerEnd(e.Estimate), 0, upperEnd(e.Estimate))
 		}
 		return b
 	}
-	calc.computeValue = func(outer, inner quantileBounds, w windowCoverage) float64 {
+	calc.computeValue = func(outer, inner quantileBounds, w windowWithStoredSpans) float64 {
 		switch {
 		case w.Expired:
-			return r.unboundedValue()
+			return r.resultWhenUnknown()
 		case outer.count == 0:
 			return math.NaN()
 		}
 		uncertain := min(1, (outer.count-inner.count)/max(1, outer.count-1))
-		return outer.bounds[slices.IndexFunc(uncertainFractions[:], func(f float64) bool { return f >= uncertain })]
+		return outer.candidateBounds[slices.IndexFunc(uncertainFractions[:], func(f float64) bool { return f >= uncertain })]
 	}
 	return calc
 }

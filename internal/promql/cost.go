@@ -29,9 +29,9 @@ const (
 	typicalLabelBytes = 128
 )
 
-// labelSizeEstimate is the estimated size of a series' longest label, and of the labels that an
-// expression has added.
-type labelSizeEstimate struct{ longestLabelBytes, addedBytes int }
+// labelSizeEstimate tracks how much label_replace and label_join can enlarge a series. It holds the
+// estimated size of the longest label, and the total size of the added labels.
+type labelSizeEstimate struct{ longestLabelBytes, addedLabelBytes int }
 
 // checkCost rejects an expression that would be too expensive to evaluate at the given times. The
 // check of count_values depends on the number of points read, so it is complete only after the data
@@ -50,11 +50,11 @@ func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, e
 		if err != nil {
 			return c, err
 		}
-		cost = labelSizeEstimate{max(cost.longestLabelBytes, c.longestLabelBytes), cost.addedBytes + c.addedBytes}
+		cost = labelSizeEstimate{max(cost.longestLabelBytes, c.longestLabelBytes), cost.addedLabelBytes + c.addedLabelBytes}
 	}
 	switch n := e.(type) {
 	case *parser.Call:
-		return cost.afterRelabelCall(n)
+		return cost.addRelabelingCost(n)
 	case *parser.AggregateExpr:
 		// in the worst case, each point becomes a separate series
 		if n.Op == parser.COUNT_VALUES && max(v.numPoints, at.Len())*at.Len() > maxSeriesSteps {
@@ -76,9 +76,9 @@ func checkSubquery(n *parser.SubqueryExpr, outer, inner Instants) error {
 	return nil
 }
 
-// afterRelabelCall returns the estimate after a label_replace or label_join call, or an error if
+// addRelabelingCost returns the estimate after a label_replace or label_join call, or an error if
 // the added labels exceed maxNewLabelBytes.
-func (c labelSizeEstimate) afterRelabelCall(call *parser.Call) (labelSizeEstimate, error) {
+func (c labelSizeEstimate) addRelabelingCost(call *parser.Call) (labelSizeEstimate, error) {
 	var value int
 	switch call.Func.Name {
 	case "label_replace":
@@ -89,16 +89,16 @@ func (c labelSizeEstimate) afterRelabelCall(call *parser.Call) (labelSizeEstimat
 	default:
 		return c, nil
 	}
-	if c = (labelSizeEstimate{max(c.longestLabelBytes, value), c.addedBytes + len(stringLiteralValue(call.Args[1])) + value}); c.addedBytes > maxNewLabelBytes {
+	if c = (labelSizeEstimate{max(c.longestLabelBytes, value), c.addedLabelBytes + len(stringLiteralValue(call.Args[1])) + value}); c.addedLabelBytes > maxNewLabelBytes {
 		return c, invalidQueryError("label_replace and label_join may add more than %d bytes to a series: use fewer of them, or fewer sources", maxNewLabelBytes)
 	}
 	return c, nil
 }
 
-// addToSeriesSteps adds series times steps to the expression's total, and fails if the total exceeds
-// maxSeriesSteps.
-func (v *evaluation) addToSeriesSteps(series int, at Instants) error {
-	if v.numSeriesSteps += series * at.Len(); v.numSeriesSteps > maxSeriesSteps {
+// chargeSeriesTimesSteps multiplies the number of series by the number of evaluation steps, and
+// adds the product to the expression's running total. It fails if the total exceeds maxSeriesSteps.
+func (v *evaluation) chargeSeriesTimesSteps(series int, at Instants) error {
+	if v.totalSeriesTimesSteps += series * at.Len(); v.totalSeriesTimesSteps > maxSeriesSteps {
 		return executionError("the expression has %d series over %d steps: aggregate with sum by (..), or use a longer step", series, at.Len())
 	}
 	return nil

@@ -18,9 +18,11 @@ import (
 const maxEngineNotes = 10
 
 var engine = prom.NewEngine(prom.EngineOpts{
-	Parser:     promParser,
-	MaxSamples: 4 * maxPoints, // a binary operator holds both operands, one step of each, and its result
-	Timeout:    time.Hour,     // effectively unlimited: the request's context expires first
+	Parser: promParser,
+	// Allow four times maxPoints, because a binary operator holds both of its operands, a copy of
+	// one step of each, and its result.
+	MaxSamples: 4 * maxPoints,
+	Timeout:    time.Hour, // effectively unlimited: the request's context expires first
 	// Precomputed subexpressions have points at exactly the evaluation times. A longer lookback
 	// would fill in their gaps.
 	LookbackDelta:            time.Millisecond,

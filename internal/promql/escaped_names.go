@@ -22,9 +22,8 @@ func escapeName(name string) (string, bool) {
 	return metric.Name(), err == nil
 }
 
-// escapeSeriesName returns the escaped form under which a non-ASCII metric name is stored, or false
-// if the name is ASCII or invalid. A suffix such as _bucket is not stored, so it is appended
-// unchanged.
+// escapeSeriesName escapes a non-ASCII metric name in the same way as ingestion does. It keeps a
+// suffix such as _bucket unchanged. It returns false if the name is ASCII or invalid.
 func escapeSeriesName(name string) (string, bool) {
 	forms := nameCandidates(name)
 	shortest := forms[len(forms)-1]

@@ -53,21 +53,22 @@ func (v *evaluation) planHeatMap(root parser.Expr, at Instants) (*sketchQuery, e
 
 // evaluateHeatMap runs the sketch query that planHeatMap returned.
 func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result, error) {
-	if r.bound != estimate {
+	if r.estimateOrBound != estimate {
 		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
-		r.bound = estimate
+		r.estimateOrBound = estimate
 	}
-	if err := v.setLatestWindowEnd(r); err != nil {
+	if err := v.setMaxWindowEnd(r); err != nil {
 		return nil, err
 	}
 	edges, closed, err := v.chooseEdges(r)
 	if err != nil {
 		return nil, err
 	}
-	groups, err := runSketchQuery(v, r, windowCalculator[Histogram, Histogram]{
+	groups, err := runSketchQuery(v, r, windowResultCalculator[Histogram, Histogram]{
 		query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
-		// Count a quarter of the bins towards maxPoints, because most bins are empty.
-		reduceResult: r.histogramOf, computeValue: r.scaledHistogram, pointsPerValue: 1 + len(edges)/4,
+		// Charge each histogram against maxPoints as if a quarter of its bins were filled, because
+		// most bins are empty.
+		reduceResult: r.histogramOf, computeValue: r.applyRateToHistogram, pointsChargedPerValue: 1 + len(edges)/4,
 	})
 	if err != nil {
 		return nil, err
@@ -92,12 +93,14 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result
 }
 
 func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
-	h := Histogram{Count: float64(result.Count), Sum: r.sumOrMeanStatsOf(result).value, ClosedRight: result.Closed == window.ClosedRight}
+	h := Histogram{Count: float64(result.Count), Sum: r.sumOrMeanStatsOf(result).sumOrMean, ClosedRight: result.Closed == window.ClosedRight}
 	least, greatest := extremesOf(result)
 	if !h.ClosedRight {
 		greatest = math.Nextafter(greatest, math.Inf(1))
 	}
-	if result.Histogram == nil { // the edges were chosen before the first values arrived
+	// The query had no bin edges, because the metric was still empty when the edges were chosen.
+	// Put all values into one bin.
+	if result.Histogram == nil {
 		h.Bins = []Bin{{least, greatest, h.Count}}
 		return h
 	}
@@ -118,13 +121,13 @@ func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
 	return h
 }
 
-// scaledHistogram applies the rate function and constant factors of r to h. If the window was
+// applyRateToHistogram applies the rate function and constant factors of r to h. If the window was
 // widened to whole time buckets, it also prorates the counts to the requested window.
-func (r *sketchQuery) scaledHistogram(h, _ Histogram, w windowCoverage) Histogram {
+func (r *sketchQuery) applyRateToHistogram(h, _ Histogram, w windowWithStoredSpans) Histogram {
 	if h.Count == 0 {
 		return h
 	}
-	scale := r.applyRateAndFactors(float64(w.requested.Intersect(w.Outer).Seconds())/float64(w.Outer.Seconds()), w)
+	scale := r.applyRateAndConstantFactors(float64(w.requested.Intersect(w.Outer).Seconds())/float64(w.Outer.Seconds()), w)
 	bins := make([]Bin, len(h.Bins)) // copy the bins, because several windows may share h
 	for i, b := range h.Bins {
 		bins[i] = Bin{b.From, b.To, b.Count * scale}
@@ -155,8 +158,8 @@ func (v *evaluation) selectedBuckets(r *sketchQuery, isRoot bool) ([]leBucket, e
 	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
 		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: keep le with sum by (le)", r.nameAsWritten)
 	}
-	if r.leFilter.hasListedEdges {
-		return r.leFilter.listedBuckets, nil
+	if r.leFilter.matcherNamesEdges {
+		return r.leFilter.bucketsNamedByMatcher, nil
 	}
 	if !isRoot {
 		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.nameAsWritten)
@@ -193,8 +196,8 @@ func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) ([]prom.Series, e
 	return series, err
 }
 
-func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]float64, []float64] {
-	calc := windowCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.bound != upperBound, pointsPerValue: len(buckets)}
+func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowResultCalculator[[]float64, []float64] {
+	calc := windowResultCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.estimateOrBound != upperBound, pointsChargedPerValue: len(buckets)}
 	for _, b := range buckets {
 		// the +Inf bucket uses the total count, which is cheaper to read than a range count
 		if b.edge.Infinite() <= 0 {
@@ -211,7 +214,7 @@ func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]fl
 		return counts
 	}
 	zeros := make([]float64, len(buckets))
-	calc.computeValue = func(outer, inner []float64, w windowCoverage) []float64 {
+	calc.computeValue = func(outer, inner []float64, w windowWithStoredSpans) []float64 {
 		if outer == nil {
 			outer = zeros
 		}
@@ -220,7 +223,7 @@ func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowCalculator[[]fl
 		}
 		counts := make([]float64, len(buckets))
 		for i := range counts {
-			counts[i] = r.countInWindow(outer[i], inner[i], w)
+			counts[i] = r.prorateCountToWindow(outer[i], inner[i], w)
 		}
 		return counts
 	}

@@ -24,7 +24,7 @@ import (
 const (
 	NameLabel     = "__name__"
 	InstanceLabel = "instance"  // refers to the node, unless the metric has its own instance label
-	NodeLabel     = "node"      // refers to the node, unless the metric has its own node label
+	NodeLabel     = "node"      // selects by dmt's node name, unless the metric has its own label "node"
 	NodeIDLabel   = "dmt_node"  // refers to the node even if the metric has instance and node labels
 	LeLabel       = "le"        // the upper edge of a bucket in an x_bucket series
 	boundLabel    = "dmt_bound" // selects a bound of the certified interval instead of the estimate
@@ -38,7 +38,8 @@ const exportedPrefix = "exported_"
 
 var (
 	labelNamePattern = regexp.MustCompile(`^[a-zA-Z_][a-zA-Z0-9_]*$`)
-	nodeLabels       = []string{InstanceLabel, NodeLabel, NodeIDLabel} // in order of preference
+	// nodeLabels are the PromQL label names that can refer to dmt's node, in order of preference.
+	nodeLabels = []string{InstanceLabel, NodeLabel, NodeIDLabel}
 )
 
 // trimResourcePrefix returns a stored label name without the resource label prefix.
@@ -49,9 +50,9 @@ func trimResourcePrefix(stored string) string {
 	return stored
 }
 
-// exportedName returns the exported_ alias of a label whose name has a special meaning, such as
-// node or le. It returns other names unchanged.
-func exportedName(label string) string {
+// prefixIfReservedLabel adds the prefix exported_ to a label name that has a special meaning in
+// dmt's PromQL, such as node or le. It returns other names unchanged.
+func prefixIfReservedLabel(label string) string {
 	switch strings.ReplaceAll(label, exportedPrefix, "") {
 	case NodeLabel, LeLabel, boundLabel:
 		return exportedPrefix + label
@@ -59,14 +60,14 @@ func exportedName(label string) string {
 	return label
 }
 
-// aliasedLabel resolves a PromQL label name for a metric that has no label of that name. It returns
-// nodePseudoLabel for an alias of the node, the original label for an exported_ alias, and
-// otherwise name itself.
-func aliasedLabel(name string) string {
+// resolveLabelAlias interprets a PromQL label name that the metric does not have. A name for dmt's
+// node, such as "instance", gives nodePseudoLabel. A name such as "exported_node" gives the stored
+// label "node". Any other name is returned unchanged.
+func resolveLabelAlias(name string) string {
 	if slices.Contains(nodeLabels, name) {
 		return nodePseudoLabel
 	}
-	if label, ok := strings.CutPrefix(name, exportedPrefix); ok && exportedName(label) == name {
+	if label, ok := strings.CutPrefix(name, exportedPrefix); ok && prefixIfReservedLabel(label) == name {
 		return label
 	}
 	return name
@@ -75,7 +76,7 @@ func aliasedLabel(name string) string {
 // ShownNames returns the PromQL names of a stored label, with the preferred name first.
 func ShownNames(stored string) []string {
 	label := trimResourcePrefix(stored)
-	switch second := exportedName(label); {
+	switch second := prefixIfReservedLabel(label); {
 	case second == label:
 		return []string{label}
 	case label == LeLabel || label == boundLabel:
@@ -91,7 +92,7 @@ func (s *resolvedSelector) storedName(name string) string {
 	if s.hasLabel(name) {
 		return name
 	}
-	return aliasedLabel(name)
+	return resolveLabelAlias(name)
 }
 
 // labelUsage records which label names an expression uses, and where.
@@ -99,30 +100,32 @@ type labelUsage struct {
 	// groupingLabelNames holds the names listed in the clauses by, without, on and ignoring, and
 	// the source labels of label_replace and label_join.
 	groupingLabelNames map[string]bool
-	// aliasesInMatchers holds the names that matchers use as an alias, either for the node or with
-	// the prefix exported_.
-	aliasesInMatchers map[string]bool
-	// createsNodeLabel is true if label_replace or label_join creates a label called "node".
-	createsNodeLabel bool
-	// isGroupedByUnit marks the selectors that are inside by (unit) or on (unit).
+	// aliasesUsedInSelectors holds the label names in the expression's selectors that are aliases.
+	// An alias either refers to dmt's node, like "instance", or has the prefix exported_.
+	aliasesUsedInSelectors map[string]bool
+	// relabelingCreatesNodeLabel is true if label_replace or label_join creates a label called
+	// "node".
+	relabelingCreatesNodeLabel bool
+	// isGroupedByUnit is true for each selector that is inside an expression with the clause "by
+	// (unit)" or "on (unit)".
 	isGroupedByUnit map[*parser.VectorSelector]bool
 }
 
-// collectLabelUsage collects the label lists of an expression. The names in matchers are added
-// later, as selectors are resolved.
+// collectLabelUsage finds the label names that an expression groups by, joins on or relabels. It
+// does not look at the matchers of selectors; resolveSelector records those later.
 func collectLabelUsage(e parser.Expr) labelUsage {
-	usage := labelUsage{groupingLabelNames: make(map[string]bool), aliasesInMatchers: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool)}
+	usage := labelUsage{groupingLabelNames: make(map[string]bool), aliasesUsedInSelectors: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool)}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
-		names, _ := listedLabels(node)
+		names, _ := groupingOrSourceLabels(node)
 		for _, name := range names {
 			usage.groupingLabelNames[name] = true
 		}
 		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringLiteralValue(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
-			usage.createsNodeLabel = true
+			usage.relabelingCreatesNodeLabel = true
 		}
 		if selector, ok := node.(*parser.VectorSelector); ok {
 			usage.isGroupedByUnit[selector] = slices.ContainsFunc(path, func(outer parser.Node) bool {
-				names, kept := listedLabels(outer)
+				names, kept := groupingOrSourceLabels(outer)
 				return kept && slices.Contains(names, unitLabel)
 			})
 		}
@@ -131,9 +134,9 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 	return usage
 }
 
-// listedLabels returns the labels listed in a syntax tree node. kept is false if the list excludes
-// labels, as the clauses "without" and "ignoring" do.
-func listedLabels(node parser.Node) (names []string, kept bool) {
+// groupingOrSourceLabels returns the labels listed in a syntax tree node. kept is false if the list
+// excludes labels, as the clauses "without" and "ignoring" do.
+func groupingOrSourceLabels(node parser.Node) (names []string, kept bool) {
 	switch n := node.(type) {
 	case *parser.AggregateExpr:
 		return n.Grouping, !n.Without
@@ -147,10 +150,11 @@ func listedLabels(node parser.Node) (names []string, kept bool) {
 	return nil, false
 }
 
-// chooseLabelAliases takes the alternative names of one label. It returns the names that the
-// expression uses, or the first name if the expression uses none.
+// chooseLabelAliases chooses among the aliases of one label, such as "instance" and "node". It
+// returns the aliases that the expression mentions, or the first alias if the expression mentions
+// none.
 func (u labelUsage) chooseLabelAliases(names []string) []string {
-	for _, used := range []map[string]bool{u.groupingLabelNames, u.aliasesInMatchers} {
+	for _, used := range []map[string]bool{u.groupingLabelNames, u.aliasesUsedInSelectors} {
 		if some := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !used[name] }); len(some) > 0 {
 			return some
 		}
@@ -160,11 +164,14 @@ func (u labelUsage) chooseLabelAliases(names []string) []string {
 
 // resultLabelPlan describes how to build the PromQL labels of a sketch query's results.
 type resultLabelPlan struct {
-	groupBy         []string    // stored names of the labels to group by
-	groupLabelNames [][]string  // PromQL names for each entry of groupBy
-	nodeLabelNames  []string    // PromQL names of the node; empty unless results are grouped by node
-	metricName      string      // value of __name__, or "" if results have no metric name
-	remainingSteps  []labelStep // operations to apply to each result's labels; nil if groupBy is sufficient
+	groupBy         []string   // stored names of the labels to group by
+	groupLabelNames [][]string // for each label in groupBy, its names in the PromQL result
+	nodeLabelNames  []string   // PromQL names of the node; empty unless results are grouped by node
+	metricName      string     // value of __name__, or "" if results have no metric name
+	// labelOperationsAfterQuery are the aggregations and relabellings that are applied to the
+	// labels of each storage result. The list is nil if grouping by groupBy already gives the final
+	// labels.
+	labelOperationsAfterQuery []labelOperation
 }
 
 // planResultLabels determines the labels that remain after the aggregations of r.
@@ -173,7 +180,7 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 	for _, label := range r.labelNames {
 		// Hide the unit label by default. Otherwise the rates of two metrics with different units
 		// could not be divided.
-		if label == unitLabel && r.unitIsResourceLabel && !v.labelUsage.isGroupedByUnit[r.selector] {
+		if label == unitLabel && r.unitRefersToResourceLabel && !v.labelUsage.isGroupedByUnit[r.selector] {
 			continue
 		}
 		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.hasLabel(name) })
@@ -186,28 +193,28 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 		plan.metricName = r.nameAsWritten
 	}
 	if r.hasRelabeling() {
-		plan.remainingSteps = r.labelSteps
+		plan.labelOperationsAfterQuery = r.labelOperations
 	}
 	return plan
 }
 
-// nodeLabelNames returns the label names that may refer to dmt's node in the results of r. The name
-// "node" is left out if other series in the expression have a real label of that name, unless r
-// itself groups by "node".
+// nodeLabelNames returns the label names under which dmt's node may appear in the results of r. It
+// omits the name "node" if another series in the expression has a real label "node", because the
+// two would be confused. An explicit "by (node)" in r keeps the name.
 func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
-	groupsByNode := slices.ContainsFunc(r.labelSteps, func(s labelStep) bool { return !s.isWithout && slices.Contains(s.labelNames, NodeLabel) })
+	groupsByNode := slices.ContainsFunc(r.labelOperations, func(s labelOperation) bool { return !s.isWithout && slices.Contains(s.labelNames, NodeLabel) })
 	names := slices.DeleteFunc(slices.Clone(nodeLabels), func(name string) bool {
-		return r.hasLabel(name) || name == NodeLabel && (v.hasRealNodeLabel || v.labelUsage.createsNodeLabel) && !groupsByNode
+		return r.hasLabel(name) || name == NodeLabel && (v.hasStoredLabelNamedNode || v.labelUsage.relabelingCreatesNodeLabel) && !groupsByNode
 	})
-	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.labelUsage.groupingLabelNames[NodeLabel] || v.labelUsage.aliasesInMatchers[NodeLabel]) {
+	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.labelUsage.groupingLabelNames[NodeLabel] || v.labelUsage.aliasesUsedInSelectors[NodeLabel]) {
 		v.addInfo("%s has no label node of its own, so node means the instance, unlike in Prometheus", r.nameAsWritten)
 	}
 	return names
 }
 
-// namesKeptInResult takes the alternative names of one label, and returns the names that appear in
-// the results of r. If only the preferred name appears, it may record the second name for
-// addAliases.
+// namesKeptInResult decides under which of its aliases, such as "instance" and "node", a label
+// appears in the results of r. If only the first alias remains, the second may be recorded in
+// v.aliasByLabel, to be added to the final result.
 func (v *evaluation) namesKeptInResult(r *sketchQuery, names []string) []string {
 	if len(names) == 0 {
 		return nil
@@ -219,7 +226,8 @@ func (v *evaluation) namesKeptInResult(r *sketchQuery, names []string) []string 
 	return kept
 }
 
-// labelsOf returns the labels of a result.
+// labelsOf builds the PromQL labels of one storage result, from its group-by labels and its node
+// name.
 func (p resultLabelPlan) labelsOf(group []window.Label, node string) labels.Labels {
 	b := labels.NewScratchBuilder(len(group) + len(p.nodeLabelNames))
 	for i, l := range group {
@@ -236,14 +244,14 @@ func (p resultLabelPlan) labelsOf(group []window.Label, node string) labels.Labe
 		b.Add(NameLabel, p.metricName)
 	}
 	b.Sort()
-	return applyLabelSteps(b.Labels(), p.remainingSteps)
+	return applyLabelOperations(b.Labels(), p.labelOperationsAfterQuery)
 }
 
-// addAliases adds the alternative names of labels to a result, such as "node" for "instance",
-// because legends and alert texts written for dmt use them. It adds none where Prometheus' exact
-// labels are expected: with an upstream Prometheus, or for a metric name with a suffix such as
-// _bucket.
-func (v *evaluation) addAliases(result *Result) {
+// addLabelAliases repeats some labels of a result under a second name, such as "node" for
+// "instance". Legends and alert texts written for dmt use these names. No alias is added if an
+// upstream Prometheus is configured, or if the metric name has a suffix such as _bucket, because
+// users then expect exactly Prometheus' labels.
+func (v *evaluation) addLabelAliases(result *Result) {
 	if len(v.aliasByLabel) == 0 {
 		return
 	}

@@ -46,7 +46,8 @@ func (s Selector) AnyName() bool {
 	return !slices.ContainsFunc(s.matchers, func(m *labels.Matcher) bool { return m.Name == NameLabel })
 }
 
-// StoredNames returns the only stored names that s may select, or nil if it may select any.
+// StoredNames returns the stored metric names that the name in s can refer to. It returns nil if s
+// does not require a particular name.
 func (s Selector) StoredNames() []string {
 	if name := s.Name(); name != "" {
 		return candidateStoredNames(name)
@@ -63,8 +64,9 @@ func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
 }
 
-// Branch is one interpretation of a Selector whose label names are ambiguous, such as "node". It
-// selects the series that meet all of its conditions.
+// Branch is one way to translate a Selector into conditions on stored labels. A Selector has
+// several branches if a label name is ambiguous: "node" can mean dmt's node or a stored label. A
+// series matches a branch if it meets all the conditions.
 type Branch struct {
 	Labels       []Condition
 	nodeMatchers []*labels.Matcher
@@ -73,7 +75,8 @@ type Branch struct {
 // Node returns the condition on the node, or nil if there is none.
 func (b Branch) Node() func(id string) bool { return matchAll(b.nodeMatchers) }
 
-// LabelInterpretation is one interpretation of a PromQL label name: a stored label, or the node.
+// LabelInterpretation is one possible meaning of a PromQL label name. The name refers either to a
+// stored label or to dmt's node.
 type LabelInterpretation struct {
 	Stored string      // the name of a stored label; empty for the node
 	Where  []Condition // conditions that select the metrics to which this interpretation applies
@@ -82,7 +85,7 @@ type LabelInterpretation struct {
 // InterpretationsOf returns the possible interpretations of a PromQL label name. At most one of them
 // applies to any metric.
 func InterpretationsOf(name string) []LabelInterpretation {
-	switch other := aliasedLabel(name); {
+	switch other := resolveLabelAlias(name); {
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
 	case other != name:
@@ -91,12 +94,13 @@ func InterpretationsOf(name string) []LabelInterpretation {
 	return []LabelInterpretation{{Stored: name}}
 }
 
-// maxBranches limits the interpretations of a selector. Their number doubles with each ambiguous
-// label name, such as "node".
+// maxBranches limits the number of storage filters that one selector expands to. Each ambiguous
+// label name, such as "node", doubles that number.
 const maxBranches = 64
 
-// Branches returns the label conditions of s as disjoint alternatives, without the conditions on
-// the metric name. A series is selected if it matches any alternative.
+// Branches translates the label matchers of s into alternative sets of conditions on stored labels.
+// A series is selected if it meets all conditions of one set; no series meets two sets. Matchers on
+// the metric name are left out.
 func (s Selector) Branches() ([]Branch, error) {
 	byName := make(map[string][]*labels.Matcher)
 	var names []string
@@ -114,7 +118,7 @@ func (s Selector) Branches() ([]Branch, error) {
 		var next []Branch
 		for _, b := range branches {
 			for _, interpretation := range interpretations {
-				next = append(next, b.withMatchers(interpretation, matchers))
+				next = append(next, b.withLabelMatchers(interpretation, matchers))
 			}
 		}
 		if branches = next; len(branches) > maxBranches {
@@ -124,7 +128,7 @@ func (s Selector) Branches() ([]Branch, error) {
 	return branches, nil
 }
 
-func (b Branch) withMatchers(interpretation LabelInterpretation, matchers []*labels.Matcher) Branch {
+func (b Branch) withLabelMatchers(interpretation LabelInterpretation, matchers []*labels.Matcher) Branch {
 	b.Labels = slices.Concat(b.Labels, interpretation.Where)
 	if interpretation.Stored == nodePseudoLabel {
 		b.nodeMatchers = slices.Concat(b.nodeMatchers, matchers)

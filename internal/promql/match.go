@@ -26,7 +26,7 @@ import (
 type resultKind int
 
 const (
-	kindDistribution resultKind = iota // a histogram, selected either as x or as x_bucket
+	kindDistribution resultKind = iota // the result is a histogram, whether the selector names x or x_bucket
 	kindCount
 	kindSum
 	kindQuantile
@@ -42,34 +42,37 @@ type sketchQuery struct {
 	rateFunction  string        // rate, irate or increase; empty for a presence test such as absent(x)
 	rangeDuration time.Duration // range of the selector; 0 for an instant selector
 
-	resultKind   resultKind
-	constantArgs [2]float64  // constant arguments of histogram_quantile or histogram_fraction
-	labelSteps   []labelStep // aggregations and relabellings, innermost first
+	resultKind            resultKind
+	histogramFunctionArgs [2]float64       // constant arguments of histogram_quantile or histogram_fraction
+	labelOperations       []labelOperation // aggregations and relabellings, innermost first
 
-	factor, divisor  float64
-	isAveraged       bool // the outermost aggregation is avg, so only relative bucket sizes are correct
-	dropsEmptyGroups bool // a "> 0" filter removes the label sets without values
+	resultMultiplier, resultDivisor float64
+	// isAggregatedByAvg is true if the outermost aggregation is avg. The query sums instead, so the
+	// counts are correct only relative to each other.
+	isAggregatedByAvg bool
+	dropsEmptyGroups  bool // a "> 0" filter removes the label sets without values
 
-	keepsMetricName bool
-	arrivalPattern  arrivalPattern // the senders' reporting interval; set by setLatestWindowEnd
+	keepsMetricName   bool
+	reportingSchedule reportingSchedule // the senders' reporting interval; set by setMaxWindowEnd
 
-	// wrapResult, if not nil, wraps the query's result in the expression that the engine must apply
-	// to it.
+	// wrapResult, if not nil, builds the expression that the PromQL engine must still evaluate over
+	// the query's result, such as absent(result).
 	wrapResult func(parser.Expr) parser.Expr
 }
 
-// labelStep is one operation on the labels of a result: by (names), without (names), or a
+// labelOperation is one operation on the labels of a result: by (names), without (names), or a
 // relabelling.
-type labelStep struct {
+type labelOperation struct {
 	isWithout  bool
 	labelNames []string
 	relabeling *relabeling
 }
 
-// keepsLabel reports whether the aggregations in r preserve the label name, or use it for
-// relabelling. A "without" clause also removes the label if it lists any of the synonyms.
+// keepsLabel reports whether the given label is needed to compute r: no aggregation in r removes
+// it, or a relabelling reads it first. The synonyms are other names of the same label. A "without"
+// clause that lists a synonym removes the label too.
 func (r *sketchQuery) keepsLabel(name string, synonyms ...string) bool {
-	for _, s := range r.labelSteps {
+	for _, s := range r.labelOperations {
 		switch {
 		case s.relabeling != nil:
 			if slices.Contains(s.relabeling.sourceLabels, name) {
@@ -102,11 +105,11 @@ func (v *evaluation) matchSketchQuery(e parser.Expr, at Instants) (*sketchQuery,
 		case "histogram_avg":
 			return v.matchHistogramFunction(n, kindMean, at)
 		case "absent", "absent_over_time", "present_over_time":
-			return v.matchPresenceCall(n, at)
+			return v.matchAbsentOrPresentCall(n, at)
 		}
 	case *parser.AggregateExpr:
 		if n.Op == parser.GROUP || n.Op == parser.COUNT {
-			return v.matchPresenceAggregation(n, at)
+			return v.matchCountOrGroupAggregation(n, at)
 		}
 	}
 	return v.matchRateExpr(e, at, false)
@@ -114,12 +117,12 @@ func (v *evaluation) matchSketchQuery(e parser.Expr, at Instants) (*sketchQuery,
 
 func (v *evaluation) matchHistogramFunction(c *parser.Call, kind resultKind, at Instants) (*sketchQuery, error) {
 	r, err := v.matchRateExpr(*histogramOperand(c), at, true)
-	if r == nil || r.resultKind != kindDistribution || !r.leFilter.mayFormHistogram() {
+	if r == nil || r.resultKind != kindDistribution || !r.leFilter.selectsInfAndOtherBuckets() {
 		return nil, err
 	}
 	for i, argument := range c.Args[:len(c.Args)-1] {
 		var ok bool
-		if r.constantArgs[i], ok = v.evalConstant(argument); !ok {
+		if r.histogramFunctionArgs[i], ok = v.evalConstant(argument); !ok {
 			return nil, nil
 		}
 	}
@@ -133,9 +136,10 @@ func (v *evaluation) matchHistogramFunction(c *parser.Call, kind resultKind, at 
 	return r, nil
 }
 
-// matchRateExpr matches rate, irate or increase of a stored metric, under any sums and constant
-// factors. If shapeOnly is true, only relative bucket sizes matter, so avg, "> 0" and relabelling
-// are allowed too.
+// matchRateExpr converts e to a sketch query if e is a rate, irate or increase of a stored metric.
+// The call may be wrapped in sum() and multiplied or divided by constants. Set shapeOnly if the
+// caller needs only the distribution and not the absolute counts, as for a quantile. Then e may
+// also use avg, "> 0" and relabelling.
 func (v *evaluation) matchRateExpr(e parser.Expr, at Instants, shapeOnly bool) (*sketchQuery, error) {
 	switch n := unwrapParens(e).(type) {
 	case *parser.AggregateExpr:
@@ -143,15 +147,15 @@ func (v *evaluation) matchRateExpr(e parser.Expr, at Instants, shapeOnly bool) (
 			return nil, nil
 		}
 		r, err := v.matchRateExpr(n.Expr, at, shapeOnly)
-		if r == nil || r.isAveraged {
+		if r == nil || r.isAggregatedByAvg {
 			return nil, err
 		}
-		r.labelSteps, r.isAveraged = append(r.labelSteps, labelStep{isWithout: n.Without, labelNames: n.Grouping}), n.Op == parser.AVG
+		r.labelOperations, r.isAggregatedByAvg = append(r.labelOperations, labelOperation{isWithout: n.Without, labelNames: n.Grouping}), n.Op == parser.AVG
 		return r, nil
 	case *parser.UnaryExpr:
 		r, err := v.matchRateExpr(n.Expr, at, shapeOnly)
 		if r != nil && n.Op == parser.SUB {
-			r.factor = -r.factor
+			r.resultMultiplier = -r.resultMultiplier
 		}
 		return r, err
 	case *parser.BinaryExpr:
@@ -190,7 +194,7 @@ func (v *evaluation) matchRelabeling(c *parser.Call, at Instants) (*sketchQuery,
 	if l == nil {
 		return nil, nil
 	}
-	r.labelSteps = append(r.labelSteps, labelStep{relabeling: l})
+	r.labelOperations = append(r.labelOperations, labelOperation{relabeling: l})
 	return r, nil
 }
 
@@ -214,13 +218,14 @@ func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shapeOnly 
 	case filter:
 		r.dropsEmptyGroups = true
 	case r.resultKind != kindDistribution && (c == 0 || math.IsInf(c, 0)):
-		// Let the engine apply this factor. It must yield NaN for a series without values, which
-		// merging the series first would hide.
+		// Leave a factor of 0 or infinity to the PromQL engine. For a series without values, the
+		// result can be NaN (0/0 or 0*Inf). Merging the series before applying the factor would
+		// hide that NaN.
 		return nil, nil
 	case n.Op == parser.MUL:
-		r.factor *= c
+		r.resultMultiplier *= c
 	default:
-		r.divisor *= c
+		r.resultDivisor *= c
 	}
 	return r, nil
 }
@@ -238,7 +243,7 @@ func (v *evaluation) matchRateCall(c *parser.Call, at Instants) (*sketchQuery, e
 
 // matchSelector matches an instant or range selector of a stored metric.
 func (v *evaluation) matchSelector(e parser.Expr, at Instants) (*sketchQuery, error) {
-	r := &sketchQuery{instants: at, resultKind: kindPresence, factor: 1, divisor: 1}
+	r := &sketchQuery{instants: at, resultKind: kindPresence, resultMultiplier: 1, resultDivisor: 1}
 	if e = unwrapParens(e); e.Type() == parser.ValueTypeMatrix {
 		matrix, ok := e.(*parser.MatrixSelector)
 		if !ok {
@@ -257,13 +262,13 @@ func (v *evaluation) matchSelector(e parser.Expr, at Instants) (*sketchQuery, er
 	return r, nil
 }
 
-func (v *evaluation) matchPresenceCall(c *parser.Call, at Instants) (*sketchQuery, error) {
+func (v *evaluation) matchAbsentOrPresentCall(c *parser.Call, at Instants) (*sketchQuery, error) {
 	r, err := v.matchSelector(c.Args[0], at)
 	switch {
 	case r == nil:
 		return nil, err
 	case c.Func.Name != "present_over_time":
-		r.labelSteps = []labelStep{{}}
+		r.labelOperations = []labelOperation{{}}
 		r.wrapResult = func(e parser.Expr) parser.Expr {
 			// absent() derives the labels of its result from the matchers of its operand.
 			leaf := e.(*parser.VectorSelector)
@@ -276,28 +281,32 @@ func (v *evaluation) matchPresenceCall(c *parser.Call, at Instants) (*sketchQuer
 	return r, nil
 }
 
-func (v *evaluation) matchPresenceAggregation(n *parser.AggregateExpr, at Instants) (*sketchQuery, error) {
+func (v *evaluation) matchCountOrGroupAggregation(n *parser.AggregateExpr, at Instants) (*sketchQuery, error) {
 	r, err := v.matchSelector(n.Expr, at)
 	if r == nil {
 		return nil, err
 	}
-	if n.Op == parser.GROUP { // group() can merge series, whereas count() needs each series separately
-		r.labelSteps = []labelStep{{isWithout: n.Without, labelNames: n.Grouping}}
+	// For group(), the storage query can merge the series of each group. For count(), it must
+	// return every series separately.
+	if n.Op == parser.GROUP {
+		r.labelOperations = []labelOperation{{isWithout: n.Without, labelNames: n.Grouping}}
 	}
 	r.keepsMetricName = true
 	r.wrapResult = func(e parser.Expr) parser.Expr {
 		return &parser.AggregateExpr{Op: n.Op, Expr: e, Grouping: n.Grouping, Without: n.Without}
 	}
-	if r.classicSuffix == "_bucket" && r.keepsLabel(LeLabel) { // the senders' le buckets are not stored as separate series
+	// Sketches cannot list or count x_bucket series by le, because the senders' buckets are not
+	// stored as separate series.
+	if r.classicSuffix == "_bucket" && r.keepsLabel(LeLabel) {
 		return nil, nil
 	}
 	return r, nil
 }
 
-// unsupportedAdvice returns advice for the user if r cannot be evaluated from sketches, and
-// otherwise "". r cannot be evaluated if it yields histograms where numbers are needed, or if its
-// numbers would depend on the senders' bucket edges.
-func (v *evaluation) unsupportedAdvice(r *sketchQuery, e parser.Expr) (advice string) {
+// explainIfUnsupported returns "" if r can be evaluated from sketches. Otherwise it returns an
+// explanation with advice for the user. That happens if r yields histograms where numbers are
+// needed, or if its result would depend on the senders' bucket edges.
+func (v *evaluation) explainIfUnsupported(r *sketchQuery, e parser.Expr) (advice string) {
 	switch {
 	case r.resultKind != kindDistribution:
 		return ""

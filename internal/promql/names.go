@@ -21,8 +21,9 @@ func NameWithUnit(name, unit string) string {
 	}
 	namer := otlptranslator.MetricNamer{WithMetricSuffixes: true}
 	metric := otlptranslator.Metric{Name: name, Type: otlptranslator.MetricTypeExponentialHistogram}
-	// The namer also collapses underscores in the name. Use only the suffix that it adds, so that
-	// the stored name stays a prefix of the result and can be looked up.
+	// Translate the name with and without the unit, and keep only the difference, which is the unit
+	// suffix. The translator also collapses repeated underscores, so its full result might not
+	// begin with the stored name, and could not be looked up.
 	plain, err := namer.Build(metric)
 	if err != nil {
 		return ""
@@ -99,8 +100,9 @@ func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
 		for stored := range all {
 			found = append(found, matchers.MatchNames(stored)...)
 		}
-		// With an upstream, even a single match is ambiguous: the upstream may have more matching
-		// metrics.
+		// A selector without an exact metric name is ambiguous if it matches several metrics. With
+		// an upstream Prometheus, one local match is ambiguous too, because the upstream may have
+		// further matches.
 		if s.isAmbiguous = len(found) > 1 || len(found) == 1 && v.Upstream != nil; len(found) == 1 && !s.isAmbiguous {
 			name, s.nameAsWritten = found[0], found[0]
 		}

@@ -21,16 +21,16 @@ const (
 	maxListedMissingNodes = 5
 )
 
-// noteInexactCoverage adds a warning or info if the stored time buckets do not match the requested
-// windows exactly, or if dmt's data begins later than the query.
-func (v *evaluation) noteInexactCoverage(r *sketchQuery, windows []windowCoverage) error {
+// noteBucketWindowMismatch adds a warning or info if the stored time buckets do not match the
+// requested windows exactly, or if dmt's data begins later than the query.
+func (v *evaluation) noteBucketWindowMismatch(r *sketchQuery, windows []windowWithStoredSpans) error {
 	base := v.Tiers.Base()
-	if slices.ContainsFunc(windows, func(w windowCoverage) bool {
+	if slices.ContainsFunc(windows, func(w windowWithStoredSpans) bool {
 		return !w.Outer.Empty() && (w.Outer.From < base.Floor(w.requested.From) || w.Outer.To > w.requested.To)
 	}) {
 		v.addInfo("old data is kept in wider buckets: quantiles are of whole buckets, and counts take a share of those that a window cuts")
 	}
-	if slices.ContainsFunc(windows, func(w windowCoverage) bool { return w.Expired }) {
+	if slices.ContainsFunc(windows, func(w windowWithStoredSpans) bool { return w.Expired }) {
 		v.Warn("windows of %s reach beyond the retention: values that have expired are not counted", r.nameAsWritten)
 	}
 	if v.Upstream == nil {
@@ -44,11 +44,13 @@ func (v *evaluation) noteInexactCoverage(r *sketchQuery, windows []windowCoverag
 	return err
 }
 
-// firstDataTime returns the first time within span at which a selected series had a value or was
-// live.
+// firstDataTime returns the earliest time in span at which any series selected by s had a value or
+// a liveness report.
 func (v *evaluation) firstDataTime(s *resolvedSelector, span window.Span) (int64, error) {
 	f := s.storageFilter(span)
-	if f.Node == nil { // FirstValue cannot filter by node, so a selector with a node matcher uses only LiveGroups
+	// The store's FirstValue method cannot filter by node. If the selector has a node matcher, skip
+	// it and rely on the series' live time spans.
+	if f.Node == nil {
 		first, err := v.Source.FirstValue(v.ctx, f)
 		if err != nil || first <= span.From {
 			return span.From, err
@@ -68,10 +70,10 @@ func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *
 	last := windows[len(windows)-1]
 	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfterSeconds)), To: last.To}
 	key := fmt.Sprint(r.name, r.selector.LabelMatchers, span)
-	if v.missingNodesChecked[key] || r.resultKind == kindPresence {
+	if v.isCheckedForMissingNodes[key] || r.resultKind == kindPresence {
 		return nil
 	}
-	v.missingNodesChecked[key] = true
+	v.isCheckedForMissingNodes[key] = true
 	if c == nil || span != last {
 		q := r.storageQuery(window.Query{})
 		q.Windows = []window.Span{span}

@@ -12,17 +12,18 @@ import (
 // Limits on an expression. They are checked before parsing, because the parser takes time quadratic
 // in the nesting depth, and compiles every regular expression.
 const (
-	maxExpressionBytes    = 2 << 20 // a Grafana variable may expand to thousands of hosts, in several selectors
-	maxTokens             = 20_000
-	maxDepth              = 128  // nesting depth of parentheses
-	maxOperators          = 1000 // each operator adds a level to the syntax tree
-	maxRegexpInstructions = 1 << 20
-	maxSlowClasses        = 100 // one Unicode character class can take milliseconds to compile
+	maxExpressionBytes      = 2 << 20 // a Grafana variable may expand to thousands of hosts, in several selectors
+	maxTokens               = 20_000
+	maxDepth                = 128  // nesting depth of parentheses
+	maxOperators            = 1000 // limits the depth of the syntax tree, to which each operator adds a level
+	maxRegexpInstructions   = 1 << 20
+	maxSlowCharacterClasses = 100 // one Unicode character class can take milliseconds to compile
 )
 
 var promParser = parser.NewParser(parser.Options{})
 
-// checkExpressionSize rejects an expression that exceeds a limit. Syntax errors are left to the parser.
+// checkExpressionSize rejects an expression that exceeds a limit. Syntax errors are left to the
+// parser.
 func checkExpressionSize(expression string) error {
 	if len(expression) > maxExpressionBytes {
 		return invalidQueryError("the expression has %d bytes, the limit is %d: for all values of a variable, use .*", len(expression), maxExpressionBytes)
@@ -41,10 +42,10 @@ func checkExpressionSize(expression string) error {
 			depth--
 		case t == parser.STRING:
 			text, _ := strutil.Unquote(token.Val) // an invalid string is reported later by the parser
-			if classes += countSlowClasses(text); classes > maxSlowClasses {
-				return invalidQueryError("the regular expressions have more than %d Unicode classes", maxSlowClasses)
+			if classes += countSlowCharacterClasses(text); classes > maxSlowCharacterClasses {
+				return invalidQueryError("the regular expressions have more than %d Unicode classes", maxSlowCharacterClasses)
 			}
-			repeated += repetitionProgramSize(text)
+			repeated += countRepeatedRegexpInstructions(text)
 		case t.IsOperator():
 			operators++
 		}
@@ -65,20 +66,20 @@ var (
 	unicodeRange = regexp.MustCompile(`-(\\x|[^\x00-\x7f])`)
 )
 
-// countSlowClasses returns an upper bound on the character classes in a regular expression that are
-// slow to parse: Unicode classes, and wide case-insensitive ranges.
-func countSlowClasses(text string) int {
+// countSlowCharacterClasses returns an upper bound on the character classes in a regular expression
+// that are slow to parse: Unicode classes, and wide case-insensitive ranges.
+func countSlowCharacterClasses(text string) int {
 	n := strings.Count(text, `\p`) + strings.Count(text, `\P`)
 	if strings.Contains(text, "(?") && foldFlag.MatchString(text) {
-		n += len(unicodeRange.FindAllStringIndex(text, maxSlowClasses+1))
+		n += len(unicodeRange.FindAllStringIndex(text, maxSlowCharacterClasses+1))
 	}
 	return n
 }
 
-// repetitionProgramSize estimates the instructions that text compiles to, if it is a regular
-// expression with counted repetition. It returns 0 for other strings, which compile to about their
-// own length.
-func repetitionProgramSize(text string) int {
+// countRepeatedRegexpInstructions estimates the instructions that text compiles to, if it is a
+// regular expression with counted repetition. It returns 0 for other strings, which compile to
+// about their own length.
+func countRepeatedRegexpInstructions(text string) int {
 	if !strings.Contains(text, "{") {
 		return 0
 	}
@@ -86,18 +87,18 @@ func repetitionProgramSize(text string) int {
 	if err != nil {
 		return 0
 	}
-	return programSize(tree)
+	return countRegexpInstructions(tree)
 }
 
-// programSize estimates the instructions that re compiles to. It cannot overflow, because package
-// syntax limits nested repetitions to 1,000 copies.
-func programSize(re *syntax.Regexp) int {
+// countRegexpInstructions estimates the instructions that re compiles to. It cannot overflow,
+// because package syntax limits nested repetitions to 1,000 copies.
+func countRegexpInstructions(re *syntax.Regexp) int {
 	size := 1
 	if re.Op == syntax.OpLiteral {
 		size = len(re.Rune)
 	}
 	for _, sub := range re.Sub {
-		size += programSize(sub)
+		size += countRegexpInstructions(sub)
 	}
 	if re.Op == syntax.OpRepeat {
 		size *= max(1, re.Min, re.Max)

@@ -17,8 +17,8 @@ const (
 	fromNowhere dataSource = iota
 	// fromUpstream means that the upstream Prometheus can evaluate the whole subexpression.
 	fromUpstream
-	// fromPrecomputed means that the subexpression needs dmt's data. Its operands are precomputed,
-	// and the local engine evaluates the rest.
+	// fromPrecomputed means that the subexpression needs dmt's data. The parts that read data are
+	// evaluated first, and the local PromQL engine then combines their results.
 	fromPrecomputed
 )
 
@@ -30,18 +30,18 @@ type subexpr struct {
 	sketchQuery *sketchQuery // nil if the upstream Prometheus evaluates the subexpression
 }
 
-// planExpr appends to v.subexprs the largest subexpressions of *e that can be evaluated from
-// sketches. If *e combines them with metrics that dmt lacks, it also appends the largest
-// subexpressions that need only the upstream Prometheus. Each selector therefore has a single
-// source for its whole range.
+// planExpr decides which parts of the expression *e are evaluated from sketches, and which by the
+// upstream Prometheus. It appends the largest parts that sketches can evaluate to v.subexprs. If
+// the expression also uses metrics that dmt lacks, it appends the largest parts that need only the
+// upstream. The data of one selector never comes from both sources.
 func (v *evaluation) planExpr(e *parser.Expr, at Instants) (dataSource, error) {
 	r, err := v.matchSketchQuery(*e, at)
 	if err = cmp.Or(err, v.ctx.Err()); err != nil {
 		return 0, err
 	}
 	if r != nil {
-		if advice := v.unsupportedAdvice(r, *e); advice != "" {
-			return v.delegateOrReject(*e, advice)
+		if advice := v.explainIfUnsupported(r, *e); advice != "" {
+			return v.assignToUpstreamOrReject(*e, advice)
 		}
 		v.subexprs = append(v.subexprs, subexpr{e, at, r})
 		return fromPrecomputed, nil
@@ -83,11 +83,11 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 	if all != fromPrecomputed {
 		return all, nil
 	}
-	if aggregatesOverChosenEdges(e, v.subexprs[first:]) {
+	if aggregatesOverGeneratedBuckets(e, v.subexprs[first:]) {
 		const advice = "an aggregation of cumulative buckets depends on their edges; keep le with by (le)"
 		if v.Upstream != nil {
 			v.subexprs = v.subexprs[:first]
-			return v.delegateOrReject(e, advice)
+			return v.assignToUpstreamOrReject(e, advice)
 		}
 		v.Warn("%s differs from the result of Prometheus: %s", abbreviateExpr(e), advice)
 	}
@@ -95,23 +95,23 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 		// a range query cannot fetch a range vector from the upstream
 		if (*p.expr).Type() == parser.ValueTypeMatrix {
 			v.subexprs = v.subexprs[:first]
-			return v.delegateOrReject(e, "its range selects a metric that dmt does not have")
+			return v.assignToUpstreamOrReject(e, "its range selects a metric that dmt does not have")
 		}
 	}
 	v.subexprs = append(v.subexprs, remote...)
 	return fromPrecomputed, nil
 }
 
-// aggregatesOverChosenEdges reports whether e aggregates over the le label of buckets whose edges
-// were chosen by dmt, not listed in the selector. The aggregations max and group are exempt,
-// because their results do not depend on the edges.
-func aggregatesOverChosenEdges(e parser.Expr, parts []subexpr) bool {
+// aggregatesOverGeneratedBuckets reports whether e aggregates away the le label of buckets whose
+// edges dmt has generated, because the selector names no edges. The result would depend on dmt's
+// choice of edges. It returns false for max and group, whose results do not depend on the edges.
+func aggregatesOverGeneratedBuckets(e parser.Expr, parts []subexpr) bool {
 	n, ok := e.(*parser.AggregateExpr)
 	if !ok || n.Op == parser.MAX || n.Op == parser.GROUP || slices.Contains(n.Grouping, LeLabel) != n.Without {
 		return false
 	}
 	return slices.ContainsFunc(parts, func(p subexpr) bool {
-		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.hasListedEdges
+		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.matcherNamesEdges
 	})
 }
 
@@ -145,11 +145,11 @@ func (v *evaluation) planSelector(e parser.Expr, selector *parser.VectorSelector
 	case err != nil:
 		return 0, err
 	case s.isStored() && e.Type() == parser.ValueTypeMatrix:
-		return v.delegateOrReject(e, "dmt stores the values of each window, not samples; use rate, irate or increase, as in histogram_quantile(1, sum(rate("+s.name+"[1h]))) for the maximum")
+		return v.assignToUpstreamOrReject(e, "dmt stores the values of each window, not samples; use rate, irate or increase, as in histogram_quantile(1, sum(rate("+s.name+"[1h]))) for the maximum")
 	case s.isStored():
-		return v.delegateOrReject(e, "without a window it would be all values since the process started; use rate("+s.name+s.classicSuffix+"[5m]) or increase")
+		return v.assignToUpstreamOrReject(e, "without a window it would be all values since the process started; use rate("+s.name+s.classicSuffix+"[5m]) or increase")
 	case s.isAmbiguous:
-		return v.delegateOrReject(e, "a pattern may match several metrics; name one, and combine the results with or")
+		return v.assignToUpstreamOrReject(e, "a pattern may match several metrics; name one, and combine the results with or")
 	case v.Upstream != nil:
 		return fromUpstream, nil
 	}
@@ -168,9 +168,9 @@ func (v *evaluation) planUnmatchedHistogramCall(c *parser.Call, at Instants) (da
 		return v.planOperands(c, at)
 	}
 	if c.Func.Name == "histogram_stddev" || c.Func.Name == "histogram_stdvar" {
-		return v.delegateOrReject(c, "use the interquartile range, histogram_quantile(0.75, ..) - histogram_quantile(0.25, ..)")
+		return v.assignToUpstreamOrReject(c, "use the interquartile range, histogram_quantile(0.75, ..) - histogram_quantile(0.25, ..)")
 	}
-	return v.delegateOrReject(c, c.Func.Name+" needs constant numbers and merged values, as in sum by (le) (rate(x_bucket[5m])); apply other functions and operators to its result")
+	return v.assignToUpstreamOrReject(c, c.Func.Name+" needs constant numbers and merged values, as in sum by (le) (rate(x_bucket[5m])); apply other functions and operators to its result")
 }
 
 // selectsStoredMetric reports whether an expression contains a selector of a metric that dmt
@@ -187,9 +187,9 @@ func (v *evaluation) selectsStoredMetric(e parser.Expr, at Instants) (found bool
 	return found, err
 }
 
-// delegateOrReject handles an expression that sketches cannot evaluate. It assigns the expression
-// to the upstream if there is one, and otherwise returns an error with the advice.
-func (v *evaluation) delegateOrReject(e parser.Expr, advice string) (dataSource, error) {
+// assignToUpstreamOrReject handles an expression that sketches cannot evaluate. It assigns the
+// expression to the upstream if there is one, and otherwise returns an error with the advice.
+func (v *evaluation) assignToUpstreamOrReject(e parser.Expr, advice string) (dataSource, error) {
 	if v.Upstream == nil {
 		return 0, invalidQueryError("%s cannot be answered from sketches: %s", abbreviateExpr(e), advice)
 	}

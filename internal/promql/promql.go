@@ -53,7 +53,7 @@ type Upstream func(ctx context.Context, expression string, at Instants) (json.Ra
 // Evaluator evaluates the expressions of one request.
 type Evaluator struct {
 	Source   Source
-	Upstream Upstream // may be nil
+	Upstream Upstream // nil if no upstream Prometheus is configured
 	Now      time.Time
 	Tiers    window.Tiers
 }
@@ -122,7 +122,8 @@ type Result struct {
 	Notes
 }
 
-// LabelValues returns the values of a label in a result that is a vector of floats.
+// LabelValues returns the value of the named label for each sample of an instant vector. It returns
+// nil for any other result type.
 func (r *Result) LabelValues(name string) (values []string) {
 	vector, _ := r.Value.(prom.Vector) // any other result type yields no label values
 	for _, s := range vector {
@@ -134,7 +135,8 @@ func (r *Result) LabelValues(name string) (values []string) {
 // Error reports an invalid expression or parameter, or a failed evaluation.
 type Error struct {
 	Message string
-	// Execution is set if the expression is valid, but fails on this data.
+	// Execution is true if the expression is valid PromQL, and the error arose while it was
+	// evaluated.
 	Execution bool
 }
 
@@ -157,15 +159,17 @@ type evaluation struct {
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr
 	labelUsage         labelUsage
-	aliasByLabel       map[string]string // alternative name to add to the result, keyed by label name
-	hasRealNodeLabel   bool              // some series has a real label called "node", distinct from dmt's node
-	latestWindowEnd    int64             // windows that end near the present are cut off at this Unix time
+	// maps a label name to a second name under which the result repeats the label
+	aliasByLabel            map[string]string
+	hasStoredLabelNamedNode bool  // a selected metric has a stored label "node", which differs from dmt's node
+	maxWindowEndUnix        int64 // windows that end near the present are cut off at this Unix time
 
-	missingNodesChecked map[string]bool // selectors and windows already checked for missing nodes
-	fallbackErr         error           // error of the first failed fallback to the upstream
-	numPoints           int             // points held so far, limited by maxPoints
-	numSeriesSteps      int             // series times steps so far, limited by maxSeriesSteps
-	wideIntervals       display.Widths
+	// holds a key for each selector and window that was checked for missing nodes
+	isCheckedForMissingNodes map[string]bool
+	firstUpstreamFallbackErr error // first error from asking the upstream for series that dmt lacks
+	numPoints                int   // points held so far, limited by maxPoints
+	totalSeriesTimesSteps    int   // series times steps so far, limited by maxSeriesSteps
+	wideIntervals            display.Widths
 }
 
 // Eval evaluates an expression. Any error that is not an *Error comes from the Source, the Upstream
@@ -176,7 +180,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 	}
 	v := &evaluation{
 		Evaluator: e, ctx: ctx,
-		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), missingNodesChecked: make(map[string]bool),
+		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), isCheckedForMissingNodes: make(map[string]bool),
 	}
 	result, err := v.evaluate(expression, at)
 	if err != nil {
@@ -185,7 +189,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 	if v.wideIntervals.Wide() {
 		v.addInfo("%s", v.wideIntervals.Line())
 	}
-	v.addAliases(result)
+	v.addLabelAliases(result)
 	result.Notes = v.Notes
 	return result, nil
 }
@@ -197,7 +201,7 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 		root, err = prom.PreprocessExpr(root, time.UnixMilli(at.From), time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)
 	}
 	if err != nil {
-		return v.forwardUnparsed(expression, at, err)
+		return v.forwardUnparsableExpression(expression, at, err)
 	}
 	v.labelUsage = collectLabelUsage(root)
 	if h, err := v.planHeatMap(root, at); h != nil || err != nil {
@@ -238,20 +242,20 @@ func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, e
 			local, queries = append(local, p), append(queries, p.sketchQuery)
 		}
 	}
-	if err := v.setLatestWindowEnd(queries...); err != nil {
+	if err := v.setMaxWindowEnd(queries...); err != nil {
 		return nil, err
 	}
 	all := make(precomputedSeries)
 	for _, p := range append(remote, local...) {
 		series, err := v.evaluateSubexpr(p, p.expr == root)
 		if err == nil {
-			err = v.addToSeriesSteps(len(series), p.instants)
+			err = v.chargeSeriesTimesSteps(len(series), p.instants)
 		}
 		if err != nil {
 			return nil, err
 		}
 		if p.sketchQuery == nil && slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
-			v.hasRealNodeLabel = true
+			v.hasStoredLabelNamedNode = true
 		}
 		*p.expr = all.add(series, p)
 	}

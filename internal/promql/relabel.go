@@ -25,7 +25,7 @@ type relabeling struct {
 	targetLabel            string
 	sourceLabels           []string
 	replacementOrSeparator string         // the replacement of label_replace, or the separator of label_join
-	pattern                *regexp.Regexp // nil for label_join
+	pattern                *regexp.Regexp // the regular expression of label_replace; nil for label_join
 }
 
 // parseRelabeling parses a label_replace or label_join call. It returns nil if the call is invalid,
@@ -77,11 +77,11 @@ func (l *relabeling) apply(b *labels.Builder) {
 
 // hasRelabeling reports whether r includes label_replace or label_join.
 func (r *sketchQuery) hasRelabeling() bool {
-	return slices.ContainsFunc(r.labelSteps, func(s labelStep) bool { return s.relabeling != nil })
+	return slices.ContainsFunc(r.labelOperations, func(s labelOperation) bool { return s.relabeling != nil })
 }
 
-// applyLabelSteps applies the aggregations and relabellings in steps to a label set.
-func applyLabelSteps(l labels.Labels, steps []labelStep) labels.Labels {
+// applyLabelOperations applies the aggregations and relabellings in steps to a label set.
+func applyLabelOperations(l labels.Labels, steps []labelOperation) labels.Labels {
 	for _, s := range steps {
 		b := labels.NewBuilder(l)
 		switch {
@@ -97,14 +97,14 @@ func applyLabelSteps(l labels.Labels, steps []labelStep) labels.Labels {
 	return l
 }
 
-// groupKeyFunc returns a function that maps stored labels to a key. The storage query merges the
-// label sets with equal keys, which are those that are equal after relabelling. The result is nil
-// if there is no relabelling, or if the new labels depend on the node.
+// groupKeyFunc returns the function that the storage query uses to decide which label sets to
+// merge. The function gives two label sets the same key if they are equal after relabelling.
+// groupKeyFunc returns nil if there is no relabelling, or if the new labels depend on the node.
 func (p resultLabelPlan) groupKeyFunc() func([]window.Label) string {
-	dependsOnNode := slices.ContainsFunc(p.remainingSteps, func(s labelStep) bool {
+	dependsOnNode := slices.ContainsFunc(p.labelOperationsAfterQuery, func(s labelOperation) bool {
 		return s.relabeling != nil && slices.ContainsFunc(s.relabeling.sourceLabels, func(name string) bool { return slices.Contains(p.nodeLabelNames, name) })
 	})
-	if p.remainingSteps == nil || dependsOnNode {
+	if p.labelOperationsAfterQuery == nil || dependsOnNode {
 		return nil
 	}
 	return func(group []window.Label) string { return string(p.labelsOf(group, "").Bytes(nil)) }

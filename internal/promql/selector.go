@@ -14,19 +14,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// boundChoice selects the estimate, or the lower or upper bound of its certified interval.
-type boundChoice int
+// estimateOrBound selects the estimate, or the lower or upper bound of its certified interval.
+type estimateOrBound int
 
 const (
-	estimate boundChoice = iota
+	estimate estimateOrBound = iota
 	lowerBound
 	upperBound
 )
 
-var boundsByName = map[string]boundChoice{"value": estimate, "lower": lowerBound, "upper": upperBound}
+var boundsByName = map[string]estimateOrBound{"value": estimate, "lower": lowerBound, "upper": upperBound}
 
-// selectValue returns lower, value or upper, according to b.
-func (b boundChoice) selectValue(lower, value, upper float64) float64 {
+// pickEstimateOrBound returns lower, value or upper, according to b.
+func (b estimateOrBound) pickEstimateOrBound(lower, value, upper float64) float64 {
 	switch b {
 	case lowerBound:
 		return lower
@@ -43,13 +43,15 @@ type resolvedSelector struct {
 	nameAsWritten string // the metric name as written in the expression; empty if the selector has none
 	isAmbiguous   bool   // the matchers on the name may select more than one metric
 
-	labelNames          []string // label names of the stored metrics, without the resource label prefix
-	unitIsResourceLabel bool     // the metric has no ordinary label called "unit"
-	conditions          []storage.LabelCondition
-	nodeMatchers        []*labels.Matcher
-	leFilter            bucketFilter
-	bound               boundChoice
-	matchesNothing      bool // a matcher excludes every series
+	labelNames []string // label names of the stored metrics, without the resource label prefix
+	// the label "unit" refers to the resource label, as the metric has no ordinary label of that
+	// name
+	unitRefersToResourceLabel bool
+	labelConditions           []storage.LabelCondition
+	nodeMatchers              []*labels.Matcher
+	leFilter                  bucketFilter
+	estimateOrBound           estimateOrBound
+	matchesNothing            bool // a matcher excludes every series
 }
 
 // isStored reports whether dmt stores the selected metric.
@@ -70,21 +72,21 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 		return s, err
 	}
 	if s.units != nil {
-		s.conditions = append(s.conditions, UnitIn(s.units...))
+		s.labelConditions = append(s.labelConditions, UnitIn(s.units...))
 	}
-	// The margin covers windows that are widened to whole buckets.
+	// Widen the span by the widest bucket, because query windows may be widened to whole buckets.
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
-	span := window.Span{From: s.effectiveTime(at.From) - ceilSeconds(length) - margin, To: s.effectiveTime(at.To) + margin}
-	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.conditions, Span: span})
+	span := window.Span{From: s.applyAtAndOffsetModifiers(at.From) - ceilSeconds(length) - margin, To: s.applyAtAndOffsetModifiers(at.To) + margin}
+	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Span: span})
 	if err != nil {
 		return nil, err
 	}
-	s.unitIsResourceLabel = !slices.Contains(stored, unitLabel)
+	s.unitRefersToResourceLabel = !slices.Contains(stored, unitLabel)
 	for _, name := range stored {
 		s.labelNames = append(s.labelNames, trimResourcePrefix(name))
 	}
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
-	v.hasRealNodeLabel = v.hasRealNodeLabel || s.hasLabel(NodeLabel)
+	v.hasStoredLabelNamedNode = v.hasStoredLabelNamedNode || s.hasLabel(NodeLabel)
 	v.warnEscapedLabels(s)
 	for _, m := range selector.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
@@ -94,9 +96,9 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	return s, nil
 }
 
-// effectiveTime applies the selector's @ and offset modifiers to an evaluation time in Unix
-// milliseconds, and returns the result in Unix seconds.
-func (s *resolvedSelector) effectiveTime(instant int64) int64 {
+// applyAtAndOffsetModifiers applies the selector's @ and offset modifiers to an evaluation time in
+// Unix milliseconds, and returns the result in Unix seconds.
+func (s *resolvedSelector) applyAtAndOffsetModifiers(instant int64) int64 {
 	if s.selector.Timestamp != nil {
 		instant = *s.selector.Timestamp
 	}
@@ -111,27 +113,30 @@ func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 	case m.Name == NameLabel:
 	case m.Name == boundLabel:
 		var ok bool
-		if s.bound, ok = boundsByName[m.Value]; !ok || m.Type != labels.MatchEqual {
+		if s.estimateOrBound, ok = boundsByName[m.Value]; !ok || m.Type != labels.MatchEqual {
 			return invalidQueryError("%.100s: write %s=\"lower\" or \"upper\"", m, boundLabel)
 		}
 	case m.Name == LeLabel && s.classicSuffix == "_bucket":
 		s.leFilter.addMatcher(m)
 	case label == nodePseudoLabel:
-		if v.labelUsage.aliasesInMatchers[m.Name] = true; !matchesAnyValue(m) {
+		if v.labelUsage.aliasesUsedInSelectors[m.Name] = true; !matchesAnyValue(m) {
 			s.nodeMatchers = append(s.nodeMatchers, m)
 		}
-	case m.Name == LeLabel || !labelNamePattern.MatchString(label): // no stored series can have this label
+	// No stored metric has a label called le, or a label with an invalid name. The matcher
+	// therefore sees an empty value.
+	case m.Name == LeLabel || !labelNamePattern.MatchString(label):
 		s.matchesNothing = s.matchesNothing || !m.Matches("")
 	default:
 		if label != m.Name {
-			v.labelUsage.aliasesInMatchers[m.Name] = true
+			v.labelUsage.aliasesUsedInSelectors[m.Name] = true
 		}
-		s.conditions = append(s.conditions, Condition{label, m})
+		s.labelConditions = append(s.labelConditions, Condition{label, m})
 	}
 	return nil
 }
 
-// matchesAnyValue recognises the common matchers that accept every non-empty value, such as =~".*".
+// matchesAnyValue reports whether m accepts every non-empty label value. It recognises only the
+// common forms, such as =~".*" and !="".
 func matchesAnyValue(m *labels.Matcher) bool {
 	if m.Type == labels.MatchRegexp {
 		return m.Value == ".*" || m.Value == ".+"
@@ -169,7 +174,7 @@ func (s *resolvedSelector) equalityMatchers() []*labels.Matcher {
 
 // storageFilter returns a filter for the series of s within span.
 func (s *resolvedSelector) storageFilter(span window.Span) storage.Filter {
-	return storage.Filter{Names: []string{s.name}, Labels: s.conditions, Node: matchAll(s.nodeMatchers), Span: span}
+	return storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Node: matchAll(s.nodeMatchers), Span: span}
 }
 
 // storageQuery returns a query for the series of s. The caller sets its windows.
@@ -180,7 +185,7 @@ func (s *resolvedSelector) storageQuery(q window.Query) storage.WindowsQuery {
 			q.Nodes, q.NodeSyntax = ids, window.LiteralNodes
 		}
 	}
-	return storage.WindowsQuery{Name: s.name, Labels: s.conditions, Node: matchAll(s.nodeMatchers), Query: q}
+	return storage.WindowsQuery{Name: s.name, Labels: s.labelConditions, Node: matchAll(s.nodeMatchers), Query: q}
 }
 
 func isInvalidNodeID(id string) bool { return window.CheckNode(id) != nil }

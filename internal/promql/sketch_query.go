@@ -21,31 +21,33 @@ import (
 //     "inner" window. The true result lies between the inner and outer results.
 //  3. A label set that was live in a window but has no values gets the value of an empty series.
 
-// maxEstimatesPerQuery limits the windows of one storage query times the estimates per window. It
-// is below the store's own limit.
+// maxEstimatesPerQuery limits the total number of estimates that one storage query requests, over
+// all its windows. It is below the store's own limit.
 const maxEstimatesPerQuery = 400_000
 
-// windowCalculator computes one value of type V for each window. Each storage result is first
-// reduced to a small summary of type R, so that the results need not be kept. The zero R represents
-// a window without values.
-type windowCalculator[R, V any] struct {
+// windowResultCalculator computes one PromQL value, of type V, for each query window. To save
+// memory, it first reduces each storage result to a small summary of type R. The zero value of R
+// stands for a window without data.
+type windowResultCalculator[R, V any] struct {
 	query                    window.Query
 	reduceResult             func(*window.Result) R
 	needsFullyCoveredBuckets bool
-	// computeValue combines the reduced results of the time buckets that overlap a window (outer)
-	// and that lie entirely inside it (inner). The two are equal if the window matches whole
-	// buckets, or if needsFullyCoveredBuckets is false.
-	computeValue   func(outer, inner R, w windowCoverage) V
-	pointsPerValue int // weight of one value in the limit maxPoints; 0 means 1
+	// computeValue computes the value of one window from two summaries. The summary outer covers
+	// all time buckets that overlap the window, and inner covers only the buckets entirely inside
+	// it. The two are equal if the window is aligned to buckets, or if needsFullyCoveredBuckets is
+	// false.
+	computeValue          func(outer, inner R, w windowWithStoredSpans) V
+	pointsChargedPerValue int // how many points each computed value counts towards maxPoints; 0 means 1
 }
 
-// windowCoverage pairs a requested window with the stored time buckets that represent it.
-type windowCoverage struct {
+// windowWithStoredSpans holds a requested query window, and the spans of the stored time buckets
+// that overlap it and that lie inside it.
+type windowWithStoredSpans struct {
 	requested window.Span
 	storage.StoredWindow
 }
 
-func (c windowCoverage) isWidened() bool { return c.Inner != c.Outer }
+func (c windowWithStoredSpans) isWidened() bool { return c.Inner != c.Outer }
 
 // stepSample is the value at one evaluation step, identified by its index.
 type stepSample[T any] struct {
@@ -71,7 +73,7 @@ func (all groupsByLabels[T]) getOrCreate(l labels.Labels) *labelGroup[T] {
 }
 
 // runSketchQuery runs r, and returns the samples of each label set that has any, sorted by labels.
-func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowCalculator[R, V]) ([]labelGroup[V], error) {
+func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowResultCalculator[R, V]) ([]labelGroup[V], error) {
 	requested := v.queryWindows(r)
 	if len(requested) == 0 {
 		return nil, nil
@@ -82,15 +84,15 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowCalculat
 	if err := outer.fetchWindows(r, requested); err != nil {
 		return nil, err
 	}
-	windows := make([]windowCoverage, len(requested))
+	windows := make([]windowWithStoredSpans, len(requested))
 	for i := range windows {
-		windows[i] = windowCoverage{requested[i], outer.storedWindows[i]}
+		windows[i] = windowWithStoredSpans{requested[i], outer.storedWindows[i]}
 	}
 	inner, err := outer.fetchFullyCoveredBuckets(r, windows)
 	if err != nil {
 		return nil, err
 	}
-	if err := outer.addIdleSamples(r, windows); err != nil {
+	if err := outer.addEmptySamplesForLiveSeries(r, windows); err != nil {
 		return nil, err
 	}
 	var list []labelGroup[V]
@@ -102,17 +104,17 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowCalculat
 	}
 	slices.SortFunc(list, func(a, b labelGroup[V]) int { return labels.Compare(a.labels, b.labels) })
 	if len(list) > 0 {
-		if err := v.noteInexactCoverage(r, windows); err != nil {
+		if err := v.noteBucketWindowMismatch(r, windows); err != nil {
 			return nil, err
 		}
 	}
 	return list, v.noteMissingNodes(r, requested, outer.completeness)
 }
 
-// computeGroupValues computes the value of one label set for each window. outer holds the reduced
-// results of the time buckets that overlap each window, and inner of the buckets entirely inside
-// it. inner is nil if no such bucket has values.
-func (calc windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowCoverage) labelGroup[V] {
+// computeGroupValues computes one label set's value in each window. For each window, outer holds a
+// summary of all time buckets that overlap it, and inner holds a summary of the buckets entirely
+// inside it. The argument inner is nil if none of the inner buckets has data.
+func (calc windowResultCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowWithStoredSpans) labelGroup[V] {
 	var rest []stepSample[R]
 	if inner != nil {
 		rest = inner.samples
@@ -137,7 +139,7 @@ func (calc windowCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R
 // window and label set.
 type windowFetcher[R, V any] struct {
 	*evaluation
-	calculator    windowCalculator[R, V]
+	calculator    windowResultCalculator[R, V]
 	labelPlan     resultLabelPlan
 	groups        groupsByLabels[R]
 	storedWindows []storage.StoredWindow // stored time buckets for each requested window
@@ -154,7 +156,7 @@ func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span
 			copy(f.storedWindows[first:], part.Windows)
 			f.completeness = part.Completeness
 			f.noteMixedUnitsAndWideIntervals(r, q.Query, &part.Answer)
-			return f.addResults(part, first)
+			return f.addStorageResults(part, first)
 		})
 		if err := ignoreUnknownMetric(err); err != nil {
 			return err
@@ -164,9 +166,10 @@ func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span
 	return nil
 }
 
-// addResults assigns storage results to their windows, whose indexes start at first. Several
-// windows may have been widened to the same span, and share one result.
-func (f *windowFetcher[R, V]) addResults(part storage.WindowsPart, first int) error {
+// addStorageResults adds each result in part to the window that it belongs to. The argument first
+// is the step index of the part's first window. Several windows share one result if they were
+// widened to the same span.
+func (f *windowFetcher[R, V]) addStorageResults(part storage.WindowsPart, first int) error {
 	var g *labelGroup[R]
 	var next int
 	for i := range part.Results {
@@ -187,7 +190,7 @@ func (f *windowFetcher[R, V]) addResults(part storage.WindowsPart, first int) er
 		for ; next < len(part.Windows) && part.Windows[next].Outer == result.Span; next++ {
 			g.samples = append(g.samples, stepSample[R]{first + next, reduced})
 		}
-		if err := f.addToPointCount((len(g.samples) - before) * max(1, f.calculator.pointsPerValue)); err != nil {
+		if err := f.addToPointCount((len(g.samples) - before) * max(1, f.calculator.pointsChargedPerValue)); err != nil {
 			return err
 		}
 	}
@@ -196,7 +199,7 @@ func (f *windowFetcher[R, V]) addResults(part storage.WindowsPart, first int) er
 
 // fetchFullyCoveredBuckets queries the time buckets that lie entirely inside each window. It skips
 // the windows that match whole buckets exactly, because their results are already known.
-func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows []windowCoverage) (groupsByLabels[R], error) {
+func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows []windowWithStoredSpans) (groupsByLabels[R], error) {
 	var spans []window.Span
 	var stepIndexes []int
 	for i, w := range windows {
@@ -217,7 +220,8 @@ func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows [
 		return nil, err
 	}
 	for _, g := range inner.groups {
-		// Buckets may have expired between the two queries.
+		// Drop the inner windows that the store had to widen. That happens if their fine buckets
+		// have expired since the first query.
 		g.samples = slices.DeleteFunc(g.samples, func(s stepSample[R]) bool {
 			return inner.storedWindows[s.stepIndex].Inner != inner.storedWindows[s.stepIndex].Outer
 		})
@@ -228,9 +232,9 @@ func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows [
 	return inner.groups, nil
 }
 
-// addIdleSamples adds an empty sample for each window in which a label set was live but had no
-// values.
-func (f *windowFetcher[R, V]) addIdleSamples(r *sketchQuery, windows []windowCoverage) error {
+// addEmptySamplesForLiveSeries adds an empty sample for each window in which a label set was live
+// but had no values.
+func (f *windowFetcher[R, V]) addEmptySamplesForLiveSeries(r *sketchQuery, windows []windowWithStoredSpans) error {
 	q := f.calculator.query
 	span := window.Span{From: windows[0].requested.From, To: windows[len(windows)-1].requested.To}
 	if r.dropsEmptyGroups || len(q.GroupBy) == 0 && !q.ByNode && len(f.groups.getOrCreate(f.labelPlan.labelsOf(nil, "")).samples) == len(windows) {
@@ -257,7 +261,7 @@ func (f *windowFetcher[R, V]) addIdleSamples(r *sketchQuery, windows []windowCov
 				g.samples = append(g.samples, stepSample[R]{stepIndex: i})
 			}
 		}
-		if err := f.addToPointCount((len(g.samples) - present) * max(1, f.calculator.pointsPerValue)); err != nil {
+		if err := f.addToPointCount((len(g.samples) - present) * max(1, f.calculator.pointsChargedPerValue)); err != nil {
 			return err
 		}
 		if len(g.samples) > present {

@@ -24,9 +24,9 @@ func (v *evaluation) forwardToUpstream(ctx context.Context, expression string, a
 	return &Result{Raw: data}, err
 }
 
-// forwardUnparsed forwards an expression that dmt's parser rejects. The upstream may be a different
-// version or product that supports more functions.
-func (v *evaluation) forwardUnparsed(expression string, at Instants, parseErr error) (*Result, error) {
+// forwardUnparsableExpression forwards an expression that dmt's parser rejects. The upstream may be
+// a different version or product that supports more functions.
+func (v *evaluation) forwardUnparsableExpression(expression string, at Instants, parseErr error) (*Result, error) {
 	if v.Upstream != nil {
 		if result, err := v.forwardToUpstream(v.ctx, expression, at); err == nil {
 			v.addInfo("the result comes from the upstream Prometheus, because dmt cannot parse the expression: %v", parseErr)
@@ -93,23 +93,23 @@ func Optionally(ctx context.Context, call func(context.Context) error) error {
 // from before it began sending. A failure is only a warning, because queries of dmt's data must
 // work while the upstream is down.
 func (v *evaluation) fallBackToUpstream(r *sketchQuery, queryUpstream func(context.Context) (found bool, err error)) bool {
-	if v.Upstream == nil || r.bound != estimate {
+	if v.Upstream == nil || r.estimateOrBound != estimate {
 		return false
 	}
 	var found bool
-	if v.fallbackErr == nil {
-		v.fallbackErr = Optionally(v.ctx, func(ctx context.Context) (err error) {
+	if v.firstUpstreamFallbackErr == nil {
+		v.firstUpstreamFallbackErr = Optionally(v.ctx, func(ctx context.Context) (err error) {
 			found, err = queryUpstream(ctx)
 			return err
 		})
 	}
 	switch {
-	case v.fallbackErr != nil:
-		v.Warn("dmt has no series of %s in this time; %v", abbreviateExpr(r.selector), v.fallbackErr)
+	case v.firstUpstreamFallbackErr != nil:
+		v.Warn("dmt has no series of %s in this time; %v", abbreviateExpr(r.selector), v.firstUpstreamFallbackErr)
 	case found && r.resultKind != kindPresence:
 		v.addInfo("%s comes from the upstream Prometheus: dmt has no such series in this time", abbreviateExpr(r.selector))
 	}
-	return v.fallbackErr == nil
+	return v.firstUpstreamFallbackErr == nil
 }
 
 // jsonSample is a sample in the JSON format of Prometheus' API: [1790000000.5, "2"].
@@ -158,7 +158,7 @@ func decodeSeries(data json.RawMessage, at Instants) ([]prom.Series, error) {
 	case "vector", "matrix":
 		err = json.Unmarshal(result.Result, &list)
 	default:
-		err = fmt.Errorf("unexpected result type %.40q", result.ResultType)
+		err = fmt.Errorf("unexpected result type %.40q, want a scalar, vector or matrix", result.ResultType)
 	}
 	if err != nil {
 		return nil, err

@@ -21,17 +21,18 @@ const (
 	// continuously live. For that long, it is unknown whether a silent series has ended.
 	livenessGapSeconds = 150
 
-	// steadyWindowSeconds is the shortest window in which one point more or less per sender has no
-	// visible effect on a rate.
+	// steadyWindowSeconds is the window length from which the senders' reporting interval is
+	// ignored. In so long a window, one point more or less per sender does not visibly change a
+	// rate.
 	steadyWindowSeconds = 2 * 3600
 )
 
-// setLatestWindowEnd sets v.latestWindowEnd, after inferring the senders' reporting interval for
-// each query. If any query counts the values of periodic senders, all windows exclude the last
-// deliveryDelaySeconds. Otherwise a rate would dip while a scrape is in flight, and so would its
-// ratio to another rate.
-func (v *evaluation) setLatestWindowEnd(queries ...*sketchQuery) error {
-	v.latestWindowEnd = v.Now.Unix()
+// setMaxWindowEnd infers the senders' reporting interval for each query, and decides how close to
+// the present a window may end. If any query counts values that are sent periodically, all windows
+// end deliveryDelaySeconds before now. Otherwise a rate would dip while a scrape is in flight. All
+// queries use the same end, so that a ratio of two rates stays correct.
+func (v *evaluation) setMaxWindowEnd(queries ...*sketchQuery) error {
+	v.maxWindowEndUnix = v.Now.Unix()
 	delay := int64(0)
 	for _, r := range queries {
 		counted := r.resultKind == kindCount || r.resultKind == kindSum || r.resultKind == kindDistribution
@@ -40,32 +41,32 @@ func (v *evaluation) setLatestWindowEnd(queries ...*sketchQuery) error {
 			continue
 		}
 		var err error
-		if r.arrivalPattern, err = v.inferArrivalPattern(r, min(windows[len(windows)-1].To, v.Tiers.Base().Floor(v.latestWindowEnd-deliveryDelaySeconds))); err != nil {
+		if r.reportingSchedule, err = v.inferReportingSchedule(r, min(windows[len(windows)-1].To, v.Tiers.Base().Floor(v.maxWindowEndUnix-deliveryDelaySeconds))); err != nil {
 			return err
 		}
-		if r.arrivalPattern.periodSeconds > 0 || r.rateFunction == "irate" {
+		if r.reportingSchedule.repeatPeriodSeconds > 0 || r.rateFunction == "irate" {
 			delay = deliveryDelaySeconds
 		}
 		v.noteWindowIntervalMismatch(r, length)
 	}
-	v.latestWindowEnd -= delay
+	v.maxWindowEndUnix -= delay
 	return nil
 }
 
 // noteWindowIntervalMismatch adds an info if the window is not a multiple of the senders' reporting
 // interval, which makes counts oscillate.
 func (v *evaluation) noteWindowIntervalMismatch(r *sketchQuery, length int64) {
-	a := r.arrivalPattern
-	if a.periodSeconds <= int64(v.Tiers.Base()) || length%a.periodSeconds == 0 || r.rateFunction == "irate" && a.periodSeconds < length {
+	a := r.reportingSchedule
+	if a.repeatPeriodSeconds <= int64(v.Tiers.Base()) || length%a.repeatPeriodSeconds == 0 || r.rateFunction == "irate" && a.repeatPeriodSeconds < length {
 		return
 	}
 	text := func(seconds int64) string { return window.FormatDuration(time.Duration(seconds) * time.Second) }
 	how := "at different intervals"
-	if a.intervalSeconds > 0 {
-		how = "every " + text(a.intervalSeconds)
+	if a.reportingIntervalSeconds > 0 {
+		how = "every " + text(a.reportingIntervalSeconds)
 	}
 	v.addInfo("values of %s arrive %s, so counts over %s ripple: use a multiple of %[4]s as the window, and set the scrape interval of the data source to %[4]s",
-		r.nameAsWritten, how, text(length), text(a.periodSeconds))
+		r.nameAsWritten, how, text(length), text(a.repeatPeriodSeconds))
 }
 
 // queryWindows returns the query window for each evaluation time of r. A window ends with the last
@@ -80,16 +81,16 @@ func (v *evaluation) queryWindows(r *sketchQuery) []window.Span {
 	case r.rangeDuration == 0:
 		length = int64(base)
 	case r.rateFunction == "irate":
-		length = min(length, cmp.Or(r.arrivalPattern.periodSeconds, commonPeriodSeconds))
+		length = min(length, cmp.Or(r.reportingSchedule.repeatPeriodSeconds, commonPeriodSeconds))
 	}
 	windows := make([]window.Span, 0, r.instants.Len())
 	for i := range r.instants.Len() {
-		t := r.effectiveTime(r.instants.At(i))
+		t := r.applyAtAndOffsetModifiers(r.instants.At(i))
 		if base.Floor(t) > now && r.instants.Len() > 1 && r.selector.Timestamp == nil {
 			break
 		}
 		if t <= now+clockSkewSeconds {
-			t = min(t, v.latestWindowEnd)
+			t = min(t, v.maxWindowEndUnix)
 		}
 		windows = append(windows, window.Span{From: max(window.MinTime, base.Floor(t)-length), To: base.Floor(t)})
 	}

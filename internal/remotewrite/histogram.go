@@ -139,8 +139,8 @@ func (h *histogram) readField(f protoField) error {
 	return nil
 }
 
-// floatToCount converts a count that was sent as a float. If it is not a valid integer count, it
-// marks the histogram as fractional and returns 0.
+// floatToCount converts a count that was sent as float64 bits. If the count is fractional, negative
+// or too large, it sets h.hasInvalidFloatCount and returns 0.
 func (h *histogram) floatToCount(bits uint64) uint64 {
 	v := math.Float64frombits(bits)
 	h.hasFloatCounts = true
@@ -167,7 +167,9 @@ func (b *spanBuckets) addFloats(f *protoField) (err error) {
 
 func (b *spanBuckets) addDeltas(f *protoField) (err error) {
 	n, remaining := max(1, len(f.bytes)), intake.MaxBuckets-len(b.countDeltas)
-	if n > remaining { // the byte length is an upper bound; count exactly only if it exceeds the limit
+	// A field of n bytes holds at most n varints. Count the varints exactly only if n exceeds the
+	// limit.
+	if n > remaining {
 		n = max(1, intake.CountVarints(f.bytes))
 	}
 	if n > remaining {
@@ -345,7 +347,7 @@ func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count ui
 			return errSpanMismatch
 		}
 		for _, delta := range deltas[:s.length] {
-			// on overflow, count becomes negative or exceeds *left, and is rejected below
+			// If this addition overflows, the check on the next line rejects the histogram.
 			count += protowire.DecodeZigZag(delta)
 			if count < 0 || uint64(count) > *left {
 				return errCountMismatch

@@ -29,8 +29,8 @@ type Options struct {
 	// IgnoreClassic ignores the series of classic histograms.
 	IgnoreClassic bool
 
-	// Flat ignores classic histograms, custom buckets and start times, which a cluster below
-	// storage.ClusterFormat3 cannot store.
+	// Flat makes the decoder ignore classic histograms, native histograms with custom buckets, and
+	// start times. Set it until the cluster reaches storage.ClusterFormat3, which can store them.
 	Flat bool
 
 	// Collisions, if not nil, receives the names of metrics and labels, to detect collisions.
@@ -93,7 +93,7 @@ type decoder struct {
 	classicByLabels  map[string]*classicSeries // keyed by the histogram's serialised name and labels
 	seriesIdentifier seriesIdentifier
 
-	// Scratch space.
+	// The buffers below are reused for each series.
 	keyBuffer       []byte  // key for looking up classicByLabels
 	labelBuffer     []label // labels of the current classic histogram
 	histogramBuffer histogram
@@ -175,8 +175,8 @@ func (d *decoder) endSeries() error {
 	if err != nil {
 		return err
 	}
-	// Prometheus may end a native histogram with a stale marker in either a float sample or a
-	// histogram sample. It sends the same float marker for gauges and counters.
+	// Find the newest stale marker among the float samples. Prometheus may end a native histogram
+	// with such a marker, which looks the same as the marker of a gauge or counter.
 	var endedMs int64
 	for _, s := range d.currentSeries.samples {
 		if isStale(s.value) && !isBucket {

@@ -13,8 +13,8 @@ import (
 // Kind is a kind of data that is accepted but not stored.
 type Kind uint8
 
-// The kinds of ignored data. Only a histogram with cumulative counts yields quantiles for a time
-// window.
+// The following kinds of data are ignored. dmt can compute the quantiles of a time window only from
+// a histogram whose counts are cumulative.
 const (
 	// Samples are the samples of gauges, counters and summaries, and of classic histograms if those
 	// are disabled.
@@ -22,7 +22,7 @@ const (
 	Exemplars
 	Metadata
 	GaugeHistograms    // gauge histograms, whose counts are not cumulative
-	ComputedHistograms // results of recording rules, recognised by fractional counts or a missing node label
+	ComputedHistograms // histograms that a recording rule computed; they have fractional counts or no node label
 	CustomBuckets      // native histograms with custom buckets; ignored only with Options.Flat
 	Kinds              // the number of kinds
 )
@@ -96,7 +96,8 @@ func (r *Report) countIgnored(k Kind, n int) { r.Ignored[k] += uint64(n) }
 func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 	written := &r.Written.Histograms
 	if p.Classic {
-		// subtract only one sample: the histogram's other samples may be in other requests
+		// A rejected classic histogram reduces the count of written samples by only one, because
+		// its other samples may have come in other requests.
 		written = &r.Written.Samples
 	}
 	*written -= min(1, *written)
@@ -109,9 +110,9 @@ func (r *Report) RejectSample(s *assembly.Sample, rejection *intake.Rejection) {
 	r.rejectSample(s, s.Series.Metric.Name(), rejection)
 }
 
-// rejectSample counts a classic histogram as rejected once, at its +Inf bucket. The histogram's
-// other samples are counted as ignored, because they may arrive in separate requests, and a _sum
-// series may belong to a summary.
+// rejectSample records a rejected sample of a classic histogram. Only the +Inf bucket counts as a
+// rejection, so that each histogram is counted once, even if its samples arrive in several
+// requests. Other samples count as ignored; a _sum sample may also belong to a summary.
 func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *intake.Rejection) {
 	switch {
 	case s.Stale:
@@ -123,8 +124,8 @@ func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *inta
 	}
 }
 
-// RecordVerdict records the verdict or error that stream.Next returned for a point. err must concern the
-// point itself.
+// RecordVerdict records the verdict or error that stream.Next returned for a point. err must
+// concern the point itself.
 func (r *Report) RecordVerdict(p intake.Point, verdict stream.Verdict, err error) {
 	if err != nil {
 		r.Reject(p, intake.NewRejection(intake.ReasonBadPoint, err.Error()))

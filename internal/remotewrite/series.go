@@ -43,10 +43,10 @@ func labelBytes(labels []label) (n int64) {
 // protocols. Changing it would turn all streams into new streams.
 const keyVersion = "prometheus 1"
 
-// targetLabels identify a scrape target, together with the node label. Remote write does not mark
-// which labels belong to the target, and instance addresses repeat across clusters. If an
-// identifying label is missing from this list, a target's first scrape can look like new series of
-// another target.
+// targetLabels are the labels that identify a scrape target, together with the node label. The list
+// is a guess, because remote write does not say which labels belong to the target. The instance
+// label alone is not enough, since addresses repeat across clusters. If two targets differ only in
+// an unlisted label, the second target's first scrape can be mistaken for new series of the first.
 var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "env", "environment", "namespace", "pod", "prometheus", "region"}
 
 // seriesIdentifier derives the metric, node and stream identity from the labels of each series in a
@@ -54,10 +54,12 @@ var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "e
 type seriesIdentifier struct {
 	streamIdentity, targetIdentity, processIdentity, replicaIdentity []byte
 	metricLabels                                                     intake.Labels
-	labelRoles                                                       []labelRole // role of each label of the previous series, sorted by name
-	// intake.LabelName changes at least one name in labelRoles
-	hasRenamedLabel          bool
-	lastCollisionCheckedName string // metric name last checked for collisions with the current label names
+	labelClassifications                                             []labelClassification // one entry per label of the previous series, sorted by name
+	// intake.LabelName changes at least one name in labelClassifications
+	hasRenamedLabel bool
+	// lastCollisionCheckedName is the metric name of the last series that was checked for name
+	// collisions. It is cleared when the label names change.
+	lastCollisionCheckedName string
 
 	targetHasher, processHasher, replicaHasher, nameHasher intake.Hasher
 
@@ -97,34 +99,35 @@ func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Ser
 	return s, nil
 }
 
-// checkNameCollisions passes the metric and label names of a series to c, which may be nil. It
-// skips a series with the same names as the previous series. No collision is possible until package
-// intake has had to change a name, so all series are skipped until then.
+// checkNameCollisions lets c check whether the metric and label names of a series collide with
+// other names after sanitising. It does nothing if c is nil, or if the previous series had the same
+// names. It also does nothing until some name has needed sanitising, because no collision is
+// possible before that.
 func (si *seriesIdentifier) checkNameCollisions(c *intake.Collisions, m window.Metric, name string) {
 	if c == nil || name == si.lastCollisionCheckedName || !c.Active() && !si.hasRenamedLabel && m.Name() == name {
 		return
 	}
 	si.lastCollisionCheckedName = name
 	c.ObserveMetric(m.Name(), name)
-	for i := range si.labelRoles {
-		c.ObserveLabel(m, si.labelRoles[i].name)
+	for i := range si.labelClassifications {
+		c.ObserveLabel(m, si.labelClassifications[i].name)
 	}
 }
 
-// labelRole describes how a label is used, which depends only on its name.
-type labelRole struct {
+// labelClassification describes how a label is used, which depends only on its name.
+type labelClassification struct {
 	name       string
 	mappedName string // the label's name after mapping by intake.LabelName
 
 	identifiesReplica, identifiesProcess, identifiesTarget bool
 }
 
-func roleOf(name string, o *Options) labelRole {
+func classifyLabel(name string, o *Options) labelClassification {
 	mappedName, ok := intake.LabelName(name)
 	if !ok {
 		mappedName = "" // intake.Metric rejects an empty label name
 	}
-	return labelRole{
+	return labelClassification{
 		name: name, mappedName: mappedName,
 		identifiesReplica: slices.Contains(o.ReplicaLabels, name),
 		identifiesProcess: name == DefaultNodeLabel || name == "job",
@@ -132,31 +135,32 @@ func roleOf(name string, o *Options) labelRole {
 	}
 }
 
-// sortLabels sorts the labels by name and updates si.labelRoles to match. Most series have the same
-// sorted names as the previous series, and need no work.
-func (si *seriesIdentifier) sortLabels(labels []label, o *Options) {
-	if slices.EqualFunc(labels, si.labelRoles, func(l label, role labelRole) bool { return l.name == role.name }) {
+// sortAndClassifyLabels sorts the labels by name and updates si.labelClassifications to match. Most
+// series have the same sorted names as the previous series, and need no work.
+func (si *seriesIdentifier) sortAndClassifyLabels(labels []label, o *Options) {
+	if slices.EqualFunc(labels, si.labelClassifications, func(l label, role labelClassification) bool { return l.name == role.name }) {
 		return
 	}
 	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	si.labelRoles, si.hasRenamedLabel, si.lastCollisionCheckedName = si.labelRoles[:0], false, ""
+	si.labelClassifications, si.hasRenamedLabel, si.lastCollisionCheckedName = si.labelClassifications[:0], false, ""
 	for _, l := range labels {
-		role := roleOf(l.name, o)
-		si.labelRoles, si.hasRenamedLabel = append(si.labelRoles, role), si.hasRenamedLabel || role.mappedName != l.name
+		role := classifyLabel(l.name, o)
+		si.labelClassifications, si.hasRenamedLabel = append(si.labelClassifications, role), si.hasRenamedLabel || role.mappedName != l.name
 	}
 }
 
-// splitLabels sorts the labels, and copies them into the buffers for the stream, target, process,
-// replica and metric. It returns the metric name and the node.
+// splitLabels sorts the labels, and serialises from them the identities of the stream, the target,
+// the process and the Prometheus replica. It also collects the labels of the stored metric. It
+// returns the metric name and the node name.
 func (si *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node string) {
-	si.sortLabels(labels, o)
+	si.sortAndClassifyLabels(labels, o)
 	key, target := appendLengthPrefixed(si.streamIdentity[:0], keyVersion), appendLengthPrefixed(si.targetIdentity[:0], keyVersion)
 	si.processIdentity, si.replicaIdentity, si.metricLabels = si.processIdentity[:0], si.replicaIdentity[:0], si.metricLabels[:0]
 	for i, l := range labels {
 		if l.value == "" {
 			continue // an empty value is equivalent to a missing label
 		}
-		role := &si.labelRoles[i]
+		role := &si.labelClassifications[i]
 		if role.identifiesReplica {
 			si.replicaIdentity = appendLengthPrefixed(appendLengthPrefixed(si.replicaIdentity, l.name), l.value)
 			continue

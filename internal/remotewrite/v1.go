@@ -34,7 +34,7 @@ func DecodeV1(request []byte, o Options) (*Request, error) {
 //	}
 func (d *decoder) readSeriesV1(b []byte) error {
 	d.beginSeries()
-	b = d.readShortLabels(b)
+	b = d.readLabelsFastPath(b)
 	if err := eachField(b, func(f protoField) error {
 		switch {
 		case f.hasTag(1, protowire.BytesType) && len(d.currentSeries.labels) < maxLabels:
@@ -55,15 +55,15 @@ func (d *decoder) readSeriesV1(b []byte) error {
 	return d.endSeries()
 }
 
-// readShortLabels is a fast path for the labels at the start of a series, which make up most of a
+// readLabelsFastPath is a fast path for the labels at the start of a series, which make up most of a
 // request. It stops at the first field that is not a short label with exactly a name and a value,
 // and returns the remaining bytes.
-func (d *decoder) readShortLabels(series []byte) []byte {
+func (d *decoder) readLabelsFastPath(series []byte) []byte {
 	t := &d.currentSeries
 	for len(t.labels) < maxLabels {
-		b, rest, isLabel := cutShortField(series, 1)
-		name, b, hasName := cutShortField(b, 1)
-		value, b, hasValue := cutShortField(b, 2)
+		b, rest, isLabel := cutFieldUnder128Bytes(series, 1)
+		name, b, hasName := cutFieldUnder128Bytes(b, 1)
+		value, b, hasValue := cutFieldUnder128Bytes(b, 2)
 		if !isLabel || !hasName || !hasValue || len(b) > 0 {
 			break
 		}

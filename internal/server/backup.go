@@ -33,12 +33,12 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 	defer s.backupLimiter.release()
 	ctx, cancel := s.withShutdownCancel(ctx)
 	defer cancel()
-	file, state, size, err := s.node.Backup(ctx, read)
+	file, state, size, err := s.raftNode.Backup(ctx, read)
 	if err != nil {
 		return s.errMapper.Map(err)
 	}
 	err = sendWithTimeout(ctx, stream, &dmtv1.BackupResponse{Head: &dmtv1.BackupHead{
-		Id: s.node.ID(), ClusterId: state.Cluster.ID, AppliedIndex: state.Index, Clock: clockToProto(state.ClockMs), Size: size,
+		Id: s.raftNode.ID(), ClusterId: state.Cluster.ID, AppliedIndex: state.Index, Clock: clockToProto(state.ClockMs), Size: size,
 	}})
 	if err == nil {
 		err = sendFileWithChecksum(file, func(m *dmtv1.BackupResponse) error { return sendWithTimeout(ctx, stream, m) })

@@ -67,12 +67,12 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 func (s *Server) localStatus() *dmtv1.StatusResponse {
 	st := s.nodeStatus()
 	res := &dmtv1.StatusResponse{
-		ClusterId: st.ClusterID, History: st.History, Id: st.ID, Uuid: s.node.Identity().UUID, Address: st.Address,
+		ClusterId: st.ClusterID, History: st.History, Id: st.ID, Uuid: s.raftNode.Identity().UUID, Address: st.Address,
 		LeaderId: st.LeaderID, LeaderAddress: st.LeaderAddress,
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackEntryKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.node.Store()),
+		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackEntryKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
 	}
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
@@ -92,8 +92,8 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 // nodeStatus returns the status of the Raft node, with the server's alarms about limits,
 // certificates and tokens added.
 func (s *Server) nodeStatus() raftfsm.Status {
-	st := s.node.Status()
-	for _, a := range slices.Concat(s.cardinalityLimiter.Alarms(s.node.Store()), s.certificateAlarms(), tokenExpiryAlarms(s.node.Store().Tokens(), s.node.Now())) {
+	st := s.raftNode.Status()
+	for _, a := range slices.Concat(s.cardinalityLimiter.Alarms(s.raftNode.Store()), s.certificateAlarms(), tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}
@@ -107,9 +107,9 @@ func (s *Server) nodeStatus() raftfsm.Status {
 // stateForScrape returns the state that /metrics exports.
 func (s *Server) stateForScrape() *metrics.State {
 	st := &metrics.State{
-		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
-		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.node.Store()), MetricStreams: s.node.Store().LiveStreams(),
-		TokenExpiry: earliestTokenExpiry(s.node.Store().Tokens()),
+		Status: s.nodeStatus(), Stats: s.raftNode.Stats(), Version: s.version,
+		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()), MetricStreams: s.raftNode.Store().LiveStreams(),
+		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()),
 	}
 	if s.tlsPolicy.certificates != nil {
 		st.CertificateExpiry = s.tlsPolicy.certificates.Expiry()
@@ -137,7 +137,7 @@ func heldBackEntryKindsToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 // ID that is registered with another data directory.
 func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinRequest]) (*connect.Response[dmtv1.JoinResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
-		reply, err := s.node.HandleJoin(ctx, raftfsm.Join{
+		reply, err := s.raftNode.HandleJoin(ctx, raftfsm.Join{
 			ID: j.GetId(), UUID: j.GetUuid(), Address: j.GetAddress(), ClusterID: j.GetClusterId(), Precision: int(j.GetPrecision()), Life: j.GetLife(),
 			WasMember: j.GetWasMember(),
 		})
@@ -154,7 +154,7 @@ func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRe
 		if err := checkMemberID(r.GetId()); err != nil {
 			return nil, err
 		}
-		if err := s.node.Remove(ctx, r.GetId()); err != nil {
+		if err := s.raftNode.Remove(ctx, r.GetId()); err != nil {
 			return nil, err
 		}
 		return &dmtv1.RemoveResponse{}, nil
@@ -175,9 +175,9 @@ func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.Transf
 		if r.GetId() == "" && s.leadershipStartTime(ctx).After(firstSentAt) {
 			// This member became the leader after the request first arrived. The request is
 			// therefore a retry of a transfer that has succeeded.
-			return &dmtv1.TransferResponse{LeaderId: s.node.ID()}, nil
+			return &dmtv1.TransferResponse{LeaderId: s.raftNode.ID()}, nil
 		}
-		if err := s.node.Transfer(ctx, r.GetId()); err != nil {
+		if err := s.raftNode.Transfer(ctx, r.GetId()); err != nil {
 			return nil, err
 		}
 		return &dmtv1.TransferResponse{LeaderId: s.waitForNextLeader(ctx, r.GetId())}, nil
@@ -189,7 +189,7 @@ func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.Transf
 func (s *Server) leadershipStartTime(ctx context.Context) time.Time {
 	for {
 		v := s.forwarder.Leader()
-		if v.ID == s.node.ID() {
+		if v.ID == s.raftNode.ID() {
 			return v.Since
 		}
 		select {
@@ -208,7 +208,7 @@ func (s *Server) waitForNextLeader(ctx context.Context, targetID string) string 
 	for {
 		v := s.forwarder.Leader()
 		// Just after the transfer, the forwarder's view may still show the previous leader.
-		if v.ID != "" && (v.ID == targetID || targetID == "" && v.ID != s.node.ID()) {
+		if v.ID != "" && (v.ID == targetID || targetID == "" && v.ID != s.raftNode.ID()) {
 			return v.ID
 		}
 		select {

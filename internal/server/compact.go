@@ -42,7 +42,7 @@ func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.Compact
 	}
 	timer := time.NewTimer(compactPollTimeout)
 	defer timer.Stop()
-	res := &dmtv1.CompactResponse{Id: s.node.ID(), Run: c.runNumber, File: "state"}
+	res := &dmtv1.CompactResponse{Id: s.raftNode.ID(), Run: c.runNumber, File: "state"}
 	select {
 	case <-c.done:
 		if c.err != nil {
@@ -86,7 +86,7 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	t.running.Go(func() {
 		defer close(c.done)
 		// A compaction is never cancelled. Closing the member waits for it.
-		c.result, c.err = s.node.Compact(context.Background())
+		c.result, c.err = s.raftNode.Compact(context.Background())
 	})
 	return c, nil
 }
@@ -94,7 +94,7 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 // wait blocks until the running compaction has finished. The server must be shutting down, so that
 // no new compaction can start.
 func (t *compactionTracker) wait() {
-	t.mu.Lock() // waits for a concurrent findOrStartCompaction, which adds to t.running while it holds the lock
+	t.mu.Lock() // Take the lock first, in case findOrStartCompaction is just adding a compaction to t.running.
 	defer t.mu.Unlock()
 	t.running.Wait()
 }

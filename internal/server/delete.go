@@ -20,14 +20,14 @@ import (
 func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
-		d, err := api.DeletionFromProto(r, s.node.Now())
+		d, err := api.DeletionFromProto(r, s.raftNode.Now())
 		if err != nil {
 			return nil, err
 		}
 		if err := s.ingester.CheckMetric(d.Metric); err != nil {
 			return nil, err
 		}
-		done, err := s.node.Delete(ctx, raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align})
+		done, err := s.raftNode.Delete(ctx, raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align})
 		if err != nil {
 			return nil, err
 		}

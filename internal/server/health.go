@@ -45,10 +45,10 @@ func (s *Server) checkReady(requireLeader bool) error {
 	if s.shuttingDown.Load() {
 		return errors.New("member is shutting down")
 	}
-	if _, formed := s.node.Store().Cluster(); !formed {
+	if _, formed := s.raftNode.Store().Cluster(); !formed {
 		return errors.New("not a member of a cluster yet")
 	}
-	if _, address := s.node.Leader(); requireLeader && address == "" {
+	if _, address := s.raftNode.Leader(); requireLeader && address == "" {
 		return errors.New("no leader")
 	}
 	if requireLeader && !s.auth.TokensSynced() {

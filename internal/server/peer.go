@@ -22,7 +22,7 @@ func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRe
 	if n := len(m.GetJoinList()); n > maxJoinAddresses {
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinAddresses)), "join_list: too many addresses (%d)", n)
 	}
-	h := p.node.HandleHello(raftfsm.Hello{
+	h := p.raftNode.HandleHello(raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),
 		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
 		LeaderAddress: m.GetLeaderAddress(), History: m.GetHistory(), Life: m.GetLife(), Committed: peer.FingerprintFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(),
@@ -47,9 +47,9 @@ func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.Hea
 		return nil, p.errMapper.Map(raftfsm.ErrClosed)
 	}
 	if req.Msg.ClockSkewMs != nil {
-		p.node.HearClockSkew(req.Msg.GetClockSkewMs())
+		p.raftNode.HearClockSkew(req.Msg.GetClockSkewMs())
 	}
-	h := p.node.HandleHeartbeat()
+	h := p.raftNode.HandleHeartbeat()
 	return connect.NewResponse(&dmtv1.HeartbeatResponse{
 		Id: h.ID, WallMs: h.WallMs, FreeDiskBytes: h.FreeDiskBytes, AppliedIndex: h.AppliedIndex, Version: h.Version,
 		FormatVersions: h.Formats, DiskStalled: h.DiskStalled, MinFreeDiskBytes: h.MinFreeDisk, AppendNs: int64(h.AppendTakes),
@@ -64,7 +64,7 @@ func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.R
 	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
 		return nil, err
 	}
-	r, err := p.node.ReadIndex(ctx)
+	r, err := p.raftNode.ReadIndex(ctx)
 	if err != nil {
 		return nil, p.errMapper.Map(err)
 	}
@@ -73,7 +73,7 @@ func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.R
 
 // checkClusterID rejects a caller from another cluster. The error names both cluster IDs.
 func (p peerService) checkClusterID(callerClusterID string) error {
-	ownClusterID := p.node.ClusterID()
+	ownClusterID := p.raftNode.ClusterID()
 	if callerClusterID == ownClusterID {
 		return nil
 	}

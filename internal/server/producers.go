@@ -36,7 +36,7 @@ func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.Settled
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	res := &dmtv1.SettledResponse{AppliedIndex: index, ClusterId: s.node.ClusterID(), ClockMs: s.node.ClockMs()}
+	res := &dmtv1.SettledResponse{AppliedIndex: index, ClusterId: s.raftNode.ClusterID(), ClockMs: s.raftNode.ClockMs()}
 	for _, id := range ids {
 		if p, ok := known[id]; ok {
 			settled := &dmtv1.SettledProducer{Producer: id[:], Low: p.Low, Ahead: p.Ahead}

@@ -20,14 +20,14 @@ import (
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
-		d, err := api.QuarantineFromProto(r, s.node.Now())
+		d, err := api.QuarantineFromProto(r, s.raftNode.Now())
 		if err != nil {
 			return nil, err
 		}
 		if err := s.ingester.CheckMetric(d.Metric); err != nil {
 			return nil, err
 		}
-		done, err := s.node.Quarantine(ctx, raftfsm.Quarantine{
+		done, err := s.raftNode.Quarantine(ctx, raftfsm.Quarantine{
 			Delete:  raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align},
 			Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy(),
 		})

@@ -27,7 +27,7 @@ const (
 
 // Query evaluates a query on this member.
 func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
-	now := s.node.Now()
+	now := s.raftNode.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
@@ -41,7 +41,7 @@ func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequ
 
 // Outliers ranks the nodes that move the fleet's median the most.
 func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.OutliersRequest]) (*connect.Response[dmtv1.OutliersResponse], error) {
-	now := s.node.Now()
+	now := s.raftNode.Now()
 	q, err := api.OutliersFromProto(req.Msg, now)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
@@ -56,7 +56,7 @@ func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.Outlie
 // QueryStream evaluates a query, and streams the result while it is computed. A final message marks
 // success, so the client can detect an incomplete result.
 func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
-	now := s.node.Now()
+	now := s.raftNode.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
 		return s.errMapper.Map(err)
@@ -79,7 +79,7 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 
 // Sketches streams stored sketches. A final message marks success.
 func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
-	now := s.node.Now()
+	now := s.raftNode.Now()
 	q, err := api.SketchesFromProto(req.Msg, now)
 	if err != nil {
 		return s.errMapper.Map(err)

@@ -44,7 +44,7 @@ func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.Se
 		if err != nil {
 			return nil, err
 		}
-		if err := s.node.SetRetention(ctx, tiers); err != nil {
+		if err := s.raftNode.SetRetention(ctx, tiers); err != nil {
 			return nil, err
 		}
 		s.log.Info("retention changed", "retention", tiers.String())
@@ -63,7 +63,7 @@ func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.Se
 // describeRetention compares the current retention with the proposed tiers. If tiers is nil, it
 // describes only the current retention.
 func (s *Server) describeRetention(tiers window.Tiers) (*dmtv1.RetentionResponse, error) {
-	current, currentCutoffs, proposedCutoffs, err := s.node.Store().Retention(tiers)
+	current, currentCutoffs, proposedCutoffs, err := s.raftNode.Store().Retention(tiers)
 	if err != nil {
 		return nil, err
 	}
@@ -100,17 +100,17 @@ func (s *Server) Clock(ctx context.Context, req *connect.Request[dmtv1.ClockRequ
 // AcceptClock accepts a jump of the log clock, which resumes the expiry of old data.
 func (s *Server) AcceptClock(ctx context.Context, req *connect.Request[dmtv1.AcceptClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.AcceptClockRequest) (*dmtv1.ClockResponse, error) {
-		if err := s.node.AcceptClock(ctx); err != nil {
+		if err := s.raftNode.AcceptClock(ctx); err != nil {
 			return nil, err
 		}
-		s.log.Info("log clock jump accepted", "clock_ms", s.node.ClockMs())
+		s.log.Info("log clock jump accepted", "clock_ms", s.raftNode.ClockMs())
 		return s.clockResponse()
 	}, dmtv1connect.TrackerClient.AcceptClock)
 }
 
 // SetClock sets the log clock back.
 func (s *Server) SetClock(ctx context.Context, req *connect.Request[dmtv1.SetClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
-	at, err := window.ParseTime(req.Msg.GetTime(), s.node.Now())
+	at, err := window.ParseTime(req.Msg.GetTime(), s.raftNode.Now())
 	if err != nil {
 		return nil, s.errMapper.Map(window.InField(err, "time"))
 	}
@@ -118,21 +118,21 @@ func (s *Server) SetClock(ctx context.Context, req *connect.Request[dmtv1.SetClo
 	// all retries set the same time.
 	req.Msg.Time = time.Unix(at, 0).UTC().Format(time.RFC3339)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
-		if err := s.node.SetClock(ctx, at*1000); err != nil {
+		if err := s.raftNode.SetClock(ctx, at*1000); err != nil {
 			return nil, err
 		}
-		s.log.Warn("log clock set back", "clock_ms", s.node.ClockMs())
+		s.log.Warn("log clock set back", "clock_ms", s.raftNode.ClockMs())
 		return s.clockResponse()
 	}, dmtv1connect.TrackerClient.SetClock)
 }
 
 func (s *Server) clockResponse() (*dmtv1.ClockResponse, error) {
-	if _, ok := s.node.Store().Cluster(); !ok {
+	if _, ok := s.raftNode.Store().Cluster(); !ok {
 		return nil, storage.ErrNotInitialised
 	}
-	c := s.node.Clock()
+	c := s.raftNode.Clock()
 	res := &dmtv1.ClockResponse{
-		Clock: clockToProto(c.LogMs), ExpiryClock: clockToProto(c.ExpiryMs), Held: c.Held, Members: membersToProto(s.node.Members()),
+		Clock: clockToProto(c.LogMs), ExpiryClock: clockToProto(c.ExpiryMs), Held: c.Held, Members: membersToProto(s.raftNode.Members()),
 	}
 	if c.Known {
 		res.MembersClock = clockToProto(c.QuorumMs)

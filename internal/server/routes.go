@@ -25,7 +25,7 @@ func (s *Server) routes(o Options) []route.Route {
 	options := s.handlerOptions()
 	ui := &webui.UI{
 		Reader: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller,
-		MemberID: s.node.ID(), Version: s.version, ClusterID: s.node.ClusterID,
+		MemberID: s.raftNode.ID(), Version: s.version, ClusterID: s.raftNode.ClusterID,
 	}
 	tracker := s.trackerRoutes(options)
 	return slices.Concat(
@@ -57,8 +57,8 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	return []route.Route{
 		atLeader(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
 		atLeader(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
-		// the HandInStreams handler also requires the Write permission if the request carries
-		// values
+		// Looking up stream checkpoints needs read or write permission. If the request also
+		// resubmits values, the handler itself requires write permission.
 		atLeader(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest),
 		// any role may call Settled, because the caller must already know the random producer IDs
 		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),
@@ -115,7 +115,7 @@ func (s *Server) ingestProtocolRoutes(o Options, options connect.HandlerOption) 
 func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOption) []route.Route {
 	peerPattern, peerHandler := dmtv1connect.NewPeerHandler(peerService{s}, options)
 	routes := []route.Route{
-		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
+		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.raftNode.UpgradeHandler()},
 		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 	}
 	for _, rt := range tracker {

@@ -17,14 +17,15 @@ type PlainText string
 // Values of Options.PlainText.
 const (
 	PlainRefused  PlainText = "refuse" // reject plain text; this is the default
-	PlainAccepted PlainText = "accept" // accept plain text, dial with TLS
-	PlainDialed   PlainText = "dial"   // accept and dial plain text
+	PlainAccepted PlainText = "accept" // accept plain-text connections, but use TLS to dial other members
+	PlainDialed   PlainText = "dial"   // accept plain-text connections, and dial other members in plain text
 )
 
 // tlsPolicy decides which connections use TLS. A member with both certificates and a member secret
 // is migrating to certificates, and keeps requiring TLS from other members throughout.
 type tlsPolicy struct {
-	certificates, memberSecret *certs.Identity // each identity is nil if it is not configured
+	// TLS identities from certificate files and from the member secret; nil if not configured
+	certificates, memberSecret *certs.Identity
 	plainTextPolicy            PlainText
 }
 
@@ -62,7 +63,7 @@ func (o *Options) allowsRemoteConnections() bool {
 // certificateAlarms returns the alarms about this member's certificates and member secret.
 func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	raise := func(name, text string) {
-		alarms = append(alarms, raftfsm.Alarm{Name: name, Text: fmt.Sprintf("%s at %s %s", s.node.ID(), s.advertiseAddr, text)})
+		alarms = append(alarms, raftfsm.Alarm{Name: name, Text: fmt.Sprintf("%s at %s %s", s.raftNode.ID(), s.advertiseAddr, text)})
 	}
 	if identity := s.tlsPolicy.memberSecret; identity != nil {
 		if err := identity.Err(); err != nil {
@@ -102,8 +103,8 @@ func (s *Server) hasUnprotectedMemberRoutes() bool {
 	return !s.tlsPolicy.requiresMemberTLS() && s.auth.HasTokens()
 }
 
-// warnIfMemberRoutesUnprotected logs unprotectedMembersWarning once if members are not authenticated: at
-// startup if the cluster has tokens, or else when the first token appears.
+// warnIfMemberRoutesUnprotected logs unprotectedMembersWarning once if members are not
+// authenticated: at startup if the cluster has tokens, or else when the first token appears.
 func (s *Server) warnIfMemberRoutesUnprotected() {
 	if s.tlsPolicy.requiresMemberTLS() {
 		return

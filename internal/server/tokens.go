@@ -31,7 +31,7 @@ const defaultOldSecretLifetime = 24 * time.Hour
 // Tokens lists the tokens with their roles and scopes.
 func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
-		list, err := s.node.Tokens(ctx)
+		list, err := s.raftNode.Tokens(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -48,10 +48,10 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
 	// Before cluster format 1, check the token's expiry on this member, because the leader may run
 	// an older release without that check.
-	if req.Msg.GetRotate() && !s.node.FormatEnabled(storage.ClusterFormat1) {
-		list := s.node.Store().Tokens()
+	if req.Msg.GetRotate() && !s.raftNode.FormatEnabled(storage.ClusterFormat1) {
+		list := s.raftNode.Store().Tokens()
 		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {
-			if err := checkTokenNotExpired(list[at], s.node.Now()); err != nil {
+			if err := checkTokenNotExpired(list[at], s.raftNode.Now()); err != nil {
 				return nil, err
 			}
 		}
@@ -70,8 +70,8 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		return nil, &window.InputError{Field: "secret_sha256", Reason: api.ReasonRange, Message: fmt.Sprintf("%d bytes is not the size of a SHA-256 hash", len(r.GetSecretSha256())), Limit: fmt.Sprint(sha256.Size)}
 	}
 	secret := storage.Secret{Hash: [sha256.Size]byte(r.GetSecretSha256())}
-	now := s.node.Now()
-	list, err := s.node.Tokens(ctx)
+	now := s.raftNode.Now()
+	list, err := s.raftNode.Tokens(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 	case r.GetRotate() && at < 0:
 		return nil, errUnknownToken(r.GetToken().GetName())
 	case r.GetRotate():
-		if next, err = rotatedToken(list[at], secret, r, now); err != nil {
+		if next, err = rotateTokenSecret(list[at], secret, r, now); err != nil {
 			return nil, err
 		}
 	case at >= 0 && !replace:
@@ -102,15 +102,16 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 				"the first token must have the admin role, because only an admin can create further tokens")
 		}
 	}
-	if err := s.node.SetToken(ctx, &next); err != nil {
+	if err := s.raftNode.SetToken(ctx, &next); err != nil {
 		return nil, err
 	}
 	return tokenToProto(&next), nil
 }
 
-// rotatedToken returns t with a new secret, and with a new lifetime if r has an expiry. The
-// previous secret never stays valid for longer than it would have without the rotation.
-func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenRequest, now time.Time) (storage.Token, error) {
+// rotateTokenSecret returns a copy of token t with a new secret. If the request r has an expiry
+// time, the token also gets that expiry. The old secret stays valid for a grace period, but never
+// beyond its original expiry.
+func rotateTokenSecret(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenRequest, now time.Time) (storage.Token, error) {
 	keep := defaultOldSecretLifetime
 	if text := r.GetKeepOld(); text != "" {
 		var err error
@@ -173,7 +174,7 @@ func (s *Server) RevokeToken(ctx context.Context, req *connect.Request[dmtv1.Rev
 func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (*dmtv1.RevokeTokenResponse, error) {
 	s.tokenChangeLock <- struct{}{}
 	defer func() { <-s.tokenChangeLock }()
-	list, err := s.node.Tokens(ctx)
+	list, err := s.raftNode.Tokens(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +185,7 @@ func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (
 	case at < 0:
 		return nil, errUnknownToken(r.GetName())
 	}
-	now := s.node.Now().UnixMilli()
+	now := s.raftNode.Now().UnixMilli()
 	hasOtherAdmin := slices.ContainsFunc(list, func(t storage.Token) bool {
 		return t.Name != r.GetName() && t.Role == tokens.RoleAdmin && (t.ExpiresMs == 0 || t.ExpiresMs > now)
 	})
@@ -195,7 +196,7 @@ func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (
 		}
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonLastAdmin, "name", ""), text, r.GetName())
 	}
-	if err := s.node.SetToken(ctx, &storage.Token{Name: r.GetName(), Role: tokens.RoleAdmin}); err != nil {
+	if err := s.raftNode.SetToken(ctx, &storage.Token{Name: r.GetName(), Role: tokens.RoleAdmin}); err != nil {
 		return nil, err
 	}
 	return &dmtv1.RevokeTokenResponse{}, nil

@@ -52,7 +52,7 @@ func (s *Server) applyPendingTokenReset(dir string) error {
 	ctx, cancel := context.WithTimeout(s.shutdownCtx, forward.RetryTimeout)
 	defer cancel()
 	req := &dmtv1.PeerResetTokenRequest{Name: r.Name, SecretSha256: hash}
-	if s.node.IsLeader() {
+	if s.raftNode.IsLeader() {
 		_, err = peerService{s}.ResetToken(ctx, connect.NewRequest(req))
 	} else {
 		var c *peer.Clients

@@ -32,9 +32,10 @@ func newUpstreamClient(o Options, serverMetrics *metrics.Metrics) (*upstream.Cli
 	return upstream.New(cfg)
 }
 
-// warnIfUpstreamExposed logs a warning if the cluster has no tokens once the member is ready.
+// warnIfUpstreamExposed waits until the member is ready. If the cluster has no tokens, it then
+// warns that anyone who reaches the member can query the upstream Prometheus through it.
 func (s *Server) warnIfUpstreamExposed() {
-	if s.node.WaitReady(s.shutdownCtx) == nil && !s.auth.HasTokens() {
+	if s.raftNode.WaitReady(s.shutdownCtx) == nil && !s.auth.HasTokens() {
 		s.log.Warn(exposedUpstreamWarning, "upstream", s.upstream.String())
 	}
 }

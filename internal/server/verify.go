@@ -17,7 +17,7 @@ import (
 // running, Verify returns the ID of the running verification.
 func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRequest]) (*connect.Response[dmtv1.VerifyResponse], error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
-		id, index, err := s.node.Verify(ctx)
+		id, index, err := s.raftNode.Verify(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -31,7 +31,7 @@ func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.Ve
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	v, err := s.node.Verification(ctx, id)
+	v, err := s.raftNode.Verification(ctx, id)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -59,6 +59,6 @@ func (p peerService) Verification(_ context.Context, req *connect.Request[dmtv1.
 	if err != nil {
 		return nil, p.errMapper.Map(err)
 	}
-	m := p.node.HandleVerification(id)
+	m := p.raftNode.HandleVerification(id)
 	return connect.NewResponse(peer.VerificationToProto(&m)), nil
 }

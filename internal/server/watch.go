@@ -43,31 +43,32 @@ func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequ
 	return s.finalStreamError(ctx, w.run(ctx))
 }
 
-// watch is the state of one Watch RPC, which reruns a query whenever its data changes.
-type watch struct {
-	server       *Server
-	query        *dmtv1.QueryRequest
-	metric       window.Metric // empty if the query selects several metrics
-	pollInterval time.Duration
-	afterIndex   uint64 // results with a lower applied index are not sent
-	// the client already has the result at afterIndex, and the query's time window does not move
+// queryWatch is the state of one Watch RPC, which reruns a query whenever its data changes.
+type queryWatch struct {
+	server          *Server
+	query           *dmtv1.QueryRequest
+	metric          window.Metric // empty if the query selects several metrics
+	pollInterval    time.Duration
+	minAppliedIndex uint64 // a result is sent only if its applied log index is at least this high
+	// clientHasInitialResult is true if a client resumes a watch of a fixed time window. The client
+	// then already has the result as of minAppliedIndex.
 	clientHasInitialResult bool
 
 	send func(*dmtv1.WatchResponse) error
 
-	lastResult           *dmtv1.QueryResponse
-	lastChangeIndex      uint64 // lastResult includes all changes up to this log index
-	lastQueryAt          time.Time
-	lastSentAt           time.Time
-	mayHaveMissedResults bool // the client may have missed results, so the next result is marked with Gap
+	lastResult                 *dmtv1.QueryResponse
+	lastChangeIndex            uint64 // log index of the metric's last change that lastResult includes
+	lastQueryAt                time.Time
+	lastSentAt                 time.Time
+	clientMayHaveMissedResults bool // the client may have missed results, so the next result is marked with Gap
 }
 
-func (s *Server) newWatch(m *dmtv1.WatchRequest) (*watch, error) {
-	w := &watch{server: s, query: m.GetQuery(), afterIndex: m.GetAfterIndex()}
+func (s *Server) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
+	w := &queryWatch{server: s, query: m.GetQuery(), minAppliedIndex: m.GetAfterIndex()}
 	if w.query == nil {
 		return nil, &window.InputError{Field: "query", Reason: window.ReasonEmpty, Message: "a query to watch is required"}
 	}
-	q, err := api.QueryFromProto(w.query, s.node.Now())
+	q, err := api.QueryFromProto(w.query, s.raftNode.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -82,13 +83,13 @@ func (s *Server) newWatch(m *dmtv1.WatchRequest) (*watch, error) {
 	if metric, one := selector.Metric(); one {
 		w.metric = metric
 	}
-	w.clientHasInitialResult = w.afterIndex > 0 && !moving
-	w.mayHaveMissedResults = w.afterIndex > 0
+	w.clientHasInitialResult = w.minAppliedIndex > 0 && !moving
+	w.clientMayHaveMissedResults = w.minAppliedIndex > 0
 	return w, nil
 }
 
 // run polls for changes until ctx ends.
-func (w *watch) run(ctx context.Context) error {
+func (w *queryWatch) run(ctx context.Context) error {
 	tick := time.NewTicker(min(w.pollInterval, watchKeepAliveInterval))
 	defer tick.Stop()
 	for {
@@ -105,8 +106,8 @@ func (w *watch) run(ctx context.Context) error {
 
 // poll reruns the query if the metric has changed or a refresh is due. It sends a keep-alive on an
 // idle stream.
-func (w *watch) poll(ctx context.Context) error {
-	changedIndex, err := w.server.node.Store().ChangedAt(w.metric)
+func (w *queryWatch) poll(ctx context.Context) error {
+	changedIndex, err := w.server.raftNode.Store().ChangedAt(w.metric)
 	if err != nil {
 		return err
 	}
@@ -117,14 +118,14 @@ func (w *watch) poll(ctx context.Context) error {
 		}
 	}
 	if time.Since(w.lastSentAt) >= watchKeepAliveInterval {
-		return w.sendAndDetectGap(&dmtv1.WatchResponse{})
+		return w.sendAndDetectSlowClient(&dmtv1.WatchResponse{})
 	}
 	return nil
 }
 
 // rerunQuery evaluates the query, and sends the result if it has changed. The result includes all
 // changes up to the log index changedIndex.
-func (w *watch) rerunQuery(ctx context.Context, changedIndex uint64) error {
+func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	w.lastQueryAt = time.Now()
 	res, err := w.server.Query(ctx, connect.NewRequest(w.query))
 	switch {
@@ -133,40 +134,40 @@ func (w *watch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 		return nil // the metric may be created later
 	case err != nil:
 		return err
-	case res.Msg.GetAppliedIndex() < w.afterIndex:
+	case res.Msg.GetAppliedIndex() < w.minAppliedIndex:
 		return nil // this member lags behind the member that sent the client's previous result
 	}
 	same := false
 	if w.lastResult != nil {
 		same = api.SameAnswer(w.lastResult, res.Msg)
 	} else if w.clientHasInitialResult {
-		// Read the index of the last change again. The query waited for this member to catch up, so
-		// its result may include changes after changedIndex.
-		if changedIndex, err = w.server.node.Store().ChangedAt(w.metric); err != nil {
+		// Look up the log index of the metric's last change again. This member may have applied
+		// further changes while the query waited for it to catch up, and the result includes them.
+		if changedIndex, err = w.server.raftNode.Store().ChangedAt(w.metric); err != nil {
 			return err
 		}
-		same = changedIndex <= w.afterIndex
+		same = changedIndex <= w.minAppliedIndex
 	}
 	w.lastResult, w.lastChangeIndex = res.Msg, changedIndex
 	if same {
 		return nil
 	}
-	return w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.mayHaveMissedResults})
+	return w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.clientMayHaveMissedResults})
 }
 
-// sendAndDetectGap sends a message. If sending takes longer than the watch interval, the client may
-// have missed results, so the next result is marked with Gap.
-func (w *watch) sendAndDetectGap(m *dmtv1.WatchResponse) error {
+// sendAndDetectSlowClient sends a message. If sending takes longer than the watch interval, the
+// client may have missed results, so the next result is marked with Gap.
+func (w *queryWatch) sendAndDetectSlowClient(m *dmtv1.WatchResponse) error {
 	began := time.Now()
 	if err := w.send(m); err != nil {
 		return err
 	}
 	w.lastSentAt = time.Now()
 	if m.Answer != nil {
-		w.mayHaveMissedResults = false
+		w.clientMayHaveMissedResults = false
 	}
 	if w.lastSentAt.Sub(began) > w.pollInterval {
-		w.mayHaveMissedResults = true
+		w.clientMayHaveMissedResults = true
 	}
 	return nil
 }

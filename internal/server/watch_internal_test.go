@@ -14,7 +14,7 @@ func TestWatch_MarksAGapAfterASlowSend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got []bool
 		var takes time.Duration
-		w := &watch{pollInterval: time.Second, send: func(m *dmtv1.WatchResponse) error {
+		w := &queryWatch{pollInterval: time.Second, send: func(m *dmtv1.WatchResponse) error {
 			if m.Answer != nil {
 				got = append(got, m.Gap)
 			}
@@ -22,7 +22,7 @@ func TestWatch_MarksAGapAfterASlowSend(t *testing.T) {
 			return nil
 		}}
 		for _, takes = range []time.Duration{0, 900 * time.Millisecond, 3 * time.Second, 0, 0} {
-			if err := w.sendAndDetectGap(&dmtv1.WatchResponse{Answer: &dmtv1.QueryResponse{}, Gap: w.mayHaveMissedResults}); err != nil {
+			if err := w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: &dmtv1.QueryResponse{}, Gap: w.clientMayHaveMissedResults}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -70,8 +70,8 @@ type Line struct {
 	Tags   string // the tag section as sent, without the leading #
 }
 
-// Value is one value of a line. For a type without quantiles, such as a counter, one Value without
-// a number stands for all the values that share the type marker.
+// Value is one value of a StatsD line. The numbers of counters and other types without quantiles
+// are not parsed. A list of such numbers becomes a single Value whose Number is unset.
 type Value struct {
 	Kind   Kind
 	Number sketch.Number
@@ -107,8 +107,8 @@ func (l *Line) Parse(s string) error {
 	return nil
 }
 
-// parseTypedValues parses a list of values, their type, and the optional sections after the type. If more
-// is true, rest holds another list of values, as in name:1|ms:2|ms.
+// parseTypedValues parses a list of values, their type, and the optional sections after the type.
+// If more is true, rest holds another list of values, as in name:1|ms:2|ms.
 func (l *Line) parseTypedValues(s string) (rest string, more bool, err error) {
 	values, s, ok := strings.Cut(s, "|")
 	if !ok {

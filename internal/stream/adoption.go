@@ -2,24 +2,24 @@ package stream
 
 import "slices"
 
-// A stream without a checkpoint may continue a stream that is stored under another key. The other
-// key is either the stream's own key from cluster format 1, or the key of the same process with
-// more or fewer resource attributes. The stream then adopts that checkpoint. The checkpoint moves
-// to the new key in the same commit as the point's values, so that the process always has exactly
-// one checkpoint.
+// A stream's key can change while its process keeps running. That happens when the cluster is
+// upgraded from format 1, and when the process gains or loses resource attributes. A stream without
+// a checkpoint therefore looks for its checkpoint under such earlier keys, and adopts it. The
+// checkpoint moves to the new key in the same commit as the point's values, so that the process
+// always has exactly one checkpoint.
 
-// maxFamilyScan limits how many streams a new stream examines for a checkpoint to adopt. The
-// candidates are its family: the streams that differ from it only in their senders' attributes. A
-// family is large only if many senders without an instance ID have the same start time. A larger
-// limit slows their first exports. Beyond the limit, a sender that gains attributes is not
-// recognised.
+// maxFamilyScan limits the search for a new stream's checkpoint under another key. The search
+// examines at most this many streams that differ from the new stream only in their sender's
+// attributes. There are many such streams only if many senders without an instance ID have the same
+// start time. A larger limit slows their first exports. Beyond the limit, a sender that gains
+// attributes is not recognised.
 const maxFamilyScan = 2048
 
-// maxSerializedFamilySize applies to a family: the streams that differ only in their senders'
-// attributes. Until a family has this many streams, its new streams are committed one at a time, by
-// compare-and-swap on their number. A larger value causes more retries when a whole fleet starts at
-// the same time. Beyond this size, a process is counted twice if its first two exports race and
-// have different attributes.
+// maxSerializedFamilySize guards against counting a process twice when its first two exports race
+// and have different attributes. Streams that differ only in their sender's attributes are created
+// one at a time, using a compare-and-swap on their number. Once this many such streams exist, the
+// guard is switched off. A larger value causes more retries when a whole fleet starts at the same
+// time.
 const maxSerializedFamilySize = 8
 
 // adoptCheckpoint looks for the stream's checkpoint under other keys, and takes it over if found.
@@ -27,18 +27,18 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 	s, id := st.session, st.id
 	var relatives []Ref
 	if id.Family != 0 {
-		relatives, st.familySize = s.store.StreamFamily(id.Family, maxFamilyScan)
+		relatives, st.numStreamsInFamily = s.store.StreamFamily(id.Family, maxFamilyScan)
 	}
 	if id.BareFamily != 0 {
 		bare, _ := s.store.StreamFamily(id.BareFamily, maxFamilyScan)
 		relatives = append(relatives, bare...)
 	}
 	isRelated := func(other *Sender) bool { return isProperSubsetOrSuperset(other.Attributes, id.Sender.Attributes) }
-	if slices.ContainsFunc(s.newSendersByFamily[id.Family], isRelated) || slices.ContainsFunc(s.newSendersByFamily[id.BareFamily], isRelated) {
+	if slices.ContainsFunc(s.newStreamSendersByFamilyHash[id.Family], isRelated) || slices.ContainsFunc(s.newStreamSendersByFamilyHash[id.BareFamily], isRelated) {
 		return ErrDeferred
 	}
 	for _, m := range relatives {
-		if adopted, err := st.adoptRelatedCheckpoint(m, p); adopted || err != nil {
+		if adopted, err := st.adoptCheckpointIfSameProcess(m, p); adopted || err != nil {
 			return err
 		}
 	}
@@ -48,10 +48,10 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 	return st.adoptFormat1Checkpoint(p)
 }
 
-// adoptRelatedCheckpoint takes over the checkpoint of the stream m, and reports whether it did. It
-// does so if m appears to come from the same process, with a subset or superset of the sender's
-// attributes.
-func (st *Stream) adoptRelatedCheckpoint(m Ref, p Point) (bool, error) {
+// adoptCheckpointIfSameProcess moves the checkpoint of the stream m to this stream, if both appear
+// to come from the same process. That requires one sender's attributes to be a subset of the
+// other's. It reports whether it moved the checkpoint.
+func (st *Stream) adoptCheckpointIfSameProcess(m Ref, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
 	if err != nil || !isProperSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
 		return false, err
@@ -65,18 +65,18 @@ func (st *Stream) adoptRelatedCheckpoint(m Ref, p Point) (bool, error) {
 	}
 	header, body := Split(stored)
 	if p.Cumulative {
-		runs, err := decodeRuns(body)
-		if err != nil || !runs[0].mayBeSameProcess(p) {
+		processes, err := decodeProcessStates(body)
+		if err != nil || !processes[0].mayBeSameProcess(p) {
 			return false, err
 		}
 	}
-	st.state.Header, st.state.checkpointBody, st.adoptedKeyRemoval = header, body, &Write{Key: m.Key, Before: stored}
+	st.state.Header, st.state.checkpointBody, st.deleteOldCheckpoint = header, body, &Write{Key: m.Key, Before: stored}
 	return true, nil
 }
 
-// adoptFormat1Checkpoint takes over the stream's part of a checkpoint from cluster format 1. That format
-// stores the points of all start times of a cumulative stream together, whereas later formats have
-// one checkpoint per start time.
+// adoptFormat1Checkpoint moves the stream's state out of a checkpoint written at cluster format 1.
+// Such a checkpoint can hold several process start times, whereas later formats have one checkpoint
+// per start time. Only the state for the start time of p is moved.
 func (st *Stream) adoptFormat1Checkpoint(p Point) error {
 	stored, err := st.session.readMark(st.id.LegacyKey)
 	if err != nil || stored == nil {
@@ -84,27 +84,27 @@ func (st *Stream) adoptFormat1Checkpoint(p Point) error {
 	}
 	source := &Write{Key: st.id.LegacyKey, Before: stored}
 	if !p.Cumulative {
-		st.state.checkpointBody, st.adoptedKeyRemoval = stored, source
+		st.state.checkpointBody, st.deleteOldCheckpoint = stored, source
 		return nil
 	}
-	runs, err := decodeRuns(stored)
+	processes, err := decodeProcessStates(stored)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(runs, func(r processRun) bool { return r.startedAt == p.Start })
-	if i < 0 || p.Start != 0 && !runs[i].mayBeSameProcess(p) {
+	i := slices.IndexFunc(processes, func(r processState) bool { return r.startedAt == p.Start })
+	if i < 0 || p.Start != 0 && !processes[i].mayBeSameProcess(p) {
 		return nil
 	}
-	st.state.checkpointBody, st.adoptedKeyRemoval = encodeRuns(runs[i:i+1]), source
-	if runs = slices.Delete(runs, i, i+1); len(runs) > 0 {
-		source.After = encodeRuns(runs)
+	st.state.checkpointBody, st.deleteOldCheckpoint = encodeProcessStates(processes[i:i+1]), source
+	if processes = slices.Delete(processes, i, i+1); len(processes) > 0 {
+		source.After = encodeProcessStates(processes)
 	}
 	return nil
 }
 
 // mayBeSameProcess reports whether p and the last point of r can come from the same process. That
 // requires the later of the two points to contain all values of the earlier point.
-func (r processRun) mayBeSameProcess(p Point) bool {
+func (r processState) mayBeSameProcess(p Point) bool {
 	if p.End {
 		return true
 	}

@@ -12,26 +12,29 @@ import (
 )
 
 const (
-	// maxRuns limits how many runs of a process, each with its own start time, a cumulative
-	// checkpoint holds. Each run adds a histogram, a few hundred bytes, to every write. With a
-	// smaller limit, processes that share an identity, such as a job that runs every minute, are
-	// rejected sooner.
-	maxRuns = 32
+	// maxStartTimes limits the process start times for which one cumulative checkpoint keeps a last
+	// point. Each start time adds a histogram of a few hundred bytes to every write. With a smaller
+	// limit, processes that share an identity, such as a job that runs every minute, are rejected
+	// sooner.
+	maxStartTimes = 32
 
-	// runRetention is how long a checkpoint keeps a run of a process (one start time) after the
-	// run's last point. The time is measured from the checkpoint's newest point, which may be up to
-	// window.MaxFuture in the future. A removed run must have started more than MaxStartAge ago, or
-	// its values would be counted again. A shorter time would also remove live runs, whose stored
-	// points lag by up to Refresh plus their export interval.
-	runRetention = MaxStartAge + window.MaxFuture
+	// startTimeRetention is how long a checkpoint remembers a process start time after the last
+	// point with that start time. Age is measured from the checkpoint's newest point, which may lie
+	// up to window.MaxFuture in the future.
+	//
+	// A forgotten start time must be older than MaxStartAge, or a further point with it would be
+	// counted in full again. A shorter retention would also forget running processes, whose stored
+	// point can be as old as Refresh plus their export interval.
+	startTimeRetention = MaxStartAge + window.MaxFuture
 )
 
-// processRun is one run of a process, identified by its start time, with the last point that it has
-// sent. A stream has several runs for a while after a restart, because points of the old process
-// may still be in flight. A stream has several runs permanently if processes share an identity.
-type processRun struct {
+// processState is the part of a checkpoint that belongs to one process, identified by its start
+// time. It holds the last point of that process. After a restart, a checkpoint briefly holds two
+// processes, because points of the old process may still be in flight. It holds several permanently
+// if processes share an identity.
+type processState struct {
 	startedAt, lastPointAt int64
-	countedSince           int64 // values after this time are counted; 0 if all values since the start are
+	valuesIngestedSince    int64 // values after this time are counted; 0 if all values since the start are
 	lastHistogram          histogram
 }
 
@@ -49,7 +52,7 @@ type processRun struct {
 // start time and identity. Counting each of their points in full would count the same values
 // repeatedly.
 func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (*sketch.Sketch, []byte, Verdict, error) {
-	runs, err := buf.decodeRuns(checkpoint)
+	processes, err := buf.decodeProcessStates(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -57,44 +60,45 @@ func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuf
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	i, found := slices.BinarySearchFunc(runs, p.Start, func(r processRun, start int64) int { return cmp.Compare(r.startedAt, start) })
+	i, found := slices.BinarySearchFunc(processes, p.Start, func(r processState, start int64) int { return cmp.Compare(r.startedAt, start) })
 	verdict, added := Counted, all
 	switch {
 	case !found:
-		begun := processRun{startedAt: p.Start}
-		if p.hasUnknownStart() || !canCountInFull(runs, p.Start, now) {
+		begun := processState{startedAt: p.Start}
+		if p.hasUnknownStart() || !isFirstPointAllNew(processes, p.Start, now) {
 			verdict = Baseline
 			if !all.isEmpty() || p.Start == 0 {
-				begun.countedSince = p.At
+				begun.valuesIngestedSince = p.At
 			}
 		}
-		runs = slices.Insert(runs, i, begun)
-	case p.At < runs[i].lastPointAt:
+		processes = slices.Insert(processes, i, begun)
+	case p.At < processes[i].lastPointAt:
 		return nil, checkpoint, Late, nil
 	default:
-		d, grew := all.minus(runs[i].lastHistogram)
+		d, grew := all.minus(processes[i].lastHistogram)
 		switch {
 		case grew && d.isEmpty():
 			var better bool
-			if all, better = runs[i].lastHistogram.chooseFinerHistogram(all); !better && p.At-runs[i].lastPointAt < int64(Refresh) {
+			if all, better = processes[i].lastHistogram.chooseFinerHistogram(all); !better && p.At-processes[i].lastPointAt < int64(Refresh) {
 				return nil, checkpoint, Repeated, nil
 			}
 			verdict = Repeated
 		case grew:
 			added = d
-		case p.At == runs[i].lastPointAt:
+		case p.At == processes[i].lastPointAt:
 			return nil, checkpoint, Late, nil
 		case p.Start != 0:
 			return nil, checkpoint, Conflict, nil
 		default: // the process has restarted
-			runs[i].countedSince = p.At - 1 // just before the point, because its values are counted
+			// the point's values are ingested, so ingestion starts just before its timestamp
+			processes[i].valuesIngestedSince = p.At - 1
 		}
 	}
-	runs[i].lastPointAt, runs[i].lastHistogram = p.At, all
-	if runs = dropExpiredRuns(runs); len(runs) > maxRuns {
+	processes[i].lastPointAt, processes[i].lastHistogram = p.At, all
+	if processes = dropExpiredProcessStates(processes); len(processes) > maxStartTimes {
 		return nil, checkpoint, Conflict, nil
 	}
-	next := encodeRuns(runs)
+	next := encodeProcessStates(processes)
 	if added.isEmpty() {
 		return nil, next, Repeated, nil
 	}
@@ -105,53 +109,53 @@ func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuf
 	return adds, next, Counted, err
 }
 
-// canCountInFull reports whether the first point with a new start time holds only uncounted values.
-// That is so if start is recent, or is after every point in runs.
-func canCountInFull(runs []processRun, start int64, now time.Time) bool {
+// isFirstPointAllNew reports whether all values in the first point of a process can be ingested.
+// That is so if the process started recently, or after the newest point in the checkpoint.
+func isFirstPointAllNew(processes []processState, start int64, now time.Time) bool {
 	if start == 0 {
 		return false
 	}
-	return start > now.Add(-MaxStartAge).UnixNano() || len(runs) > 0 && start > newestPointAt(runs)
+	return start > now.Add(-MaxStartAge).UnixNano() || len(processes) > 0 && start > newestPointAt(processes)
 }
 
-// newestPointAt returns the latest lastPointAt in runs.
-func newestPointAt(runs []processRun) int64 {
+// newestPointAt returns the latest lastPointAt in processes.
+func newestPointAt(processes []processState) int64 {
 	at := int64(math.MinInt64)
-	for _, r := range runs {
+	for _, r := range processes {
 		at = max(at, r.lastPointAt)
 	}
 	return at
 }
 
-// dropExpiredRuns removes each element of runs whose last point is more than runRetention older
-// than the newest point.
-func dropExpiredRuns(runs []processRun) []processRun {
-	oldest := newestPointAt(runs) - int64(runRetention)
-	return slices.DeleteFunc(runs, func(r processRun) bool { return r.lastPointAt < oldest })
+// dropExpiredProcessStates removes each element of processes whose last point is more than
+// startTimeRetention older than the newest point.
+func dropExpiredProcessStates(processes []processState) []processState {
+	oldest := newestPointAt(processes) - int64(startTimeRetention)
+	return slices.DeleteFunc(processes, func(r processState) bool { return r.lastPointAt < oldest })
 }
 
-// encodeRuns encodes the checkpoint body of a cumulative stream: its process runs, sorted by start time,
-// each with its last point. The first start is in Unix nanoseconds, and each later start is
-// relative to the previous start. The field "since" holds countedSince - start + 1, or 0 if
-// countedSince is 0. All numbers are minimal uvarints.
+// encodeProcessStates encodes the checkpoint body of a cumulative stream: its processes, sorted by
+// start time, each with its last point. The first start is in Unix nanoseconds, and each later
+// start is relative to the previous start. The field "since" holds valuesIngestedSince - start + 1,
+// or 0 if valuesIngestedSince is 0. All numbers are minimal uvarints.
 //
 //	0      1
 //	+------+-------+------------+-------+-----------+-------+------------+-------+-----------+---
 //	| 0x21 | start | at - start | since | histogram | start | at - start | since | histogram | ...
 //	+------+-------+------------+-------+-----------+-------+------------+-------+-----------+---
-func encodeRuns(runs []processRun) []byte {
+func encodeProcessStates(processes []processState) []byte {
 	size := 0
-	for i := range runs {
-		size += 24 + runs[i].lastHistogram.sizeHint()
+	for i := range processes {
+		size += 24 + processes[i].lastHistogram.sizeHint()
 	}
 	b := append(make([]byte, 0, size), cumulativeVersion)
 	start := int64(0)
-	for _, r := range runs {
+	for _, r := range processes {
 		b = binary.AppendUvarint(b, uint64(r.startedAt-start))
 		b = binary.AppendUvarint(b, uint64(r.lastPointAt-r.startedAt))
 		since := uint64(0)
-		if r.countedSince != 0 {
-			since = uint64(r.countedSince-r.startedAt) + 1
+		if r.valuesIngestedSince != 0 {
+			since = uint64(r.valuesIngestedSince-r.startedAt) + 1
 		}
 		b = r.lastHistogram.appendTo(binary.AppendUvarint(b, since))
 		start = r.startedAt
@@ -159,9 +163,11 @@ func encodeRuns(runs []processRun) []byte {
 	return b
 }
 
-func decodeRuns(b []byte) ([]processRun, error) { return (*binBuffer)(nil).decodeRuns(b) }
+func decodeProcessStates(b []byte) ([]processState, error) {
+	return (*binBuffer)(nil).decodeProcessStates(b)
+}
 
-func (buf *binBuffer) decodeRuns(b []byte) ([]processRun, error) {
+func (buf *binBuffer) decodeProcessStates(b []byte) ([]processState, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
@@ -169,23 +175,23 @@ func (buf *binBuffer) decodeRuns(b []byte) ([]processRun, error) {
 	if r.Byte("version") != cumulativeVersion {
 		return nil, ErrCorrupt
 	}
-	var runs []processRun
+	var processes []processState
 	start := int64(0)
 	for len(r.Rest) > 0 {
-		next := processRun{startedAt: r.readTime(start)}
+		next := processState{startedAt: r.readTime(start)}
 		next.lastPointAt = r.readTime(next.startedAt)
 		if since := r.Uvarint("since"); since > 0 {
 			r.failUnless(since-1 <= uint64(next.lastPointAt-next.startedAt))
-			next.countedSince = next.startedAt + int64(since-1)
-			r.failUnless(next.countedSince > 0)
+			next.valuesIngestedSince = next.startedAt + int64(since-1)
+			r.failUnless(next.valuesIngestedSince > 0)
 		}
 		next.lastHistogram = r.readHistogram()
-		r.failUnless((len(runs) == 0 || start < next.startedAt) && len(runs) < maxRuns)
-		runs = append(runs, next)
+		r.failUnless((len(processes) == 0 || start < next.startedAt) && len(processes) < maxStartTimes)
+		processes = append(processes, next)
 		start = next.startedAt
 	}
-	if r.Err != nil || len(runs) == 0 {
+	if r.Err != nil || len(processes) == 0 {
 		return nil, ErrCorrupt
 	}
-	return runs, nil
+	return processes, nil
 }

@@ -7,8 +7,8 @@ import (
 	"strconv"
 )
 
-// maxDecimalTag is an upper bound on the encoded exponent and sign of a decimal (see
-// appendDecimal). The decimal exponent of every float64 is within ±400.
+// maxDecimalTag is the largest valid tag of an encoded decimal. The tag packs the exponent and the
+// sign into one number; see appendDecimal. The decimal exponent of every float64 is within ±400.
 const maxDecimalTag = 400 << 2
 
 // appendDecimal appends a finite number as the shortest decimal that identifies it, ±digits ×
@@ -23,16 +23,17 @@ func appendDecimal(b []byte, v float64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(b, digits), tag)
 }
 
-// maxShortDigits is the largest mantissa for the fast path, which converts between decimals and
-// floats without text. Decimals of up to 15 digits map to distinct float64 values, so such a
-// decimal is the shortest form of its value unless it ends in 0. The mantissa and the entries of
-// powersOfTen are exact as float64, so one multiplication or division rounds correctly.
+// maxShortDigits is the largest mantissa that is converted between decimal and float64 by
+// arithmetic, which is faster than formatting text. This is exact for up to 15 digits, for two
+// reasons. Such decimals all map to different floats, so without trailing zeros each is the
+// shortest form of its float. And both the mantissa and the power of ten are exact floats, so one
+// multiplication or division rounds correctly.
 const maxShortDigits = 1e15 - 1
 
 var powersOfTen = [...]float64{1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12}
 
 func toDecimal(v float64) (digits, tag uint64) {
-	digits, exponent, ok := shortDecimal(math.Abs(v))
+	digits, exponent, ok := toDecimalFastPath(math.Abs(v))
 	if !ok {
 		digits, exponent = formatDecimal(math.Abs(v))
 	}
@@ -43,9 +44,9 @@ func toDecimal(v float64) (digits, tag uint64) {
 	return digits, tag
 }
 
-// shortDecimal converts v to a decimal without formatting it as text. It returns false if v has too
-// many digits.
-func shortDecimal(v float64) (digits uint64, exponent int, ok bool) {
+// toDecimalFastPath converts v to a decimal without formatting it as text. It returns false if v
+// has too many digits.
+func toDecimalFastPath(v float64) (digits uint64, exponent int, ok bool) {
 	for i, power := range powersOfTen {
 		scaled := math.RoundToEven(v * power)
 		if scaled > maxShortDigits {
@@ -70,7 +71,7 @@ func formatDecimal(v float64) (digits uint64, exponent int) {
 		if c != '.' {
 			digits = 10*digits + uint64(c-'0')
 		}
-		if i > 1 { // a digit after the decimal point
+		if i > 1 { // each digit after the decimal point lowers the exponent by one
 			exponent--
 		}
 	}

@@ -24,7 +24,7 @@ const (
 // encoding.
 type decoder struct {
 	binread.Reader
-	binBuffer *binBuffer // may be nil
+	binBuffer *binBuffer // reusable memory for decoded bins; if it is nil, bins are allocated
 }
 
 func newDecoder(b []byte) decoder { return decoder{Reader: binread.Reader{Rest: b}} }
@@ -32,15 +32,15 @@ func newDecoder(b []byte) decoder { return decoder{Reader: binread.Reader{Rest: 
 // binBuffer is reusable memory for the bins of a checkpoint, used while one point is compared with
 // the checkpoint. A nil *binBuffer allocates new bins instead.
 type binBuffer struct {
-	bins    []sketch.ExponentialBin
-	numUsed int
+	bins        []sketch.ExponentialBin
+	numUsedBins int
 }
 
 // newDecoder returns a decoder of b that stores bins in the buffer. The bins are valid until the
 // next call.
 func (buf *binBuffer) newDecoder(b []byte) decoder {
 	if buf != nil {
-		buf.numUsed = 0
+		buf.numUsedBins = 0
 	}
 	return decoder{binread.Reader{Rest: b}, buf}
 }
@@ -50,10 +50,10 @@ func (buf *binBuffer) allocBins(n int) []sketch.ExponentialBin {
 	if buf == nil {
 		return make([]sketch.ExponentialBin, n)
 	}
-	if buf.numUsed += n; buf.numUsed > len(buf.bins) {
-		buf.bins = make([]sketch.ExponentialBin, 2*buf.numUsed)
+	if buf.numUsedBins += n; buf.numUsedBins > len(buf.bins) {
+		buf.bins = make([]sketch.ExponentialBin, 2*buf.numUsedBins)
 	}
-	return buf.bins[buf.numUsed-n : buf.numUsed : buf.numUsed]
+	return buf.bins[buf.numUsedBins-n : buf.numUsedBins : buf.numUsedBins]
 }
 
 func (r *decoder) failUnless(ok bool) {

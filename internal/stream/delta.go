@@ -8,17 +8,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxIntervals limits the disjoint time intervals in the checkpoint of a delta stream. A stream
-// without gaps needs one interval, plus one for each point that overtakes others, at about 12 bytes
-// each. With a smaller limit, reordered points of a stream with many gaps are rejected sooner.
+// maxIntervals limits how many separate time intervals the checkpoint of a delta stream records as
+// already ingested. Each takes about 12 bytes. Consecutive points share one interval; every gap in
+// time, as after a point that arrives out of order, needs another. With a smaller limit, late
+// points of a stream with many gaps are rejected sooner.
 const maxIntervals = 64
 
 // interval is a time range (start, end] whose values have been counted. A start of 0 stands for all
 // time before end.
 type interval struct{ start, end int64 }
 
-// applyDeltaPointFormat1 counts a delta point if its interval overlaps no counted interval. If the whole
-// interval was already counted, the point is a duplicate.
+// applyDeltaPointFormat1 counts a delta point if its interval overlaps no counted interval. If the
+// whole interval was already counted, the point is a duplicate.
 //
 // A partial overlap is a conflict. Each point of a process starts where the previous point ended,
 // so either two processes share the identity, or a relay has merged points. The new values cannot
@@ -32,7 +33,7 @@ type interval struct{ start, end int64 }
 // A point that only looks like a duplicate is lost silently. This happens if a process's clock is
 // set back, and it sends new values for an interval that it has already reported.
 func applyDeltaPointFormat1(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
-	covered, err := decodeIntervals(checkpoint)
+	covered, err := decodeFormat1Intervals(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -47,7 +48,7 @@ func applyDeltaPointFormat1(checkpoint []byte, p Point) (*sketch.Sketch, []byte,
 	if verdict != Counted {
 		return nil, checkpoint, verdict, nil
 	}
-	return adds, encodeIntervals(covered), Counted, nil
+	return adds, encodeFormat1Intervals(covered), Counted, nil
 }
 
 // intervalOf returns the time interval that a delta point covers.
@@ -58,8 +59,9 @@ func intervalOf(p Point) interval {
 	return interval{p.Start, p.At}
 }
 
-// addInterval adds the interval in to the covered intervals and returns Counted. If there is an
-// overlap, it returns the covered intervals unchanged, with the verdict Repeated or Conflict.
+// addInterval records a new time interval in the list of ingested intervals, and returns the
+// verdict Counted. If the new interval overlaps the list, it returns the list unchanged. The
+// verdict is then Repeated if the interval was ingested in full, and otherwise Conflict.
 func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	// The intervals covered[first:last] overlap or adjoin the new interval.
 	first, _ := slices.BinarySearchFunc(covered, in.start, func(c interval, start int64) int { return cmp.Compare(c.end, start) })
@@ -67,7 +69,7 @@ func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	for ; last < len(covered) && covered[last].start <= in.end; last++ {
 		c := covered[last]
 		switch {
-		case c.end == in.start || c.start == in.end: // adjacent, not overlapping
+		case c.end == in.start || c.start == in.end: // the intervals only touch, so they can be merged
 		case c.start > 0 && c.start <= in.start && in.end <= c.end:
 			return covered, Repeated
 		default:
@@ -86,16 +88,16 @@ func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	return covered, Counted
 }
 
-// encodeIntervals encodes the checkpoint body of a delta stream at cluster format 1. The intervals
-// are in time order, and neither overlap nor adjoin. gap is the time since the end of the previous
-// interval, or since the Unix epoch for the first interval. All numbers are minimal uvarints, and
-// all but the first are at least 1.
+// encodeFormat1Intervals encodes the checkpoint body of a delta stream at cluster format 1. The
+// intervals are in time order, and neither overlap nor adjoin. gap is the time since the end of the
+// previous interval, or since the Unix epoch for the first interval. All numbers are minimal
+// uvarints, and all but the first are at least 1.
 //
 //	0      1
 //	+------+-----+--------+-----+--------+---
 //	| 0x11 | gap | length | gap | length | ...
 //	+------+-----+--------+-----+--------+---
-func encodeIntervals(covered []interval) []byte {
+func encodeFormat1Intervals(covered []interval) []byte {
 	b := []byte{deltaVersion}
 	end := int64(0)
 	for _, c := range covered {
@@ -106,7 +108,7 @@ func encodeIntervals(covered []interval) []byte {
 	return b
 }
 
-func decodeIntervals(b []byte) ([]interval, error) {
+func decodeFormat1Intervals(b []byte) ([]interval, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
@@ -129,25 +131,28 @@ func decodeIntervals(b []byte) ([]interval, error) {
 	return covered, nil
 }
 
-// numUnmergedPoints is how many of its newest points a delta checkpoint records as separate
-// intervals even if they are adjacent. Each adds about six bytes to every write. With fewer, a late
-// point of a short job is more likely to be mistaken for a duplicate of a long job with the same
-// identity.
+// numUnmergedPoints is the number of recent delta points whose time intervals a checkpoint keeps
+// separately. Older adjacent intervals are merged. The exact intervals tell a retried point from a
+// point of another process with the same identity. Each adds about six bytes to every write. With
+// fewer, a late point of a short job is more likely to be mistaken for a duplicate of a long job's
+// point.
 const numUnmergedPoints = 8
 
-// deltaSegment is a time interval whose values have been counted. It is the interval of exactly one
-// delta point, unless isMerged is true.
-type deltaSegment struct {
+// ingestedInterval is a time interval whose values have been counted. It is the interval of exactly
+// one delta point, unless maySpanSeveralPoints is true.
+type ingestedInterval struct {
 	interval
-	isMerged bool
+	maySpanSeveralPoints bool
 }
 
-// applyDeltaPoint counts a delta point at cluster format 2 or later, if its interval overlaps no
-// counted interval. An overlapping point gets the verdict Concurrent if no counted point can have
-// had the same start time, because it must then come from another process. Any other overlapping
-// point is Repeated if its whole interval was counted, and otherwise a Conflict.
+// applyDeltaPoint ingests a point with delta temporality, unless its time interval overlaps an
+// interval that was already ingested. It is used from cluster format 2 on.
+//
+// An overlapping point is Concurrent if no ingested point can have had its start time, because it
+// must then come from another process. Otherwise it is Repeated if its whole interval was ingested,
+// and a Conflict if not.
 func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
-	segments, err := decodeSegments(checkpoint)
+	intervals, err := decodeIngestedIntervals(checkpoint)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -156,48 +161,49 @@ func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdic
 		return nil, checkpoint, Repeated, err
 	}
 	in := intervalOf(p)
-	if !slices.ContainsFunc(segments, func(c deltaSegment) bool { return c.start < in.end && in.start < c.end }) {
-		return adds, encodeSegments(insertSegment(segments, in)), Counted, nil
+	if !slices.ContainsFunc(intervals, func(c ingestedInterval) bool { return c.start < in.end && in.start < c.end }) {
+		return adds, encodeIngestedIntervals(insertIngestedInterval(intervals, in)), Counted, nil
 	}
-	mayShareStart := func(c deltaSegment) bool {
-		return c.start == in.start || c.isMerged && c.start < in.start && in.start < c.end
+	mayShareStart := func(c ingestedInterval) bool {
+		return c.start == in.start || c.maySpanSeveralPoints && c.start < in.start && in.start < c.end
 	}
-	if in.start == p.Start && !slices.ContainsFunc(segments, mayShareStart) {
+	if in.start == p.Start && !slices.ContainsFunc(intervals, mayShareStart) {
 		return nil, checkpoint, Concurrent, nil
 	}
-	_, verdict := addInterval(joinSegments(segments), in)
+	_, verdict := addInterval(mergeAdjacentIntervals(intervals), in)
 	return nil, checkpoint, verdict, nil
 }
 
-// insertSegment inserts an interval that overlaps no existing segment. It then merges adjacent
-// segments, except for the newest numUnmergedPoints.
-func insertSegment(segments []deltaSegment, in interval) []deltaSegment {
-	at := slices.IndexFunc(segments, func(c deltaSegment) bool { return c.start >= in.end })
+// insertIngestedInterval inserts an interval that overlaps no recorded interval. It then merges
+// adjacent intervals, except for the newest numUnmergedPoints.
+func insertIngestedInterval(intervals []ingestedInterval, in interval) []ingestedInterval {
+	at := slices.IndexFunc(intervals, func(c ingestedInterval) bool { return c.start >= in.end })
 	if at < 0 {
-		at = len(segments)
+		at = len(intervals)
 	}
-	segments = slices.Insert(segments, at, deltaSegment{interval: in})
-	kept := segments[:1]
-	for i, c := range segments[1:] {
-		// A segment that starts at 0 may include uncounted time, so it cannot prove that a point is
-		// a duplicate. Do not merge other segments into it.
-		if last := &kept[len(kept)-1]; last.end == c.start && last.start > 0 && i+1 < len(segments)-numUnmergedPoints {
-			last.end, last.isMerged = c.end, true
+	intervals = slices.Insert(intervals, at, ingestedInterval{interval: in})
+	kept := intervals[:1]
+	for i, c := range intervals[1:] {
+		// Merge adjacent intervals, but never into an interval that starts at 0. Such an interval
+		// stands for all earlier time, ingested or not, so it cannot prove that a point is a
+		// duplicate.
+		if last := &kept[len(kept)-1]; last.end == c.start && last.start > 0 && i+1 < len(intervals)-numUnmergedPoints {
+			last.end, last.maySpanSeveralPoints = c.end, true
 		} else {
 			kept = append(kept, c)
 		}
 	}
 	if len(kept) > maxIntervals {
 		kept = kept[1:]
-		kept[0].start, kept[0].isMerged = 0, true
+		kept[0].start, kept[0].maySpanSeveralPoints = 0, true
 	}
 	return kept
 }
 
-// joinSegments merges adjacent segments into intervals. A segment that starts at 0 is not merged
-// with its successor, because it may include uncounted time.
-func joinSegments(segments []deltaSegment) (covered []interval) {
-	for _, c := range segments {
+// mergeAdjacentIntervals returns the time intervals with all adjacent ones merged. An interval that
+// starts at 0 stays separate, because it may include time that was never ingested.
+func mergeAdjacentIntervals(intervals []ingestedInterval) (covered []interval) {
+	for _, c := range intervals {
 		if last := len(covered) - 1; last >= 0 && covered[last].end == c.start && covered[last].start > 0 {
 			covered[last].end = c.end
 		} else {
@@ -207,21 +213,21 @@ func joinSegments(segments []deltaSegment) (covered []interval) {
 	return covered
 }
 
-// encodeSegments encodes the checkpoint body of a delta stream at cluster format 2 or later. The
-// segments are in time order and do not overlap. gap is twice the time since the end of the
-// previous segment (or since the Unix epoch), plus one if the segment is merged. All numbers are
-// minimal uvarints, and lengths are at least 1.
+// encodeIngestedIntervals encodes the checkpoint body of a delta stream at cluster format 2 or
+// later. The intervals are in time order and do not overlap. gap is twice the time since the end of
+// the previous interval (or since the Unix epoch), plus one if the interval may span several
+// points. All numbers are minimal uvarints, and lengths are at least 1.
 //
 //	0      1
 //	+------+-----+--------+-----+--------+---
 //	| 0x12 | gap | length | gap | length | ...
 //	+------+-----+--------+-----+--------+---
-func encodeSegments(segments []deltaSegment) []byte {
+func encodeIngestedIntervals(intervals []ingestedInterval) []byte {
 	b := []byte{deltaSegmentsVersion}
 	end := int64(0)
-	for _, c := range segments {
+	for _, c := range intervals {
 		gap := uint64(c.start-end) << 1
-		if c.isMerged {
+		if c.maySpanSeveralPoints {
 			gap++
 		}
 		b = binary.AppendUvarint(binary.AppendUvarint(b, gap), uint64(c.end-c.start))
@@ -230,28 +236,29 @@ func encodeSegments(segments []deltaSegment) []byte {
 	return b
 }
 
-// decodeSegments decodes a delta checkpoint body. It returns the intervals of cluster format 1 as
-// merged segments.
-func decodeSegments(b []byte) (segments []deltaSegment, err error) {
+// decodeIngestedIntervals decodes the checkpoint body of a delta stream, in either encoding.
+// Cluster format 1 does not record where single points begin, so its intervals are all marked as
+// covering several points.
+func decodeIngestedIntervals(b []byte) (intervals []ingestedInterval, err error) {
 	if len(b) == 0 || b[0] != deltaSegmentsVersion {
-		covered, err := decodeIntervals(b)
+		covered, err := decodeFormat1Intervals(b)
 		for _, in := range covered {
-			segments = append(segments, deltaSegment{in, true})
+			intervals = append(intervals, ingestedInterval{in, true})
 		}
-		return segments, err
+		return intervals, err
 	}
 	r := newDecoder(b[1:])
 	end := int64(0)
 	for r.Err == nil && len(r.Rest) > 0 {
 		gap := r.Uvarint("gap")
-		c := deltaSegment{interval{start: end + int64(gap>>1)}, gap&1 == 1}
+		c := ingestedInterval{interval{start: end + int64(gap>>1)}, gap&1 == 1}
 		r.failUnless(c.start >= end)
 		c.end = r.readTime(max(0, c.start))
-		r.failUnless(c.start < c.end && len(segments) < maxIntervals)
-		segments, end = append(segments, c), c.end
+		r.failUnless(c.start < c.end && len(intervals) < maxIntervals)
+		intervals, end = append(intervals, c), c.end
 	}
-	if r.Err != nil || len(segments) == 0 {
+	if r.Err != nil || len(intervals) == 0 {
 		return nil, ErrCorrupt
 	}
-	return segments, nil
+	return intervals, nil
 }

@@ -11,16 +11,20 @@ import (
 )
 
 // Two points of a stream may have different bucket edges, because a scrape may be partial and a
-// relay may drop buckets. An edge of the later point is "shared" if the earlier point has the same
-// edge, or has an empty bucket around that edge. At a shared edge, the cumulative count of both
-// points is known. Points are subtracted only at shared edges. Different edges therefore widen the
-// ranges of the new values, but never change their number.
+// relay may drop buckets. The points are therefore subtracted only at comparable edges, where the
+// cumulative count of both is known.
+//
+// An edge of the later point is comparable if the earlier point has the same edge, or if the edge
+// falls into an empty bucket of the earlier point. With fewer comparable edges, the new values get
+// wider buckets, but their number is still exact.
 
-// movedValuesDivisor sets the fraction of a histogram's values, 1/16, that may move to lower
-// buckets between two points without being treated as a restart. Some exporters keep a separate
-// counter for each edge, so a scrape during an update shows a value in too high a bucket. Mistaking
-// the correction for a restart would count all old values again. A larger fraction misses more
-// restarts of rarely used series.
+// movedValuesDivisor sets a tolerance: between two points, up to 1/16 of a histogram's values may
+// move to lower buckets without being treated as a restart.
+//
+// Some exporters keep a separate counter for each edge. A scrape during an update then shows a
+// value in too high a bucket, and the next scrape corrects it. Mistaking that correction for a
+// restart would count all old values again. A larger tolerance misses more real restarts of rarely
+// used series.
 const movedValuesDivisor = 16
 
 // explicitBuckets holds explicit histogram buckets in canonical form: no two adjacent buckets are
@@ -88,18 +92,20 @@ func (b *explicitBuckets) appendEdge(edge float64) {
 	b.edges, b.counts = append(b.edges, withoutNegativeZero(edge)), append(b.counts, 0)
 }
 
-// sharedEdge is a bucket edge at which the cumulative counts of two points can be compared. The end
-// of the last bucket is always such an edge.
-type sharedEdge struct {
-	numBucketsBelow int   // number of the later point's buckets below the edge
-	countIncrease   int64 // increase in the number of values below the edge
+// comparableBucketEdge is a bucket edge at which the cumulative counts of two points can be
+// compared. The end of the last bucket is always such an edge.
+type comparableBucketEdge struct {
+	numBucketsBelowEdge int   // how many buckets of the newer histogram lie below this edge
+	countIncrease       int64 // increase in the number of values below the edge
 }
 
-// sharedEdges returns each edge of b at which the earlier point's cumulative count is known, with
-// the increase of that count.
-func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
-	edges := make([]sharedEdge, 0, len(b.counts))
-	growth, next := int64(0), 0 // next indexes the earlier point's first bucket that is not yet subtracted
+// comparableEdges returns the bucket edges of b at which the earlier histogram's cumulative count
+// is also known. For each edge, it gives how much the cumulative count has grown.
+func (b explicitBuckets) comparableEdges(earlier explicitBuckets) []comparableBucketEdge {
+	edges := make([]comparableBucketEdge, 0, len(b.counts))
+	// next is the index of the first bucket of the earlier histogram that has not been subtracted
+	// yet.
+	growth, next := int64(0), 0
 	for i, n := range b.counts {
 		growth += int64(n)
 		_, edge := b.bucketEdges(i)
@@ -112,7 +118,7 @@ func (b explicitBuckets) sharedEdges(earlier explicitBuckets) []sharedEdge {
 			growth -= int64(earlier.counts[next])
 		}
 		if shared {
-			edges = append(edges, sharedEdge{i + 1, growth})
+			edges = append(edges, comparableBucketEdge{i + 1, growth})
 		}
 	}
 	return edges
@@ -124,15 +130,15 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	if b.isIdentical(earlier) {
 		return newEmptyBuckets(0), true
 	}
-	edges, ok := dropNonMonotonicEdges(b.sharedEdges(earlier), int64(earlier.totalCount()/movedValuesDivisor))
+	edges, ok := dropNonMonotonicEdges(b.comparableEdges(earlier), int64(earlier.totalCount()/movedValuesDivisor))
 	if !ok {
 		return explicitBuckets{}, false
 	}
-	d, last := newEmptyBuckets(len(b.edges)), sharedEdge{}
+	d, last := newEmptyBuckets(len(b.edges)), comparableBucketEdge{}
 	for _, c := range edges {
-		// The new values lie between two edges that both points have in common. Narrow that range
-		// by leaving out an empty bucket at either end.
-		from, to := last.numBucketsBelow, c.numBucketsBelow-1
+		// The new values lie between the previous comparable edge and this one. If b has an empty
+		// bucket at either end of that range, the values cannot be there, so narrow the range.
+		from, to := last.numBucketsBelowEdge, c.numBucketsBelowEdge-1
 		if from < to && b.counts[from] == 0 {
 			from++
 		}
@@ -147,10 +153,10 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	return d, true
 }
 
-// dropNonMonotonicEdges removes the edges across which values have moved to lower buckets between
-// two points, so that countIncrease never falls from one remaining edge to the next. It returns
-// false if any countIncrease is negative, or if more than limit values have moved.
-func dropNonMonotonicEdges(edges []sharedEdge, limit int64) ([]sharedEdge, bool) {
+// dropNonMonotonicEdges removes edges until countIncrease never falls from one edge to the next. It
+// falls where values have moved to a lower bucket between two points. The function returns false if
+// any countIncrease is negative, or if more than limit values have moved.
+func dropNonMonotonicEdges(edges []comparableBucketEdge, limit int64) ([]comparableBucketEdge, bool) {
 	kept, most := edges[:0], int64(0)
 	for i, c := range edges {
 		if c.countIncrease < 0 || most-c.countIncrease > limit {
@@ -167,14 +173,14 @@ func dropNonMonotonicEdges(edges []sharedEdge, limit int64) ([]sharedEdge, bool)
 	return kept, true
 }
 
-// isAtLeastAsFine reports whether every bucket count of o can be derived from b. Both must hold the
-// same values.
-func (b explicitBuckets) isAtLeastAsFine(o explicitBuckets) bool {
+// hasBucketsAtLeastAsFineAs reports whether b describes its values in at least as much detail as o,
+// so that all of o's bucket counts could be computed from b. Both must hold the same values.
+func (b explicitBuckets) hasBucketsAtLeastAsFineAs(o explicitBuckets) bool {
 	if b.isIdentical(o) {
 		return true
 	}
-	edges := o.sharedEdges(b)
-	return len(edges) == len(o.counts) && !slices.ContainsFunc(edges, func(c sharedEdge) bool { return c.countIncrease != 0 })
+	edges := o.comparableEdges(b)
+	return len(edges) == len(o.counts) && !slices.ContainsFunc(edges, func(c comparableBucketEdge) bool { return c.countIncrease != 0 })
 }
 
 func (b explicitBuckets) isIdentical(o explicitBuckets) bool {
@@ -188,9 +194,10 @@ func (b explicitBuckets) totalCount() (n uint64) {
 	return n
 }
 
-// enclosingBucket returns one explicit bucket that contains all values of an exponential histogram.
-// Its edges are powers of two, so that a whole fleet adds only a few distinct ranges to a sketch.
-func (h histogram) enclosingBucket() explicitBuckets {
+// toSingleExplicitBucket returns one explicit bucket that contains all values of an exponential
+// histogram. Its edges are powers of two, so that a whole fleet adds only a few distinct ranges to
+// a sketch.
+func (h histogram) toSingleExplicitBucket() explicitBuckets {
 	h = h.atScale(min(h.scale, 0))
 	low, high := math.Inf(1), math.Inf(-1)
 	for _, b := range h.positiveBins {
@@ -199,7 +206,8 @@ func (h histogram) enclosingBucket() explicitBuckets {
 	}
 	for _, b := range h.negativeBins {
 		lower, upper := binEdges(b.Index, h.scale)
-		// double the bound: the bin includes -upper, but a bucket excludes its lower edge
+		// The bin includes its lower end, -upper, but an explicit bucket excludes its lower edge.
+		// Use the next power of two below instead.
 		low, high = min(low, -2*upper), max(high, -lower)
 	}
 	if h.zeroCount > 0 {

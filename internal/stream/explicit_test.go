@@ -154,7 +154,7 @@ func TestCumulative_GainsASum(t *testing.T) {
 		t.Errorf("Layered(%x) = true without a sum", m.checkpoint)
 	}
 	m.send(p.withSum(3).cumulativeAt(10), Repeated, 0)
-	if runs, err := decodeRuns(m.checkpoint); err != nil || runs[0].lastHistogram.sum != 3 || !NeedsFormat3(m.checkpoint) {
+	if runs, err := decodeProcessStates(m.checkpoint); err != nil || runs[0].lastHistogram.sum != 3 || !NeedsFormat3(m.checkpoint) {
 		t.Errorf("checkpoint %x, %v, want it layered with the sum 3", m.checkpoint, err)
 	}
 }
@@ -249,7 +249,7 @@ func TestDecimal_FastPathMatchesStrconv(t *testing.T) {
 			t.Fatal(err)
 		}
 		wantDigits, wantExponent := formatDecimal(v)
-		if got, exponent, ok := shortDecimal(v); ok && (got != wantDigits || exponent != wantExponent) {
+		if got, exponent, ok := toDecimalFastPath(v); ok && (got != wantDigits || exponent != wantExponent) {
 			t.Errorf("shortDecimal(%s) = %de%d, want %de%d", text, got, exponent, wantDigits, wantExponent)
 		}
 		for _, v := range []float64{v, withoutNegativeZero(-v)} {

@@ -18,39 +18,41 @@ const (
 	// mistake two consecutive exports for one.
 	sameExportWindow = 500 * time.Millisecond
 
-	// firstReplicaPeriod is how long after a target's first scrape only the replica that sent that
-	// scrape may create streams. It must exceed the scrape interval, so that another replica's
-	// first scrape is not mistaken for a later scrape with new series. A longer period delays
-	// values if the first replica dies.
+	// firstReplicaPeriod gives one Prometheus replica a head start on a new target. For this long
+	// after the target's first scrape, only the replica that sent that scrape may create streams.
+	// The period must exceed the scrape interval, or another replica's first scrape would be
+	// mistaken for a later scrape with new series. A longer period delays values if the first
+	// replica dies.
 	firstReplicaPeriod = 2 * time.Minute
 
-	// scrapeSlack is the largest time difference at which two timestamps of a sender can belong to
-	// the same scrape or to consecutive scrapes. It must exceed both the scrape interval and the
-	// time for which package assembly delays a scrape.
+	// scrapeSlack is the tolerance for comparing the timestamps of a sender. Timestamps that differ
+	// by less may belong to the same scrape or to consecutive scrapes. It must exceed both the
+	// scrape interval and the time for which package assembly delays a scrape.
 	scrapeSlack = 2 * time.Minute
 
-	// MaxFirstValues limits the number of values in a first point whose only evidence of being new
-	// is that its series was absent from earlier exports. Beyond the limit, the point is a
-	// baseline, because an old series looks the same when a filter that hid it is removed. A larger
-	// limit lets more old values in; a smaller limit drops the first interval of more new series.
+	// MaxFirstValues applies when a long-running sender exports a series for the first time. The
+	// series' first point is ingested if it has at most this many values, and otherwise becomes a
+	// baseline. A large first point suggests an old series that a filter has hidden until now. A
+	// larger limit lets more old values in; a smaller limit drops the first values of more new
+	// series.
 	MaxFirstValues = 1000
 
-	// maxSiblingStreams limits how many streams of the same sender and metric name are compared with a
-	// new stream. If there are more, the first point is a baseline.
-	maxSiblingStreams = 4096
+	// maxSameNameStreams limits how many streams of the same sender and metric name are compared
+	// with a new stream. If there are more, the first point is a baseline.
+	maxSameNameStreams = 4096
 )
 
 // Cause is the reason why a first point became a baseline.
 type Cause uint8
 
 const (
-	// UnknownAge means that the values may have been measured at any time.
+	// UnknownAge means that the first point may hold values that were measured long ago.
 	UnknownAge Cause = iota
 	// Forgotten means that the cluster may have counted the stream before, and since removed its
 	// checkpoint.
 	Forgotten
-	// Ambiguous means that a known sender has a new series, which may have existed before under
-	// other labels or been filtered out.
+	// Ambiguous means that a known sender exports a new series whose values may be old. The series
+	// may have been relabelled, or hidden by a filter until now.
 	Ambiguous
 	// Causes is the number of causes.
 	Causes
@@ -59,7 +61,7 @@ const (
 // String returns the cause in one word.
 func (c Cause) String() string { return [...]string{"unknown_age", "forgotten", "ambiguous"}[c] }
 
-var errForgotten = errors.New("the point is older than streams that the cluster has forgotten, and may have been counted already")
+var errForgotten = errors.New("the point may have been counted already: it is not newer than streams whose checkpoints the cluster has evicted")
 
 // applyFirstPoint applies a point to a stream that has no checkpoint.
 func (st *Stream) applyFirstPoint(p Point, r *Result) error {
@@ -70,18 +72,19 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	switch {
 	case !p.Cumulative:
 		return applyFirstDelta(p, &sender.senderRecord, r)
-	case p.At <= sender.replayCutoff():
-		// The point may be a replay of a removed stream. Do not write a checkpoint: the later
-		// points of the replay would be subtracted from it, and counted again.
+	case p.At <= sender.possibleDuplicateCutoff():
+		// The point may be resent data of a stream whose checkpoint was evicted. Do not write a new
+		// checkpoint. Further resent points would be subtracted from it, and their values would be
+		// counted a second time.
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
-	case p.Replica != 0 && sender.exists && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
+	case p.Replica != 0 && sender.isStored && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
 		r.Verdict = Superseded
 		return nil
 	}
 	all, err := newHistogram(p)
 	if err != nil {
-		return r.recordInvalid(err)
+		return r.recordInvalidPointError(err)
 	}
 	isCountedInFull := all.isEmpty()
 	if !isCountedInFull {
@@ -90,8 +93,8 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		}
 	}
 	if p.Provisional {
-		g := st.session.siblingsOf(st.id)
-		if err := g.load(st.session.store); err != nil || isCountedInFull && !all.isEmpty() || g.hasStreamBefore(p.At) {
+		g := st.session.sameNameStreamsOf(st.id)
+		if err := g.load(st.session.store); err != nil || isCountedInFull && !all.isEmpty() || g.hasStreamIngestedBefore(p.At) {
 			r.Verdict = Superseded
 			return err
 		}
@@ -105,107 +108,112 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	default:
 		r.Verdict = Baseline
 	}
-	return r.recordInvalid(err)
+	return r.recordInvalidPointError(err)
 }
 
-// applyFirstDelta counts the first point of a delta stream, unless it may be a replay of a stream
-// whose checkpoint was removed.
+// applyFirstDelta counts the first point of a delta stream, unless it may be resent data of a
+// stream whose checkpoint was evicted.
 func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
-	in, cutoff := intervalOf(p), sender.replayCutoff()
+	in, cutoff := intervalOf(p), sender.possibleDuplicateCutoff()
 	var err error
 	if r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
-		return r.recordInvalid(err)
+		return r.recordInvalidPointError(err)
 	}
-	// Reject a point that may be a replay of a removed stream. That includes a point that only
-	// starts before the last point of the sender's removed streams, because it may have been
-	// counted under a separate key for overlapping points (see Identity.SideStream).
-	if p.At <= cutoff || in.start < sender.newestRemovedPointAt {
-		return r.recordInvalid(errForgotten)
+	// Reject the point if it may be resent data of an evicted stream. For the sender's own evicted
+	// streams, it is enough that the point starts before their last point. Such a point may have
+	// been ingested under a separate key, as overlapping points are (see Identity.SideStream).
+	if p.At <= cutoff || in.start < sender.newestEvictedPointAt {
+		return r.recordInvalidPointError(errForgotten)
 	}
-	if min(cutoff, in.start) > 0 { // mark earlier time as covered, to reject replays that arrive later
-		r.nextState.checkpointBody = encodeSegments([]deltaSegment{{interval{0, min(cutoff, in.start)}, true}, {in, false}})
+	// Record all time up to the cutoff as ingested, so that old points that are resent later are
+	// rejected.
+	if min(cutoff, in.start) > 0 {
+		r.nextState.checkpointBody = encodeIngestedIntervals([]ingestedInterval{{interval{0, min(cutoff, in.start)}, true}, {in, false}})
 	}
 	return nil
 }
 
-// firstCheckpointBody encodes the state of a cumulative stream after its first point p, whose
-// histogram is all.
+// firstCheckpointBody encodes the checkpoint of a cumulative stream after its first point p. The
+// argument all is the point's histogram.
 func firstCheckpointBody(p Point, all histogram, isCountedInFull bool) []byte {
 	since := p.At
 	if isCountedInFull {
 		since = max(1, p.At-1)
 	}
 	if p.Replica != 0 {
-		return scrapedState{lastPointAt: p.At, countedSince: since, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}.encode()
+		return scrapedState{lastPointAt: p.At, valuesIngestedSince: since, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}.encode()
 	}
 	if isCountedInFull && p.Start != 0 {
 		since = 0
 	}
-	return encodeRuns([]processRun{{startedAt: p.Start, lastPointAt: p.At, countedSince: since, lastHistogram: all}})
+	return encodeProcessStates([]processState{{startedAt: p.Start, lastPointAt: p.At, valuesIngestedSince: since, lastHistogram: all}})
 }
 
-// hasOnlyNewValues reports whether a first point can be counted in full. If not, it also returns
-// the cause of the baseline.
+// hasOnlyNewValues reports whether all values in a stream's first point are new, and so can be
+// ingested. If not, the point must be a baseline, and the returned Cause says why.
 func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender) (bool, Cause, error) {
 	if p.hasUnknownStart() {
 		return false, UnknownAge, nil
 	}
 	startedRecently := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
 	appeared := cmp.Or(p.Appeared, p.At)
-	isAfterFirstExport := sender.exists && appeared-sender.firstPointAt > int64(sameExportWindow)
+	isAfterFirstExport := sender.isStored && appeared-sender.firstPointAt > int64(sameExportWindow)
 	switch {
-	case p.Start != 0 && p.Start <= sender.replayCutoff():
+	case p.Start != 0 && p.Start <= sender.possibleDuplicateCutoff():
 		return false, Forgotten, nil
 	case !isAfterFirstExport:
 		return startedRecently, UnknownAge, nil
-	case p.Start == 0 && sender.newestRemovedPointAt > sender.lastRestartAt:
+	case p.Start == 0 && sender.newestEvictedPointAt > sender.lastRestartAt:
 		return false, Forgotten, nil
 	case !startedRecently && all.totalCount() > MaxFirstValues:
 		return false, Ambiguous, nil
 	}
-	g := st.session.siblingsOf(st.id)
+	g := st.session.sameNameStreamsOf(st.id)
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamBefore(appeared) && !g.hasRestartNear(appeared, sender.lastRestartAt) {
-		return false, Ambiguous, nil // the sender's whole metric is new, as after the removal of a filter
+	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) && !g.hasStreamRestartedBy(appeared, sender.lastRestartAt) {
+		// The sender has never exported this metric name before, so a filter may have hidden it
+		// until now.
+		return false, Ambiguous, nil
 	}
 	return !g.mayBeRelabelled(p, all, sender.lastRestartAt, st.session.lastPointAtByKey), Ambiguous, nil
 }
 
-type siblingsKey struct {
-	senderID  uint64
-	groupHash uint32
+type sameNameStreamsKey struct {
+	senderID             uint64
+	nameAndStartTimeHash uint32
 }
 
-// siblingStreams holds the streams of one sender, metric name and start time.
-type siblingStreams struct {
-	siblingsKey
-	isLoaded, exceedsSizeLimit bool
-	streams                    []siblingStream // includes the streams that this session has created
+// sameNameStreams holds the streams of one sender, metric name and start time.
+type sameNameStreams struct {
+	sameNameStreamsKey
+	isLoaded, hasTooManyStreams bool
+	// the stored streams, and the uncommitted streams of the current Session
+	streams []sameNameStream
 }
 
-type siblingStream struct {
+type sameNameStream struct {
 	key     Key
 	endedAt int64 // time of the stream's end marker, or 0
-	processRun
+	processState
 }
 
-func (s *Session) siblingsOf(id Identity) *siblingStreams {
-	key := siblingsKey{id.Sender.ID, id.Group}
-	if s.siblingsByKey[key] == nil {
-		s.siblingsByKey[key] = &siblingStreams{siblingsKey: key}
+func (s *Session) sameNameStreamsOf(id Identity) *sameNameStreams {
+	key := sameNameStreamsKey{id.Sender.ID, id.Group}
+	if s.sameNameStreamsByKey[key] == nil {
+		s.sameNameStreamsByKey[key] = &sameNameStreams{sameNameStreamsKey: key}
 	}
-	return s.siblingsByKey[key]
+	return s.sameNameStreamsByKey[key]
 }
 
 // load reads the checkpoints of all streams in g from the store. Later calls do nothing.
-func (g *siblingStreams) load(store Store) error {
+func (g *sameNameStreams) load(store Store) error {
 	if g.isLoaded {
 		return nil
 	}
-	members, total := store.StreamGroup(g.senderID, g.groupHash, maxSiblingStreams)
-	if g.isLoaded, g.exceedsSizeLimit = true, total > maxSiblingStreams; g.exceedsSizeLimit {
+	members, total := store.StreamGroup(g.senderID, g.nameAndStartTimeHash, maxSameNameStreams)
+	if g.isLoaded, g.hasTooManyStreams = true, total > maxSameNameStreams; g.hasTooManyStreams {
 		return nil
 	}
 	keys := make([]Key, len(members))
@@ -225,53 +233,53 @@ func (g *siblingStreams) load(store Store) error {
 	return nil
 }
 
-// addStream adds a stream to g. It skips a stream with an empty checkpoint body, which means that
-// the checkpoint was removed after the store listed it.
-func (g *siblingStreams) addStream(key Key, header Header, body []byte) error {
-	if g.exceedsSizeLimit = g.exceedsSizeLimit || len(g.streams) >= maxSiblingStreams; g.exceedsSizeLimit || len(body) == 0 {
+// addStream adds a stream to g, given its checkpoint. It does nothing if the checkpoint body is
+// empty, which happens when the stream was evicted just after the store listed it.
+func (g *sameNameStreams) addStream(key Key, header Header, body []byte) error {
+	if g.hasTooManyStreams = g.hasTooManyStreams || len(g.streams) >= maxSameNameStreams; g.hasTooManyStreams || len(body) == 0 {
 		return nil
 	}
 	ended := header.EndedMs * int64(time.Millisecond)
 	if body[0] == scrapedVersion || body[0] == scrapedExtendedVersion {
 		s, _, err := decodeScrapedState(body)
-		g.streams = append(g.streams, siblingStream{key, ended, processRun{startedAt: s.startedAt, lastPointAt: s.lastPointAt, countedSince: s.countedSince, lastHistogram: s.lastHistogram}})
+		g.streams = append(g.streams, sameNameStream{key, ended, processState{startedAt: s.startedAt, lastPointAt: s.lastPointAt, valuesIngestedSince: s.valuesIngestedSince, lastHistogram: s.lastHistogram}})
 		return err
 	}
-	runs, err := decodeRuns(body)
+	processes, err := decodeProcessStates(body)
 	if err == nil {
-		g.streams = append(g.streams, siblingStream{key, ended, runs[0]})
+		g.streams = append(g.streams, sameNameStream{key, ended, processes[0]})
 	}
 	return err
 }
 
-// hasStreamBefore reports whether any stream in g was already being counted before the export at
-// time t.
-func (g *siblingStreams) hasStreamBefore(t int64) bool {
+// hasStreamIngestedBefore reports whether any stream in g was already being ingested before time t.
+// Points within sameExportWindow of t belong to the same export, and do not count as earlier.
+func (g *sameNameStreams) hasStreamIngestedBefore(t int64) bool {
 	for _, m := range g.streams {
-		if t-m.countedSince > int64(sameExportWindow) {
+		if t-m.valuesIngestedSince > int64(sameExportWindow) {
 			return true
 		}
 	}
 	return false
 }
 
-// hasRestartNear reports whether the sender's last restart was detected on a stream in g, no later
-// than shortly after time t. Such a stream existed before t, although the restart has reset its
-// countedSince.
-func (g *siblingStreams) hasRestartNear(t, lastRestartAt int64) bool {
-	return lastRestartAt-t < int64(scrapeSlack) && slices.ContainsFunc(g.streams, func(m siblingStream) bool { return m.countedSince == lastRestartAt-1 })
+// hasStreamRestartedBy reports whether a stream in g revealed the sender's last restart, and that
+// restart happened before time t or shortly after. A restarted stream must have existed before the
+// restart, although its valuesIngestedSince no longer shows that.
+func (g *sameNameStreams) hasStreamRestartedBy(t, lastRestartAt int64) bool {
+	return lastRestartAt-t < int64(scrapeSlack) && slices.ContainsFunc(g.streams, func(m sameNameStream) bool { return m.valuesIngestedSince == lastRestartAt-1 })
 }
 
 // mayBeRelabelled reports whether the first point p may continue a stream in g under new labels. A
 // stream is a possible predecessor if all of these hold: it has no point at the time of p, it is
 // not known to have ended for another reason, and p contains all its values.
-func (g *siblingStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt int64, lastPointAtByKey map[Key]int64) bool {
-	// A relabelled series replaces its predecessor immediately. So relabelling is ruled out if
-	// other streams of the metric name continued for a long time after the possible predecessor
-	// stopped.
+func (g *sameNameStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt int64, lastPointAtByKey map[Key]int64) bool {
+	// Find the time of the newest point of the long-established streams with this metric name. A
+	// relabelled series replaces the old series immediately. A stream that stopped long before that
+	// time therefore cannot be the old series.
 	var lastGroupActivity int64
 	for _, m := range g.streams {
-		if p.At-m.countedSince > int64(scrapeSlack) {
+		if p.At-m.valuesIngestedSince > int64(scrapeSlack) {
 			lastGroupActivity = max(lastGroupActivity, m.lastPointAt, lastPointAtByKey[m.key])
 		}
 	}
@@ -279,7 +287,7 @@ func (g *siblingStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt i
 		seen := max(m.lastPointAt, lastPointAtByKey[m.key])
 		switch {
 		case p.At-seen <= int64(sameExportWindow), m.lastHistogram.isEmpty():
-		// the new series started after the stream's last point
+		// The new series started after stream m's last point, so it cannot hold m's values.
 		case p.Replica != 0 && p.Start != 0 && m.startedAt != 0 && p.Start > seen:
 		case m.endedAt != 0 && (m.endedAt <= lastRestartAt || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
 		case lastGroupActivity-seen > int64(2*Refresh):
@@ -287,15 +295,15 @@ func (g *siblingStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt i
 			return true
 		}
 	}
-	return g.exceedsSizeLimit
+	return g.hasTooManyStreams
 }
 
-// mayBeLaterStateOf reports whether h may be a later state of the series that had the histogram
-// earlier. If the total counts are equal, it also compares the sums, because in wide buckets the
-// first values of two series often differ only in their sums.
+// mayBeLaterStateOf reports whether h and earlier can be two successive snapshots of the same
+// series. If their total counts are equal, their sums must be equal too. With wide buckets, the sum
+// is often the only difference between two series that have few values.
 func (h histogram) mayBeLaterStateOf(earlier histogram) bool {
 	if h.totalCount() == earlier.totalCount() {
-		return h.mayEqual(earlier)
+		return h.mayHoldSameValues(earlier)
 	}
 	return h.contains(earlier)
 }

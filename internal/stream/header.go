@@ -19,8 +19,8 @@ type Header struct {
 	// not ended.
 	EndedMs int64
 
-	// Sender, Family and Group are the hashes of the same name in the stream's Identity. Sender is
-	// never 0.
+	// Sender, Family and Group are hashes by which the store finds related streams. They are copied
+	// from the stream's Identity, which explains them. Sender is never 0.
 	Sender, Family uint64
 	Group          uint32
 }

@@ -15,8 +15,8 @@ const (
 	minScale = -11
 	maxScale = 20
 
-	// maxTotalCount limits the number of values in a cumulative histogram, so that no sum of its bins
-	// overflows. A process cannot reach it in a hundred years.
+	// maxTotalCount limits the number of values in a cumulative histogram, so that no sum of its
+	// bins overflows. A process cannot reach it in a hundred years.
 	maxTotalCount = 1 << 62
 )
 
@@ -26,15 +26,19 @@ var errCountsTooLarge = errors.New("the histogram's counts are too large")
 // a scale of at most sketch.MaxPrecision, and only non-empty bins, in ascending order. The same
 // values at the same scale therefore have exactly one representation.
 type histogram struct {
-	scale                      int
-	zeroCount                  uint64
-	zeroThreshold              float64 // upper bound of the zero bucket; 0 or above maxZeroThreshold
+	scale     int
+	zeroCount uint64
+	// upper bound of the zero bucket; a bound of at most maxZeroThreshold is stored as 0
+	zeroThreshold              float64
 	negativeBins, positiveBins []sketch.ExponentialBin
 
-	explicitBuckets explicitBuckets // if explicitBuckets is set, the exponential fields above are zero
+	// set for a histogram with explicit buckets, whose exponential fields above are then zero
+	explicitBuckets explicitBuckets
 
 	minimum, maximum, sum float64 // each is NaN if unknown
-	extremesAreBounds     bool    // always false in a checkpoint
+	// extremesAreBounds is true if minimum and maximum only bound the values, and need not occur
+	// among them. It is always false for a histogram in a checkpoint.
+	extremesAreBounds bool
 }
 
 // newHistogram returns the histogram of a point in canonical form.
@@ -160,27 +164,30 @@ func (h *histogram) totalCount() uint64 {
 	return n
 }
 
-// needsFormat3 reports whether the histogram can only be stored at cluster format 3 or later.
-func (h histogram) needsFormat3() bool {
+// needsClusterFormat3 reports whether the histogram has explicit buckets, a zero threshold or a
+// sum, which only cluster format 3 or later can store.
+func (h histogram) needsClusterFormat3() bool {
 	return h.isExplicit() || h.zeroThreshold > 0 || isKnown(h.sum)
 }
 
-// minus subtracts an earlier cumulative histogram of the same series from h. It returns false if
-// the earlier histogram has values that h lacks.
+// minus subtracts an earlier cumulative histogram of the same series from h, and returns the new
+// values. It returns false if the earlier histogram has values that h lacks.
 //
-// The minimum and maximum of h cover all values since the stream's start, so in general they only
-// bound the new values. They are exact for the new values if both have changed, or if all values of
-// h are equal.
+// The result has the minimum and maximum of h. Those cover all values since the stream's start, so
+// usually they are only bounds for the new values. They are exact if both differ from the earlier
+// histogram's, or if all values of h are equal.
 func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
 	switch {
 	case earlier.isEmpty():
 		return h, true
 	case h.isExplicit() && earlier.isExplicit():
 		d.explicitBuckets, ok = h.explicitBuckets.minus(earlier.explicitBuckets)
-	case h.isExplicit(): // explicit and exponential buckets share no edges, so subtract the totals
+	// The earlier histogram is exponential and has no edges in common with h, so subtract only its
+	// total count.
+	case h.isExplicit():
 		d.explicitBuckets, ok = h.explicitBuckets.minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
 	case earlier.isExplicit():
-		d.explicitBuckets, ok = h.enclosingBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
+		d.explicitBuckets, ok = h.toSingleExplicitBucket().minus(explicitBuckets{counts: []uint64{earlier.totalCount()}})
 	default:
 		d, ok = h.minusExponential(earlier)
 	}
@@ -195,7 +202,7 @@ func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
 
 func (h histogram) minusExponential(earlier histogram) (histogram, bool) {
 	if h.zeroThreshold != earlier.zeroThreshold {
-		h, earlier = alignThresholds(h, earlier)
+		h, earlier = alignZeroThresholds(h, earlier)
 	}
 	// a histogram without bins has no meaningful scale
 	if h.scale != earlier.scale && len(earlier.negativeBins)+len(earlier.positiveBins) > 0 {
@@ -212,14 +219,15 @@ func (h histogram) minusExponential(earlier histogram) (histogram, bool) {
 	return h, ok && also
 }
 
-// chooseFinerHistogram returns the more detailed of two histograms with the same values, h and
-// later, for use as the checkpoint. better is true if the result adds detail to h, and so is worth
-// a write. A complete scrape must replace a partial scrape, and never the reverse.
+// chooseFinerHistogram compares h with a later histogram that holds the same values, and returns
+// the one with more detail, to be kept as the checkpoint. The result better is true if the
+// checkpoint gains detail and is worth rewriting. So a complete scrape replaces a partial scrape,
+// but never the reverse.
 func (h histogram) chooseFinerHistogram(later histogram) (best histogram, better bool) {
 	best = later
 	switch {
 	case h.isEmpty():
-	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.isAtLeastAsFine(later.explicitBuckets):
+	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.hasBucketsAtLeastAsFineAs(later.explicitBuckets):
 		best = h
 	default:
 		better = h.isExplicit()
@@ -248,7 +256,7 @@ func subtractBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBi
 			bins = append(bins, b)
 		}
 	}
-	// Bins that remain in the slice earlier have indexes that the later histogram lacks, so the
+	// If any bins of the earlier histogram are left over, the later histogram lacks them, and the
 	// subtraction fails.
 	return append([]sketch.ExponentialBin(nil), bins...), len(earlier) == 0
 }

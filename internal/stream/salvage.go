@@ -58,8 +58,8 @@ func salvageCheckpointBody(checkpoint, from, to []byte) (next []byte, verdict Ve
 	return next, Counted, nil
 }
 
-// salvageDelta checks whether the intervals that the lost log added to a delta stream are covered
-// by the current checkpoint.
+// salvageDelta implements Salvage for a stream of delta points. It finds the time intervals that
+// the lost write added, and checks whether the current checkpoint already contains them.
 func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	covered, err := decodeCoveredIntervals(checkpoint)
 	before, err1 := decodeCoveredIntervals(from)
@@ -67,12 +67,16 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	if err := cmp.Or(err, err1, err2); err != nil {
 		return nil, Conflict, err
 	}
-	var verdicts verdictSet
+	var verdicts salvageVerdictSet
 	for _, in := range after {
 		if in.start == 0 && len(before) == 0 && len(after) > 1 && to[0] == deltaSegmentsVersion {
-			continue // this interval holds no values; applyFirstDelta adds it to block replays
+			// Skip the interval that starts at 0. It holds no values: a new stream records it only
+			// to reject old points that are resent.
+			continue
 		}
-		for _, b := range before { // subtract the intervals that were covered before the lost write
+		// Remove the time that was already ingested before the lost write. The rest is what the
+		// write added.
+		for _, b := range before {
 			if b.end <= in.start || b.start >= in.end {
 				continue
 			}
@@ -86,32 +90,33 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		}
 	}
 	if to[0] == deltaVersion && (len(checkpoint) == 0 || checkpoint[0] == deltaVersion) {
-		return encodeIntervals(covered), verdicts.combinedVerdict(), nil
+		return encodeFormat1Intervals(covered), verdicts.combinedVerdict(), nil
 	}
-	segments := make([]deltaSegment, len(covered))
+	intervals := make([]ingestedInterval, len(covered))
 	for i, in := range covered {
-		segments[i] = deltaSegment{in, true}
+		intervals[i] = ingestedInterval{in, true}
 	}
-	return encodeSegments(segments), verdicts.combinedVerdict(), nil
+	return encodeIngestedIntervals(intervals), verdicts.combinedVerdict(), nil
 }
 
 // decodeCoveredIntervals returns the counted intervals of a delta stream, from either encoding.
 func decodeCoveredIntervals(body []byte) ([]interval, error) {
-	segments, err := decodeSegments(body)
-	return joinSegments(segments), err
+	intervals, err := decodeIngestedIntervals(body)
+	return mergeAdjacentIntervals(intervals), err
 }
 
-// verdictSet holds the verdicts on the parts of one salvaged write.
-type verdictSet [Superseded + 1]bool
+// salvageVerdictSet records which verdicts occurred for one salvaged write. The write gets one
+// verdict for each time interval or process start time in it.
+type salvageVerdictSet [Superseded + 1]bool
 
-func (v *verdictSet) addInterval(covered []interval, in interval) []interval {
+func (v *salvageVerdictSet) addInterval(covered []interval, in interval) []interval {
 	covered, verdict := addInterval(covered, in)
 	v[verdict] = true
 	return covered
 }
 
-// combinedVerdict returns the verdict that all parts share, or Conflict if they differ.
-func (v *verdictSet) combinedVerdict() Verdict {
+// combinedVerdict returns the verdict if the set holds exactly one, and otherwise Conflict.
+func (v *salvageVerdictSet) combinedVerdict() Verdict {
 	only := Conflict
 	for verdict, present := range v {
 		if present && only != Conflict {
@@ -124,66 +129,70 @@ func (v *verdictSet) combinedVerdict() Verdict {
 	return only
 }
 
-// salvageCumulative returns the verdict of Salvage for a cumulative stream. For each start time
-// that the lost write changed, it looks at the current checkpoint's last point with that start
-// time. If that point is later, it includes the salvaged values. The values have then been counted,
-// unless this cluster's baseline for the start time came after them.
+// salvageCumulative implements Salvage for a cumulative stream. It treats each process start time
+// in the lost write separately, and compares the salvaged point with the current checkpoint's point
+// of that process.
+//
+// If the current point is later, it includes the salvaged values. They have then been ingested,
+// unless this cluster took its baseline for the process after they were measured.
 func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
-	runs, err := decodeRuns(checkpoint)
-	before, err1 := decodeRuns(from)
-	after, err2 := decodeRuns(to)
+	processes, err := decodeProcessStates(checkpoint)
+	before, err1 := decodeProcessStates(from)
+	after, err2 := decodeProcessStates(to)
 	if err := cmp.Or(err, err1, err2); err != nil {
 		return nil, Conflict, err
 	}
-	byStart := func(r processRun, start int64) int { return cmp.Compare(r.startedAt, start) }
-	// start times whose last point is older than this have been removed
-	oldest := newestPointAt(runs) - int64(runRetention)
-	var verdicts verdictSet
+	byStart := func(r processState, start int64) int { return cmp.Compare(r.startedAt, start) }
+	// The checkpoint has forgotten every process whose last point is before this time.
+	oldest := newestPointAt(processes) - int64(startTimeRetention)
+	var verdicts salvageVerdictSet
 	for _, r := range after {
-		var last processRun
+		var last processState
 		if i, ok := slices.BinarySearchFunc(before, r.startedAt, byStart); ok {
 			last = before[i]
 		}
 		if last.lastPointAt == r.lastPointAt {
 			continue
 		}
-		i, found := slices.BinarySearchFunc(runs, r.startedAt, byStart)
+		i, found := slices.BinarySearchFunc(processes, r.startedAt, byStart)
 		if !found {
-			// This cluster may have counted the points with this start time, and then removed their
-			// state.
-			if len(runs) > 0 && max(last.lastPointAt, r.startedAt) < oldest {
+			// The process is so old that this cluster may have ingested its points and then
+			// forgotten it, so the outcome cannot be decided.
+			if len(processes) > 0 && max(last.lastPointAt, r.startedAt) < oldest {
 				verdicts[Conflict] = true
 				continue
 			}
-			r.countedSince = max(r.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
-			runs = slices.Insert(runs, i, r)
+			// This cluster has none of the process's values from before the salvaged write, so its
+			// ingestion starts there.
+			r.valuesIngestedSince = max(r.valuesIngestedSince, last.lastPointAt)
+			processes = slices.Insert(processes, i, r)
 			verdicts[Counted] = true
 			continue
 		}
-		current := runs[i]
+		current := processes[i]
 		hasStartTime := r.startedAt != 0 // an equal, known start time identifies the same process
 		switch {
-		case current.lastPointAt >= r.lastPointAt && current.lastHistogram.contains(r.lastHistogram) && (hasStartTime && current.countedSince == 0 || wasCountingSameProcess(current.countedSince, r.countedSince, last.lastPointAt)):
+		case current.lastPointAt >= r.lastPointAt && current.lastHistogram.contains(r.lastHistogram) && (hasStartTime && current.valuesIngestedSince == 0 || wasIngestingSameProcess(current.valuesIngestedSince, r.valuesIngestedSince, last.lastPointAt)):
 			verdicts[Late] = true
-		case current.lastPointAt < r.lastPointAt && current.lastHistogram.mayEqual(last.lastHistogram) && (hasStartTime || wasCountingSameProcess(current.countedSince, r.countedSince, last.lastPointAt)):
-			r.countedSince = current.countedSince
-			runs[i] = r
+		case current.lastPointAt < r.lastPointAt && current.lastHistogram.mayHoldSameValues(last.lastHistogram) && (hasStartTime || wasIngestingSameProcess(current.valuesIngestedSince, r.valuesIngestedSince, last.lastPointAt)):
+			r.valuesIngestedSince = current.valuesIngestedSince
+			processes[i] = r
 			verdicts[Counted] = true
 		default:
 			verdicts[Conflict] = true
 		}
 	}
-	if len(runs) > maxRuns {
+	if len(processes) > maxStartTimes {
 		return nil, Conflict, nil
 	}
-	return encodeRuns(runs), verdicts.combinedVerdict(), nil
+	return encodeProcessStates(processes), verdicts.combinedVerdict(), nil
 }
 
-// wasCountingSameProcess reports whether this cluster and the lost log have counted the same
-// process, and this cluster began no later than the salvaged values. current and lost are the
-// countedSince times of this cluster and of the lost log. previousAt is the time of the last point
-// before the salvaged values.
-func wasCountingSameProcess(current, lost, previousAt int64) bool {
+// wasIngestingSameProcess reports whether this cluster was ingesting the same process as the lost
+// log, and had begun before the salvaged values were measured. The arguments current and lost are
+// the times at which this cluster and the lost log began to ingest the stream. previousAt is the
+// time of the last point before the salvaged values.
+func wasIngestingSameProcess(current, lost, previousAt int64) bool {
 	return current == lost || lost < current && current <= previousAt
 }
 
@@ -198,22 +207,24 @@ func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	}
 	switch {
 	case !exists:
-		after.countedSince = max(after.countedSince, last.lastPointAt) // values before the salvaged write have not been counted
-	case !wasCountingSameProcess(current.countedSince, after.countedSince, last.lastPointAt):
+		// This cluster has none of the stream's values from before the salvaged write, so its
+		// ingestion starts there.
+		after.valuesIngestedSince = max(after.valuesIngestedSince, last.lastPointAt)
+	case !wasIngestingSameProcess(current.valuesIngestedSince, after.valuesIngestedSince, last.lastPointAt):
 		return nil, Conflict, nil
 	case current.lastPointAt >= after.lastPointAt && current.lastHistogram.contains(after.lastHistogram):
 		return nil, Late, nil
-	case current.lastPointAt < after.lastPointAt && current.lowerCountsSince == 0 && current.lastHistogram.mayEqual(last.lastHistogram):
-		after.countedSince = current.countedSince
+	case current.lastPointAt < after.lastPointAt && current.countsDecreasedAt == 0 && current.lastHistogram.mayHoldSameValues(last.lastHistogram):
+		after.valuesIngestedSince = current.valuesIngestedSince
 	default:
 		return nil, Conflict, nil
 	}
 	return after.encode(), Counted, nil
 }
 
-// mayEqual reports whether h and o can be histograms of the same values. They may have different
-// buckets, and either may lack the sum.
-func (h histogram) mayEqual(o histogram) bool {
+// mayHoldSameValues reports whether h and o can be histograms of the same values. They may have
+// different buckets, and either may lack the sum.
+func (h histogram) mayHoldSameValues(o histogram) bool {
 	return h.contains(o) && o.contains(h) && (h.sum == o.sum || !isKnown(h.sum) || !isKnown(o.sum))
 }
 

@@ -16,27 +16,30 @@ const replicaTimeout = 30 * time.Second
 
 // scrapedState is the checkpoint body of a stream that Prometheus scrapes.
 type scrapedState struct {
-	lastPointAt       int64     // time of the active replica's last point
-	countedSince      int64     // values of the process after this time are counted
-	activeReplicaHash uint64    // identifies the Prometheus replica whose points are counted
-	lowerCountsSince  int64     // time of the first point with lower counts after a replica takeover, or 0
-	startedAt         int64     // start time of the histogram, or 0 if unknown
-	classicAheadSince int64     // time of the first classic point since the last native point, or 0
-	lastHistogram     histogram // histogram of the last counted point
+	lastPointAt         int64  // time of the active replica's last point
+	valuesIngestedSince int64  // the process's values are ingested from this time on; earlier ones are baseline
+	activeReplicaHash   uint64 // identifies the Prometheus replica whose points are counted
+	// countsDecreasedAt is the time at which the counts were first seen below the checkpoint, after
+	// another Prometheus replica had taken over the stream. It is 0 if they are not below.
+	countsDecreasedAt int64
+	startedAt         int64 // start time of the histogram, or 0 if unknown
+	// waitingForNativeSince is set while the histogram arrives only in classic form, although the
+	// checkpoint is native. It is the time of the first such classic point, or 0.
+	waitingForNativeSince int64
+	lastHistogram         histogram // histogram of the last counted point
 }
 
-// applyScrapedPoint subtracts the last counted point from p. The two may come from different
-// Prometheus replicas, because all replicas scrape the same counters.
+// applyScrapedPoint subtracts the stream's last ingested point from p. The two points may come from
+// different Prometheus replicas, which works because all replicas scrape the same counters.
 //
-// Only the points of one replica, the active replica, are counted. It is stored per stream, not
-// globally, which has three advantages. The active replica changes atomically with the values. A
-// process that only one replica can reach is still counted. Separate pairs of Prometheus servers
-// can use the same replica names.
+// Each stream ingests the points of only one replica at a time, its active replica. Choosing that
+// replica per stream, and not globally, has three advantages. The choice is committed atomically
+// with the values. A process that only one replica can reach is still ingested. Separate pairs of
+// Prometheus servers can use the same replica names.
 //
-// A decrease in the counts means that the process has restarted, if both points come from the same
-// replica. A point from another replica may be older than its timestamp suggests. Such a point is
-// treated as late until the counts have stayed lower for replicaTimeout. A new start time shows a
-// restart regardless of the counts.
+// A new start time always means that the process has restarted. Lower counts mean a restart too, if
+// both points come from the same replica. A point from another replica may simply be outdated, so
+// it is treated as late until the counts have stayed lower for replicaTimeout.
 func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch.Sketch, body []byte, verdict Verdict, restarted bool, err error) {
 	last, exists, err := buf.decodeScrapedState(checkpoint)
 	if err != nil {
@@ -59,49 +62,51 @@ func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch
 	if verdict == Counted {
 		adds, err = added.toSketch()
 	}
-	return adds, next.encode(), verdict, next.countedSince != last.countedSince && verdict != Baseline, err
+	return adds, next.encode(), verdict, next.valuesIngestedSince != last.valuesIngestedSince && verdict != Baseline, err
 }
 
-// applyPoint updates s with a point that is not older than s. If the verdict is Counted, added
-// holds the new values. changed is false if s was left unmodified.
+// applyPoint advances the checkpoint s to the point p, which must not be older than the checkpoint.
+// If the verdict is Counted, it returns the point's new values in added. The result changed reports
+// whether s was modified.
 func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verdict Verdict, changed bool) {
 	if p.Provisional && (p.At != s.lastPointAt || all.totalCount() != s.lastHistogram.totalCount()) {
 		return histogram{}, Superseded, false
 	}
 	if p.Classic {
-		if waiting, wait := s.deferToNativeForm(p, all); wait {
+		if waiting, wait := s.waitForNativePoint(p, all); wait {
 			*s = waiting
 			return histogram{}, Superseded, true
 		}
 	}
-	next := scrapedState{lastPointAt: p.At, countedSince: s.countedSince, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}
+	next := scrapedState{lastPointAt: p.At, valuesIngestedSince: s.valuesIngestedSince, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}
 	added, grew := all.minus(s.lastHistogram)
-	newStart := s.isRestartShownBy(p)
+	newStart := s.startTimeShowsRestart(p)
 	grew = grew && !newStart
 	same, better := grew && added.isEmpty(), false
 	if same {
 		next.lastHistogram, better = s.chooseFinerHistogram(p, all)
 	}
 	switch sinceLastPoint := p.At - s.lastPointAt; {
-	case same && !better && s.lowerCountsSince == 0 && s.classicAheadSince == 0 && sinceLastPoint < int64(Refresh):
-		return added, Repeated, false // no new values, from whichever replica
+	case same && !better && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh):
+		return added, Repeated, false // the point has no new values, so it does not matter which replica sent it
 	case p.Replica != s.activeReplicaHash && sinceLastPoint < int64(replicaTimeout):
 		return added, Superseded, false
 	case same:
 		verdict = Repeated
 	case grew:
 		verdict = Counted
-	case !newStart && s.mayOmitValues(p):
-		next.countedSince, verdict = p.At, Baseline
+	case !newStart && s.mayLackNonFiniteValues(p):
+		next.valuesIngestedSince, verdict = p.At, Baseline
 	case !newStart && sinceLastPoint == 0:
 		return added, Late, false
 	case !newStart && s.mayBeFromLaggingReplica(p):
-		next.lowerCountsSince, next.startedAt, next.lastHistogram, verdict = cmp.Or(s.lowerCountsSince, p.At), s.startedAt, s.lastHistogram, Late
+		next.countsDecreasedAt, next.startedAt, next.lastHistogram, verdict = cmp.Or(s.countsDecreasedAt, p.At), s.startedAt, s.lastHistogram, Late
 		if p.Classic {
-			next.classicAheadSince = s.classicAheadSince
+			next.waitingForNativeSince = s.waitingForNativeSince
 		}
 	default: // the process has restarted
-		next.countedSince = p.At - 1 // just before the point, because its values are counted
+		// the point's values are ingested, so ingestion starts just before its timestamp
+		next.valuesIngestedSince = p.At - 1
 		if added, verdict = all, Counted; all.isEmpty() {
 			verdict = Repeated
 		}
@@ -110,24 +115,26 @@ func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verd
 	return added, verdict, true
 }
 
-// mayBeFromLaggingReplica reports whether a point with fewer values than s may be an outdated
-// scrape by another replica, and not a restart.
+// mayBeFromLaggingReplica is called for a point with fewer values than the checkpoint. It reports
+// whether the point may be an outdated scrape from another Prometheus replica. If not, the process
+// has restarted.
 func (s scrapedState) mayBeFromLaggingReplica(p Point) bool {
-	if s.lowerCountsSince == 0 {
+	if s.countsDecreasedAt == 0 {
 		return p.Replica != s.activeReplicaHash
 	}
-	return p.At-s.lowerCountsSince < int64(replicaTimeout)
+	return p.At-s.countsDecreasedAt < int64(replicaTimeout)
 }
 
-// isRestartShownBy reports whether the start time of p shows that the process has restarted since the
-// last point of s. It requires s to have a start time too. Start times come from the target's
-// clock, which may be ahead of the clock that set s.lastPointAt.
-func (s scrapedState) isRestartShownBy(p Point) bool {
+// startTimeShowsRestart reports whether p has a start time after the checkpoint's last point, which
+// means that the process has restarted. It returns false if the checkpoint has no start time. That
+// guards against clock skew: start times come from the target's clock, and point timestamps from
+// Prometheus' clock.
+func (s scrapedState) startTimeShowsRestart(p Point) bool {
 	return s.startedAt != 0 && p.Start > s.lastPointAt
 }
 
 // encode returns the checkpoint body of a scraped stream. The field "lower" holds lastPointAt -
-// lowerCountsSince + 1, or 0 if lowerCountsSince is 0. All numbers except the replica are minimal
+// countsDecreasedAt + 1, or 0 if countsDecreasedAt is 0. All numbers except the replica are minimal
 // uvarints.
 //
 //	0      1
@@ -135,7 +142,7 @@ func (s scrapedState) isRestartShownBy(p Point) bool {
 //	| 0x31 | at | at - since | replica, 8 BE | lower | histogram |
 //	+------+----+------------+---------------+-------+-----------+
 //
-// If startedAt or classicAheadSince is set, a second encoding is used, which requires cluster
+// If startedAt or waitingForNativeSince is set, a second encoding is used, which requires cluster
 // format 3. Both fields are in Unix nanoseconds, and at least one is not 0.
 //
 //	+------+----+------------+---------------+-------+-------+-------+-----------+
@@ -143,22 +150,24 @@ func (s scrapedState) isRestartShownBy(p Point) bool {
 //	+------+----+------------+---------------+-------+-------+-------+-----------+
 func (s scrapedState) encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.lastHistogram.sizeHint()), scrapedVersion), uint64(s.lastPointAt))
-	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.countedSince))
+	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.valuesIngestedSince))
 	b = binary.BigEndian.AppendUint64(b, s.activeReplicaHash)
 	lower := uint64(0)
-	if s.lowerCountsSince != 0 {
-		lower = uint64(s.lastPointAt-s.lowerCountsSince) + 1
+	if s.countsDecreasedAt != 0 {
+		lower = uint64(s.lastPointAt-s.countsDecreasedAt) + 1
 	}
-	if b = binary.AppendUvarint(b, lower); s.needsExtendedEncoding() {
+	if b = binary.AppendUvarint(b, lower); s.needsFormat3Encoding() {
 		b[0] = scrapedExtendedVersion
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.classicAheadSince))
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.waitingForNativeSince))
 	}
 	return s.lastHistogram.appendTo(b)
 }
 
-// needsExtendedEncoding reports whether s has fields that only the 0x32 encoding can store.
-func (s scrapedState) needsExtendedEncoding() bool {
-	return s.startedAt != 0 || s.classicAheadSince != 0
+// needsFormat3Encoding reports whether the checkpoint has a start time or is waiting for a native
+// point. Only the encoding of cluster format 3, with the version byte 0x32, can store those two
+// fields.
+func (s scrapedState) needsFormat3Encoding() bool {
+	return s.startedAt != 0 || s.waitingForNativeSince != 0
 }
 
 // decodeScrapedState decodes the checkpoint body of a scraped stream. It returns false if the body
@@ -179,15 +188,15 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 	s.lastPointAt = r.readTime(0)
 	after := r.Uvarint("after")
 	r.failUnless(after < uint64(s.lastPointAt))
-	s.countedSince = s.lastPointAt - int64(after)
+	s.valuesIngestedSince = s.lastPointAt - int64(after)
 	s.activeReplicaHash = r.Uint64("replica")
 	if lower := r.Uvarint("lower"); lower > 0 {
 		r.failUnless(lower <= uint64(s.lastPointAt))
-		s.lowerCountsSince = s.lastPointAt - int64(lower-1)
+		s.countsDecreasedAt = s.lastPointAt - int64(lower-1)
 	}
 	if version == scrapedExtendedVersion {
-		s.startedAt, s.classicAheadSince = r.readTime(0), r.readTime(0)
-		r.failUnless(s.needsExtendedEncoding() && s.startedAt <= s.lastPointAt)
+		s.startedAt, s.waitingForNativeSince = r.readTime(0), r.readTime(0)
+		r.failUnless(s.needsFormat3Encoding() && s.startedAt <= s.lastPointAt)
 	}
 	s.lastHistogram = r.readHistogram()
 	if r.Err != nil || len(r.Rest) > 0 || s.lastPointAt == 0 || s.activeReplicaHash == 0 {
@@ -208,8 +217,8 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 // stale marker.
 const nativeTimeout = 30 * time.Second
 
-// Layout lists the bucket edges of a classic histogram, and whether it has a sum, as recorded in
-// its checkpoint.
+// Layout describes the series that a classic histogram had at its last checkpoint: the edges of its
+// buckets, and whether it had a _sum series.
 type Layout struct {
 	// Edges are the bucket edges in ascending order, without the edges between two empty buckets.
 	Edges  []float64
@@ -230,33 +239,36 @@ func LayoutOf(checkpoint []byte) Layout {
 	return Layout{s.lastHistogram.explicitBuckets.edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash}
 }
 
-// isNativeActive reports whether a scraped stream's checkpoint holds a native histogram, and no
-// newer classic point has been recorded.
-func isNativeActive(body []byte) bool {
+// isIngestingNativeForm reports whether a scraped stream currently takes its values from the native
+// form of the histogram. That is so if the checkpoint holds a native histogram, and no classic
+// point has arrived since.
+func isIngestingNativeForm(body []byte) bool {
 	s, exists, _ := decodeScrapedState(body)
-	return exists && !s.lastHistogram.isExplicit() && s.classicAheadSince == 0
+	return exists && !s.lastHistogram.isExplicit() && s.waitingForNativeSince == 0
 }
 
-// deferToNativeForm decides whether the classic point p must be ignored because the native form of
-// the histogram may still deliver its values. p must not be older than the checkpoint s. If wait is
-// true, p adds no values, and next replaces s.
-func (s scrapedState) deferToNativeForm(p Point, all histogram) (next scrapedState, wait bool) {
+// waitForNativePoint handles a histogram that Prometheus sends in both classic and native form. It
+// reports whether the classic point p must be ignored, because a native point may still deliver the
+// same values. If so, the caller must store next as the checkpoint. The point must not be older
+// than the checkpoint s.
+func (s scrapedState) waitForNativePoint(p Point, all histogram) (next scrapedState, wait bool) {
 	switch {
 	case s.lastHistogram.isExplicit():
 		return s, false
 	case p.At == s.lastPointAt:
 		return s, true
-	case p.Replica == s.activeReplicaHash && s.lowerCountsSince == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.isRestartShownBy(p)):
-		// Record the restart now. After nativeTimeout the counts may be back at their old level,
-		// which would hide the restart.
-		empty, _ := newHistogram(Point{}) // an empty histogram is always valid
-		return scrapedState{lastPointAt: p.At - 1, countedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplicaHash: p.Replica, classicAheadSince: p.At, lastHistogram: empty}, true
-	case s.classicAheadSince != 0:
-		return s, p.At-s.classicAheadSince < int64(nativeTimeout)
+	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.startTimeShowsRestart(p)):
+		// The classic point shows that the process has restarted. Record the restart at once,
+		// without waiting for a native point. By the end of that wait, the counts might have
+		// reached their old level and would hide the restart.
+		empty, _ := newHistogram(Point{}) // building an empty histogram cannot fail
+		return scrapedState{lastPointAt: p.At - 1, valuesIngestedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplicaHash: p.Replica, waitingForNativeSince: p.At, lastHistogram: empty}, true
+	case s.waitingForNativeSince != 0:
+		return s, p.At-s.waitingForNativeSince < int64(nativeTimeout)
 	case all.totalCount() == s.lastHistogram.totalCount():
-		return s, false // without new values, the point can only refresh the checkpoint
+		return s, false // the classic point has no new values, so there is no reason to wait for a native point
 	}
-	s.classicAheadSince = p.At
+	s.waitingForNativeSince = p.At
 	return s, true
 }
 
@@ -266,15 +278,16 @@ func (s scrapedState) chooseFinerHistogram(p Point, all histogram) (best histogr
 	switch {
 	case s.lastHistogram.isExplicit() == all.isExplicit():
 		return s.lastHistogram.chooseFinerHistogram(all)
-	case p.Classic && s.classicAheadSince == 0:
+	case p.Classic && s.waitingForNativeSince == 0:
 		return s.lastHistogram, false
 	}
 	return all, true
 }
 
-// mayOmitValues reports whether p is a native point that may have fewer values than the classic
-// checkpoint s without a restart. A native histogram omits infinite and NaN values from its
-// buckets, and then has no finite sum.
-func (s scrapedState) mayOmitValues(p Point) bool {
+// mayLackNonFiniteValues reports whether p may have fewer values than the checkpoint although the
+// process has not restarted. That can happen if the checkpoint is classic and p is native, because
+// only the classic form counts infinite and NaN values in its buckets. A missing sum shows that p
+// had such values.
+func (s scrapedState) mayLackNonFiniteValues(p Point) bool {
 	return s.lastHistogram.isExplicit() && p.Explicit == nil && p.Histogram.Sum == nil
 }

@@ -182,7 +182,7 @@ func TestScraped_ProvisionalPointsAreOnlyBaselines(t *testing.T) {
 
 func TestScraped_ExtendedEncoding(t *testing.T) {
 	none, _ := newHistogram(Point{})
-	body := scrapedState{lastPointAt: 9, countedSince: 5, activeReplicaHash: 1, startedAt: 3, classicAheadSince: 10, lastHistogram: none}.encode()
+	body := scrapedState{lastPointAt: 9, valuesIngestedSince: 5, activeReplicaHash: 1, startedAt: 3, waitingForNativeSince: 10, lastHistogram: none}.encode()
 	if got, want := hex.EncodeToString(body), "320904"+"0000000000000001"+"00030a"+"0b000000"; got != want {
 		t.Errorf("encode = %s, want %s", got, want)
 	}

@@ -14,8 +14,9 @@ type Sender struct {
 	// ID is a hash of everything that identifies the sender. It is not 0.
 	ID uint64
 
-	// Attributes are hashes of the identifying attributes, ascending and distinct. They are
-	// empty if the protocol has none, or if there are more than MaxSenderAttributes.
+	// Attributes holds a hash of each resource attribute that identifies the sender, sorted and
+	// without duplicates. It is empty if the protocol has no such attributes, or if there are more
+	// than MaxSenderAttributes.
 	Attributes []uint32
 }
 
@@ -25,18 +26,21 @@ type senderRecord struct {
 	firstPointAt     int64
 	firstReplicaHash uint64 // Prometheus replica that sent the first point
 
-	// initialWatermark is the time of the newest point of any removed stream in the cluster, as of
-	// the creation of this record.
-	initialWatermark     int64
-	newestRemovedPointAt int64 // time of the newest point of the sender's removed streams, or 0
-	lastRestartAt        int64 // time of the newest point that revealed a restart of the process, or 0
+	// evictionWatermarkAtCreation is the cluster's watermark at the time when this record was
+	// created. The watermark is the time of the newest point of any stream whose checkpoint has
+	// been evicted.
+	evictionWatermarkAtCreation int64
+	newestEvictedPointAt        int64 // time of the newest point of this sender's evicted streams, or 0
+	lastRestartAt               int64 // time of the newest point that revealed a restart of the process, or 0
 
 	attributeHashes []uint32
 }
 
-// replayCutoff returns the time up to which a point without a checkpoint may be a replay of a
-// removed stream.
-func (s *senderRecord) replayCutoff() int64 { return max(s.initialWatermark, s.newestRemovedPointAt) }
+// possibleDuplicateCutoff returns the time up to which a point of a stream without a checkpoint may
+// be a duplicate. Such a point may have been ingested before the stream's checkpoint was evicted.
+func (s *senderRecord) possibleDuplicateCutoff() int64 {
+	return max(s.evictionWatermarkAtCreation, s.newestEvictedPointAt)
+}
 
 // SenderKey returns the key of a sender's record.
 func SenderKey(id uint64) (k Key) {
@@ -51,7 +55,7 @@ const senderKeySuffix = "\xffsender\xff"
 func IsSenderKey(k Key) bool { return string(k[8:]) == senderKeySuffix }
 
 // encode returns the stored form of the record. The four times are uvarints: firstPointAt,
-// initialWatermark, newestRemovedPointAt and lastRestartAt.
+// evictionWatermarkAtCreation, newestEvictedPointAt and lastRestartAt.
 //
 //	0      1
 //	+------+---------------+-------+-----------+---------+---------+-----------------------+
@@ -59,7 +63,7 @@ func IsSenderKey(k Key) bool { return string(k[8:]) == senderKeySuffix }
 //	+------+---------------+-------+-----------+---------+---------+-----------------------+
 func (s *senderRecord) encode() []byte {
 	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.firstReplicaHash)
-	for _, t := range []int64{s.firstPointAt, s.initialWatermark, s.newestRemovedPointAt, s.lastRestartAt} {
+	for _, t := range []int64{s.firstPointAt, s.evictionWatermarkAtCreation, s.newestEvictedPointAt, s.lastRestartAt} {
 		b = binary.AppendUvarint(b, uint64(t))
 	}
 	for _, a := range s.attributeHashes {
@@ -71,7 +75,7 @@ func (s *senderRecord) encode() []byte {
 func decodeSender(b []byte) (senderRecord, error) {
 	r := newDecoder(b)
 	r.failUnless(r.Byte("version") == senderVersion)
-	s := senderRecord{firstReplicaHash: r.Uint64("replica"), firstPointAt: r.readTime(0), initialWatermark: r.readTime(0), newestRemovedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
+	s := senderRecord{firstReplicaHash: r.Uint64("replica"), firstPointAt: r.readTime(0), evictionWatermarkAtCreation: r.readTime(0), newestEvictedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
 	for r.Err == nil && len(r.Rest) > 0 {
 		a, n := r.readUint32(), len(s.attributeHashes)
 		r.failUnless(n < MaxSenderAttributes && (n == 0 || s.attributeHashes[n-1] < a))
@@ -83,8 +87,8 @@ func decodeSender(b []byte) (senderRecord, error) {
 	return s, nil
 }
 
-// isProperSubsetOrSuperset reports whether either set of attributes is a proper, non-empty subset of the
-// other.
+// isProperSubsetOrSuperset reports whether either set of attributes is a proper, non-empty subset
+// of the other.
 func isProperSubsetOrSuperset(a, b []uint32) bool {
 	if len(a) > len(b) {
 		a, b = b, a

@@ -14,32 +14,35 @@ import (
 // Session has made. The caller commits that change, and retries in a new Session.
 var ErrDeferred = errors.New("stream: deferred until earlier changes are committed")
 
-// Identity locates the checkpoint of a stream and the checkpoints of related streams. All its
-// numbers are hashes. DESIGN.md lists their inputs.
+// Identity holds the hashes that identify a stream. They locate the stream's own checkpoint, and
+// the checkpoints of related streams. DESIGN.md lists the inputs of each hash.
 type Identity struct {
 	Key Key
 	// LegacyKey is the key that the stream has at cluster format 1. It may equal Key.
 	LegacyKey Key
 	Sender    *Sender
 
-	// Group is a hash that a sender's cumulative streams share if they have the same metric name
-	// and start time. It is 0 for other streams.
+	// Group is a hash of a cumulative stream's metric name and, for OTLP, its start time. It links
+	// the streams of one sender that differ only in their labels. It is 0 for a stream that is not
+	// cumulative.
 	Group uint32
 
-	// Family is a hash that streams share if they differ only in their senders' attributes, or is
-	// 0. BareFamily is the Family that the stream would have without its sender's instance ID.
+	// Family is a hash of the stream's identity that omits the sender's attributes, except for the
+	// service name and instance ID. It is 0 if unused. The hash finds the stream's checkpoint after
+	// the sender has gained or lost attributes. BareFamily is the same hash computed without the
+	// sender's instance ID.
 	Family, BareFamily uint64
 
-	isSideStream bool // true for an identity returned by SideStream
+	isForOverlappingPoint bool // true for an identity returned by SideStream
 }
 
-// SideStream returns the identity of a separate stream whose key includes the start time. That
-// stream counts a delta point that overlaps the points of another process with the same identity
-// (verdict Concurrent).
+// SideStream returns the identity of an extra stream for a single delta point with the given start
+// time. It is used when two processes send under one identity and their points overlap in time
+// (verdict Concurrent). The overlapping point is then ingested into the extra stream.
 func (id Identity) SideStream(start int64) Identity {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(start)))
 	copy(id.Key[4:], sum[:])
-	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isSideStream: true}
+	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isForOverlappingPoint: true}
 }
 
 // Ref identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
@@ -71,30 +74,33 @@ type Write struct {
 	Before, After []byte
 }
 
-// Change must be committed atomically with the values that the points of a stream add.
+// Change holds the writes that update one stream's checkpoint. The caller must commit them
+// atomically with the stream's new values.
 type Change struct {
-	// Writes is empty if the checkpoint is unchanged. Otherwise it begins with the
-	// stream's own checkpoint.
+	// Writes holds the checkpoint writes, and is empty if the checkpoint is unchanged. The first
+	// write is always to the stream's own key.
 	Writes []Write
-	// Sender, if not nil, updates the sender's record. Unlike other writes, it also succeeds if the
-	// stored value already equals After.
+	// Sender, if not nil, is a compare-and-swap that updates the sender's record. Unlike a
+	// checkpoint write, it also succeeds if the record already has the new value.
 	Sender *Write
-	// Family, if not 0, adds a precondition to the commit: exactly FamilySize stored streams must
-	// have this value as their Identity.Family.
+	// Family, if not 0, makes the commit conditional: it succeeds only if exactly FamilySize stored
+	// streams have this hash as their Identity.Family. This detects a concurrent request that
+	// creates the same stream with other sender attributes.
 	Family     uint64
 	FamilySize int
 }
 
-// Session computes the checkpoint changes of the streams in one log entry. The changes must be
-// committed in the order of the calls to Stream.Change. A Session is not safe for concurrent use.
+// Session applies points to several streams whose checkpoints are committed together, in one log
+// entry. The caller must commit the results of Stream.Change in the order in which it obtained
+// them. A Session is not safe for concurrent use.
 type Session struct {
 	store            Store
 	now              time.Time
 	lastPointAtByKey map[Key]int64 // newest point time of each stream in the request
 
-	sendersByID        map[uint64]*cachedSender
-	siblingsByKey      map[siblingsKey]*siblingStreams
-	newSendersByFamily map[uint64][]*Sender // senders of the streams created in this session, keyed by Identity.Family
+	sendersByID                  map[uint64]*cachedSender
+	sameNameStreamsByKey         map[sameNameStreamsKey]*sameNameStreams
+	newStreamSendersByFamilyHash map[uint64][]*Sender // senders of the streams created in this session, keyed by Identity.Family
 
 	binBuffer binBuffer
 }
@@ -102,7 +108,7 @@ type Session struct {
 // cachedSender is a sender's record, including this session's uncommitted changes.
 type cachedSender struct {
 	senderRecord
-	exists    bool
+	isStored  bool
 	lastWrite Write
 }
 
@@ -111,7 +117,7 @@ type cachedSender struct {
 func NewSession(store Store, now time.Time, lastPointAtByKey map[Key]int64) *Session {
 	return &Session{
 		store: store, now: now, lastPointAtByKey: lastPointAtByKey,
-		sendersByID: make(map[uint64]*cachedSender), siblingsByKey: make(map[siblingsKey]*siblingStreams), newSendersByFamily: make(map[uint64][]*Sender),
+		sendersByID: make(map[uint64]*cachedSender), sameNameStreamsByKey: make(map[sameNameStreamsKey]*sameNameStreams), newStreamSendersByFamilyHash: make(map[uint64][]*Sender),
 	}
 }
 
@@ -123,8 +129,8 @@ func (s *Session) readMark(key Key) ([]byte, error) {
 	return values[0], nil
 }
 
-// loadSender returns the record of a sender, and caches it. If no record is stored, only
-// initialWatermark is set.
+// loadSender reads the record of a sender, and caches it for the session. For an unknown sender, it
+// returns a new record that holds only the cluster's current eviction watermark.
 func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 	if c := s.sendersByID[id]; c != nil {
 		return c, nil
@@ -134,9 +140,9 @@ func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &cachedSender{exists: value != nil, lastWrite: Write{Key: key, Before: value, After: value}}
-	if !c.exists {
-		c.initialWatermark = s.store.ForgottenMs() * int64(time.Millisecond)
+	c := &cachedSender{isStored: value != nil, lastWrite: Write{Key: key, Before: value, After: value}}
+	if !c.isStored {
+		c.evictionWatermarkAtCreation = s.store.ForgottenMs() * int64(time.Millisecond)
 	} else if c.senderRecord, err = decodeSender(value); err != nil {
 		return nil, err
 	}
@@ -149,25 +155,27 @@ func (c *cachedSender) prepareWrite() *Write {
 	if value := c.encode(); !bytes.Equal(value, c.lastWrite.After) {
 		c.lastWrite.Before, c.lastWrite.After = c.lastWrite.After, value
 	}
-	c.exists = true
+	c.isStored = true
 	w := c.lastWrite
 	return &w
 }
 
-// Forget records that a stream of the sender is about to be removed, so that its values are not
-// counted again if it returns. lastMs is the time of the stream's newest point.
+// Forget notes in a sender's record that one of its streams is about to be evicted. If the sender
+// later resends that stream's points, they are then not ingested again. lastMs is the time of the
+// stream's newest point.
 func (s *Session) Forget(sender uint64, lastMs int64) error {
 	c, err := s.loadSender(sender)
 	if err == nil {
-		c.newestRemovedPointAt = max(c.newestRemovedPointAt, lastMs*int64(time.Millisecond))
+		c.newestEvictedPointAt = max(c.newestEvictedPointAt, lastMs*int64(time.Millisecond))
 	}
 	return err
 }
 
-// SenderWrite returns the update of a sender's record after calls to Forget. It must be committed
-// together with the removal of the streams. It is nil for a sender without a record.
+// SenderWrite returns the write that stores the changes made by Forget to a sender's record. The
+// caller must commit it together with the eviction of the streams. It returns nil if the sender has
+// no record.
 func (s *Session) SenderWrite(sender uint64) *Write {
-	if c := s.sendersByID[sender]; c != nil && c.exists {
+	if c := s.sendersByID[sender]; c != nil && c.isStored {
 		return c.prepareWrite()
 	}
 	return nil
@@ -180,8 +188,12 @@ type Stream struct {
 	storedCheckpoint []byte
 	state            streamState
 
-	adoptedKeyRemoval *Write // removes an adopted checkpoint from its old key; nil if none was adopted
-	familySize        int    // number of streams with the same Identity.Family when this new stream was opened
+	// deleteOldCheckpoint is set if the stream has taken over a checkpoint that was stored under
+	// another key. The write removes the checkpoint from that key.
+	deleteOldCheckpoint *Write
+	// numStreamsInFamily is set for a new stream. It counts the stored streams that differ from it
+	// only in their sender's attributes, and so have the same Identity.Family.
+	numStreamsInFamily int
 }
 
 // streamState is the part of a Stream that changes as points are applied.
@@ -189,12 +201,12 @@ type streamState struct {
 	Header
 	checkpointBody []byte
 
-	firstAppliedPoint pointOrigin // describes the first point that changed the checkpoint
-	lastRestartAt     int64       // time of the newest point that revealed a restart
+	firstAppliedPoint pointTimeAndReplica // timestamp and replica of the first point that changed the checkpoint
+	lastRestartAt     int64               // time of the newest point that revealed a restart
 }
 
-// pointOrigin holds the timestamp of a point and the Prometheus replica that sent it.
-type pointOrigin struct {
+// pointTimeAndReplica holds the timestamp of a point and the Prometheus replica that sent it.
+type pointTimeAndReplica struct {
 	timestamp   int64
 	replicaHash uint64
 }
@@ -204,7 +216,8 @@ type Result struct {
 	Verdict Verdict
 	// NewValues holds the new values if the verdict is Counted.
 	NewValues *sketch.Sketch
-	// Baseline is the reason why the point is a baseline, if that is the verdict.
+	// Baseline says why the point's values were not ingested. It is set only if the verdict is
+	// Baseline.
 	Baseline Cause
 	// Invalid is the reason why the point is invalid, or nil. If it is set, the other fields are
 	// meaningless.
@@ -213,9 +226,9 @@ type Result struct {
 	nextState streamState
 }
 
-// Open returns a Stream for the stored checkpoint, which is nil for a new stream. first is the
-// stream's first point in the request. The error is ErrDeferred, ErrCorrupt or an error from the
-// Store.
+// Open prepares a Stream for applying points. The argument stored is the stream's checkpoint, or
+// nil for a new stream, and first is the stream's first point in the request. Any error is
+// ErrDeferred, ErrCorrupt or an error from the Store.
 func (s *Session) Open(id Identity, stored []byte, first Point) (Stream, error) {
 	st := Stream{session: s, id: id, storedCheckpoint: stored}
 	if st.state.Header, st.state.checkpointBody = Split(stored); stored != nil {
@@ -240,7 +253,7 @@ func (st *Stream) Next(p Point) (Result, error) {
 	if st.state.checkpointBody == nil {
 		err = st.applyFirstPoint(p, &r)
 	} else {
-		err = st.applyLaterPoint(p, &r)
+		err = st.applyPointToCheckpoint(p, &r)
 	}
 	if err != nil || r.Invalid != nil {
 		return r, err
@@ -250,18 +263,21 @@ func (st *Stream) Next(p Point) (Result, error) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
 	if n.firstAppliedPoint.timestamp == 0 && n.checkpointBody != nil {
-		n.firstAppliedPoint = pointOrigin{p.At, p.Replica}
+		n.firstAppliedPoint = pointTimeAndReplica{p.At, p.Replica}
 	}
 	switch {
-	case st.id.isSideStream:
-		n.EndedMs = n.LastMs // a stream created for an overlapping delta point gets no further points
+	case st.id.isForOverlappingPoint:
+		// Mark the stream as ended. It was created for a single delta point that overlapped another
+		// process's points, and gets no further points.
+		n.EndedMs = n.LastMs
 	case n.EndedMs < ceilMs(p.At):
 		n.EndedMs = 0
 	}
 	return r, nil
 }
 
-// Accept applies a result of Next.
+// Accept advances the stream's checkpoint past a point, given the Result that Next returned for
+// that point.
 func (st *Stream) Accept(r Result) { st.state = r.nextState }
 
 // applyEndMarker marks the stream as ended, unless the marker is late or does not apply to the
@@ -269,27 +285,31 @@ func (st *Stream) Accept(r Result) { st.state = r.nextState }
 func (st *Stream) applyEndMarker(p Point, r *Result) {
 	switch at := ceilMs(p.At); {
 	case st.state.checkpointBody == nil && p.Replica != 0:
-		r.Verdict = Superseded // Prometheus also sends stale markers for gauges and counters
-	case p.Classic && isNativeActive(st.state.checkpointBody):
+		// Ignore a stale marker of an unknown stream, because Prometheus also sends stale markers
+		// for gauges and counters.
+		r.Verdict = Superseded
+	case p.Classic && isIngestingNativeForm(st.state.checkpointBody):
 		r.Verdict = Superseded
 	case at < st.state.LastMs:
 		r.Verdict = Late
 	default:
 		r.Verdict, r.nextState.EndedMs = Ended, max(at, st.state.EndedMs)
 		if r.nextState.firstAppliedPoint.timestamp == 0 && st.state.checkpointBody != nil {
-			r.nextState.firstAppliedPoint = pointOrigin{p.At, p.Replica}
+			r.nextState.firstAppliedPoint = pointTimeAndReplica{p.At, p.Replica}
 		}
 	}
 }
 
-// applyLaterPoint applies a point to a stream that has a checkpoint.
-func (st *Stream) applyLaterPoint(p Point, r *Result) error {
+// applyPointToCheckpoint applies a point to a stream that has a checkpoint.
+func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 	body := st.state.checkpointBody
 	var err error
 	switch {
 	case p.Replica != 0:
 		if ceilMs(p.At) == st.state.EndedMs {
-			p.Classic = false // the native form ended in this scrape, so do not wait for a native point
+			// A stale marker ended the native form of the histogram in this same scrape. Clear the
+			// flag, so that the classic point is ingested without waiting for a native point.
+			p.Classic = false
 		}
 		var restarted bool
 		if r.NewValues, r.nextState.checkpointBody, r.Verdict, restarted, err = applyScrapedPoint(body, p, &st.session.binBuffer); restarted {
@@ -300,12 +320,12 @@ func (st *Stream) applyLaterPoint(p Point, r *Result) error {
 	default:
 		r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(body, p)
 	}
-	return r.recordInvalid(err)
+	return r.recordInvalidPointError(err)
 }
 
-// recordInvalid stores err in r.Invalid and returns nil. If err is ErrCorrupt, which is not the
-// point's fault, it returns err instead.
-func (r *Result) recordInvalid(err error) error {
+// recordInvalidPointError stores err in r.Invalid and returns nil. If err is ErrCorrupt, which is
+// not the point's fault, it returns err instead.
+func (r *Result) recordInvalidPointError(err error) error {
 	if errors.Is(err, ErrCorrupt) {
 		return err
 	}
@@ -313,12 +333,14 @@ func (r *Result) recordInvalid(err error) error {
 	return nil
 }
 
-// Change returns the writes that commit the accepted results. It returns the same errors as
-// Session.Open.
+// Change returns the writes that store the stream's checkpoint, including all points passed to
+// Accept. It returns the same errors as Session.Open.
 func (st *Stream) Change() (Change, error) {
 	s, state := st.session, st.state
 	old, oldBody := Split(st.storedCheckpoint)
-	isUnlinked := old.Sender == 0 // the checkpoint is not yet linked to a sender record
+	// The stream is new, or its checkpoint is from cluster format 1, so the checkpoint names no
+	// sender yet.
+	isUnlinked := old.Sender == 0
 	unchanged := bytes.Equal(state.checkpointBody, oldBody) && state.EndedMs == old.EndedMs
 	if state.checkpointBody == nil || unchanged && !isUnlinked || isUnlinked && state.firstAppliedPoint.timestamp == 0 {
 		return Change{}, nil
@@ -327,18 +349,19 @@ func (st *Stream) Change() (Change, error) {
 		state.LastMs = ceilMs(lastPointTime(state.checkpointBody))
 	}
 	state.Sender, state.Group = st.id.Sender.ID, st.id.Group
-	// A stream that has gained an instance ID keeps the Family hash that it had without the ID.
-	// Otherwise a later point without the ID would not find the checkpoint, and would be counted
+	// Update the Family hash, by which the checkpoint is found after the sender's attributes
+	// change. But keep the old hash if the sender has merely gained an instance ID. Otherwise a
+	// later point without the ID would not find the checkpoint, and its values would be ingested
 	// again.
 	if state.Family == 0 || state.Family != st.id.BareFamily {
 		state.Family = st.id.Family
 	}
 	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: state.encodeWithBody(state.checkpointBody)}}}
-	if st.adoptedKeyRemoval != nil {
-		c.Writes = append(c.Writes, *st.adoptedKeyRemoval)
+	if st.deleteOldCheckpoint != nil {
+		c.Writes = append(c.Writes, *st.deleteOldCheckpoint)
 	}
 	if st.storedCheckpoint == nil {
-		if err := st.registerNewStream(&c); err != nil {
+		if err := st.addNewStreamToSession(&c); err != nil {
 			return Change{}, err
 		}
 	}
@@ -349,7 +372,7 @@ func (st *Stream) Change() (Change, error) {
 	if err != nil {
 		return Change{}, err
 	}
-	if !sender.exists {
+	if !sender.isStored {
 		sender.firstPointAt, sender.firstReplicaHash, sender.attributeHashes = state.firstAppliedPoint.timestamp, state.firstAppliedPoint.replicaHash, st.id.Sender.Attributes
 	}
 	sender.lastRestartAt = max(sender.lastRestartAt, state.lastRestartAt)
@@ -357,33 +380,33 @@ func (st *Stream) Change() (Change, error) {
 	return c, nil
 }
 
-// registerNewStream makes a new checkpoint visible to the streams that the session opens later.
-func (st *Stream) registerNewStream(c *Change) error {
+// addNewStreamToSession makes a new checkpoint visible to the streams that the session opens later.
+func (st *Stream) addNewStreamToSession(c *Change) error {
 	s := st.session
-	if f := st.id.Family; f != 0 && st.adoptedKeyRemoval == nil {
-		// Prevent two concurrent requests from creating the same stream under different sender
-		// attributes.
-		if size := st.familySize + len(s.newSendersByFamily[f]); size < maxSerializedFamilySize {
+	if f := st.id.Family; f != 0 && st.deleteOldCheckpoint == nil {
+		// Make the commit conditional on the number of similar streams. Otherwise two concurrent
+		// requests could each create this stream, with different sender attributes.
+		if size := st.numStreamsInFamily + len(s.newStreamSendersByFamilyHash[f]); size < maxSerializedFamilySize {
 			c.Family, c.FamilySize = f, size
 		}
-		s.newSendersByFamily[f] = append(s.newSendersByFamily[f], st.id.Sender)
+		s.newStreamSendersByFamilyHash[f] = append(s.newStreamSendersByFamilyHash[f], st.id.Sender)
 	}
 	if st.id.Group == 0 {
 		return nil
 	}
-	return s.siblingsOf(st.id).addStream(st.id.Key, st.state.Header, st.state.checkpointBody)
+	return s.sameNameStreamsOf(st.id).addStream(st.id.Key, st.state.Header, st.state.checkpointBody)
 }
 
 // lastPointTime returns the time of the newest point in a checkpoint body, or 1 if the body is
 // invalid.
 func lastPointTime(body []byte) int64 {
-	if runs, err := decodeRuns(body); err == nil {
-		return newestPointAt(runs)
+	if processes, err := decodeProcessStates(body); err == nil {
+		return newestPointAt(processes)
 	}
 	if s, _, err := decodeScrapedState(body); err == nil {
 		return s.lastPointAt
 	}
-	if segments, err := decodeSegments(body); err == nil {
+	if segments, err := decodeIngestedIntervals(body); err == nil {
 		return segments[len(segments)-1].end
 	}
 	return 1

@@ -271,9 +271,9 @@ const (
 )
 
 func TestCheckpoint_BytesArePinned(t *testing.T) {
-	segments := encodeSegments([]deltaSegment{{interval{0, 10}, true}, {interval{12, 17}, false}})
+	segments := encodeIngestedIntervals([]ingestedInterval{{interval{0, 10}, true}, {interval{12, 17}, false}})
 	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.encodeWithBody(segments)
-	sender := senderRecord{firstReplicaHash: 1, firstPointAt: 2, initialWatermark: 3, newestRemovedPointAt: 4, lastRestartAt: 5, attributeHashes: []uint32{6, 7}}
+	sender := senderRecord{firstReplicaHash: 1, firstPointAt: 2, evictionWatermarkAtCreation: 3, newestEvictedPointAt: 4, lastRestartAt: 5, attributeHashes: []uint32{6, 7}}
 	if got := hex.EncodeToString(checkpoint); got != pinnedCheckpoint {
 		t.Errorf("checkpoint = %s, want %s", got, pinnedCheckpoint)
 	}
@@ -297,8 +297,8 @@ func FuzzCheckpoint(f *testing.F) {
 		if h.Sender != 0 && !bytes.Equal(h.encodeWithBody(body), b) {
 			t.Errorf("checkpoint %x is also %x", b, h.encodeWithBody(body))
 		}
-		if segments, err := decodeSegments(body); err == nil && slices.Index(body, deltaSegmentsVersion) == 0 && !bytes.Equal(encodeSegments(segments), body) {
-			t.Errorf("segments %x are re-encoded as %x", body, encodeSegments(segments))
+		if segments, err := decodeIngestedIntervals(body); err == nil && slices.Index(body, deltaSegmentsVersion) == 0 && !bytes.Equal(encodeIngestedIntervals(segments), body) {
+			t.Errorf("segments %x are re-encoded as %x", body, encodeIngestedIntervals(segments))
 		}
 		if s, err := decodeSender(b); err == nil && !bytes.Equal(s.encode(), b) {
 			t.Errorf("sender %x is also %x", b, s.encode())

@@ -59,13 +59,14 @@ type Point struct {
 	// Native points of the same stream take precedence over it.
 	Classic bool
 
-	// Appeared, if not 0, is the earliest time at which the series may have existed. It can be
-	// before the first point, because package assembly may delay, skip or lose the first scrapes.
+	// Appeared, if not 0, is the earliest time at which the series may have existed on its target.
+	// This can be earlier than the stream's first point, because the first scrapes of a classic
+	// histogram may be delayed, skipped or lost.
 	Appeared int64
 
-	// Provisional is true if a point of a classic histogram may still lack buckets. Such a point
-	// never adds values. It can only set or refine a baseline, during the first scrape of its
-	// metric name on its target.
+	// Provisional marks a point of a classic histogram whose buckets have not all arrived. Such a
+	// point never adds values. It can only set or refine a baseline, and only if it comes from the
+	// target's first scrape of that metric name.
 	Provisional bool
 
 	// CoarseClock is true if the sender's clock is so coarse that Start may equal At for new values.
@@ -90,9 +91,9 @@ type Point struct {
 	Value *sketch.Number
 }
 
-// Flat returns the point without its sum, so that its values and checkpoint can be stored below
-// cluster format 3. It returns false if the point still requires format 3, because it has explicit
-// buckets, or values in a zero bucket with a threshold above 2^-128.
+// Flat converts the point for a cluster below cluster format 3, by removing its sum and zero
+// threshold. It returns false if the point cannot be converted. That is the case if it has explicit
+// buckets, or if its zero bucket has values and a threshold above 2^-128.
 func (p Point) Flat() (Point, bool) {
 	h := &p.Histogram
 	ok := p.Explicit == nil && (h.Zeros == 0 || h.ZeroThreshold <= maxZeroThreshold)
@@ -181,9 +182,9 @@ func Check(checkpoint []byte) error {
 	}
 	switch body[0] {
 	case deltaVersion, deltaSegmentsVersion:
-		_, err = decodeSegments(body)
+		_, err = decodeIngestedIntervals(body)
 	case cumulativeVersion:
-		_, err = decodeRuns(body)
+		_, err = decodeProcessStates(body)
 	case scrapedVersion, scrapedExtendedVersion:
 		_, _, err = decodeScrapedState(body)
 	}
@@ -195,10 +196,11 @@ func Check(checkpoint []byte) error {
 func NeedsFormat3(checkpoint []byte) bool {
 	_, body := Split(checkpoint)
 	if s, exists, _ := decodeScrapedState(body); exists {
-		return s.needsExtendedEncoding() || s.lastHistogram.needsFormat3()
+		return s.needsFormat3Encoding() || s.lastHistogram.needsClusterFormat3()
 	}
-	runs, _ := decodeRuns(body) // runs is empty unless the checkpoint is cumulative
-	return slices.ContainsFunc(runs, func(r processRun) bool { return r.lastHistogram.needsFormat3() })
+	// Decoding fails for a checkpoint that is not cumulative, and the list is then empty.
+	processes, _ := decodeProcessStates(body)
+	return slices.ContainsFunc(processes, func(r processState) bool { return r.lastHistogram.needsClusterFormat3() })
 }
 
 // validate rejects a point with impossible times or contradictory fields. A point far in the future

@@ -33,11 +33,11 @@ func FuzzNext(f *testing.F) {
 	f.Fuzz(func(t *testing.T, checkpoint []byte, start, at int64, cumulative bool, scale int, zeros uint64, offset int32, counts []byte, least, greatest float64,
 		explicit bool, threshold, sum float64,
 	) {
-		if covered, err := decodeIntervals(checkpoint); err == nil && len(checkpoint) > 0 && !bytes.Equal(encodeIntervals(covered), checkpoint) {
-			t.Errorf("intervals %x are also %x", checkpoint, encodeIntervals(covered))
+		if covered, err := decodeFormat1Intervals(checkpoint); err == nil && len(checkpoint) > 0 && !bytes.Equal(encodeFormat1Intervals(covered), checkpoint) {
+			t.Errorf("intervals %x are also %x", checkpoint, encodeFormat1Intervals(covered))
 		}
-		if runs, err := decodeRuns(checkpoint); err == nil && len(checkpoint) > 0 && !bytes.Equal(encodeRuns(runs), checkpoint) {
-			t.Errorf("runs %x are also %x", checkpoint, encodeRuns(runs))
+		if runs, err := decodeProcessStates(checkpoint); err == nil && len(checkpoint) > 0 && !bytes.Equal(encodeProcessStates(runs), checkpoint) {
+			t.Errorf("runs %x are also %x", checkpoint, encodeProcessStates(runs))
 		}
 		if s, exists, err := decodeScrapedState(checkpoint); err == nil && exists && !bytes.Equal(s.encode(), checkpoint) {
 			t.Errorf("scrape %x is also %x", checkpoint, s.encode())

@@ -139,7 +139,7 @@ func TestCumulative_FirstPointOfAnOldStreamIsTheBaseline(t *testing.T) {
 	f(0, Baseline, 0)
 }
 
-// A process in a crash loop fills the checkpoint's runs. Points are rejected until the old runs
+// A process in a crash loop fills the checkpoint. Points are rejected until the old start times
 // expire.
 func TestCumulative_CountsAgainAfterTooManyRuns(t *testing.T) {
 	m := testStream{t: t}
@@ -148,7 +148,7 @@ func TestCumulative_CountsAgainAfterTooManyRuns(t *testing.T) {
 		m.send(Point{Start: at(start), At: at(start + 1), Cumulative: true, Histogram: withBinCounts(1)}, want, count)
 	}
 	f(-3600, Baseline, 0)
-	for i := range maxRuns - 1 {
+	for i := range maxStartTimes - 1 {
 		f(-3595+5*float64(i), Counted, 1)
 	}
 	f(-3400, Conflict, 0)
@@ -267,12 +267,12 @@ func TestCumulative_TooManyProcessesAreAConflict(t *testing.T) {
 	p := func(start, end float64, n uint64) Point {
 		return Point{Start: at(start), At: at(end), Cumulative: true, Histogram: withBinCounts(n)}
 	}
-	for i := range maxRuns {
+	for i := range maxStartTimes {
 		m.send(p(float64(i)-7200, float64(i)-7100, 1), Baseline, 0)
 	}
 	m.send(p(-7000, -6990, 1), Conflict, 0)
 	m.send(p(-7200, -7000, 3), Counted, 2)
-	// After half an hour, all runs but one have expired.
+	// After half an hour, all start times but one have expired.
 	m.send(p(-7200, -5000, 4), Counted, 1)
 	m.send(p(-4000, -3990, 1), Counted, 1)
 	if len(m.checkpoint) > 60 {

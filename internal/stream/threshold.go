@@ -41,24 +41,25 @@ func binEdges(index int32, scale int) (lower, upper float64) {
 	return math.Exp2(math.Ldexp(float64(index), -scale)), math.Exp2(math.Ldexp(float64(index)+1, -scale))
 }
 
-// alignThresholds converts two histograms to a common zero threshold.
-func alignThresholds(a, b histogram) (histogram, histogram) {
-	// raiseThreshold may overshoot to the next bin edge. Every edge of the coarser histogram is
-	// also an edge of the finer histogram, so the loop ends after at most three iterations.
+// alignZeroThresholds converts two histograms to a common zero threshold.
+func alignZeroThresholds(a, b histogram) (histogram, histogram) {
+	// Raise the lower threshold until both are equal. Raising can overshoot to the next bin edge,
+	// so it may have to be repeated. The loop ends within three iterations, because every edge of
+	// the coarser histogram is also an edge of the finer one.
 	for a.zeroThreshold != b.zeroThreshold {
 		if a.zeroThreshold < b.zeroThreshold {
-			a = a.raiseThreshold(b.zeroThreshold)
+			a = a.raiseZeroThreshold(b.zeroThreshold)
 		} else {
-			b = b.raiseThreshold(a.zeroThreshold)
+			b = b.raiseZeroThreshold(a.zeroThreshold)
 		}
 	}
 	return a, b
 }
 
-// raiseThreshold raises the zero threshold to at least t, and moves the bins that begin below t
+// raiseZeroThreshold raises the zero threshold to at least t, and moves the bins that begin below t
 // into the zero bucket. A bin that contains t cannot be split, so the threshold becomes the upper
 // edge of that bin.
-func (h histogram) raiseThreshold(t float64) histogram {
+func (h histogram) raiseZeroThreshold(t float64) histogram {
 	h.zeroThreshold = t
 	move := func(bins []sketch.ExponentialBin) []sketch.ExponentialBin {
 		return slices.DeleteFunc(slices.Clone(bins), func(b sketch.ExponentialBin) bool {

@@ -82,13 +82,14 @@ func Read(path string) (string, error) {
 func Parse(text string) (string, error) {
 	secret := strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	if secret == "" || strings.ContainsFunc(secret, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", errors.New("want one token and nothing else")
+		return "", errors.New("the text must contain one token and nothing else")
 	}
 	return secret, nil
 }
 
-// Reset is a request to create an admin token, stored as a file in a member's data directory. It
-// needs no authentication, because write access to that directory already gives full control.
+// Reset asks a member to create an admin token. The operator writes it as a file into the member's
+// data directory. No authentication is needed, because anyone who can write to that directory
+// already has full control.
 type Reset struct {
 	Name string `json:"name"`
 	Hash string `json:"secret_sha256"` // hex-encoded SHA-256 of the secret
@@ -96,8 +97,8 @@ type Reset struct {
 
 func resetPath(dir string) string { return filepath.Join(dir, "token-reset") }
 
-// RequestReset writes a reset request into a member's data directory. The member executes it once it is
-// running and has a leader.
+// RequestReset writes a reset request into a member's data directory. The member executes it once
+// it is running and has a leader.
 func RequestReset(dir, name, secret string) error {
 	hash := Hash(secret)
 	text, err := json.Marshal(Reset{name, hex.EncodeToString(hash[:])})

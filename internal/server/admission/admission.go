@@ -41,9 +41,9 @@ const (
 
 	bufferBudget     = 48 << 20 // bytes of buffered request bodies; requests from members may use 50 % more
 	smallWriteBudget = 32 << 20 // bytes for decoded writes below LargeWriteBytes, including forwarded writes
-	smallReadBudget  = 16 << 20 // bytes for decoded requests below LargeWriteBytes that are not writes
+	smallReadBudget  = 16 << 20 // memory in bytes for decoding small queries and other non-write requests
 	largeWriteBudget = 48 << 20 // bytes for decoded writes of LargeWriteBytes or more, including forwarded writes
-	largeReadBudget  = 16 << 20 // bytes for decoded requests of LargeWriteBytes or more that are not writes
+	largeReadBudget  = 16 << 20 // memory in bytes for decoding non-write requests of LargeWriteBytes or more
 	pointBudget      = 48 << 20 // bytes for the decoded points of OTLP and remote write
 )
 
@@ -51,8 +51,9 @@ const (
 // for a forwarded request.
 const memoryWaitTimeout = 2 * time.Second
 
-// maxUnchargedBytes is the size below which requests from members and diagnostic requests need no
-// memory reservation, so that heartbeats, read index requests and status requests never queue.
+// maxUnchargedBytes exempts tiny requests from the memory budgets, so that heartbeats, read index
+// requests and status requests never queue. The exemption applies only to requests from members and
+// to diagnostic routes.
 const maxUnchargedBytes = 512
 
 // Controller delays and rejects requests while the member is at capacity, so that
@@ -103,7 +104,7 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &requestResources{controller: c, responseWriter: w, arrivedAt: time.Now()}
+	t := &requestAdmissionState{controller: c, responseWriter: w, arrivedAt: time.Now()}
 	defer t.release()
 	// WithContext copies r, so net/http keeps the original body, which it needs to close the
 	// connection cleanly.
@@ -140,8 +141,8 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 	next.ServeHTTP(w, r)
 }
 
-// requestResources holds the buffer and the memory reservations of one request.
-type requestResources struct {
+// requestAdmissionState holds the buffer and the memory reservations of one request.
+type requestAdmissionState struct {
 	controller           *Controller
 	responseWriter       http.ResponseWriter
 	arrivedAt            time.Time
@@ -154,7 +155,7 @@ type resourcesContextKey struct{}
 
 // admit buffers and decompresses the body of r, reserves memory for decoding it, and replaces
 // r.Body. It returns a *connect.Error for overload, and another error type for an invalid body.
-func (res *requestResources) admit(r *http.Request) error {
+func (res *requestAdmissionState) admit(r *http.Request) error {
 	if r.Method == http.MethodGet && r.URL.RawQuery != "" {
 		// Connect accepts a message in the URL, and no handler reads the body of a GET.
 		query := r.URL.Query()
@@ -183,12 +184,12 @@ func (res *requestResources) admit(r *http.Request) error {
 }
 
 // bufferBody reads a body of at most limit bytes into memory.
-func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
-	res.body = bodyBuffer{sharedUsedBytes: &res.controller.bufferedBytes, sharedLimitBytes: res.controller.maxBufferedBytes}
+func (res *requestAdmissionState) bufferBody(r *http.Request, limit int64) error {
+	res.body = bodyBuffer{allRequestsBufferedBytes: &res.controller.bufferedBytes, allRequestsLimitBytes: res.controller.maxBufferedBytes}
 	if isFromMember(r) {
 		// Requests from members get a higher limit, so that the leader's own clients cannot lock
 		// out forwarded requests.
-		res.body.sharedLimitBytes += res.body.sharedLimitBytes / 2
+		res.body.allRequestsLimitBytes += res.body.allRequestsLimitBytes / 2
 	}
 	err := res.body.fillFrom(stallTimeoutReader{r.Body, &res.body, res.responseWriter}, limit)
 	if err == nil {
@@ -207,7 +208,7 @@ func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 }
 
 // reserveCapacity waits until there is capacity to decompress and decode a message of size bytes.
-func (res *requestResources) reserveCapacity(r *http.Request, size int64) error {
+func (res *requestAdmissionState) reserveCapacity(r *http.Request, size int64) error {
 	c := res.controller
 	memory := &c.largeWriteMemory
 	switch {
@@ -232,7 +233,7 @@ func (res *requestResources) reserveCapacity(r *http.Request, size int64) error 
 	return nil
 }
 
-func (res *requestResources) releaseCapacity() {
+func (res *requestAdmissionState) releaseCapacity() {
 	res.memoryReservation.Release()
 	if res.releaseWriteCapacity != nil {
 		res.releaseWriteCapacity()
@@ -241,7 +242,7 @@ func (res *requestResources) releaseCapacity() {
 }
 
 // release frees all resources. It is idempotent.
-func (res *requestResources) release() {
+func (res *requestAdmissionState) release() {
 	res.body.free()
 	res.releaseCapacity()
 }
@@ -249,7 +250,7 @@ func (res *requestResources) release() {
 // ReservePoints waits until the request in ctx may allocate size bytes for decoded points. The
 // caller must release the reservation.
 func ReservePoints(ctx context.Context, size int64) (r *Reservation, err error) {
-	if t, ok := ctx.Value(resourcesContextKey{}).(*requestResources); ok {
+	if t, ok := ctx.Value(resourcesContextKey{}).(*requestAdmissionState); ok {
 		if r = t.controller.pointMemory.reserve(ctx, size, memoryWaitTimeout); r == nil {
 			return nil, errOverloaded(shortRetryDelay, "no memory is free to decode the points")
 		}

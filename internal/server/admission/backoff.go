@@ -8,9 +8,9 @@ import (
 	"connectrpc.com/connect"
 )
 
-// maxRejectionDelay bounds how long after its arrival a write is rejected for overload. A longer
-// delay reduces the load from retries, but approaches the timeouts of clients that send no timeout
-// header, such as the 10 s of OpenTelemetry SDKs.
+// maxRejectionDelay limits how long an overloaded member holds a write before it sends the
+// rejection, measured from the write's arrival. A longer delay slows down retries. It must stay
+// well below the 10 s timeout of OpenTelemetry SDKs, which send no timeout header.
 const maxRejectionDelay = 3 * time.Second
 
 // rejectWrite returns the overload error for a large write, after a delay.
@@ -18,7 +18,7 @@ const maxRejectionDelay = 3 * time.Second
 // Receiving a body only to reject it takes CPU time from the admitted writes. The member therefore
 // waits for the first part of the retry delay itself, before it responds. That slows down clients
 // that retry at once, and adds no delay for clients that honour Retry-After.
-func (res *requestResources) rejectWrite(r *http.Request, size int64) *connect.Error {
+func (res *requestAdmissionState) rejectWrite(r *http.Request, size int64) *connect.Error {
 	res.release()
 	c := res.controller
 	delay, limit := c.writeLimiter.scheduleRetry(size), maxRejectionDelay

@@ -41,10 +41,10 @@ type bodyBuffer struct {
 	chunks                []*bodyChunk
 	sizeBytes, readOffset int64
 
-	// sharedUsedBytes, if not nil, counts the buffered bytes of all requests, which must not exceed
-	// sharedLimitBytes.
-	sharedUsedBytes                *atomic.Int64
-	sharedLimitBytes, chargedBytes int64
+	// allRequestsBufferedBytes, if not nil, counts the buffered bytes of all requests, which must
+	// not exceed allRequestsLimitBytes.
+	allRequestsBufferedBytes                        *atomic.Int64
+	allRequestsLimitBytes, bytesCountedAgainstLimit int64
 }
 
 // fillFrom appends the content of r to the buffer. It fails with errTooLong if the size exceeds
@@ -53,9 +53,9 @@ type bodyBuffer struct {
 func (b *bodyBuffer) fillFrom(r io.Reader, limit int64) error {
 	for {
 		if b.sizeBytes == int64(len(b.chunks))*chunkBytes {
-			if b.sharedUsedBytes != nil && b.sizeBytes > 0 {
-				b.chargedBytes += chunkBytes
-				if b.sharedUsedBytes.Add(chunkBytes) > b.sharedLimitBytes {
+			if b.allRequestsBufferedBytes != nil && b.sizeBytes > 0 {
+				b.bytesCountedAgainstLimit += chunkBytes
+				if b.allRequestsBufferedBytes.Add(chunkBytes) > b.allRequestsLimitBytes {
 					return errBuffersFull
 				}
 			}
@@ -87,7 +87,7 @@ type stallTimeoutReader struct {
 }
 
 func (r stallTimeoutReader) Read(p []byte) (int, error) {
-	if r.buffer.chargedBytes == 0 {
+	if r.buffer.bytesCountedAgainstLimit == 0 {
 		return r.body.Read(p)
 	}
 	// Use a timer, because setting a read deadline for each read would override the deadline of the
@@ -133,10 +133,10 @@ func (b *bodyBuffer) free() {
 	for _, c := range b.chunks {
 		chunkPool.Put(c)
 	}
-	if b.chargedBytes > 0 {
-		b.sharedUsedBytes.Add(-b.chargedBytes)
+	if b.bytesCountedAgainstLimit > 0 {
+		b.allRequestsBufferedBytes.Add(-b.bytesCountedAgainstLimit)
 	}
-	b.chunks, b.sizeBytes, b.readOffset, b.chargedBytes = nil, 0, 0, 0
+	b.chunks, b.sizeBytes, b.readOffset, b.bytesCountedAgainstLimit = nil, 0, 0, 0
 }
 
 // bodyErrorToConnect converts an error from receiving or decompressing a body to a Connect error.

@@ -14,7 +14,7 @@ type byteBudget struct {
 	mu            sync.Mutex // guards the fields below and the sizes of all reservations
 	capacityBytes int64
 	usedBytes     int64
-	waiters       list.List // waiting *Reservation values; empty while any capacity is free
+	waiters       list.List // queue of the *Reservation values that wait for capacity; empty while capacity is free
 }
 
 // Reservation is a number of bytes held in a budget. A nil Reservation holds nothing.

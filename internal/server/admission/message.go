@@ -44,7 +44,7 @@ func ShrinkToDecoded(ctx context.Context, size, elements int) {
 }
 
 func shrinkReservation(ctx context.Context, size int64) {
-	if t, ok := ctx.Value(resourcesContextKey{}).(*requestResources); ok {
+	if t, ok := ctx.Value(resourcesContextKey{}).(*requestAdmissionState); ok {
 		t.memoryReservation.Shrink(size)
 	}
 }
@@ -79,19 +79,20 @@ func (shrinkReservationInterceptor) WrapStreamingClient(next connect.StreamingCl
 
 func (shrinkReservationInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
-		return next(ctx, shrinkingStreamConn{s, ctx})
+		return next(ctx, reservationShrinkingConn{s, ctx})
 	}
 }
 
-// shrinkingStreamConn shrinks the memory reservation of a streaming RPC to the encoded size of its
-// request, because the stream may last for days. No memory stays reserved for the elements of
-// repeated fields: a request with very many elements is invalid, so its RPC ends at once.
-type shrinkingStreamConn struct {
+// reservationShrinkingConn releases most of a streaming RPC's reserved memory once the request is
+// decoded, because the RPC may last for days. It keeps only the encoded size of the request. The
+// decoded lists of a request need no reservation: a request with very long lists is invalid, and
+// its RPC ends at once.
+type reservationShrinkingConn struct {
 	connect.StreamingHandlerConn
 	ctx context.Context //nolint:containedctx // scoped to one RPC
 }
 
-func (c shrinkingStreamConn) Receive(v any) error {
+func (c reservationShrinkingConn) Receive(v any) error {
 	err := c.StreamingHandlerConn.Receive(v)
 	if m, ok := v.(proto.Message); ok && err == nil {
 		shrinkReservation(c.ctx, int64(proto.Size(m)))

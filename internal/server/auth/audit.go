@@ -41,9 +41,10 @@ type auditLog struct {
 // denialLoggerContextKey is the context key of the logging function that AuditDenial calls.
 type denialLoggerContextKey struct{}
 
-// AuditDenial logs that a handler has denied all or part of an authorised request, with a reason
-// such as api.ReasonLimited. RPC handlers need not call it for an error that they return, because
-// the audit interceptor logs those errors.
+// AuditDenial writes an audit log entry when a handler denies all or part of a request that has
+// passed authorisation. The reason is a constant such as api.ReasonLimited. An RPC handler that
+// returns the denial as an error need not call AuditDenial, because the audit interceptor logs that
+// error.
 func AuditDenial(ctx context.Context, reason string) {
 	if log, ok := ctx.Value(denialLoggerContextKey{}).(func(string)); ok {
 		log(reason)
@@ -107,8 +108,8 @@ func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err
 // backups, which expose all data. A forwarded RPC is audited by the follower, not by the leader.
 func isAuditedAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 	permission := route.FromContext(ctx).Permission
-	// A Tracker RPC on a member route that is not marked as forwarded can only be Join, which is an
-	// administrative change.
+	// Join is an administrative RPC, although it arrives on a member route. It is the only RPC of
+	// the public Tracker service that members send without the forwarded header.
 	administrative := permission == route.Admin || permission == route.Member && strings.HasPrefix(spec.Procedure, "/"+dmtv1connect.TrackerName)
 	return administrative && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }

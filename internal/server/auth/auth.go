@@ -30,7 +30,8 @@ import (
 )
 
 const (
-	// CookieName names the cookie that holds the token of a browser. It is valid for page views only.
+	// CookieName names the cookie that holds the token of a browser. It is valid for page views
+	// only.
 	CookieName = "dmt_token"
 
 	// maxTokenStaleness is how long a member trusts its token list without contact with the leader.
@@ -68,7 +69,8 @@ type Config struct {
 	RequireTLS       bool
 	RequireMemberTLS bool // require TLS on member routes
 	AnyHost          bool // accept every Host header
-	// unless AnyHost is set, only these Host names, IP addresses and local names are accepted
+	// Hosts lists the accepted values of the Host header. IP addresses and local names are always
+	// accepted. The list is ignored if AnyHost is set.
 	Hosts []string
 }
 
@@ -272,7 +274,9 @@ func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "request from a web page of another site: %v", err)
 	}
 	if a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens() {
-		return nil // skip the host check: it is disabled, or the request needs credentials that another site lacks
+		// Skip the check of the Host header. Either the check is disabled, or the request needs
+		// credentials, which a malicious web site does not have.
+		return nil
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {

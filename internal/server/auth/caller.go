@@ -16,10 +16,12 @@ import (
 
 // Caller is the identity behind a request. It is shared and must not be modified.
 type Caller struct {
-	Name                         string // token name, or common name of the certificate
-	role                         string
-	clusterHasNoTokens           func() bool // set only for anonymous callers
-	Scoped                       bool        // the token is limited to some metrics or nodes
+	Name string // token name, or common name of the certificate
+	role string
+	// clusterHasNoTokens reports whether anonymous access is still allowed. It is nil for a caller
+	// with credentials.
+	clusterHasNoTokens           func() bool
+	Scoped                       bool // the token is limited to some metrics or nodes
 	allowedMetrics, allowedNodes window.NodeMatcher
 }
 

@@ -47,7 +47,7 @@ type Node interface {
 
 // Forwarder tracks the leader and sends requests to it.
 type Forwarder struct {
-	node          Node
+	raftNode      Node
 	peers         *peer.Pool
 	errMapper     rpcerr.Mapper
 	onForward     func()
@@ -57,7 +57,7 @@ type Forwarder struct {
 // New starts tracking the leader of node. onForward is called for each
 // attempt that goes to another member.
 func New(node Node, pool *peer.Pool, errMapper rpcerr.Mapper, onForward func()) *Forwarder {
-	return &Forwarder{node: node, peers: pool, errMapper: errMapper, onForward: onForward, leaderTracker: startLeaderTracker(node.Leader, node.Changed)}
+	return &Forwarder{raftNode: node, peers: pool, errMapper: errMapper, onForward: onForward, leaderTracker: startLeaderTracker(node.Leader, node.Changed)}
 }
 
 // Close stops tracking the leader and wakes all waiting requests.
@@ -109,11 +109,11 @@ func Attempt[Req, Res any](
 	local func(context.Context, *Req) (*Res, error),
 	remote func(context.Context, *peer.Clients, *connect.Request[Req]) (*connect.Response[Res], error),
 ) (*Res, error) {
-	if f.node.IsLeader() {
+	if f.raftNode.IsLeader() {
 		return local(ctx, req)
 	}
 	v := f.Leader()
-	if forwarded || v.Address == "" || v.Address == f.node.Address() {
+	if forwarded || v.Address == "" || v.Address == f.raftNode.Address() {
 		return nil, rpcerr.ErrNotLeader
 	}
 	client, err := f.peers.Clients(v.Address)
@@ -162,7 +162,7 @@ func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousContextKe
 // newForwardedRequest wraps req with the headers of a forwarded request.
 func newForwardedRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
 	r := connect.NewRequest(req)
-	r.Header().Set(api.ForwardedHeader, f.node.ID())
+	r.Header().Set(api.ForwardedHeader, f.raftNode.ID())
 	if IsAnonymous(ctx) {
 		r.Header().Set(api.AnonymousHeader, "1")
 	}

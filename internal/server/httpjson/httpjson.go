@@ -38,7 +38,8 @@ var (
 func Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		contentType := r.Header.Get("Content-Type")
-		// http.ServeMux redirects a path with "..", so it is passed on unchanged
+		// Pass a path that contains ".." on to the next handler, so that http.ServeMux can redirect
+		// it.
 		unclean := strings.Contains(r.URL.Path, "/../")
 		if unclean || !strings.HasPrefix(r.URL.Path, trackerPathPrefix) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
 			next.ServeHTTP(w, r)

@@ -16,8 +16,8 @@ import (
 // cannot parse. A client that sends plain JSON therefore gets one JSON object per
 // line.
 
-// messagePrefixBytes is the size of Connect's message prefix: one byte of flags and a big-endian uint32
-// length.
+// messagePrefixBytes is the size of Connect's message prefix: one byte of flags and a big-endian
+// uint32 length.
 const messagePrefixBytes = 5
 
 // endStreamFlag marks the last message of a Connect stream, which carries the stream's error, if
@@ -48,7 +48,7 @@ func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 type ndjsonWriter struct {
 	http.ResponseWriter
 	messagePrefix  []byte // flags and length of the current message
-	remainingBytes int    // bytes of the current message that have not been written yet
+	remainingBytes int    // bytes of the current Connect message that are still to be copied to the client
 	endMessage     []byte // content of the end-of-stream message
 	bodyStarted    bool   // part of the response body has been written
 }

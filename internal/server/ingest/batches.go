@@ -49,7 +49,7 @@ func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv
 func (in *Ingester) submitRequest(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
 	target := in.forwardCoalescer
 	switch {
-	case in.node.IsLeader():
+	case in.raftNode.IsLeader():
 		target = in.commitCoalescer
 	case forwarded:
 		return nil, rpcerr.ErrNotLeader
@@ -66,7 +66,7 @@ func (in *Ingester) commitRequest(ctx context.Context, req *dmtv1.IngestRequest)
 // commitRequests validates requests and commits them in one log entry. An invalid
 // request does not affect the others. It runs on the leader.
 func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
-	if err := in.node.Admits(); err != nil {
+	if err := in.raftNode.Admits(); err != nil {
 		return failedResults(len(reqs), err, false)
 	}
 	validator, err := in.newValidator()
@@ -90,7 +90,7 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 		switch n := len(req.GetBatches()); {
 		case results[i].err != nil:
 		case err != nil:
-			results[i] = requestResult{err: err, retryAlone: len(reqs) > 1 && isBatchError(err)}
+			results[i] = requestResult{err: err, retryWithoutCoalescing: len(reqs) > 1 && isBatchError(err)}
 		default:
 			results[i].response, results[i].err = in.buildIngestResponse(&validator, req, batches[:n], outcomes[:n])
 			batches, outcomes = batches[n:], outcomes[n:]
@@ -108,8 +108,8 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 		switch o.Status {
 		case storage.Applied:
 		case storage.Duplicate:
-			// The entries to reject were decided when this batch was first committed, at an earlier
-			// log clock. Only their number is stored, so the response cannot list them.
+			// The batch is a retry, and its first commit decided which entries were rejected. The
+			// cluster stores only how many were, so the response cannot list them.
 			r.Status, r.Refused = dmtv1.BatchResult_DUPLICATE, nil
 		default:
 			return nil, errorForOutcome(o, validate.BatchField(i))
@@ -118,7 +118,7 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 	}
 	return &dmtv1.IngestResponse{
 		Results:   results,
-		ClockMs:   in.node.ClockMs(),
+		ClockMs:   in.raftNode.ClockMs(),
 		Precision: uint32(validator.Precision),
 		ClusterId: validator.ClusterID,
 	}, nil

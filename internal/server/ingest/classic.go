@@ -54,7 +54,7 @@ func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample,
 			return caller != nil && caller.CheckWrite(string(s.Metric), s.Node) == nil
 		}
 	}
-	newest := in.node.Now().Add(window.MaxFuture).UnixNano()
+	newest := in.raftNode.Now().Add(window.MaxFuture).UnixNano()
 	return slices.DeleteFunc(samples, func(s assembly.Sample) bool {
 		switch {
 		case !allowed(s.Series):
@@ -73,7 +73,7 @@ func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample,
 func (in *Ingester) readStoredLayouts(ctx context.Context, keys []stream.Key) (map[stream.Key]stream.Layout, error) {
 	layouts := make(map[stream.Key]stream.Layout)
 	for chunk := range slices.Chunk(keys, checkpointsPerRead) {
-		checkpoints, err := in.node.Store().Marks(ctx, chunk)
+		checkpoints, err := in.raftNode.Store().Marks(ctx, chunk)
 		if err != nil {
 			return nil, err
 		}
@@ -113,7 +113,7 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if !in.node.IsLeader() {
+		if !in.raftNode.IsLeader() {
 			in.assembler.Reset()
 			in.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
 			continue

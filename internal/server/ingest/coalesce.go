@@ -14,9 +14,10 @@ import (
 )
 
 const (
-	// maxConcurrentCalls bounds a coalescer's calls in flight. Requests that arrive meanwhile share
-	// the next call. Fewer calls make larger groups and longer waits: the mean wait is the commit
-	// latency divided by this number.
+	// maxConcurrentCalls limits how many groups of coalesced requests are being forwarded or
+	// committed at once. Requests that arrive at the limit wait, and are sent together in the next
+	// group. A smaller limit makes larger groups and longer waits: the mean wait is the commit
+	// latency divided by the limit.
 	maxConcurrentCalls = 4
 
 	// maxGroupBytes and maxGroupRequests bound the size of one group of coalesced requests.
@@ -41,11 +42,11 @@ type coalescer struct {
 	ctx        context.Context // cancelled by close
 	stop       context.CancelFunc
 
-	mu             sync.Mutex // guards the fields below
-	queue          []*queuedRequests
-	isFormingGroup bool // a runCall goroutine has started but has not yet dequeued its requests
-	callsInFlight  int  // includes a call that has not yet dequeued its requests
-	closed         bool
+	mu                   sync.Mutex // guards the fields below
+	queue                []*queuedRequests
+	isCollectingRequests bool // a sending goroutine has started, but has not yet taken its requests from the queue
+	callsInFlight        int  // number of running sendQueuedRequests goroutines
+	closed               bool
 
 	callGoroutines sync.WaitGroup
 }
@@ -66,14 +67,14 @@ type queuedRequests struct {
 
 // requestResult is the outcome of one request of a group.
 type requestResult struct {
-	response   *dmtv1.IngestResponse
-	err        error
-	retryAlone bool // another request of the group may have caused err, so this request must be resent alone
+	response               *dmtv1.IngestResponse
+	err                    error
+	retryWithoutCoalescing bool // another request of the group may have caused err, so this request must be resent alone
 }
 
 // failedResults returns n results with the same error.
 func failedResults(n int, err error, retryAlone bool) []requestResult {
-	return slices.Repeat([]requestResult{{err: err, retryAlone: retryAlone}}, n)
+	return slices.Repeat([]requestResult{{err: err, retryWithoutCoalescing: retryAlone}}, n)
 }
 
 func newCoalescer(send sendGroupFunc, linger time.Duration) *coalescer {
@@ -94,7 +95,7 @@ func (c *coalescer) close() {
 func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	began, reqs := time.Now(), []*dmtv1.IngestRequest{req}
 	if size := estimateRequestBytes(req); size < maxCoalescedBytes {
-		if got := c.enqueueAndWait(ctx, &queuedRequests{reqs: reqs, sizeBytes: size, queuedAt: began})[0]; !got.retryAlone {
+		if got := c.enqueueAndWait(ctx, &queuedRequests{reqs: reqs, sizeBytes: size, queuedAt: began})[0]; !got.retryWithoutCoalescing {
 			return got.response, got.err
 		}
 	}
@@ -104,7 +105,8 @@ func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv
 	return got.response, got.err
 }
 
-// ingestGroup makes one attempt for a group of requests that a follower has coalesced.
+// ingestGroup queues several requests that a follower has forwarded together, and returns their
+// results. It does not retry them.
 func (c *coalescer) ingestGroup(ctx context.Context, reqs []*dmtv1.IngestRequest) []requestResult {
 	w := &queuedRequests{reqs: reqs, queuedAt: time.Now()}
 	for _, r := range reqs {
@@ -138,7 +140,8 @@ func estimateRequestBytes(req *dmtv1.IngestRequest) (n int) {
 	return n
 }
 
-// enqueue queues w and starts a call if possible. It returns false after close.
+// enqueue adds w to the queue, and starts sending if the concurrency limit allows. It returns false
+// if the coalescer is closed.
 func (c *coalescer) enqueue(w *queuedRequests) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -146,32 +149,33 @@ func (c *coalescer) enqueue(w *queuedRequests) bool {
 		return false
 	}
 	c.queue = append(c.queue, w)
-	c.maybeStartCall()
+	c.maybeStartSending()
 	return true
 }
 
-// maybeStartCall starts a call for the queued requests. It does nothing if an earlier call has yet
-// to dequeue its requests, or if maxConcurrentCalls calls are in flight. The caller holds mu.
-func (c *coalescer) maybeStartCall() {
-	if len(c.queue) > 0 && !c.isFormingGroup && c.callsInFlight < maxConcurrentCalls {
-		c.isFormingGroup = true
+// maybeStartSending starts a goroutine that sends the queued requests. It does nothing if an
+// earlier goroutine is about to take them, or if maxConcurrentCalls goroutines are running. The
+// caller holds mu.
+func (c *coalescer) maybeStartSending() {
+	if len(c.queue) > 0 && !c.isCollectingRequests && c.callsInFlight < maxConcurrentCalls {
+		c.isCollectingRequests = true
 		c.callsInFlight++
-		c.callGoroutines.Go(c.runCall)
+		c.callGoroutines.Go(c.sendQueuedRequests)
 	}
 }
 
-// runCall takes one group from the queue and sends it.
-func (c *coalescer) runCall() {
+// sendQueuedRequests takes one group from the queue and sends it.
+func (c *coalescer) sendQueuedRequests() {
 	if c.lingerTime > 0 && c.hasOtherCallsInFlight() {
 		time.Sleep(c.lingerTime)
 	}
-	if group := c.dequeueGroup(); group != nil {
+	if group := c.dequeueRequestsToSend(); group != nil {
 		c.sendGroupAndDeliverResults(group)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.callsInFlight--
-	c.maybeStartCall()
+	c.maybeStartSending()
 }
 
 func (c *coalescer) hasOtherCallsInFlight() bool {
@@ -180,9 +184,9 @@ func (c *coalescer) hasOtherCallsInFlight() bool {
 	return c.callsInFlight > 1
 }
 
-// dequeueGroup removes the next group of requests from the queue. It discards cancelled requests,
-// and returns nil if the queue held only cancelled requests.
-func (c *coalescer) dequeueGroup() (group []*queuedRequests) {
+// dequeueRequestsToSend removes the next group of requests from the queue. It discards cancelled
+// requests, and returns nil if the queue held only cancelled requests.
+func (c *coalescer) dequeueRequestsToSend() (group []*queuedRequests) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	requests, size := 0, 0
@@ -201,10 +205,10 @@ func (c *coalescer) dequeueGroup() (group []*queuedRequests) {
 		requests, size = requests+len(w.reqs), size+w.sizeBytes
 	}
 	if len(c.queue) == 0 {
-		c.queue = nil // free the array after a burst
+		c.queue = nil // release the queue's backing array, which a burst of requests may have enlarged
 	}
-	c.isFormingGroup = false
-	c.maybeStartCall()
+	c.isCollectingRequests = false
+	c.maybeStartSending()
 	return group
 }
 

@@ -25,23 +25,23 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if len(batches) == 0 {
 		return nil, nil
 	}
-	if err := in.node.Admits(); err != nil {
+	if err := in.raftNode.Admits(); err != nil {
 		return nil, err
 	}
 	var coarse []storage.Coarse
 	for _, b := range batches {
 		coarse = append(coarse, b.Coarse...)
 	}
-	// Record the spans of coarse values before the values. Without those spans, queries would
-	// assume that the time of each value is known to within a base bucket.
-	if err := in.node.Coarsen(ctx, coarse); err != nil {
+	// Before committing coarse values, record in the log which time spans they cover. Otherwise
+	// queries would treat their timestamps as accurate to one base bucket.
+	if err := in.raftNode.Coarsen(ctx, coarse); err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
 	release, err := in.evictStreamsAndReserveCapacity(ctx, batches, field)
 	if err != nil {
 		return nil, err
 	}
-	releaseReports, dropped := in.cardinalityLimiter.ReserveReports(in.node.Store(), batches)
+	releaseReports, dropped := in.cardinalityLimiter.ReserveReports(in.raftNode.Store(), batches)
 	defer releaseReports()
 	in.metrics.ObserveDroppedReports(dropped)
 	propose := in.proposeProducerBatches
@@ -67,10 +67,12 @@ func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*valid
 		}
 		list[i] = b.Data
 		if b.RejectedEarlier > 0 {
-			list[i].RefusedEntries = nil // a salvaged batch does not record which entries its first commit rejected
+			// The batch was salvaged, and its first commit rejected some entries. Their indexes are
+			// no longer known, so store no list of rejected entries.
+			list[i].RefusedEntries = nil
 		}
 	}
-	outcomes, err := in.node.Ingest(ctx, list)
+	outcomes, err := in.raftNode.Ingest(ctx, list)
 	if err == nil {
 		in.detectLostWrites(batches, outcomes)
 	}
@@ -92,13 +94,15 @@ func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validat
 		m.Marks, m.Deltas = b.Checkpoints, b.Data.Deltas
 		list, indexes = append(list, m), append(indexes, i)
 	}
-	proposed, err := in.node.IngestMarked(ctx, list)
+	proposed, err := in.raftNode.IngestMarked(ctx, list)
 	if err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
 	for k, i := range indexes {
 		if outcomes[i] = proposed[k]; len(list[k].Marks) == 0 {
-			outcomes[i].Status = storage.Duplicate // the batch had only liveness reports
+			// The batch had only liveness reports. Mark it as a duplicate, like every batch that
+			// changes no checkpoint.
+			outcomes[i].Status = storage.Duplicate
 		}
 	}
 	return outcomes, nil
@@ -130,16 +134,17 @@ func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.
 	in.metrics.ObserveCommit(c)
 }
 
-// detectLostWrites reports to the Raft node the highest sequence number that each producer has seen
-// acknowledged. If the state lacks such a batch after a commit, the cluster has lost writes.
+// detectLostWrites tells the Raft node up to which sequence number each producer has received
+// acknowledgements. If the deduplication table lacks one of those batches, the cluster has lost
+// acknowledged writes.
 func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []storage.Outcome) {
 	for i, batch := range batches {
 		// Skip a producer that has expired from the deduplication table: its absence is not a loss.
 		if batch.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
-			in.node.Acknowledged(batch.Data.Producer, batch.Acked)
+			in.raftNode.Acknowledged(batch.Data.Producer, batch.Acked)
 		}
 		if previous := batch.PreviousIncarnation; previous.GetUpTo() > 0 {
-			in.node.Acknowledged(storage.ProducerID(previous.GetProducer()), previous.GetUpTo())
+			in.raftNode.Acknowledged(storage.ProducerID(previous.GetProducer()), previous.GetUpTo())
 		}
 	}
 }

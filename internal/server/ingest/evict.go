@@ -30,7 +30,7 @@ const (
 // evictStreamsAndReserveCapacity evicts ended or silent streams if the new streams in batches would
 // exceed the stream limit, and then calls Limiter.Reserve.
 func (in *Ingester) evictStreamsAndReserveCapacity(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
-	store := in.node.Store()
+	store := in.raftNode.Store()
 	newStreamCount, newestMs := validate.CountNewStreams(batches)
 	if newStreamCount == 0 {
 		return in.cardinalityLimiter.Reserve(store, batches, field)
@@ -83,7 +83,7 @@ func (in *Ingester) lockEviction(ctx context.Context) (unlock func(), err error)
 // were listed.
 func (in *Ingester) evictStreams(ctx context.Context, streams []storage.IdleStream) error {
 	for chunk := range slices.Chunk(streams, maxEvictionsPerEntry) {
-		session := stream.NewSession(streamStore{ctx, in.node.Store()}, in.node.Now(), nil)
+		session := stream.NewSession(streamStore{ctx, in.raftNode.Store()}, in.raftNode.Now(), nil)
 		list := make([]storage.Marked, len(chunk))
 		for i, s := range chunk {
 			if err := session.Forget(s.Sender, s.LastMs); err != nil {
@@ -94,7 +94,7 @@ func (in *Ingester) evictStreams(ctx context.Context, streams []storage.IdleStre
 		for i, s := range chunk {
 			list[i].Sender = streamWriteToMark(session.SenderWrite(s.Sender))
 		}
-		outcomes, err := in.node.IngestMarked(ctx, list)
+		outcomes, err := in.raftNode.IngestMarked(ctx, list)
 		if err != nil {
 			return err
 		}
@@ -111,10 +111,10 @@ func (in *Ingester) runStreamExpiryLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if !in.node.IsLeader() {
+		if !in.raftNode.IsLeader() {
 			continue
 		}
-		if err := in.evictStreams(ctx, in.node.Store().ExpiredStreams(maxExpiredPerScan)); err != nil && ctx.Err() == nil {
+		if err := in.evictStreams(ctx, in.raftNode.Store().ExpiredStreams(maxExpiredPerScan)); err != nil && ctx.Err() == nil {
 			in.errMapper.Log.Info("eviction of expired metric streams failed, will retry", "error", err)
 		}
 	}

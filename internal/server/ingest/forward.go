@@ -60,7 +60,7 @@ func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Req
 			return nil, err // fail the whole group, because the follower should have rejected this request
 		}
 	}
-	if !in.node.IsLeader() {
+	if !in.raftNode.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
 	res := &dmtv1.PeerIngestResponse{}
@@ -76,7 +76,7 @@ func (in *Ingester) resultToProto(result requestResult) *dmtv1.PeerIngestAnswer 
 	}
 	err := in.errMapper.ConnectError(result.err)
 	detail, _ := api.FromError(err) // detail is nil if the error has no detail
-	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: result.retryAlone}
+	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: result.retryWithoutCoalescing}
 }
 
 func resultFromProto(result *dmtv1.PeerIngestAnswer) requestResult {
@@ -90,7 +90,7 @@ func resultFromProto(result *dmtv1.PeerIngestAnswer) requestResult {
 			err.AddDetail(d)
 		}
 	}
-	return requestResult{err: rpcerr.Remote(err), retryAlone: result.GetAlone()}
+	return requestResult{err: rpcerr.Remote(err), retryWithoutCoalescing: result.GetAlone()}
 }
 
 // withRecover wraps send so that a panic is logged and returned as an error. The requests of a

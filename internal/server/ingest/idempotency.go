@@ -17,13 +17,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// An AddValues request can carry one of two idempotency keys.
+// An AddValues request can carry either of two kinds of idempotency key: a request ID, or a caller
+// name with a sequence number.
 //
-// A request ID occupies a slot for at least ten minutes, in a bounded table that all IDs share; see
-// storage.PlaceRequest. A caller name with a sequence number acts as a producer, and is kept for a
-// week after its last call.
+// All request IDs share one table of limited size, which keeps each ID for at least ten minutes;
+// see storage.PlaceRequest. A caller name is treated as a producer, and is kept for a week after
+// its last request.
 //
-// The two kinds of key have separate limits, so exhausting one does not block the other.
+// The two kinds have separate limits, so exhausting one does not block the other.
 
 // checkIdempotencyKey validates the request fields request_id, caller and number.
 func checkIdempotencyKey(req *dmtv1.AddValuesRequest) error {
@@ -64,9 +65,9 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	if rejection != nil {
 		return nil, &window.InputError{Field: "at", Reason: rejection.Reason, Message: rejection.Message}
 	}
-	b.SeenMs = in.node.ClockMs()
+	b.SeenMs = in.raftNode.ClockMs()
 	add := in.addValuesWithSequenceNumber
-	if req.GetCaller() == "" && !in.needsLegacyProducer(req) {
+	if req.GetCaller() == "" && !in.needsProducerPerRequestID(req) {
 		add = in.addValuesWithRequestID
 	}
 	status, err := add(ctx, req, b)
@@ -76,34 +77,36 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	return &dmtv1.AddValuesResponse{Count: v.valueCount(), Duplicate: status == storage.Duplicate}, nil
 }
 
-// needsLegacyProducer reports whether a request ID must use the legacy scheme of one producer per
-// ID. That is the case if the ID is already stored that way, or if a member does not support the
-// shared table of request IDs.
-func (in *Ingester) needsLegacyProducer(req *dmtv1.AddValuesRequest) bool {
+// needsProducerPerRequestID reports whether a request ID must be stored as a producer of its own,
+// as older releases did, instead of in the table of request IDs. That is necessary if the ID is
+// already stored as a producer, or if some member does not support the table.
+func (in *Ingester) needsProducerPerRequestID(req *dmtv1.AddValuesRequest) bool {
 	switch {
-	case in.node.Store().KnowsProducer(legacyProducerID(req)):
+	case in.raftNode.Store().KnowsProducer(producerIDFromRequestID(req)):
 		return true
-	case in.node.SharesRequests():
+	case in.raftNode.SharesRequests():
 		return false
 	}
-	// The shared table is unavailable, but an earlier attempt may have stored the ID in it before a
-	// member of an older release was detected. A retry must then use the shared table too.
-	status := in.node.Store().PlaceRequest(requestTableKey(req)).Status
+	// Some member does not support the table of request IDs. But an earlier attempt of this request
+	// may have used the table before that member was detected, and a retry must then use the table
+	// too.
+	status := in.raftNode.Store().PlaceRequest(requestIDTableKey(req)).Status
 	return status != storage.Duplicate && status != storage.Conflict
 }
 
-// requestTableKey returns the key of a request in the table of request IDs.
-func requestTableKey(req *dmtv1.AddValuesRequest) storage.RequestName {
+// requestIDTableKey returns the key of a request in the table of request IDs.
+func requestIDTableKey(req *dmtv1.AddValuesRequest) storage.RequestName {
 	id := sha256.Sum256(appendLengthPrefixed(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
 	return storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
 }
 
-// addValuesWithSequenceNumber commits a request as the batch of a producer. The producer is derived
-// from the caller name, or in the legacy scheme from the request ID.
+// addValuesWithSequenceNumber commits a request as a batch with a producer ID and a sequence
+// number. The producer ID is a hash of the caller name. If the request has no caller name, it is a
+// hash of the request ID.
 func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	producerField, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducerID(req), req.GetNumber(), hashSeriesAndValues(req); req.GetCaller() == "" {
-		b.Producer, b.Seq, b.Hash, producerField, field = legacyProducerID(req), 1, hashValues(req), "request_id", "request_id"
+		b.Producer, b.Seq, b.Hash, producerField, field = producerIDFromRequestID(req), 1, hashValues(req), "request_id", "request_id"
 	}
 	outcomes, err := in.commit(ctx, []*validate.Batch{{Data: b, Atomic: true}}, func(int) string { return producerField })
 	if err != nil {
@@ -115,9 +118,9 @@ func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.
 // addValuesWithRequestID commits a request in a free slot of the table of request IDs.
 func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
-	key := requestTableKey(req)
+	key := requestIDTableKey(req)
 	for first := true; ; first = false {
-		slot := in.node.Store().PlaceRequest(key)
+		slot := in.raftNode.Store().PlaceRequest(key)
 		switch slot.Status {
 		case storage.Applied:
 			if first && !in.requestIDQuota.allow(req.GetNode(), b.SeenMs) {
@@ -141,8 +144,8 @@ func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddVa
 		case storage.Applied, storage.Duplicate, storage.TotalOverflow:
 			return o.Status, addValuesOutcomeError(o, "request_id")
 		}
-		// Another request took the slot in the table of request IDs, or the slot has expired. The
-		// local state now reflects that change, so look for a slot again.
+		// The commit failed, because another request took the chosen slot in the table of request
+		// IDs, or because the slot expired. Loop to choose a new slot.
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
@@ -160,8 +163,9 @@ func errTooManyRequestIDs(source string, limit int) error {
 		"request_id: more than %d new IDs from %s within %v; use caller and number instead", limit, source, storage.RequestMemory)
 }
 
-// maxIDsPerNode bounds the new request IDs of one node within storage.RequestMemory,
-// so that a runaway client cannot fill the table. Each leader counts separately.
+// maxIDsPerNode limits how many new request IDs one node may use during the time for which IDs are
+// remembered (storage.RequestMemory). A runaway client therefore cannot fill the table of request
+// IDs. A new leader does not inherit the counts.
 const maxIDsPerNode = storage.MaxRequests / 4
 
 // requestIDQuota counts the new request IDs of each node. Nodes are hashed to 16,384 counters, so
@@ -215,15 +219,15 @@ func appendLengthPrefixed(b []byte, texts ...string) []byte {
 	return b
 }
 
-// legacyProducerID returns the producer ID of a request ID in the legacy scheme of one producer per
-// ID.
-func legacyProducerID(req *dmtv1.AddValuesRequest) storage.ProducerID {
+// producerIDFromRequestID returns the producer ID of a request ID in the legacy scheme of one
+// producer per ID.
+func producerIDFromRequestID(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	sum := sha256.Sum256(appendLengthPrefixed(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
 	return storage.ProducerID(sum[:])
 }
 
-// callerProducerID returns the producer ID of a named caller. It hashes four strings, so it cannot
-// collide with legacyProducerID, which hashes three.
+// callerProducerID derives a producer ID from the request's caller name. It hashes four strings,
+// whereas the producer ID of a request ID hashes three, so the two kinds of ID cannot collide.
 func callerProducerID(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	sum := sha256.Sum256(appendLengthPrefixed(nil, req.GetCaller(), "", "", "caller"))
 	return storage.ProducerID(sum[:])
@@ -235,8 +239,9 @@ func hashValues(req *dmtv1.AddValuesRequest) uint64 {
 	return truncatedSHA256(appendValues(make([]byte, 0, 8*(len(req.GetValues())+len(req.GetFloats()))+64), req))
 }
 
-// hashSeriesAndValues hashes the metric, node and content of a request. It is used for caller
-// names, whose key does not include the metric and node.
+// hashSeriesAndValues hashes the metric, node and values of a request, to detect a sequence number
+// that is reused with different content. The metric and node are included because a caller name,
+// unlike a request ID, is not scoped to them.
 func hashSeriesAndValues(req *dmtv1.AddValuesRequest) uint64 {
 	return truncatedSHA256(appendValues(appendLengthPrefixed(nil, req.GetMetric(), req.GetNode()), req))
 }

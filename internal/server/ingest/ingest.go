@@ -32,7 +32,7 @@ type Config struct {
 
 // Ingester accepts writes on any member. It is safe for concurrent use.
 type Ingester struct {
-	node               *raftfsm.Node
+	raftNode           *raftfsm.Node
 	forwarder          *forward.Forwarder
 	cardinalityLimiter *validate.Limiter
 	metrics            *metrics.Metrics
@@ -44,7 +44,7 @@ type Ingester struct {
 	commitCoalescer  *coalescer // groups the requests that the leader commits to the Raft log
 	producers        producerPool
 	requestIDQuota   requestIDQuota
-	assembler        assembly.Assembler // used only on the leader
+	assembler        assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
 
 	// evictionLock is held while streams are selected and evicted. It is a channel so that waiting
 	// for it can be cancelled.
@@ -56,7 +56,7 @@ type Ingester struct {
 // New returns an Ingester, which the caller must close.
 func New(cfg Config) *Ingester {
 	in := &Ingester{
-		node: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors, callerByName: cfg.CallerByName,
+		raftNode: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors, callerByName: cfg.CallerByName,
 		protocolsByName: make(map[string]Protocol),
 		producers:       producerPool{now: cfg.Node.Now},
 		assembler:       assembly.Assembler{MaxBytes: int(cfg.MemoryScale * assembly.DefaultMaxBytes)},
@@ -81,17 +81,17 @@ func (in *Ingester) Close() {
 
 // newValidator returns a Validator for the current settings and log clock.
 func (in *Ingester) newValidator() (validate.Validator, error) {
-	cluster, ok := in.node.Store().Cluster()
+	cluster, ok := in.raftNode.Store().Cluster()
 	if !ok {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
 	// Check whether the log clock is synchronised before reading it. A synchronised clock stays
 	// synchronised for the rest of the Raft term, so the reading that follows is valid.
-	unsynced := !in.node.ClockSettled()
-	validator := validate.NewValidator(cluster, in.node.ClockMs())
+	unsynced := !in.raftNode.ClockSettled()
+	validator := validate.NewValidator(cluster, in.raftNode.ClockMs())
 	// Keep rejecting writes to expired buckets, even after the retention has grown or the clock was
 	// set back.
-	validator.OldestStart = max(validator.OldestStart, in.node.Store().KeptFrom())
+	validator.OldestStart = max(validator.OldestStart, in.raftNode.Store().KeptFrom())
 	validator.ClockUnsynced = unsynced
 	return validator, nil
 }

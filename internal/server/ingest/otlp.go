@@ -66,7 +66,7 @@ func readOTLP(r *http.Request) (Payload, error) {
 type otlpReport struct {
 	*otlp.Response
 	format     otlp.Format
-	pointCount uint64 // includes the points that the decoder has rejected
+	pointCount uint64 // number of points in the request, both accepted and rejected
 	metrics    *metrics.Metrics
 }
 

@@ -42,20 +42,20 @@ const (
 var (
 	errOutOfScope = intake.NewRejection(api.ReasonLimited, "the sender's token may not write this metric or node")
 
-	// errCheckpointTooLarge rejects a single stream whose checkpoint is too large. Without this check,
-	// the Raft log would reject the whole request.
+	// errCheckpointTooLarge rejects a single stream whose checkpoint is too large. Without this
+	// check, the Raft log would reject the whole request.
 	errCheckpointTooLarge = intake.NewRejection("too_many_buckets",
 		"the histograms have more buckets than fit into a stream's checkpoint; set a smaller maximum size or scale, or fewer boundaries")
 )
 
 // streamUpdate holds the points of one metric stream in one request.
 type streamUpdate struct {
-	points         []intake.Point
-	inlineOutcomes [1]pointOutcome // backing array for the outcomes field in the usual case of a single point
+	points                   []intake.Point
+	singlePointOutcomeBuffer [1]pointOutcome // backing array for the outcomes field in the usual case of a single point
 
 	// prepareBatch sets the fields below for each attempt.
 	batch    validate.Batch
-	outcomes []pointOutcome // one outcome per element of points; final once batch is committed
+	outcomes []pointOutcome // the outcome of each point, which may change until the batch is committed
 }
 
 // pointOutcome is the outcome of one point: either a rejection, or the result of comparing the
@@ -79,36 +79,37 @@ type pointCommitter struct {
 
 // commitBuffers holds the memory of a pointCommitter that is pooled for reuse by later requests.
 type commitBuffers struct {
-	newestByStream  map[stream.Key]int64 // time of each stream's newest point in the request, for stream.NewSession
-	updatesByStream map[stream.Key]*streamUpdate
-	updates         []streamUpdate
+	newestPointTimeByStream map[stream.Key]int64 // time of each stream's newest point in the request, for stream.NewSession
+	updatesByStream         map[stream.Key]*streamUpdate
+	updates                 []streamUpdate
 }
 
 var commitBufferPool = sync.Pool{New: func() any {
-	return &commitBuffers{newestByStream: make(map[stream.Key]int64), updatesByStream: make(map[stream.Key]*streamUpdate)}
+	return &commitBuffers{newestPointTimeByStream: make(map[stream.Key]int64), updatesByStream: make(map[stream.Key]*streamUpdate)}
 }}
 
 func (b *commitBuffers) release() {
 	// Do not pool oversized buffers. Clearing their maps would dominate the cost of later small
 	// requests.
-	if cap(b.updates) > min(intake.MaxReusedPoints, 64+8*len(b.updates)) || len(b.newestByStream) > intake.MaxReusedPoints {
+	if cap(b.updates) > min(intake.MaxReusedPoints, 64+8*len(b.updates)) || len(b.newestPointTimeByStream) > intake.MaxReusedPoints {
 		return
 	}
-	clear(b.newestByStream)
+	clear(b.newestPointTimeByStream)
 	clear(b.updates)
 	b.updates = b.updates[:0]
 	commitBufferPool.Put(b)
 }
 
-// commitPoints stores points on the leader, and passes the outcome of each point to report. token
-// is the name of the sender's token if that token is limited to some metrics or nodes, and empty
-// otherwise. newestByStream may hold the time of the newest sample of streams that are in the
-// request but not in points; see stream.NewSession.
+// commitPoints stores points on the leader, and passes the outcome of each point to report.
+//
+// If the sender's token is limited to some metrics or nodes, token is its name; otherwise token is
+// empty. The optional map newestByStream gives the time of the newest sample of further streams,
+// which have no element in points; see stream.NewSession.
 func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, newestByStream map[stream.Key]int64, report Report) error {
-	c := pointCommitter{ingester: in, report: report, usesLegacyFormat: !in.node.FormatEnabled(storage.ClusterFormat2)}
+	c := pointCommitter{ingester: in, report: report, usesLegacyFormat: !in.raftNode.FormatEnabled(storage.ClusterFormat2)}
 	c.commitBuffers = commitBufferPool.Get().(*commitBuffers)
 	defer c.release()
-	maps.Copy(c.newestByStream, newestByStream)
+	maps.Copy(c.newestPointTimeByStream, newestByStream)
 	if token != "" {
 		caller := in.callerByName(token)
 		points = slices.DeleteFunc(points, func(p intake.Point) bool {
@@ -119,13 +120,13 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 			return denied
 		})
 	}
-	if !in.node.FormatEnabled(storage.ClusterFormat3) {
+	if !in.raftNode.FormatEnabled(storage.ClusterFormat3) {
 		points = flattenPoints(points, report)
 	}
 	c.enqueueByStream(points)
 	for len(c.pendingUpdates) > 0 {
-		if c.usesLegacyFormat && in.node.FormatEnabled(storage.ClusterFormat2) {
-			c.regroupAfterUpgrade()
+		if c.usesLegacyFormat && in.raftNode.FormatEnabled(storage.ClusterFormat2) {
+			c.rekeyAfterFormatUpgrade()
 		}
 		if err := c.commitNextLogEntry(ctx); err != nil {
 			return err
@@ -142,12 +143,14 @@ func (c *pointCommitter) checkpointKey(p *intake.Point) stream.Key {
 	return p.Stream.Key
 }
 
-// enqueueByStream groups points by stream and appends the groups to pendingUpdates. Streams with
-// older points are processed first: once a sender is known to have reported earlier, its streams
-// that begin later are recognised as new.
+// enqueueByStream groups points by stream, and appends one update per stream to pendingUpdates. It
+// sorts the updates by the time of their first point, oldest first. In that order, package stream
+// learns that a sender already existed before it sees the sender's later streams, and so recognises
+// them as new.
 func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 	defer clear(c.updatesByStream)
-	// if this reallocates, pendingUpdates keeps valid pointers into the old array
+	// Growing c.updates may move it to a new array. That is safe, because the pointers in
+	// pendingUpdates keep the old array alive.
 	c.updates = slices.Grow(c.updates, len(points))
 	c.pendingUpdates = slices.Grow(c.pendingUpdates, len(points))
 	for i := range points {
@@ -158,18 +161,18 @@ func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 		} else {
 			c.updates = append(c.updates, streamUpdate{points: points[i : i+1 : i+1]})
 			u = &c.updates[len(c.updates)-1]
-			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.inlineOutcomes[:], u, append(c.pendingUpdates, u)
+			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.singlePointOutcomeBuffer[:], u, append(c.pendingUpdates, u)
 		}
 		if !p.End {
-			c.newestByStream[key] = max(c.newestByStream[key], p.At)
+			c.newestPointTimeByStream[key] = max(c.newestPointTimeByStream[key], p.At)
 		}
 	}
 	slices.SortStableFunc(c.pendingUpdates, func(a, b *streamUpdate) int { return cmp.Compare(a.points[0].At, b.points[0].At) })
 }
 
-// regroupAfterUpgrade regroups the pending points by their new stream keys, once the cluster has
-// reached storage.ClusterFormat2.
-func (c *pointCommitter) regroupAfterUpgrade() {
+// rekeyAfterFormatUpgrade groups the pending points by stream again. It is needed when the cluster
+// reaches storage.ClusterFormat2 during a request, because that format uses different stream keys.
+func (c *pointCommitter) rekeyAfterFormatUpgrade() {
 	var points []intake.Point
 	for _, u := range c.pendingUpdates {
 		points = append(points, u.points...)
@@ -215,15 +218,15 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 // prepareNextLogEntry takes updates from pendingUpdates and builds their batches from the current
 // checkpoints, until the batches reach maxCommitBytes.
 func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
-	if err := c.ingester.node.Admits(); err != nil {
+	if err := c.ingester.raftNode.Admits(); err != nil {
 		return nil, err // fail early if commit would reject the write anyway
 	}
 	validator, err := c.ingester.newValidator()
 	if err != nil {
 		return nil, err
 	}
-	now := c.ingester.node.Now()
-	session := stream.NewSession(streamStore{ctx, c.ingester.node.Store()}, now, c.newestByStream)
+	now := c.ingester.raftNode.Now()
+	session := stream.NewSession(streamStore{ctx, c.ingester.raftNode.Store()}, now, c.newestPointTimeByStream)
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate
 	var values uint64
@@ -234,13 +237,13 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 		for i, u := range group {
 			keys[i] = c.checkpointKey(&u.points[0])
 		}
-		checkpoints, err := c.ingester.node.Store().CurrentMarks(ctx, keys)
+		checkpoints, err := c.ingester.raftNode.Store().CurrentMarks(ctx, keys)
 		if err != nil {
 			return nil, err
 		}
 		for i, u := range group {
 			if c.usesLegacyFormat {
-				err = u.prepareLegacyBatch(c.ingester, &validator, checkpoints[i], now)
+				err = u.prepareFormat1Batch(c.ingester, &validator, checkpoints[i], now)
 			} else {
 				err = u.prepareBatch(c.ingester, &validator, checkpoints[i], session)
 			}
@@ -257,8 +260,8 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 		}
 	}
 	c.pendingUpdates = append(deferred, c.pendingUpdates...)
-	// Reject an entry with too many values permanently. It might never pass the rate limit on
-	// values, so its sender would retry it forever.
+	// If the log entry holds too many values, fail with a permanent error. Such an entry might
+	// never pass the rate limit on values, and its sender would retry forever.
 	return prepared, validate.CheckValueCount(values, "body")
 }
 
@@ -292,7 +295,7 @@ func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored 
 	}
 	u.batch.StreamFields = storage.Marked{Sender: streamWriteToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
 	if len(reports) > 0 {
-		u.batch.StreamFields.Reports = in.node.Store().NeededReports(reports)
+		u.batch.StreamFields.Reports = in.raftNode.Store().NeededReports(reports)
 	}
 	u.setCheckpoints(stored, change.Writes...)
 	return nil
@@ -357,9 +360,9 @@ func (u *streamUpdate) rejectPoint(i int, rejection *intake.Rejection) {
 	u.batch.CountRejected(rejection.Reason)
 }
 
-// setCheckpoints adds checkpoint writes to the batch, or rejects the batch if a checkpoint is too
-// large. The first write replaces stored, the stream's current checkpoint, whose hash need not be
-// computed again.
+// setCheckpoints adds the given checkpoint writes to the batch, or rejects the batch if a
+// checkpoint is too large. The argument stored is the stream's current checkpoint, which the first
+// write replaces. Passing it avoids hashing that checkpoint again.
 func (u *streamUpdate) setCheckpoints(stored storage.Mark, writes ...stream.Write) {
 	for i := range writes {
 		if len(writes[i].After) > storage.MaxMarkBytes {

@@ -47,7 +47,7 @@ type Protocol struct {
 // Payload is the decompressed body of a request.
 type Payload struct {
 	Body []byte
-	JSON bool // the body is JSON instead of protobuf
+	JSON bool // true if the body is encoded as JSON, false if as protobuf
 
 	// Buffers is reusable memory for the decoded points. It is set when Protocol.Decode is called.
 	Buffers *intake.Buffers
@@ -128,7 +128,7 @@ func sendPayloadToLeader(ctx context.Context, c *peer.Clients, req *connect.Requ
 
 // IngestForwardedPoints ingests a payload that a follower has forwarded.
 func (in *Ingester) IngestForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
-	if !in.node.IsLeader() {
+	if !in.raftNode.IsLeader() {
 		return nil, in.errMapper.Map(rpcerr.ErrNotLeader)
 	}
 	res, err := in.commitPayload(ctx, req.Msg)
@@ -149,10 +149,10 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if !ok {
 		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: this member's release does not support the ingest protocol %.40q", name)
 	}
-	// Wait until the leader has applied all committed entries. A point that equals the checkpoint
-	// is acknowledged without a log entry, so no compare-and-swap would detect that the checkpoint
-	// was outdated.
-	if err := in.node.WaitLeading(ctx); err != nil {
+	// Wait until the leader has applied all committed entries, so that its checkpoints are current.
+	// The compare-and-swap at commit does not always catch an outdated checkpoint: a point that
+	// adds nothing to the checkpoint is acknowledged without any commit.
+	if err := in.raftNode.WaitLeading(ctx); err != nil {
 		return nil, err
 	}
 	memory, err := admission.ReservePoints(ctx, intake.MaxEstimate(len(req.GetBody())))

@@ -104,7 +104,7 @@ func TestProtocol_SharesDeduplicationLimitsAndMetrics(t *testing.T) {
 			`dmt_ingest_batches_total{outcome="applied"} 4`, `dmt_ingest_batches_total{outcome="duplicate"} 1`,
 			`dmt_ingest_batches_total{outcome="refused"} 2`, `dmt_requests_total{code="invalid_argument",method="Words"} 1`,
 			`dmt_ingest_refused_sketches_total{reason="max_nodes"} 1`, `dmt_ingest_refused_sketches_total{reason="max_streams"} 1`)
-		if got := in.node.Stats().Storage.Values; got != 7 {
+		if got := in.raftNode.Stats().Storage.Values; got != 7 {
 			t.Errorf("%d values are stored, want 7", got)
 		}
 	})
@@ -150,10 +150,10 @@ func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
 		for i := range streams {
 			fmt.Fprintf(&body, "%0256d/%d/1s ", 0, i)
 		}
-		before, _ := in.node.Store().Applied()
+		before, _ := in.raftNode.Store().Applied()
 		counted := strings.Count(post(t, h, body.String()), "counted")
-		after, _ := in.node.Store().Applied()
-		if stored := in.node.Stats().Storage.Values; counted != streams || stored != streams || after-before < 2 {
+		after, _ := in.raftNode.Store().Applied()
+		if stored := in.raftNode.Stats().Storage.Values; counted != streams || stored != streams || after-before < 2 {
 			t.Errorf("%d points reported and %d stored in %d entries, want %d in at least 2", counted, stored, after-before, streams)
 		}
 	})

@@ -50,7 +50,7 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
-			o.Flat, o.Buffers = !in.node.FormatEnabled(storage.ClusterFormat3), p.Buffers
+			o.Flat, o.Buffers = !in.raftNode.FormatEnabled(storage.ClusterFormat3), p.Buffers
 			r, err := decode(p.Body, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):
@@ -95,7 +95,7 @@ func remoteWriteMessageType(h http.Header) string {
 // reject it permanently.
 func (in *Ingester) readRemoteWriteV2(r *http.Request) (Payload, error) {
 	p, err := readRemoteWrite(r)
-	if err == nil && !in.node.FormatEnabled(storage.ClusterFormat3) {
+	if err == nil && !in.raftNode.FormatEnabled(storage.ClusterFormat3) {
 		detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "content_type", RetryAfterMs: upgradeRetryDelay.Milliseconds()}
 		err = api.Error(connect.CodeUnavailable, detail,
 			"remote write 2.0 is accepted only once all members are upgraded and have a leader; until then set protobuf_message to %s", messageTypeV1)
@@ -214,7 +214,7 @@ func errWriteTooLarge() error {
 type remoteWriteReport struct {
 	*remotewrite.Report
 	classicSamples       assembly.Input
-	reportsWrittenCounts bool // true for remote write 2.0, whose response has writtenCountHeaders
+	reportsWrittenCounts bool // true for remote write 2.0, whose response headers state how much data was written
 
 	metrics    *metrics.Metrics
 	log        *slog.Logger

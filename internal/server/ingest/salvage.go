@@ -61,7 +61,8 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 	}
 	results := res.Msg.GetStreams()
 	for i := range min(len(streams), len(results)) {
-		// the client resubmits uncommitted streams, so their rejections are recorded later
+		// Record rejected entries only for a stream that was committed. The client resubmits the
+		// other streams, and their rejections are recorded then.
 		if results[i].GetCounted() {
 			recordRejectedEntries(ctx, streams[i].GetEntries(), results[i].GetRefused())
 		}
@@ -84,7 +85,7 @@ func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 			continue
 		}
 		if header, _ := stream.Split(e.GetMemory()); header.Sender != 0 {
-			if err := in.node.CheckStreams(); err != nil {
+			if err := in.raftNode.CheckStreams(); err != nil {
 				return nil, makeFormatErrorRetryable(err)
 			}
 		}
@@ -104,8 +105,9 @@ func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 		switch o.Status {
 		case storage.Applied:
 			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Rejections}
-		// The stream's checkpoint has changed, possibly through an earlier attempt of this request.
-		// Report the rejected entries, because that attempt would have rejected the same entries.
+		// The stream's checkpoint is not the expected one. An earlier attempt of this request may
+		// have committed the stream. That attempt would have rejected the same entries as this one,
+		// so report them.
 		case storage.Moved:
 			res.Streams[indexes[k]].Refused = list[k].Rejections
 		default:
@@ -124,17 +126,17 @@ func (in *Ingester) addCurrentCheckpoints(ctx context.Context, req *dmtv1.HandIn
 			keys, results = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(results, m)
 		}
 	}
-	if err := in.node.WaitLeading(ctx); err != nil {
+	if err := in.raftNode.WaitLeading(ctx); err != nil {
 		return err
 	}
-	// Read the checkpoints first, and then the time before which checkpoints may have expired
-	// (MarksKnownFrom). In this order, that time also covers a stream that expires between the two
-	// reads.
-	checkpoints, err := in.node.Store().Marks(ctx, keys)
+	// The response holds the checkpoints and MarksKnownFrom, the time before which checkpoints may
+	// have expired. Read the checkpoints first. If one expires between the two reads,
+	// MarksKnownFrom then already accounts for it.
+	checkpoints, err := in.raftNode.Store().Marks(ctx, keys)
 	if err != nil {
 		return err
 	}
-	res.KnownFromMs = in.node.Store().MarksKnownFrom()
+	res.KnownFromMs = in.raftNode.Store().MarksKnownFrom()
 	for i, m := range results {
 		m.Memory = checkpoints[i]
 	}

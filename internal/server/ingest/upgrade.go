@@ -35,15 +35,15 @@ func makeFormatErrorRetryable(err error) error {
 	return api.Error(connect.CodeUnavailable, detail, "%s", rpcerr.Message(err))
 }
 
-// checkCoarseEntriesSupported rejects a request with entries wider than a base bucket, while the
-// cluster format cannot record their width. Followers must check this before they forward, because
-// a leader of an older release would store the entries without their width.
+// checkCoarseEntriesSupported rejects a request with coarse values if the cluster format is too old
+// to record their bucket width. A follower must check this before it forwards the request, because
+// a leader of an older release would silently drop the width.
 func (in *Ingester) checkCoarseEntriesSupported(req *dmtv1.IngestRequest) error {
-	err := in.node.CheckCoarsen()
+	err := in.raftNode.CheckCoarsen()
 	if err == nil {
 		return nil
 	}
-	cluster, known := in.node.Store().Cluster()
+	cluster, known := in.raftNode.Store().Cluster()
 	isWide := func(e *dmtv1.Entry) bool { return known && window.Width(e.GetWidthS()) > cluster.Tiers.Base() }
 	for _, b := range req.GetBatches() {
 		if slices.ContainsFunc(b.GetEntries(), isWide) {
@@ -57,12 +57,12 @@ func (in *Ingester) checkCoarseEntriesSupported(req *dmtv1.IngestRequest) error 
 // yet. Followers must check this before they forward, because a leader of an older release would
 // reject the entry permanently.
 func (in *Ingester) checkEntriesSupported(req *dmtv1.IngestRequest) error {
-	if in.node.FormatEnabled(storage.ClusterFormat3) {
+	if in.raftNode.FormatEnabled(storage.ClusterFormat3) {
 		return nil
 	}
 	for _, b := range req.GetBatches() {
 		for _, e := range b.GetEntries() {
-			if err := cmp.Or(in.node.CheckMetric(e.GetMetric()), in.node.CheckSketch(e.GetSketch())); err != nil {
+			if err := cmp.Or(in.raftNode.CheckMetric(e.GetMetric()), in.raftNode.CheckSketch(e.GetSketch())); err != nil {
 				return makeFormatErrorRetryable(err)
 			}
 		}
@@ -74,9 +74,9 @@ func (in *Ingester) checkEntriesSupported(req *dmtv1.IngestRequest) error {
 // members can read yet.
 func (in *Ingester) checkSalvagedSupported(req *dmtv1.HandInStreamsRequest) error {
 	for _, s := range req.GetStreams() {
-		err := in.node.CheckCheckpoint(s.GetMemory())
+		err := in.raftNode.CheckCheckpoint(s.GetMemory())
 		for _, e := range s.GetEntries() {
-			err = cmp.Or(err, in.node.CheckSketch(e.GetSketch()))
+			err = cmp.Or(err, in.raftNode.CheckSketch(e.GetSketch()))
 		}
 		if err != nil {
 			return makeFormatErrorRetryable(err)
@@ -88,7 +88,7 @@ func (in *Ingester) checkSalvagedSupported(req *dmtv1.HandInStreamsRequest) erro
 // CheckMetric returns a retryable error if some member's release cannot read m yet, because m is
 // too long or has a resource label.
 func (in *Ingester) CheckMetric(m window.Metric) error {
-	return makeFormatErrorRetryable(in.node.CheckMetric(string(m)))
+	return makeFormatErrorRetryable(in.raftNode.CheckMetric(string(m)))
 }
 
 // errMetricTooLongForOldMembers rejects a point whose metric exceeds the limits of older releases.
@@ -115,9 +115,9 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 	return kept
 }
 
-// prepareLegacyBatch builds the update's batch for a cluster below storage.ClusterFormat2. Like
+// prepareFormat1Batch builds the update's batch for a cluster below storage.ClusterFormat2. Like
 // older releases, it stores no resource labels, end markers or sender records.
-func (u *streamUpdate) prepareLegacyBatch(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
+func (u *streamUpdate) prepareFormat1Batch(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
 	u.reset()
 	checkpoint := stored.Value
 	for i, p := range u.points {
@@ -125,7 +125,7 @@ func (u *streamUpdate) prepareLegacyBatch(in *Ingester, v *validate.Validator, s
 			continue
 		}
 		metric := p.Metric.WithoutResource()
-		if in.node.CheckMetric(string(metric)) != nil {
+		if in.raftNode.CheckMetric(string(metric)) != nil {
 			u.rejectPoint(i, errMetricTooLongForOldMembers)
 			continue
 		}

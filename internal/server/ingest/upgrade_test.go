@@ -90,7 +90,7 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 			t.Fatal(err)
 		}
 		request := func(seq uint64, widthS uint32) *dmtv1.IngestRequest {
-			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.node.ClockMs(), Entries: []*dmtv1.Entry{
+			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.raftNode.ClockMs(), Entries: []*dmtv1.Entry{
 				{Metric: "m", Node: "n", Start: time.Now().Add(-time.Hour).Truncate(time.Hour).Unix(), WidthS: widthS, Sketch: encoded},
 			}}}}
 		}
@@ -99,18 +99,18 @@ func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
 			t.Errorf("checkCoarseEntriesSupported(wide) = %v, want unavailable", err)
 		}
 		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{wide, narrow})
-		if connect.CodeOf(got[0].err) != connect.CodeUnavailable || !got[1].retryAlone {
+		if connect.CodeOf(got[0].err) != connect.CodeUnavailable || !got[1].retryWithoutCoalescing {
 			t.Errorf("commitRequests(wide, narrow) = %+v, want unavailable, and narrow retried alone", got)
 		}
 		_, err = in.commitRequest(t.Context(), narrow)
 		if err := errors.Join(err, in.checkCoarseEntriesSupported(narrow)); err != nil {
 			t.Errorf("narrow entry: %v", err)
 		}
-		if err := in.node.Remove(t.Context(), "old"); err != nil {
+		if err := in.raftNode.Remove(t.Context(), "old"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := in.commitRequest(t.Context(), wide); err != nil || len(in.node.Store().Coarse()) != 1 {
-			t.Errorf("without the old member: %v, coarse spans %v, want one", err, in.node.Store().Coarse())
+		if _, err := in.commitRequest(t.Context(), wide); err != nil || len(in.raftNode.Store().Coarse()) != 1 {
+			t.Errorf("without the old member: %v, coarse spans %v, want one", err, in.raftNode.Store().Coarse())
 		}
 	})
 }
@@ -141,7 +141,7 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 			t.Fatal(err)
 		}
 		request := func(seq uint64, metric string) *dmtv1.IngestRequest {
-			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.node.ClockMs(), Entries: []*dmtv1.Entry{
+			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.raftNode.ClockMs(), Entries: []*dmtv1.Entry{
 				{Metric: metric, Node: "n", Start: window.TenSeconds.Floor(time.Now().Unix()), Sketch: encoded},
 			}}}}
 		}
@@ -163,7 +163,7 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 			t.Errorf("commitRequests of an ordinary metric = %+v, want it accepted", got[1])
 		}
 
-		if err := in.node.Remove(t.Context(), "old"); err != nil {
+		if err := in.raftNode.Remove(t.Context(), "old"); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)
@@ -202,12 +202,12 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			peer.up.Store(true)
 			in, start := newUpgradingIngester(t, peer), time.Now()
 			time.Sleep(2 * time.Second)
-			if c, _ := in.node.Store().Cluster(); c.Format != format {
+			if c, _ := in.raftNode.Store().Cluster(); c.Format != format {
 				t.Fatalf("cluster format %d, want %d", c.Format, format)
 			}
 			wantCounts := func(want string) {
 				t.Helper()
-				infos, _, err := in.node.Store().Metrics(t.Context())
+				infos, _, err := in.raftNode.Store().Metrics(t.Context())
 				var got string
 				for _, info := range infos {
 					got += fmt.Sprintf("%s=%d ", info.Metric, info.Count)
@@ -230,7 +230,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			_, checkpoint, _, _ := stream.Next(nil, point, start)
 			key := []byte("0123456789abcdef")
 			entries := []*dmtv1.Entry{{Metric: "sketch", Node: "n", Start: window.TenSeconds.Floor(start.Unix()), Sketch: encoded}}
-			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: in.node.ClockMs(), Entries: entries}}}
+			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: in.raftNode.ClockMs(), Entries: entries}}}
 			errs := make(map[string]error)
 			_, errs["IngestBatches"] = in.IngestBatches(t.Context(), connect.NewRequest(request))
 			_, errs["commitRequest"] = in.commitRequest(t.Context(), request)
@@ -239,7 +239,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 				errs["checkSalvagedSupported of a "+call] = in.checkSalvagedSupported(salvaged)
 				_, errs["commitSalvaged of a "+call] = in.commitSalvagedStreams(t.Context(), salvaged)
 			}
-			_, err = in.node.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
+			_, err = in.raftNode.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
 			errs["Node.Ingest"] = makeFormatErrorRetryable(err)
 			for call, err := range errs {
 				if d, _ := api.FromError(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetReason() != api.ReasonMemberTooOld {
@@ -247,7 +247,7 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 				}
 			}
 
-			if err := in.node.Remove(t.Context(), "old"); err != nil {
+			if err := in.raftNode.Remove(t.Context(), "old"); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(2 * time.Second)

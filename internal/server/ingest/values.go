@@ -47,7 +47,7 @@ func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.Ad
 		}
 		req.Msg.RequestId = rand.Text()
 	}
-	if req.Msg.GetCaller() != "" && !in.node.SharesRequests() {
+	if req.Msg.GetCaller() != "" && !in.raftNode.SharesRequests() {
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"caller: a member runs a release without support for this field, and would ingest a repeated call twice; send a request_id, or upgrade that member first")
 	}
@@ -91,7 +91,7 @@ func (in *Ingester) validateValues(req *dmtv1.AddValuesRequest) (*validatedValue
 	if err := checkIdempotencyKey(req); err != nil {
 		return nil, err
 	}
-	now := in.node.Now()
+	now := in.raftNode.Now()
 	v.unixSeconds = now.Unix()
 	if at := req.GetAt(); at != "" {
 		if v.unixSeconds, err = window.ParseTime(at, now); err != nil {
@@ -121,9 +121,11 @@ func (v *validatedValues) toBatch(validator validate.Validator) (storage.Batch, 
 	return storage.Batch{Deltas: []storage.Delta{{Metric: string(v.metric), Node: v.node, Start: start, Sketch: b, Count: sk.Count()}}}, nil
 }
 
-// addWithoutIdempotencyKey stores values under a pooled producer, so that this member's own retries
-// are deduplicated. If atProducerLimit is true, the error means that the producer limit is reached
-// and nothing was stored. The values can then still be stored under a request ID.
+// addWithoutIdempotencyKey stores the values of a request that has no idempotency key. It borrows a
+// producer ID from the member's pool, so that the member's own retries are deduplicated.
+//
+// If atProducerLimit is true, the cluster's limit on producers is reached and nothing was stored.
+// The caller can then store the values under a request ID instead.
 func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedValues) (atProducerLimit bool, err error) {
 	validator, err := in.newValidator()
 	if err != nil {
@@ -137,7 +139,7 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 	producer, resolved := in.producers.get(), false
 	defer func() { in.producers.put(producer, resolved) }()
 	req := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{
-		Producer: producer.id[:], Seq: producer.nextSeq, SeenMs: in.node.ClockMs(), ClusterId: validator.ClusterID, Acked: producer.nextSeq - 1,
+		Producer: producer.id[:], Seq: producer.nextSeq, SeenMs: in.raftNode.ClockMs(), ClusterId: validator.ClusterID, Acked: producer.nextSeq - 1,
 		Entries: []*dmtv1.Entry{{Metric: d.Metric, Node: d.Node, Start: d.Start, Sketch: d.Sketch}},
 	}}}
 	tries := 0
@@ -146,8 +148,9 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 		return in.submitRequest(ctx, req, false)
 	})
 	if err := in.errMapper.Map(err); err != nil {
-		// Report the producer limit only for a first attempt. An earlier attempt may be committed
-		// without being visible to the limiter yet.
+		// Set atProducerLimit, which promises that nothing was stored, only if there was a single
+		// attempt. With several attempts, an earlier one may have been committed although the
+		// limiter has not seen it yet.
 		d, ok := api.FromError(err)
 		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, rewordErrorForAddValues(err)
 	}

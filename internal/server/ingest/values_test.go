@@ -46,7 +46,7 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 
 		// The producer limit rejects the retry, because the state does not show the producer of the
 		// first attempt yet.
-		_, limitErr := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
+		_, limitErr := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.raftNode.Store(), []*validate.Batch{{}}, validate.BatchField)
 		srv.producers.idleProducers = nil
 		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []requestResult {
 			return failedResults(1, limitErr, false)
@@ -64,7 +64,7 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 		if err != nil || !res.Msg.GetDuplicate() {
 			t.Errorf("AddValues with an id = %v, %v, want a duplicate", res, err)
 		}
-		infos, _, err := srv.node.Store().Metrics(t.Context())
+		infos, _, err := srv.raftNode.Store().Metrics(t.Context())
 		if err != nil || len(infos) != 1 || infos[0].Count != 3 {
 			t.Errorf("the cluster has %+v, %v, want 3 values of one metric", infos, err)
 		}

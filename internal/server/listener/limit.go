@@ -59,10 +59,10 @@ type trackedConn struct {
 	host    string
 
 	// limiter.mu guards the fields below.
-	idleListElement *list.Element // non-nil while the connection waits for a request
-	countedAsClient bool
-	isMember        bool
-	isOverflow      bool // accepted beyond the limit; see maxOverflowConns
+	idleListElement     *list.Element // non-nil while the connection waits for a request
+	countedAsClient     bool
+	isMember            bool
+	isAcceptedOverLimit bool // accepted beyond the connection limit, in case it comes from a member
 }
 
 // newConnLimiter returns a limiter with a total and a per-host limit. For both, 0 selects the
@@ -107,9 +107,9 @@ func (l limitedListener) Accept() (net.Conn, error) {
 	}
 }
 
-// hostKey returns the key for the per-host limit. For IPv6 the key is the /64 prefix, which usually
-// belongs to one subscriber.
-func hostKey(addr net.Addr) string {
+// perHostLimitKey returns the key for the per-host limit. For IPv6 the key is the /64 prefix, which
+// usually belongs to one subscriber.
+func perHostLimitKey(addr net.Addr) string {
 	ap, err := netip.ParseAddrPort(addr.String())
 	if err != nil {
 		return "" // all addresses other than TCP share one key
@@ -126,17 +126,17 @@ func hostKey(addr net.Addr) string {
 // admit starts tracking a new connection, and evicts an idle connection if necessary. It returns
 // nil if the new connection must be rejected.
 func (l *connLimiter) admit(nc net.Conn) *trackedConn {
-	c := &trackedConn{Conn: nc, limiter: l, host: hostKey(nc.RemoteAddr()), countedAsClient: true}
+	c := &trackedConn{Conn: nc, limiter: l, host: perHostLimitKey(nc.RemoteAddr()), countedAsClient: true}
 	l.mu.Lock()
 	var victim *trackedConn
 	if h := l.connsByHost[c.host]; h != nil && h.openCount >= l.maxConnsPerHost {
 		victim = l.evictLongestIdle(h)
-		c.isOverflow = victim == nil
+		c.isAcceptedOverLimit = victim == nil
 	} else if l.clientConnCount >= l.maxConns {
 		victim = l.evictLongestIdle(l.busiestHostWithIdleConn())
-		c.isOverflow = victim == nil
+		c.isAcceptedOverLimit = victim == nil
 	}
-	if c.isOverflow && !l.hasOverflowCapacity(c.host) {
+	if c.isAcceptedOverLimit && !l.canAcceptOverLimit(c.host) {
 		l.rejectedCount++
 		l.mu.Unlock()
 		return nil
@@ -156,9 +156,9 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 	return c
 }
 
-// hasOverflowCapacity reports whether host may open a connection beyond the limits. The caller
+// canAcceptOverLimit reports whether host may open a connection beyond the limits. The caller
 // holds mu.
-func (l *connLimiter) hasOverflowCapacity(host string) bool {
+func (l *connLimiter) canAcceptOverLimit(host string) bool {
 	h := l.connsByHost[host]
 	return l.clientConnCount < l.maxConns+maxOverflowConns && (h == nil || h.openCount < l.maxConnsPerHost+maxOverflowConns)
 }
@@ -258,7 +258,7 @@ func (l *connLimiter) markMember(c *trackedConn) {
 		return
 	}
 	l.untrack(c)
-	c.isMember, c.isOverflow = true, false
+	c.isMember, c.isAcceptedOverLimit = true, false
 	l.memberConnCount++
 }
 
@@ -278,10 +278,10 @@ func (l *connLimiter) wrapHandler(next http.Handler) http.Handler {
 		if !c.isMember && (rt.Permission == route.Member || api.IsForwarded(r.Header)) {
 			l.markMember(c)
 		}
-		if h := l.connsByHost[c.host]; c.isOverflow && c.countedAsClient && l.clientConnCount <= l.maxConns && h.openCount <= l.maxConnsPerHost {
-			c.isOverflow = false // capacity has become free, so the connection is now within the limits
+		if h := l.connsByHost[c.host]; c.isAcceptedOverLimit && c.countedAsClient && l.clientConnCount <= l.maxConns && h.openCount <= l.maxConnsPerHost {
+			c.isAcceptedOverLimit = false // capacity has become free, so the connection is now within the limits
 		}
-		overflow := c.isOverflow
+		overflow := c.isAcceptedOverLimit
 		reject := overflow && rt.Kind != route.Probe
 		if reject {
 			l.rejectedCount++

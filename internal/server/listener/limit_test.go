@@ -25,7 +25,7 @@ func (f *fakeConn) Close() error { f.closed = true; return nil }
 func TestHostKey_GroupsIPv6ByPrefix(t *testing.T) {
 	f := func(addr, want string) {
 		t.Helper()
-		if got := hostKey((&fakeConn{from: addr}).RemoteAddr()); got != want {
+		if got := perHostLimitKey((&fakeConn{from: addr}).RemoteAddr()); got != want {
 			t.Errorf("hostKey(%s) = %s, want %s", addr, got, want)
 		}
 	}
@@ -33,7 +33,7 @@ func TestHostKey_GroupsIPv6ByPrefix(t *testing.T) {
 	f("[::ffff:10.0.0.1]:80", "10.0.0.1")
 	f("[2001:db8:1:2:3::4]:80", "2001:db8:1:2::/64")
 	f("[2001:db8:1:2:ffff::4]:81", "2001:db8:1:2::/64")
-	if got := hostKey(&net.UnixAddr{Name: "x"}); got != "" {
+	if got := perHostLimitKey(&net.UnixAddr{Name: "x"}); got != "" {
 		t.Errorf("hostKey of a socket without an address = %q", got)
 	}
 }
@@ -63,19 +63,19 @@ func TestConnLimiter_AdmitsOverflowWhenAllAreActive(t *testing.T) {
 	s := newConnLimiter(4, 3)
 	for i := range 3 {
 		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+1)})
-		if c == nil || c.isOverflow {
+		if c == nil || c.isAcceptedOverLimit {
 			t.Fatalf("connection %d is not admitted", i)
 		}
 		s.setState(c, http.StateActive)
 	}
 	c := s.admit(&fakeConn{from: "10.0.0.1:9"})
-	if c == nil || !c.isOverflow {
+	if c == nil || !c.isAcceptedOverLimit {
 		t.Errorf("a fourth of one address, of at most 3: %+v, want an overflow connection", c)
 	}
 	s.mu.Lock()
 	s.markMember(c)
 	s.mu.Unlock()
-	if got := s.stats(); got.Clients != 3 || got.Members != 1 || c.isOverflow {
+	if got := s.stats(); got.Clients != 3 || got.Members != 1 || c.isAcceptedOverLimit {
 		t.Errorf("%d open and %d of members, want 3 and 1", got.Clients, got.Members)
 	}
 	if err := c.Close(); err != nil {

@@ -16,13 +16,14 @@ import (
 // Config describes the port of a member.
 type Config struct {
 	Address     string       // host:port to bind
-	Listener    net.Listener // used instead of Address if set
+	Listener    net.Listener // if set, this open listener is used and Address is ignored
 	Advertise   string       // host:port that clients and members dial; empty means Address, with the bound port
 	AllowRemote bool         // permits addresses other than loopback
 
 	Certificates *certs.Identity // enables TLS
 	MemberSecret *certs.Identity // enables TLS for members
-	// with TLS, the timeout for a new connection's first byte, and for its TLS handshake
+	// FirstByteTimeout limits the wait for the first byte of a new connection, and separately the
+	// duration of its TLS handshake. It applies only if TLS is enabled.
 	FirstByteTimeout time.Duration
 
 	// OnHandshakeError, if set, is called when either side rejects a TLS handshake.

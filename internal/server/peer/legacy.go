@@ -11,16 +11,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// maxProbeResponseBytes bounds how much of the response to the OPTIONS request of hasMemberRoutes is read
-// and discarded, which lets the connection be reused.
+// maxProbeResponseBytes bounds how much of the response to the OPTIONS request of hasMemberRoutes
+// is read and discarded, which lets the connection be reused.
 const maxProbeResponseBytes = 4 << 10
 
-// trackerClient sends Tracker RPCs to another member under api.MemberPrefix. If that member runs an
-// earlier release without those routes, trackerClient uses the public routes.
-type trackerClient struct{ pool *Pool }
+// memberRouteHTTPClient sends Tracker RPCs to another member under api.MemberPrefix. If that member
+// runs an earlier release without those routes, memberRouteHTTPClient uses the public routes.
+type memberRouteHTTPClient struct{ pool *Pool }
 
 // Do implements connect.HTTPClient.
-func (c trackerClient) Do(r *http.Request) (*http.Response, error) {
+func (c memberRouteHTTPClient) Do(r *http.Request) (*http.Response, error) {
 	if !c.pool.allHaveMemberRoutes() {
 		found, err := c.hasMemberRoutes(r)
 		if err != nil {
@@ -38,7 +38,7 @@ func (c trackerClient) Do(r *http.Request) (*http.Response, error) {
 // Sending r itself is unreliable: a server that leaves a large body unread resets the connection,
 // which can lose its 404. The result is not cached, because members change their release during an
 // upgrade.
-func (c trackerClient) hasMemberRoutes(r *http.Request) (bool, error) {
+func (c memberRouteHTTPClient) hasMemberRoutes(r *http.Request) (bool, error) {
 	target := *r.URL
 	target.Path = api.MemberPrefix + dmtv1connect.TrackerStatusProcedure
 	probe, err := http.NewRequestWithContext(r.Context(), http.MethodOptions, target.String(), http.NoBody)

@@ -87,7 +87,7 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 		}
 		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
-			Tracker: dmtv1connect.NewTrackerClient(trackerClient{p}, "http://"+address+api.MemberPrefix, readLimit),
+			Tracker: dmtv1connect.NewTrackerClient(memberRouteHTTPClient{p}, "http://"+address+api.MemberPrefix, readLimit),
 			Peer:    dmtv1connect.NewPeerClient(p.httpClient, "http://"+address, readLimit),
 		}
 		p.clientsByAddress[address] = c

@@ -58,10 +58,10 @@ func (p *apiRequest) sortedListResponse(list []string) dataWriter {
 	return textData(jsonText(list[:p.applyListLimit(len(list))]))
 }
 
-// collectFromFilters calls list for each storage filter of the request's selectors, and
+// collectForEachStorageFilter calls list for each storage filter of the request's selectors, and
 // concatenates the results.
-func (p *apiRequest) collectFromFilters(list func(*selectorBranch, storage.Filter) ([]string, error)) (all []string, _ error) {
-	branches, err := p.selectorBranches()
+func (p *apiRequest) collectForEachStorageFilter(list func(*selectorWithFilter, storage.Filter) ([]string, error)) (all []string, _ error) {
+	branches, err := p.selectorsWithFilters()
 	if err != nil {
 		return nil, err
 	}
@@ -82,12 +82,14 @@ func (p *apiRequest) collectFromFilters(list func(*selectorBranch, storage.Filte
 }
 
 func (p *apiRequest) labelNames() (dataWriter, error) {
-	own, err := p.collectFromFilters(func(s *selectorBranch, f storage.Filter) ([]string, error) {
+	own, err := p.collectForEachStorageFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
 		stored, err := p.reader.LabelNames(p.ctx, f)
 		if err != nil {
 			return nil, err
 		}
-		if len(stored) == 0 { // check whether metrics without any labels match
+		// No label names were found. Either no metric matches, and the list is empty, or the
+		// matching metrics have no labels.
+		if len(stored) == 0 {
 			if names, err := p.reader.Names(p.ctx, f); err != nil || len(names) == 0 {
 				return nil, err
 			}
@@ -121,11 +123,12 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 	case promql.NameLabel:
 		own, err = p.metricNames()
 	default:
-		own, err = p.collectFromFilters(func(s *selectorBranch, f storage.Filter) ([]string, error) {
+		own, err = p.collectForEachStorageFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
 			interpretations := promql.InterpretationsOf(label)
 			if label == promql.NodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
-				// In this query "node" means the Kubernetes label, so keep only the stored label
-				// and omit dmt's node IDs.
+				// A query of "up", or of all metrics including the upstream's, expects "node" to be
+				// the Kubernetes label. List only the values of the stored label, and omit dmt's
+				// node IDs.
 				interpretations = interpretations[:1]
 			}
 			return p.listLabelValues(f, interpretations)
@@ -147,8 +150,9 @@ func (p *apiRequest) listLabelValues(f storage.Filter, interpretations []promql.
 		if interpretation.Stored == "" {
 			values, err = p.reader.NodeIDs(p.ctx, f)
 		} else {
-			// With a node filter, even one that matches every node, the store lists only the
-			// instances that have a series in the span. Node IDs are listed by the same rule.
+			// Add a node filter that accepts every node. Any node filter makes the store list only
+			// the values of series that exist in the requested span, which is also how node IDs are
+			// listed.
 			if interpretation.Stored == promql.InstanceLabel && f.Node == nil {
 				f.Node = func(string) bool { return true }
 			}
@@ -163,11 +167,11 @@ func (p *apiRequest) listLabelValues(f storage.Filter, interpretations []promql.
 }
 
 func (p *apiRequest) metricNames() ([]string, error) {
-	branches, err := p.selectorBranches()
+	branches, err := p.selectorsWithFilters()
 	if err != nil {
 		return nil, err
 	}
-	names, err := p.selectedNames(branches, "")
+	names, err := p.metricNamesMatchedByAny(branches, "")
 	list := make([]string, len(names))
 	for i, n := range names {
 		list[i] = n.shownName
@@ -190,8 +194,8 @@ func (p *apiRequest) listLeValues(path string) (dataWriter, error) {
 	return p.sortedListResponse(own), err
 }
 
-// localBucketEdges returns the bucket edges that dmt would use for a heat map of the requested range.
-// The default range is the last hour.
+// localBucketEdges returns the bucket edges that dmt would use for a heat map of the requested
+// range. The default range is the last hour.
 func (p *apiRequest) localBucketEdges() (list []string, _ error) {
 	now := p.reader.Now().UnixMilli()
 	to, err := p.timeParameter("end", now)
@@ -203,7 +207,7 @@ func (p *apiRequest) localBucketEdges() (list []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	const maxSeconds = 200 * 365 * 86400 // stays within the 292 years of a time.Duration
+	const maxSeconds = 200 * 365 * 86400 // the longest range to query; a time.Duration overflows at 292 years
 	for _, selector := range p.form["match[]"] {
 		sel, _, err := p.parseSelector(selector)
 		if err != nil {
@@ -225,24 +229,24 @@ func (p *apiRequest) localBucketEdges() (list []string, _ error) {
 // metadata lists the type and unit of each metric. The upstream's entries take precedence, because
 // they include a help text.
 func (p *apiRequest) metadata() (dataWriter, error) {
-	type entry struct {
+	type metricMetadata struct {
 		Type string `json:"type"`
 		Help string `json:"help"`
 		Unit string `json:"unit"`
 	}
-	branches, err := p.selectorBranches()
+	branches, err := p.selectorsWithFilters()
 	if err != nil {
 		return nil, err
 	}
 	onlyName := p.form.Get("metric")
-	names, err := p.selectedNames(branches, onlyName)
+	names, err := p.metricNamesMatchedByAny(branches, onlyName)
 	if err != nil {
 		return nil, err
 	}
 	all := make(map[string]json.RawMessage)
 	for _, n := range names {
 		if !n.hasClassicSuffix || onlyName != "" {
-			all[n.shownName] = json.RawMessage(jsonText([]entry{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
+			all[n.shownName] = json.RawMessage(jsonText([]metricMetadata{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
 		}
 	}
 	var fromUpstream map[string]json.RawMessage

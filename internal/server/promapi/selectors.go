@@ -14,31 +14,32 @@ import (
 // listed both under its stored name and under that name with a unit suffix. The store indexes only
 // the stored name, so conditions on names are evaluated in this file.
 
-// selectorBranch is one storage filter derived from a match[] selector. A selector has several
-// branches if one of its labels can refer to different stored labels.
-type selectorBranch struct {
+// selectorWithFilter is a match[] selector together with one storage filter derived from it. A
+// selector needs several filters if one of its label names is ambiguous, such as "node"; see
+// promql.Branch.
+type selectorWithFilter struct {
 	promql.Selector
 	selectorIndex int // index of the selector among the request's match[] parameters
-	// isUpSelector is true if the selector named the metric "up". The name has then been removed,
-	// so that the selector matches all metrics.
-	isUpSelector bool
-	filter       storage.Filter // restricted to the stored names that the selector can refer to
+	// isUpSelector is true if the request asked for the metric "up". dmt then removes the name from
+	// the selector, which makes it match all metrics.
+	isUpSelector  bool
+	storageFilter storage.Filter // selects the stored metrics that the selector can refer to
 }
 
 // upMetricName is the metric from which most dashboards fill their variables.
 const upMetricName = "up"
 
-// selectorBranches returns the branches of all match[] selectors of the request.
-func (p *apiRequest) selectorBranches() ([]*selectorBranch, error) {
+// selectorsWithFilters translates the request's match[] selectors into storage filters.
+func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 	span, err := p.requestedSpan()
 	if err != nil {
 		return nil, err
 	}
 	texts := p.form["match[]"]
 	if len(texts) == 0 {
-		return []*selectorBranch{{filter: storage.Filter{Span: span}}}, nil
+		return []*selectorWithFilter{{storageFilter: storage.Filter{Span: span}}}, nil
 	}
-	var list []*selectorBranch
+	var list []*selectorWithFilter
 	for i, text := range texts {
 		sel, isUpSelector, err := p.parseSelector(text)
 		if err != nil {
@@ -49,7 +50,7 @@ func (p *apiRequest) selectorBranches() ([]*selectorBranch, error) {
 			return nil, err
 		}
 		for _, b := range branches {
-			list = append(list, &selectorBranch{sel, i, isUpSelector, withConditions(storage.Filter{Names: sel.StoredNames(), Node: b.Node(), Span: span}, b.Labels...)})
+			list = append(list, &selectorWithFilter{sel, i, isUpSelector, withConditions(storage.Filter{Names: sel.StoredNames(), Node: b.Node(), Span: span}, b.Labels...)})
 		}
 	}
 	return list, nil
@@ -61,7 +62,7 @@ func (p *apiRequest) parseSelector(text string) (sel promql.Selector, isUpSelect
 	if sel, err = promql.ParseSelector(text); err != nil || sel.Name() == "" || p.upstream != nil {
 		return sel, false, err
 	}
-	names, err := p.namesMatchedBy(&selectorBranch{Selector: sel, filter: storage.Filter{Names: sel.StoredNames()}})
+	names, err := p.metricNamesMatchedBy(&selectorWithFilter{Selector: sel, storageFilter: storage.Filter{Names: sel.StoredNames()}})
 	switch {
 	case err != nil || len(names) > 0:
 	case sel.Name() == upMetricName:
@@ -92,28 +93,29 @@ func withConditions(f storage.Filter, conditions ...promql.Condition) storage.Fi
 	return f
 }
 
-// matchedMetricName is one metric name that a selector branch matches, as stored and as shown to
-// PromQL.
+// matchedMetricName is one metric name that a selector matches. It holds both the stored name and
+// the name shown in PromQL, which may have a suffix such as _seconds or _bucket.
 type matchedMetricName struct {
-	*selectorBranch
-	storedName       string
-	unit             string // if the shown name has a unit suffix, only metrics with this unit match; otherwise empty
+	*selectorWithFilter
+	storedName string
+	// the unit that a suffix such as _seconds selects; empty if the shown name has no such suffix
+	unit             string
 	shownName        string
 	hasClassicSuffix bool // the shown name ends in _bucket, _count or _sum
 }
 
-// selectedNames returns the metric names that the branches match, ordered by branch and then by
-// stored name. If onlyName is not empty, all other names are omitted.
-func (p *apiRequest) selectedNames(branches []*selectorBranch, onlyName string) ([]matchedMetricName, error) {
+// metricNamesMatchedByAny returns the metric names that any of the selectors match, ordered by
+// selector and then by stored name. If onlyName is not empty, all other names are omitted.
+func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onlyName string) ([]matchedMetricName, error) {
 	var all []matchedMetricName
 	for _, s := range branches {
 		if s.isUpSelector {
 			continue
 		}
-		if onlyName != "" && s.filter.Names == nil {
-			s.filter.Names = s.WithName(onlyName).StoredNames()
+		if onlyName != "" && s.storageFilter.Names == nil {
+			s.storageFilter.Names = s.WithName(onlyName).StoredNames()
 		}
-		names, err := p.namesMatchedBy(s)
+		names, err := p.metricNamesMatchedBy(s)
 		if err != nil {
 			return nil, err
 		}
@@ -122,10 +124,11 @@ func (p *apiRequest) selectedNames(branches []*selectorBranch, onlyName string) 
 	return all, nil
 }
 
-// namesMatchedBy returns the metric names that a branch matches. If adding a unit suffix to one
-// name yields another stored name, the stored name takes precedence, as it does in expressions.
-func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]matchedMetricName, error) {
-	units, err := p.reader.Names(p.ctx, s.filter)
+// metricNamesMatchedBy returns the metric names that s matches. A name such as x_seconds can mean
+// either a stored metric of that name, or the metric x with the unit seconds. If both exist, the
+// stored name wins, as it does in PromQL expressions.
+func (p *apiRequest) metricNamesMatchedBy(s *selectorWithFilter) ([]matchedMetricName, error) {
+	units, err := p.reader.Names(p.ctx, s.storageFilter)
 	if err != nil {
 		return nil, err
 	}
@@ -158,48 +161,48 @@ func (p *apiRequest) namesMatchedBy(s *selectorBranch) ([]matchedMetricName, err
 	}), nil
 }
 
-// nameGroup holds the names that share a selector branch and a unit, and so can be listed with one
-// storage filter.
-type nameGroup struct {
-	filter       storage.Filter
-	byStoredName map[string]*matchedMetricName
+// metricNamesFilter is one storage filter that selects several metric names. All the names come
+// from the same selector and have the same unit.
+type metricNamesFilter struct {
+	storageFilter     storage.Filter
+	matchByStoredName map[string]*matchedMetricName
 }
 
-// groupNames groups names by selector branch and unit. Within a group, it keeps only the first
-// shown name of each stored name.
-func groupNames(names []matchedMetricName) []*nameGroup {
+// buildMetricNameFilters returns one storage filter for each combination of selector and unit in
+// names. If a filter covers several shown names of one stored metric, only the first is kept.
+func buildMetricNameFilters(names []matchedMetricName) []*metricNamesFilter {
 	type key struct {
-		*selectorBranch
+		*selectorWithFilter
 		unit string
 	}
-	var groups []*nameGroup
-	byKey := make(map[key]*nameGroup)
+	var groups []*metricNamesFilter
+	byKey := make(map[key]*metricNamesFilter)
 	for i, n := range names {
-		g := byKey[key{n.selectorBranch, n.unit}]
+		g := byKey[key{n.selectorWithFilter, n.unit}]
 		if g == nil {
-			g = &nameGroup{n.filter, make(map[string]*matchedMetricName)}
-			if g.filter.Names = nil; n.unit != "" {
-				g.filter = withConditions(g.filter, promql.UnitIn(n.unit))
+			g = &metricNamesFilter{n.storageFilter, make(map[string]*matchedMetricName)}
+			if g.storageFilter.Names = nil; n.unit != "" {
+				g.storageFilter = withConditions(g.storageFilter, promql.UnitIn(n.unit))
 			}
-			groups, byKey[key{n.selectorBranch, n.unit}] = append(groups, g), g
+			groups, byKey[key{n.selectorWithFilter, n.unit}] = append(groups, g), g
 		}
-		if g.byStoredName[n.storedName] == nil {
-			g.filter.Names, g.byStoredName[n.storedName] = append(g.filter.Names, n.storedName), &names[i]
+		if g.matchByStoredName[n.storedName] == nil {
+			g.storageFilter.Names, g.matchByStoredName[n.storedName] = append(g.storageFilter.Names, n.storedName), &names[i]
 		}
 	}
 	return groups
 }
 
-// storageFiltersFor returns storage filters that together select the series of s under any of their
-// names.
-func (p *apiRequest) storageFiltersFor(s *selectorBranch) ([]storage.Filter, error) {
+// storageFiltersFor returns the storage filters that together select all series matched by s. It
+// covers matches by the stored metric name, and by that name with a suffix such as _seconds.
+func (p *apiRequest) storageFiltersFor(s *selectorWithFilter) ([]storage.Filter, error) {
 	if s.AnyName() {
-		return []storage.Filter{s.filter}, nil
+		return []storage.Filter{s.storageFilter}, nil
 	}
-	names, err := p.namesMatchedBy(s)
+	names, err := p.metricNamesMatchedBy(s)
 	var filters []storage.Filter
-	for _, g := range groupNames(names) {
-		filters = append(filters, g.filter)
+	for _, g := range buildMetricNameFilters(names) {
+		filters = append(filters, g.storageFilter)
 	}
 	return filters, err
 }

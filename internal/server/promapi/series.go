@@ -20,11 +20,11 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	if len(p.form["match[]"]) == 0 {
 		return nil, badRequestErrorf("match[]: at least one selector is required")
 	}
-	branches, err := p.selectorBranches()
+	branches, err := p.selectorsWithFilters()
 	if err != nil {
 		return nil, err
 	}
-	names, err := p.selectedNames(branches, "")
+	names, err := p.metricNamesMatchedByAny(branches, "")
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	for _, s := range others {
 		upstreamNames[s[promql.NameLabel]] = true
 	}
-	own, err := p.firstSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return upstreamNames[n.shownName] }), p.listLimit()+1)
+	own, err := p.firstNMatchingSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return upstreamNames[n.shownName] }), p.listLimit()+1)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 
 // syntheticUpSeries returns one "up" series for each job and instance that the selectors for "up"
 // match.
-func (p *apiRequest) syntheticUpSeries(branches []*selectorBranch) ([]labelSet, error) {
+func (p *apiRequest) syntheticUpSeries(branches []*selectorWithFilter) ([]labelSet, error) {
 	const jobLabel = "job"
 	var list []labelSet
 	listed := make(map[[2]string]bool)
@@ -60,12 +60,12 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorBranch) ([]labelSet, 
 		if !s.isUpSelector {
 			continue
 		}
-		jobs, err := p.reader.LabelValues(p.ctx, s.filter, jobLabel)
+		jobs, err := p.reader.LabelValues(p.ctx, s.storageFilter, jobLabel)
 		if err != nil {
 			return nil, err
 		}
 		for _, job := range sortedSet(append(jobs, "")) {
-			instances, err := p.listLabelValues(withConditions(s.filter, promql.LabelIs(jobLabel, job)), promql.InterpretationsOf(promql.InstanceLabel))
+			instances, err := p.listLabelValues(withConditions(s.storageFilter, promql.LabelIs(jobLabel, job)), promql.InterpretationsOf(promql.InstanceLabel))
 			if err != nil || len(list) > p.listLimit() {
 				return list, err
 			}
@@ -83,39 +83,41 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorBranch) ([]labelSet, 
 	return list, nil
 }
 
-// seriesWithName is a stored series under one of its names.
-type seriesWithName struct {
+// seriesWithShownName is a stored series together with the metric name under which the API lists
+// it, such as x or x_seconds_bucket.
+type seriesWithShownName struct {
 	storage.Series
 	name *matchedMetricName
 }
 
-// compareSeries orders series by metric, unit suffix, selector and node. A series under its stored
-// name has no unit suffix, so it sorts before the same series under a name with a suffix.
-func compareSeries(a, b seriesWithName) int {
+// compareSeries orders series by metric, then by unit suffix, selector and node. If a series is
+// listed both with and without a unit suffix, the name without the suffix comes first.
+func compareSeries(a, b seriesWithShownName) int {
 	return cmp.Or(strings.Compare(string(a.Metric), string(b.Metric)), strings.Compare(a.name.unit, b.name.unit),
 		a.name.selectorIndex-b.name.selectorIndex, strings.Compare(a.Node, b.Node))
 }
 
-// firstSeries returns the first n distinct series that have one of the names.
-func (p *apiRequest) firstSeries(names []matchedMetricName, n int) ([]seriesWithName, error) {
+// firstNMatchingSeries returns at most n distinct series whose metric name is in names, in the
+// order of compareSeries.
+func (p *apiRequest) firstNMatchingSeries(names []matchedMetricName, n int) ([]seriesWithShownName, error) {
 	type key struct {
 		storage.Series
-		shown string
+		shownName string
 	}
-	var list []seriesWithName
-	for _, group := range groupNames(names) {
-		found, err := p.reader.FirstSeries(p.ctx, group.filter, n)
+	var list []seriesWithShownName
+	for _, group := range buildMetricNameFilters(names) {
+		found, err := p.reader.FirstSeries(p.ctx, group.storageFilter, n)
 		if err != nil {
 			return nil, err
 		}
 		merge := len(list) > 0
 		for _, s := range found {
-			list = append(list, seriesWithName{s, group.byStoredName[s.Metric.Name()]})
+			list = append(list, seriesWithShownName{s, group.matchByStoredName[s.Metric.Name()]})
 		}
 		if merge {
 			slices.SortFunc(list, compareSeries)
 			listed := make(map[key]bool, len(list))
-			list = slices.DeleteFunc(list, func(s seriesWithName) bool {
+			list = slices.DeleteFunc(list, func(s seriesWithShownName) bool {
 				k := key{s.Series, s.name.shownName}
 				again := listed[k]
 				listed[k] = true
@@ -129,14 +131,17 @@ func (p *apiRequest) firstSeries(names []matchedMetricName, n int) ([]seriesWith
 
 // writeSeries writes a JSON array with one object per series. Each object has the series' labels,
 // sorted by name.
-func writeSeries(to *bufio.Writer, own []seriesWithName, others []labelSet) {
-	// A NUL byte is the placeholder for the node ID. Quotes inside values are escaped, so the
-	// marker can occur only at a placeholder.
+func writeSeries(to *bufio.Writer, own []seriesWithShownName, others []labelSet) {
+	// The JSON of a metric's labels is built once, with a NUL byte in place of the node ID. This
+	// marker finds those places. It cannot occur inside a label value, because JSON escapes quotes
+	// there.
 	const marker = `":"\u0000"`
 	w := resultWriter{Writer: to}
 	w.writeText("[")
 	comma := ""
-	var jsonParts []string // JSON object of the current metric and name, split at the placeholders for the node ID
+	// jsonParts holds the JSON of the current metric's labels, split wherever the node ID must be
+	// inserted.
+	var jsonParts []string
 	for i, s := range own {
 		if i == 0 || s.Metric != own[i-1].Metric || s.name != own[i-1].name {
 			labels, nodeNames := promql.SeriesLabels(s.Metric)

@@ -23,7 +23,7 @@ var Stale = Freshness{Level: window.Stale}
 func runListRead[T any](ctx context.Context, r *Reader, f Freshness, list func(context.Context, window.Read) (T, uint64, error)) (T, uint64, error) {
 	var index uint64
 	res, err := runRead(ctx, r, func(ctx context.Context) (res T, err error) {
-		if err := r.node.CheckAge(f.MaxStaleness); err != nil {
+		if err := r.raftNode.CheckAge(f.MaxStaleness); err != nil {
 			return res, err
 		}
 		res, index, err = list(ctx, f.Level)
@@ -37,9 +37,9 @@ func runListRead[T any](ctx context.Context, r *Reader, f Freshness, list func(c
 func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector) ([]storage.MetricInfo, uint64, error) {
 	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
 		if sel == nil {
-			return r.node.Metrics(ctx, level)
+			return r.raftNode.Metrics(ctx, level)
 		}
-		return r.node.MetricsOf(ctx, level, *sel)
+		return r.raftNode.MetricsOf(ctx, level, *sel)
 	})
 }
 
@@ -47,12 +47,12 @@ func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector)
 // by name. A limit of 0 lists all matches.
 func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
 	c := auth.CallerOf(ctx)
-	// storage.Visible replaces the filter that limits ctx to the metrics of the caller's token, so
-	// the new filter must check that limit too.
+	// The context may already hide the metrics that the caller's token may not see. storage.Visible
+	// replaces that filter, so the new filter must check the token too.
 	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && match(m) })
 	if limit > 0 {
 		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {
-			list, names, err = r.node.Store().FirstMetrics(ctx, limit)
+			list, names, err = r.raftNode.Store().FirstMetrics(ctx, limit)
 			return list, err
 		})
 		return list, names, err
@@ -68,46 +68,54 @@ func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bo
 // Nodes lists the nodes that have values of metric.
 func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
 	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
-		return r.node.Nodes(ctx, level, metric)
+		return r.raftNode.Nodes(ctx, level, metric)
 	})
 }
 
-// Names lists the names and units of the local state: see storage.DB.Names.
+// Names returns the metric names that match f, each with its units. It reads this member's store
+// without contacting the leader; see storage.DB.Names.
 func (r *Reader) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) (map[string][]string, error) { return r.node.Store().Names(ctx, f) })
+	return runRead(ctx, r, func(ctx context.Context) (map[string][]string, error) { return r.raftNode.Store().Names(ctx, f) })
 }
 
-// LabelNames lists label names of the local state: see storage.DB.LabelNames.
+// LabelNames returns the label names of the metrics that match f. It reads this member's store
+// without contacting the leader; see storage.DB.LabelNames.
 func (r *Reader) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().LabelNames(ctx, f) })
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().LabelNames(ctx, f) })
 }
 
-// LabelValues lists the values of a label in the local state: see storage.DB.LabelValues.
+// LabelValues returns the values of a label in the metrics that match f. It reads this member's
+// store without contacting the leader; see storage.DB.LabelValues.
 func (r *Reader) LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().LabelValues(ctx, f, label) })
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().LabelValues(ctx, f, label) })
 }
 
-// NodeIDs lists nodes of the local state: see storage.DB.NodeIDs.
+// NodeIDs returns the nodes of the series that match f. It reads this member's store without
+// contacting the leader; see storage.DB.NodeIDs.
 func (r *Reader) NodeIDs(ctx context.Context, f storage.Filter) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().NodeIDs(ctx, f) })
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().NodeIDs(ctx, f) })
 }
 
-// FirstSeries lists series of the local state: see storage.DB.FirstSeries.
+// FirstSeries returns at most limit series that match f. It reads this member's store without
+// contacting the leader; see storage.DB.FirstSeries.
 func (r *Reader) FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]storage.Series, error) { return r.node.Store().FirstSeries(ctx, f, limit) })
+	return runRead(ctx, r, func(ctx context.Context) ([]storage.Series, error) {
+		return r.raftNode.Store().FirstSeries(ctx, f, limit)
+	})
 }
 
-// LiveGroups returns the times at which groups of series were live in the local state: see
-// storage.DB.LiveGroups.
+// LiveGroups groups the series that match f by labels, and optionally by node. It returns the time
+// spans in which each group had a live series. It reads this member's store without contacting the
+// leader; see storage.DB.LiveGroups.
 func (r *Reader) LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.LiveGroup, error) {
-		return r.node.Store().LiveGroups(ctx, f, groupBy, byNode)
+		return r.raftNode.Store().LiveGroups(ctx, f, groupBy, byNode)
 	})
 }
 
 // Quarantines lists the current and recent quarantine rules in the caller's scope.
 func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.Ruling, index uint64, err error) {
-	all, index, err := runListRead(ctx, r, f, r.node.Quarantines)
+	all, index, err := runListRead(ctx, r, f, r.raftNode.Quarantines)
 	for _, rule := range all {
 		if auth.CallerOf(ctx).CanSee(window.Metric(rule.Metric)) {
 			rules = append(rules, rule)
@@ -120,7 +128,7 @@ func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.
 // quarantine. It ignores the caller's scope, so it is only for admins. The read is linearizable.
 func (r *Reader) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]window.NodeMatch, error) {
-		return r.node.MatchNodes(ctx, sel, syntax, texts)
+		return r.raftNode.MatchNodes(ctx, sel, syntax, texts)
 	})
 }
 
@@ -128,7 +136,7 @@ func (r *Reader) MatchNodes(ctx context.Context, sel window.Selector, syntax win
 // of. The read is linearizable.
 func (r *Reader) Producers(ctx context.Context, ids []storage.ProducerID) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
 	list := func(ctx context.Context, level window.Read) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
-		return r.node.Settled(ctx, level, ids)
+		return r.raftNode.Settled(ctx, level, ids)
 	}
 	return runListRead(ctx, r, Freshness{Level: window.Linearizable}, list)
 }

@@ -23,7 +23,7 @@ import (
 
 // Reader serves reads from the local state. It is safe for concurrent use.
 type Reader struct {
-	node         *raftfsm.Node
+	raftNode     *raftfsm.Node
 	forwarder    *forward.Forwarder
 	observeQuery Observer
 }
@@ -33,15 +33,15 @@ type Observer func(level window.Read, rowsMerged int, took time.Duration)
 
 // NewReader returns a Reader of node's state.
 func NewReader(node *raftfsm.Node, f *forward.Forwarder, observe Observer) *Reader {
-	return &Reader{node: node, forwarder: f, observeQuery: observe}
+	return &Reader{raftNode: node, forwarder: f, observeQuery: observe}
 }
 
 // Now returns the wall clock of the member.
-func (r *Reader) Now() time.Time { return r.node.Now() }
+func (r *Reader) Now() time.Time { return r.raftNode.Now() }
 
 // Tiers returns the tiers of the cluster. It fails until the member has joined a cluster.
 func (r *Reader) Tiers() (window.Tiers, error) {
-	cluster, ok := r.node.Store().Cluster()
+	cluster, ok := r.raftNode.Store().Cluster()
 	if !ok {
 		return nil, rpcerr.ErrNotLeader
 	}
@@ -58,13 +58,13 @@ func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (
 	return res, err
 }
 
-// checkableQuery is a query type that validates itself; see window.Query.Check.
-type checkableQuery[Q any] interface {
+// selfValidatingQuery is a query type that validates itself; see window.Query.Check.
+type selfValidatingQuery[Q any] interface {
 	Check(now time.Time, base window.Width) (Q, error)
 }
 
 // runQuery validates q against the cluster's tiers and passes the validated query to read.
-func runQuery[Q checkableQuery[Q], T any](ctx context.Context, r *Reader, q Q, now time.Time, read func(context.Context, Q) (T, error)) (T, error) {
+func runQuery[Q selfValidatingQuery[Q], T any](ctx context.Context, r *Reader, q Q, now time.Time, read func(context.Context, Q) (T, error)) (T, error) {
 	return runRead(ctx, r, func(ctx context.Context) (zero T, err error) {
 		tiers, err := r.Tiers()
 		if err != nil {
@@ -101,7 +101,7 @@ func runStreamingQuery[P any](
 // Query evaluates q. Relative times in q are relative to now.
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
 	began := time.Now()
-	res, err := runQuery(ctx, r, q, now, r.node.Query)
+	res, err := runQuery(ctx, r, q, now, r.raftNode.Query)
 	if err != nil {
 		return res, err
 	}
@@ -110,22 +110,26 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 	return res, err
 }
 
-// Unmatched returns the node names and patterns of q that match no node in the local state: see
-// storage.DB.UnmatchedNodes. Set hasData if q is known to have results.
+// Unmatched returns the node names and patterns in q that match no node in this member's store; see
+// storage.DB.UnmatchedNodes. The caller sets hasData if it knows that q has results, which can save
+// the search.
 func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error) {
 	if hasData && len(q.Nodes) == 1 {
-		q.Nodes = nil // a query with results must have matched its only node pattern, so skip the search
+		// The query has results, so its only node pattern must match a node. Do not check that
+		// pattern.
+		q.Nodes = nil
 	}
-	return r.node.Store().UnmatchedNodes(ctx, q)
+	return r.raftNode.Store().UnmatchedNodes(ctx, q)
 }
 
 // QueryStream evaluates q, and passes each part of the result to send as soon as it is computed,
 // together with the validated query.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
 	began, merged := time.Now(), 0
-	err := runStreamingQuery(ctx, r, q, now, r.node.QueryStream, func(q window.Query, part window.Answer) (err error) {
+	err := runStreamingQuery(ctx, r, q, now, r.raftNode.QueryStream, func(q window.Query, part window.Answer) (err error) {
 		merged = part.BucketsMerged
-		if len(part.Results) == 0 { // only the first part has no results
+		// A part without results is the header of the response, which lists the unmatched nodes.
+		if len(part.Results) == 0 {
 			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
 				return err
 			}
@@ -141,7 +145,7 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 // QueryWindows evaluates q on the local state: see storage.DB.QueryWindows.
 func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
 	began, merged := time.Now(), 0
-	err := r.node.Store().QueryWindows(ctx, q, func(part storage.WindowsPart) error {
+	err := r.raftNode.Store().QueryWindows(ctx, q, func(part storage.WindowsPart) error {
 		merged = part.BucketsMerged
 		return send(part)
 	})
@@ -152,22 +156,23 @@ func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, send 
 	return auth.CallerOf(ctx).Recheck()
 }
 
-// SomeNodeIDs returns a sample of the nodes in the local state: see storage.DB.SomeNodeIDs.
+// SomeNodeIDs returns a sample of at most limit nodes that match f. It reads this member's store
+// without contacting the leader; see storage.DB.SomeNodeIDs.
 func (r *Reader) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
-	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().SomeNodeIDs(ctx, f, limit) })
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().SomeNodeIDs(ctx, f, limit) })
 }
 
 // FirstValue returns a lower bound on the time of the oldest matching value in the local state: see
 // storage.DB.FirstValue.
 func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
-	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.node.Store().FirstValue(ctx, f) })
+	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.raftNode.Store().FirstValue(ctx, f) })
 }
 
 // Sketches passes the stored rows that q selects to send, and returns the log index of the state
 // that it has read.
 func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
-		index, err = r.node.Sketches(ctx, q, send)
+		index, err = r.raftNode.Sketches(ctx, q, send)
 		return err
 	}
 	err = runStreamingQuery(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
@@ -189,7 +194,7 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 	began := time.Now()
 	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 		q.Top = max(q.Top, minTop)
-		return r.node.Outliers(ctx, q)
+		return r.raftNode.Outliers(ctx, q)
 	})
 	if err != nil {
 		return res, err
@@ -202,9 +207,11 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 // catchUpTimeout is how long a page or dashboard waits for a leader. Most elections take less time.
 const catchUpTimeout = 3 * time.Second
 
-// CatchUp waits until the local state meets the consistency level named by read, so that the many
-// queries of one page or panel can be stale reads. If read is empty and the member cannot catch up,
-// CatchUp succeeds with a notice that states the age of the data.
+// CatchUp waits until this member is as up to date as the consistency level in read requires. The
+// many queries of one web page or dashboard panel can then skip that wait, and use stale reads.
+//
+// If read is empty and the member cannot catch up, CatchUp does not fail. It returns a notice for
+// the user that states how old the data is.
 func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
 	level, err := window.ParseRead(read)
 	if err != nil {
@@ -216,7 +223,7 @@ func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) 
 	}
 	ctx, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
-	lagErr := r.node.CatchUp(ctx, level)
+	lagErr := r.raftNode.CatchUp(ctx, level)
 	if err := auth.CallerOf(ctx).Recheck(); err != nil || lagErr == nil || read != "" {
 		return "", cmp.Or(err, lagErr)
 	}
@@ -225,5 +232,5 @@ func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) 
 	if view := r.forwarder.Leader(); view.Address == "" {
 		cause = "no leader since " + at(view.Since)
 	}
-	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", cause, r.node.ID(), at(time.UnixMilli(r.node.ClockMs()))), nil
+	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", cause, r.raftNode.ID(), at(time.UnixMilli(r.raftNode.ClockMs()))), nil
 }

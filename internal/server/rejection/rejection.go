@@ -42,35 +42,35 @@ type Source struct {
 	Client   string // network address of the client
 }
 
-// requestRecord collects the rejections of one request. Only the goroutine that serves the request
-// may use it.
-type requestRecord struct {
+// requestRejections collects the rejections of one request. Only the goroutine that serves the
+// request may use it.
+type requestRejections struct {
 	source         Source
 	ignored        bool
 	err            error
 	rejectedPoints intake.RejectionSummaries
 }
 
-type recordContextKey struct{}
+type rejectionsContextKey struct{}
 
-// recordFromContext returns the record of a request. Outside a request, it returns a new record
-// that is never reported.
-func recordFromContext(ctx context.Context) *requestRecord {
-	if r, ok := ctx.Value(recordContextKey{}).(*requestRecord); ok {
+// requestRejectionsFromContext returns the record of a request. Outside a request, it returns a new
+// record that is never reported.
+func requestRejectionsFromContext(ctx context.Context) *requestRejections {
+	if r, ok := ctx.Value(rejectionsContextKey{}).(*requestRejections); ok {
 		return r
 	}
-	return &requestRecord{}
+	return &requestRejections{}
 }
 
 // SetSource records the origin of a request once its route is known.
-func SetSource(ctx context.Context, s Source) { recordFromContext(ctx).source = s }
+func SetSource(ctx context.Context, s Source) { requestRejectionsFromContext(ctx).source = s }
 
 // Ignore excludes a request from the rejection metrics and log.
-func Ignore(ctx context.Context) { recordFromContext(ctx).ignored = true }
+func Ignore(ctx context.Context) { requestRejectionsFromContext(ctx).ignored = true }
 
 // RecordError records that the request failed. The first error is kept.
 func RecordError(ctx context.Context, err error) {
-	if r := recordFromContext(ctx); r.err == nil {
+	if r := requestRejectionsFromContext(ctx); r.err == nil {
 		r.err = err
 	}
 }
@@ -78,7 +78,7 @@ func RecordError(ctx context.Context, err error) {
 // RecordPoints records points or sketches that were rejected individually. If the request also
 // fails, the reasons of the points are reported instead of the reason of the request's error.
 func RecordPoints(ctx context.Context, points intake.RejectionSummary) {
-	recordFromContext(ctx).rejectedPoints.Add(points)
+	requestRejectionsFromContext(ctx).rejectedPoints.Add(points)
 }
 
 // Labels classifies a rejection. The number of distinct values is bounded.
@@ -111,9 +111,9 @@ func NewReporter(log *slog.Logger, count func(l Labels, points uint64)) *Reporte
 // Wrap reports the requests that next rejects. It must be the outermost handler.
 func (p *Reporter) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		rec := &requestRecord{source: Source{Protocol: "unknown", Client: r.RemoteAddr}}
+		rec := &requestRejections{source: Source{Protocol: "unknown", Client: r.RemoteAddr}}
 		response := &statusRecorder{ResponseWriter: w}
-		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), recordContextKey{}, rec)))
+		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), rejectionsContextKey{}, rec)))
 		for _, rejected := range rec.rejections(response) {
 			p.countAndLog(r.URL.Path, rec.source, rejected)
 		}
@@ -126,7 +126,7 @@ func (p *Reporter) ReportHandshake(client net.Addr, err error) {
 }
 
 // rejections returns the rejections of a finished request, one for each reason.
-func (r *requestRecord) rejections(response *statusRecorder) intake.RejectionSummaries {
+func (r *requestRejections) rejections(response *statusRecorder) intake.RejectionSummaries {
 	switch {
 	case r.ignored:
 	case len(r.rejectedPoints) > 0:
@@ -138,7 +138,7 @@ func (r *requestRecord) rejections(response *statusRecorder) intake.RejectionSum
 			return intake.RejectionSummaries{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: r.err.Error()}}
 		}
 	case !r.source.Probe:
-		if reason, message := response.describeFailure(); reason != "" {
+		if reason, message := response.describeErrorStatus(); reason != "" {
 			return intake.RejectionSummaries{{Reason: reason, Message: message}}
 		}
 	}
@@ -146,7 +146,7 @@ func (r *requestRecord) rejections(response *statusRecorder) intake.RejectionSum
 }
 
 func (p *Reporter) countAndLog(path string, s Source, rejected intake.RejectionSummary) {
-	labels := Labels{Protocol: s.Protocol, Reason: p.limitReasonLabel(rejected.Reason), Write: s.Write}
+	labels := Labels{Protocol: s.Protocol, Reason: p.reasonAsMetricLabel(rejected.Reason), Write: s.Write}
 	p.countRejection(labels, rejected.Count)
 	suppressed, ok := p.allowLog(labels)
 	if !ok {
@@ -171,9 +171,10 @@ func (p *Reporter) countAndLog(path string, s Source, rejected intake.RejectionS
 
 var reasonPattern = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
 
-// limitReasonLabel returns reason if it is among the first maxReasons well-formed reasons seen, and
-// "other" otherwise.
-func (p *Reporter) limitReasonLabel(reason string) string {
+// reasonAsMetricLabel returns the metric label value for a rejection reason. To bound the label's
+// cardinality, it returns "other" for a malformed reason, and for any new reason once maxReasons
+// reasons have been seen.
+func (p *Reporter) reasonAsMetricLabel(reason string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.seenReasons[reason] && (len(p.seenReasons) >= maxReasons || !reasonPattern.MatchString(reason)) {

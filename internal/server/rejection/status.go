@@ -27,9 +27,9 @@ func (w *statusRecorder) Flush() {
 // Unwrap lets http.ResponseController reach the underlying writer.
 func (w *statusRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// describeFailure describes the HTTP or gRPC status of a finished response. The reason is empty for
-// a success.
-func (w *statusRecorder) describeFailure() (reason, message string) {
+// describeErrorStatus describes the HTTP or gRPC status of a finished response. The reason is empty
+// for a success.
+func (w *statusRecorder) describeErrorStatus() (reason, message string) {
 	if w.status >= http.StatusBadRequest {
 		return "http_" + strconv.Itoa(w.status), http.StatusText(w.status)
 	}

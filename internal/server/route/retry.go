@@ -30,7 +30,8 @@ func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
 		}
 		ms = api.ShortRetryMs
 	}
-	// Copy the error instead of modifying it, because coalesced requests share their error.
+	// Add the hints to a copy of the error. Requests that were forwarded together share one error
+	// value, which must not be modified.
 	hinted := connect.NewError(err.Code(), err.Unwrap())
 	hinted.Meta().Set("Retry-After", strconv.FormatInt((ms+999)/1000, 10))
 	for _, d := range err.Details() {

@@ -74,7 +74,7 @@ func (c Config) Check() error {
 	hasTLSFiles := cmp.Or(c.CAFile, c.CertFile, c.KeyFile) != ""
 	if c.URL == "" {
 		if hasTLSFiles || c.HasCredentials() {
-			return settingErrorf("", "not set, but other upstream settings are; set the upstream's URL, or remove those settings")
+			return settingErrorf("", "the URL is not set, but other upstream settings are; set the upstream's URL, or remove those settings")
 		}
 		return nil
 	}
@@ -92,9 +92,9 @@ func (c Config) Check() error {
 	case c.PasswordFile != "" && c.User == "":
 		return settingErrorf("-password-file", "needs --prometheus-upstream-user")
 	case strings.Contains(c.User, ":"):
-		return settingErrorf("-user", "contains a colon; put the password in --prometheus-upstream-password-file")
+		return settingErrorf("-user", "the user name contains a colon; put the password in --prometheus-upstream-password-file")
 	case (c.CertFile == "") != (c.KeyFile == ""):
-		return settingErrorf("-cert", "a client certificate needs both this and --prometheus-upstream-key")
+		return settingErrorf("-cert", "a client certificate needs both --prometheus-upstream-cert and --prometheus-upstream-key")
 	case hasTLSFiles && u.Scheme != "https":
 		return settingErrorf("", "a CA or client certificate is set, but the URL does not begin with https://")
 	}
@@ -137,7 +137,7 @@ func parseHeaders(lines []string) (http.Header, error) {
 		case name == "Authorization":
 			return nil, settingErrorf("-header", "set Authorization with --prometheus-upstream-token-file or --prometheus-upstream-user")
 		case slices.Contains(reservedHeaders, name):
-			return nil, settingErrorf("-header", "%s is set by dmt; remove it", name)
+			return nil, settingErrorf("-header", "the header %s is set by dmt; remove it", name)
 		}
 		header.Add(name, value)
 	}
@@ -165,15 +165,15 @@ func (c Config) CheckNotSelf(addresses ...string) error {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	for _, address := range addresses {
 		ownHost, ownPort, err := net.SplitHostPort(address)
-		if err == nil && ownPort == port && reachesListener(u.Hostname(), ownHost) {
+		if err == nil && ownPort == port && pointsAtOwnHost(u.Hostname(), ownHost) {
 			return settingErrorf("", "%s is this member's own address; give the URL of your Prometheus", u.Host)
 		}
 	}
 	return nil
 }
 
-// reachesListener reports whether dialling host connects to a listener on ownHost.
-func reachesListener(host, ownHost string) bool {
+// pointsAtOwnHost reports whether dialling host connects to a listener on ownHost.
+func pointsAtOwnHost(host, ownHost string) bool {
 	normalize := func(h string) string {
 		if h = strings.TrimSuffix(strings.ToLower(h), "."); h == "localhost" {
 			return "127.0.0.1"

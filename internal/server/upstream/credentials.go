@@ -39,7 +39,7 @@ const (
 type credentials struct {
 	header    http.Header
 	transport *http.Transport
-	secrets   []string // texts to redact from upstream messages, longest first
+	secrets   []string // passwords and tokens to hide if the upstream echoes them in a message, longest first
 }
 
 // redactSecrets hides the secrets in a message from the upstream, which may have echoed the

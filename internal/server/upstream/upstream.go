@@ -41,8 +41,9 @@ const (
 	// allows larger queries, and needs more memory.
 	maxResponseBytes = 32 << 20
 
-	// At most maxLargeReads calls may read more than smallResponseBytes at the same time. This
-	// limits the total size of all bodies to 78 MiB instead of 512 MiB.
+	// A response body above smallResponseBytes counts as large, and at most maxLargeReads large
+	// bodies are read at once. The bodies of all running calls therefore take at most 78 MiB,
+	// instead of 512 MiB.
 	smallResponseBytes = 1 << 20
 	maxLargeReads      = 2
 )
@@ -105,12 +106,13 @@ type Client struct {
 	observeCall func(Result, time.Duration)
 	credentials *credentialLoader
 
-	// The semaphores limit, in this order, the queued plus running calls, the running calls, and
-	// the reads of large bodies. A call acquires them in the same order.
-	admissionSlots, runningSlots, largeReadSlots chan struct{}
+	// These three channels are semaphores, which a call acquires in this order. They limit the
+	// calls that are queued or running, the calls that are running, and the calls that are reading
+	// a large response.
+	queuedOrRunningCallSlots, runningCallSlots, largeResponseSlots chan struct{}
 
-	closedCtx   context.Context
-	cancelCalls context.CancelFunc
+	cancelledOnCloseCtx context.Context
+	cancelCalls         context.CancelFunc
 }
 
 // New checks cfg and reads the credential files. It does not contact the upstream.
@@ -134,9 +136,9 @@ func New(cfg Config) (*Client, error) {
 	u.User = nil
 	c := &Client{
 		baseURL: strings.TrimRight(u.String(), "/"), timeout: cmp.Or(cfg.Timeout, DefaultTimeout), observeCall: cfg.Observe, credentials: loader,
-		admissionSlots: make(chan struct{}, maxConcurrentCalls+maxQueuedCalls), runningSlots: make(chan struct{}, maxConcurrentCalls), largeReadSlots: make(chan struct{}, maxLargeReads),
+		queuedOrRunningCallSlots: make(chan struct{}, maxConcurrentCalls+maxQueuedCalls), runningCallSlots: make(chan struct{}, maxConcurrentCalls), largeResponseSlots: make(chan struct{}, maxLargeReads),
 	}
-	c.closedCtx, c.cancelCalls = context.WithCancel(context.Background())
+	c.cancelledOnCloseCtx, c.cancelCalls = context.WithCancel(context.Background())
 	return c, nil
 }
 
@@ -160,7 +162,7 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 	defer cancel()
 	bounded, abort := context.WithCancelCause(bounded)
 	defer abort(nil)
-	defer context.AfterFunc(c.closedCtx, func() { abort(errClosed) })()
+	defer context.AfterFunc(c.cancelledOnCloseCtx, func() { abort(errClosed) })()
 
 	creds := c.credentials.currentCredentials()
 	res, err := c.sendAndDecode(bounded, creds, path, form)
@@ -182,19 +184,19 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 }
 
 func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {
-	if c.closedCtx.Err() != nil {
+	if c.cancelledOnCloseCtx.Err() != nil {
 		return Response{}, errClosed
 	}
 	select {
-	case c.admissionSlots <- struct{}{}:
-		defer releaseSlot(c.admissionSlots)
+	case c.queuedOrRunningCallSlots <- struct{}{}:
+		defer releaseSlot(c.queuedOrRunningCallSlots)
 	default:
 		return Response{}, errOverload
 	}
-	if err := acquireSlot(ctx, c.runningSlots); err != nil {
+	if err := acquireSlot(ctx, c.runningCallSlots); err != nil {
 		return Response{}, err
 	}
-	defer releaseSlot(c.runningSlots)
+	defer releaseSlot(c.runningCallSlots)
 
 	req, err := c.newRequest(ctx, creds.header, path, form)
 	if err != nil {
@@ -210,10 +212,10 @@ func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path str
 	var body bytes.Buffer
 	_, err = body.ReadFrom(io.LimitReader(res.Body, smallResponseBytes))
 	if err == nil && body.Len() == smallResponseBytes && res.StatusCode == http.StatusOK {
-		if err := acquireSlot(ctx, c.largeReadSlots); err != nil {
+		if err := acquireSlot(ctx, c.largeResponseSlots); err != nil {
 			return Response{}, err
 		}
-		defer releaseSlot(c.largeReadSlots)
+		defer releaseSlot(c.largeResponseSlots)
 		return decodeLargeResponse(res, body.Bytes(), creds.redactSecrets)
 	}
 	if err != nil {

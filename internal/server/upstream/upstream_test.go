@@ -237,8 +237,8 @@ func TestCall_LargeResponsesDoNotBlockSmallOnes(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		if _, err := c.Call(t.Context(), "rules", nil); err != nil || len(c.largeReadSlots) != maxLargeReads {
-			t.Errorf("Call = %v beside %d large reads, want success beside %d", err, len(c.largeReadSlots), maxLargeReads)
+		if _, err := c.Call(t.Context(), "rules", nil); err != nil || len(c.largeResponseSlots) != maxLargeReads {
+			t.Errorf("Call = %v beside %d large reads, want success beside %d", err, len(c.largeResponseSlots), maxLargeReads)
 		}
 		calls.Wait()
 	})

@@ -18,7 +18,7 @@ type Batch struct {
 	// message.
 	Rejections       []*dmtv1.Refusal
 	RejectedByReason map[string]int // number of rejected sketches by reason
-	RejectedEarlier  uint32         // number of entries of a salvaged batch that its first commit rejected
+	RejectedEarlier  uint32         // for a salvaged batch, how many entries were rejected when it was first committed
 
 	// Atomic means that rejecting one entry rejects the whole batch.
 	Atomic bool
@@ -28,9 +28,9 @@ type Batch struct {
 	Stream      bool
 	Checkpoints []storage.Mark
 
-	// StreamFields holds the fields that cluster format 2 added to a stream's batch, such as the
-	// sender's record and liveness reports. Its Marks and Deltas are unset, and are filled from
-	// Checkpoints and Data when the batch is proposed.
+	// StreamFields holds further data for the batch of a metric stream, such as the sender's record
+	// and liveness reports. It is used from cluster format 2 on. Leave its fields Marks and Deltas
+	// unset: they are copied from Checkpoints and Data when the batch is proposed.
 	StreamFields storage.Marked
 
 	// Acked is the sequence number up to which the producer has seen acknowledgements, or 0.
@@ -60,9 +60,9 @@ func (b *Batch) CountRejected(reason string) {
 	b.RejectedByReason[reason]++
 }
 
-// startsStream reports whether the batch stores the first checkpoint of a new metric stream. A
+// createsNewStream reports whether the batch stores the first checkpoint of a new metric stream. A
 // batch with two checkpoints moves an existing stream to another key, and so starts no stream.
-func (b *Batch) startsStream() bool {
+func (b *Batch) createsNewStream() bool {
 	return len(b.Checkpoints) == 1 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }
 

@@ -40,9 +40,9 @@ const (
 	// memory, and add 2 to 4 s to each flush. Each client incarnation and each named AddValues
 	// caller counts as a producer for a week.
 	DefaultMaxProducers = 1_000_000
-	// DefaultMaxMetrics is the default limit on metrics, where each label set counts as a metric.
-	// The label sets of one name may use four fifths of the limit. That share is twice the label
-	// sets of a million series with ten pods per label set.
+	// DefaultMaxMetrics is the default limit on metrics, where each label set counts as one metric.
+	// A single metric name may use four fifths of the limit, or 200,000 label sets. That is twice
+	// what a million series need if ten pods share each label set.
 	DefaultMaxMetrics = 250_000
 	// DefaultMaxNodes is the default limit on nodes, and the largest fleet that a cluster is
 	// designed for.
@@ -56,12 +56,15 @@ const (
 	DefaultMaxStreams = 2_000_000
 )
 
-// A sketch of a few hundred bytes can claim 2^40 values, and a cluster can count only 2^62 values
-// in its lifetime. A token bucket therefore limits the rate of values. At maxValuesPerSecond, which
-// exceeds 100,000 sketches a second of 100,000 values each, the total lasts eight years.
-// maxValueBurst permits backfills with large weights, and must be at least maxBatchValues.
+// These constants configure a token bucket that limits the rate of ingested values. The limit is
+// needed because a cluster can count only 2^62 values in its lifetime, while a sketch of a few
+// hundred bytes can claim 2^40 values.
+//
+// At maxValuesPerSecond, the count overflows after eight years. That rate exceeds 100,000 sketches
+// a second with 100,000 values each. maxValueBurst permits backfills with large weights, and must
+// be at least maxBatchValues.
 const (
-	maxBatchValues     uint64 = 16 * sketch.MaxCount // 2^44 values
+	maxBatchValues     uint64 = 16 * sketch.MaxCount // a batch may hold at most 2^44 values
 	maxValueBurst      uint64 = 1 << 46
 	maxValuesPerSecond uint64 = 1 << 34
 )
@@ -85,8 +88,8 @@ var limitNames = [numLimitKinds]string{"producers", "metrics", "nodes", "series"
 // sets the limit has the same name with a dash, such as --max-series.
 func (k limitKind) errorReason() string { return "max_" + limitNames[k] }
 
-// noLimit stands for a disabled limit. It is unreachable, yet small enough that sums of a few
-// limits do not overflow.
+// noLimit is the value of a disabled limit. No real count can reach it, and adding a few such
+// values does not overflow an int64.
 const noLimit = math.MaxInt64 / 4
 
 // limitCounts holds one count for each cardinality limit.
@@ -99,14 +102,18 @@ type Limiter struct {
 	limits limitCounts
 	now    func() time.Time
 
-	mu                 sync.Mutex  // guards the fields below
-	reservedUpperBound limitCounts // worst-case additions of requests in flight that were admitted far below the limits
-	reservedExact      limitCounts // exact additions of requests in flight that were admitted near a limit
-	lastRefillAt       time.Time   // time of the last refill of valueRateTokens
-	valueRateTokens    uint64      // tokens left in the token bucket that limits the rate of values
+	mu sync.Mutex // guards the fields below
+	// Requests in flight reserve capacity for their new producers, metrics, nodes, series and
+	// streams. A request far below the limits reserves a cheap worst-case estimate, in
+	// reservedWorstCaseCounts.
+	reservedWorstCaseCounts limitCounts
+	// capacity reserved by requests near a limit, whose entries were looked up one by one
+	reservedExactCounts limitCounts
+	lastRefillAt        time.Time // time of the last refill of valueRateTokens
+	valueRateTokens     uint64    // tokens left in the token bucket that limits the rate of values
 
-	reportsMu         sync.Mutex  // guards reservedByReports; never held together with mu
-	reservedByReports limitCounts // additions of the liveness reports in flight
+	reportsMu                 sync.Mutex  // guards reservedByLivenessReports; never held together with mu
+	reservedByLivenessReports limitCounts // capacity reserved for the new series in uncommitted liveness reports
 }
 
 // NewLimiter returns a Limiter with nothing reserved.
@@ -141,16 +148,18 @@ type State interface {
 	MostLabelled() (name string, metrics int)
 }
 
-// usageForStatus returns the usage of each limit as shown by status and alarms. It excludes the
-// streams that can be evicted for new streams.
-func usageForStatus(s State) limitCounts {
+// usageWithoutEvictableStreams returns how much of each cardinality limit is used, for the status
+// output and for alarms. It does not count the streams that could be evicted to make room for new
+// streams.
+func usageWithoutEvictableStreams(s State) limitCounts {
 	c := usageFromCensus(s, s.Census())
 	c[streamLimit] = int64(s.LiveStreams())
 	return c
 }
 
-// usageAt returns the usage of each limit that applies to new data with timestamp t. A later t
-// never has a higher usage.
+// usageAt returns how much of each cardinality limit is used, counting the metrics, nodes and
+// series that are live from the viewpoint of a value with timestamp t. The usage never grows with
+// t.
 func usageAt(s State, t int64) limitCounts { return usageFromCensus(s, s.CensusAt(t)) }
 
 func usageFromCensus(s State, c storage.Census) limitCounts {
@@ -187,31 +196,31 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 		switch {
 		case !b.Stream:
 			upper[producerLimit]++
-		case b.startsStream():
+		case b.createsNewStream():
 			upper[streamLimit]++
 		}
 	}
 	if l.isFarBelowLimits(usage, upper) {
-		l.reservedUpperBound = l.reservedUpperBound.plus(upper)
+		l.reservedWorstCaseCounts = l.reservedWorstCaseCounts.plus(upper)
 		return func(mayBeStored bool) {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.reservedUpperBound = l.reservedUpperBound.minus(upper)
+			l.reservedWorstCaseCounts = l.reservedWorstCaseCounts.minus(upper)
 			refund(mayBeStored)
 		}, nil
 	}
-	r := exactLimitCheck{state: state, limits: l.limits, reservedByOthers: l.reservedUpperBound.plus(l.reservedExact), addedKeys: make(map[string]bool), usageByTime: make(map[int64]limitCounts)}
+	r := perEntryLimitCheck{storedState: state, limits: l.limits, reservedByOtherRequests: l.reservedWorstCaseCounts.plus(l.reservedExactCounts), newItemKeys: make(map[string]bool), usageByTime: make(map[int64]limitCounts)}
 	for i, b := range batches {
 		if err := r.checkBatch(b, field(i)); err != nil {
 			refund(false)
 			return nil, err
 		}
 	}
-	l.reservedExact = l.reservedExact.plus(r.addedCounts)
+	l.reservedExactCounts = l.reservedExactCounts.plus(r.addedCardinality)
 	return func(mayBeStored bool) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.reservedExact = l.reservedExact.minus(r.addedCounts)
+		l.reservedExactCounts = l.reservedExactCounts.minus(r.addedCardinality)
 		refund(mayBeStored)
 	}, nil
 }
@@ -237,12 +246,13 @@ func CheckValueCount(n uint64, field string) error {
 		"%s.entries: %d values in one batch, at most %d are accepted", field, n, maxBatchValues)
 }
 
-// isFarBelowLimits reports whether a request that adds at most upper can skip the lookup of each
-// entry. Such requests may together reserve only half of the free capacity; the other half stays
-// available for requests that are checked exactly. The caller holds mu.
+// isFarBelowLimits reports whether a request is so far below the limits that its entries need not
+// be looked up one by one. The argument upper is the most that the request can add. All such
+// requests together may reserve only half of the free capacity, which leaves the rest for requests
+// that are checked entry by entry. The caller holds mu.
 func (l *Limiter) isFarBelowLimits(usage, upper limitCounts) bool {
 	for k := range numLimitKinds {
-		if upper[k] > 0 && usage[k]+l.reservedExact[k]+2*(l.reservedUpperBound[k]+upper[k]) > l.limits[k] {
+		if upper[k] > 0 && usage[k]+l.reservedExactCounts[k]+2*(l.reservedWorstCaseCounts[k]+upper[k]) > l.limits[k] {
 			return false
 		}
 	}
@@ -254,7 +264,8 @@ func (l *Limiter) isFarBelowLimits(usage, upper limitCounts) bool {
 func (l *Limiter) takeValueRateTokens(n uint64) error {
 	now := l.now()
 	if d := now.Sub(l.lastRefillAt); d > 0 {
-		// Cap the elapsed time at the time of a full refill, to avoid overflow.
+		// To avoid an overflow, count no more elapsed time than it takes to refill the token bucket
+		// completely.
 		ms := min(uint64(d.Milliseconds()), 1000*(maxValueBurst/maxValuesPerSecond)+1)
 		l.valueRateTokens = min(maxValueBurst, l.valueRateTokens+ms*(maxValuesPerSecond/1000))
 		l.lastRefillAt = l.lastRefillAt.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
@@ -287,50 +298,51 @@ func (c limitCounts) minus(o limitCounts) limitCounts {
 	return c
 }
 
-// exactLimitCheck checks one request against the limits by looking up each of its entries. It is
-// used only near a limit.
-type exactLimitCheck struct {
-	state            State
-	limits           limitCounts
-	reservedByOthers limitCounts           // capacity that other requests have reserved
-	usageByTime      map[int64]limitCounts // cached results of usageAt, keyed by the timestamp of the data
-	// addedTimesByKind holds the data timestamps of the metrics, nodes and series that this request
-	// adds, in ascending order.
-	addedTimesByKind [numLimitKinds][]int64
-	addedCounts      limitCounts // capacity that this request has taken so far
-	// addedKeys holds the producers, metrics, nodes and series that this request adds. Each key is
-	// a letter for the kind, followed by the name.
-	addedKeys map[string]bool
+// perEntryLimitCheck checks one request against the cardinality limits, by looking up whether each
+// entry's metric, node and series already exist. It is used only near a limit.
+type perEntryLimitCheck struct {
+	storedState             State
+	limits                  limitCounts
+	reservedByOtherRequests limitCounts           // capacity that other requests have reserved
+	usageByTime             map[int64]limitCounts // cached results of usageAt, keyed by the timestamp of the data
+	// newItemTimesByLimit holds one timestamp for each metric, node and series that this request
+	// creates: the time of its data. Each list is in ascending order.
+	newItemTimesByLimit [numLimitKinds][]int64
+	// how many producers, metrics, nodes, series and streams this request has created so far
+	addedCardinality limitCounts
+	// newItemKeys is the set of producers, metrics, nodes and series that this request creates.
+	// Each key is a letter for the kind of item, followed by the item's name.
+	newItemKeys map[string]bool
 }
 
-// checkBatch applies all limits to b. At the stream limit, an atomic batch that starts a new metric
-// stream is rejected. Salvaged streams are not atomic, and may exceed that limit, because they
-// restore writes that the cluster has already acknowledged.
-func (c *exactLimitCheck) checkBatch(b *Batch, field string) error {
+// checkBatch applies all cardinality limits to b. At the stream limit, it rejects a batch that
+// creates a new stream. Salvaged streams, recognised by b.Atomic being false, may exceed the stream
+// limit, because they restore writes that the cluster has already acknowledged.
+func (c *perEntryLimitCheck) checkBatch(b *Batch, field string) error {
 	if err := c.checkProducer(b, field); err != nil {
 		return err
 	}
-	if b.Atomic && b.startsStream() && !c.hasCapacity(streamLimit) {
-		rejection := c.rejectionForLimit(streamLimit)
+	if b.Atomic && b.createsNewStream() && !c.hasCapacity(streamLimit) {
+		rejection := c.newLimitReachedRejection(streamLimit)
 		b.RejectAll(rejection.Reason, rejection.Message)
 		return nil
 	}
 	b.filterDeltas(c.checkDelta)
-	if b.startsStream() && !b.Rejected() {
-		c.addedCounts[streamLimit]++
+	if b.createsNewStream() && !b.Rejected() {
+		c.addedCardinality[streamLimit]++
 	}
 	return nil
 }
 
-func (c *exactLimitCheck) rejectionForLimit(k limitKind) *dmtv1.Refusal {
+func (c *perEntryLimitCheck) newLimitReachedRejection(k limitKind) *dmtv1.Refusal {
 	return &dmtv1.Refusal{Reason: k.errorReason(), Message: fmt.Sprintf(
 		"the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", limitNames[k], k.errorReason(), c.limits[k])}
 }
 
 // checkProducer rejects a new producer at the limit.
-func (c *exactLimitCheck) checkProducer(b *Batch, field string) error {
+func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 	id := b.Data.Producer
-	if b.Stream || id.SharedByRequests() || c.state.KnowsProducer(id) || c.addedKeys["p"+string(id[:])] {
+	if b.Stream || id.SharedByRequests() || c.storedState.KnowsProducer(id) || c.newItemKeys["p"+string(id[:])] {
 		return nil
 	}
 	if !c.hasCapacity(producerLimit) {
@@ -345,15 +357,15 @@ func (c *exactLimitCheck) checkProducer(b *Batch, field string) error {
 		return api.Error(connect.CodeResourceExhausted, d,
 			"%s: the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", field, noun, ReasonMaxProducers, c.limits[producerLimit])
 	}
-	c.recordAddition(producerLimit, "p"+string(id[:]))
+	c.countTowardsLimit(producerLimit, "p"+string(id[:]))
 	return nil
 }
 
 // checkDelta returns the reason for rejecting d, or nil.
-func (c *exactLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
-	metric, node, series := c.state.Knows(d.Metric, d.Node)
-	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !c.addedKeys["m"+d.Metric] {
-		if limit := c.limits[metricLimit] / 5 * alarmThresholdFifths; int64(c.state.LabelledAt(name, d.Start))+c.addedCountAt(metricLimit, d.Start) >= limit && limit > 0 {
+func (c *perEntryLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
+	metric, node, series := c.storedState.Knows(d.Metric, d.Node)
+	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !c.newItemKeys["m"+d.Metric] {
+		if limit := c.limits[metricLimit] / 5 * alarmThresholdFifths; int64(c.storedState.LabelledAt(name, d.Start))+c.countNewItemsLiveAt(metricLimit, d.Start) >= limit && limit > 0 {
 			return &dmtv1.Refusal{Reason: metricLimit.errorReason(), Message: fmt.Sprintf(
 				"%s has %d label sets, and the rest of the limit of %d metrics is reserved for other names: check for a label that holds a path or an ID", name, limit, c.limits[metricLimit])}
 		}
@@ -361,51 +373,53 @@ func (c *exactLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	isNew := [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: !series}
 	keys := [numLimitKinds]string{metricLimit: "m" + d.Metric, nodeLimit: "n" + d.Node, seriesLimit: "s" + d.Metric + "\x00" + d.Node}
 	for k := metricLimit; k <= seriesLimit; k++ {
-		isNew[k] = isNew[k] && !c.addedKeys[keys[k]]
-		if isNew[k] && !c.hasCapacityAt(k, d.Start) {
-			return c.rejectionForLimit(k)
+		isNew[k] = isNew[k] && !c.newItemKeys[keys[k]]
+		if isNew[k] && !c.hasCapacityForDataAt(k, d.Start) {
+			return c.newLimitReachedRejection(k)
 		}
 	}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if isNew[k] {
-			c.recordAddition(k, keys[k])
-			at, _ := slices.BinarySearch(c.addedTimesByKind[k], d.Start+1)
-			c.addedTimesByKind[k] = slices.Insert(c.addedTimesByKind[k], at, d.Start)
+			c.countTowardsLimit(k, keys[k])
+			at, _ := slices.BinarySearch(c.newItemTimesByLimit[k], d.Start+1)
+			c.newItemTimesByLimit[k] = slices.Insert(c.newItemTimesByLimit[k], at, d.Start)
 		}
 	}
 	return nil
 }
 
 // hasCapacity reports whether a producer or a stream can be added.
-func (c *exactLimitCheck) hasCapacity(k limitKind) bool {
-	return c.usageAt(window.MaxTime)[k]+c.addedCounts[k] < c.limits[k]
+func (c *perEntryLimitCheck) hasCapacity(k limitKind) bool {
+	return c.usageAt(window.MaxTime)[k]+c.addedCardinality[k] < c.limits[k]
 }
 
-// hasCapacityAt reports whether a metric, node or series with data of time t can be added.
-func (c *exactLimitCheck) hasCapacityAt(k limitKind, t int64) bool {
-	return c.usageAt(t)[k]+c.addedCountAt(k, t) < c.limits[k]
+// hasCapacityForDataAt reports whether limit k leaves room for one more metric, node or series
+// whose data has the timestamp t.
+func (c *perEntryLimitCheck) hasCapacityForDataAt(k limitKind, t int64) bool {
+	return c.usageAt(t)[k]+c.countNewItemsLiveAt(k, t) < c.limits[k]
 }
 
-// usageAt returns the capacity that is in use or reserved by other requests, for data with
-// timestamp t.
-func (c *exactLimitCheck) usageAt(t int64) limitCounts {
+// usageAt returns how much of each limit is taken, either by stored data or by the reservations of
+// other requests. Which stored series count as live depends on t, the timestamp of the new data.
+func (c *perEntryLimitCheck) usageAt(t int64) limitCounts {
 	usage, ok := c.usageByTime[t]
 	if !ok {
-		usage = usageAt(c.state, t).plus(c.reservedByOthers)
+		usage = usageAt(c.storedState, t).plus(c.reservedByOtherRequests)
 		c.usageByTime[t] = usage
 	}
 	return usage
 }
 
-// addedCountAt returns how many additions of this request count as live for data with timestamp t.
-func (c *exactLimitCheck) addedCountAt(k limitKind, t int64) int64 {
-	older, _ := slices.BinarySearch(c.addedTimesByKind[k], storage.AliveFrom(t))
-	return int64(len(c.addedTimesByKind[k]) - older)
+// countNewItemsLiveAt returns how many of the metrics, nodes or series that this request has
+// created are still live at time t. The limit k selects the kind of item.
+func (c *perEntryLimitCheck) countNewItemsLiveAt(k limitKind, t int64) int64 {
+	older, _ := slices.BinarySearch(c.newItemTimesByLimit[k], storage.AliveFrom(t))
+	return int64(len(c.newItemTimesByLimit[k]) - older)
 }
 
-func (c *exactLimitCheck) recordAddition(k limitKind, key string) {
-	c.addedKeys[key] = true
-	c.addedCounts[k]++
+func (c *perEntryLimitCheck) countTowardsLimit(k limitKind, key string) {
+	c.newItemKeys[key] = true
+	c.addedCardinality[k]++
 }
 
 // IsLimit reports whether reason names a cardinality limit.
@@ -418,13 +432,14 @@ func IsLimit(reason string) bool {
 	return false
 }
 
-// alarmThresholdFifths is the share of a limit, in fifths, at which an alarm is raised. It is also the
-// largest share of the metric limit that the label sets of one name may use.
+// alarmThresholdFifths sets the alarm threshold: an alarm is raised when four fifths of a
+// cardinality limit are used. The label sets of a single metric name may also use only four fifths
+// of the metric limit.
 const alarmThresholdFifths = 4
 
 // Alarms returns an alarm for each limit that is nearly reached.
 func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
-	for k, n := range usageForStatus(s) {
+	for k, n := range usageWithoutEvictableStreams(s) {
 		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmThresholdFifths) {
 			text := fmt.Sprintf("%d %s of at most %d: new ones are rejected at the limit; see --max-%s of dmt serve", n, limitNames[k], limit, limitNames[k])
 			if name, labelSets := s.MostLabelled(); limitKind(k) == metricLimit && labelSets > 1 {
@@ -438,7 +453,7 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 
 // Usage returns each limit with its current usage. A disabled limit is reported as 0.
 func (l *Limiter) Usage(s State) []*dmtv1.Limit {
-	usage := usageForStatus(s)
+	usage := usageWithoutEvictableStreams(s)
 	list := make([]*dmtv1.Limit, numLimitKinds)
 	for k := range numLimitKinds {
 		list[k] = &dmtv1.Limit{Name: limitNames[k], Used: uint64(usage[k])}
@@ -449,16 +464,16 @@ func (l *Limiter) Usage(s State) []*dmtv1.Limit {
 	return list
 }
 
-// extraEvictionDivisor sets how many more streams than necessary are evicted: the stream limit
-// divided by this number. Evicting more makes scans rarer, but drops checkpoints sooner.
+// extraEvictionDivisor makes each eviction remove extra streams: one hundredth of the stream limit
+// more than necessary. Removing more streams makes evictions rarer, but drops checkpoints sooner.
 const extraEvictionDivisor = 100
 
-// CountNewStreams returns how many batches start a metric stream with a known sender, and the time
-// of their newest point in Unix milliseconds. Only such a stream may evict an ended stream at the
-// stream limit.
+// CountNewStreams returns how many of the batches create a stream, and the time of those streams'
+// newest point in Unix milliseconds. It ignores streams whose checkpoint names no sender, because
+// they may not evict other streams at the stream limit.
 func CountNewStreams(batches []*Batch) (n int, newestMs int64) {
 	for _, b := range batches {
-		if !b.startsStream() {
+		if !b.createsNewStream() {
 			continue
 		}
 		if header, _ := stream.Split(b.Checkpoints[0].Value); header.Sender != 0 {
@@ -473,7 +488,7 @@ func (l *Limiter) ExcessStreams(s State, n int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	limit := l.limits[streamLimit]
-	excess := int64(s.MarkCount()+n) + l.reservedUpperBound[streamLimit] + l.reservedExact[streamLimit] - limit
+	excess := int64(s.MarkCount()+n) + l.reservedWorstCaseCounts[streamLimit] + l.reservedExactCounts[streamLimit] - limit
 	if excess <= 0 {
 		return 0
 	}

@@ -7,10 +7,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A liveness report may add a metric, a node and a series without any value. A report is admitted
-// while the number of series in the catalogue, with or without values, is below the limits. Values
-// are checked only against the census and ignore the reservations of reports, so a report never
-// displaces values. The catalogue can therefore hold up to twice the limits.
+// A liveness report can create a metric, a node and a series that have no values. Reports and
+// values are therefore checked against the cardinality limits separately.
+//
+// A report is accepted while the number of all series in the catalogue is below the limit. Values
+// are checked only against the census, and ignore the capacity that reports have reserved. So a
+// report never causes values to be rejected, and the catalogue can grow to twice the limits.
 
 // ReportState is the part of a storage.DB that ReserveReports reads.
 type ReportState interface {
@@ -23,7 +25,9 @@ type ReportState interface {
 // removes the reports that would exceed a limit, and returns their number. It never rejects values.
 // The caller must call release after the commit.
 func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release func(), dropped int) {
-	var c *reportLimitCheck // stays nil in the usual case, in which all reported series already exist
+	// The check is created on the first new series. Usually all reported series exist, and it stays
+	// nil.
+	var c *livenessReportLimitCheck
 	for _, b := range batches {
 		if b.Rejected() {
 			continue
@@ -37,9 +41,9 @@ func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release f
 				return false
 			}
 			if c == nil {
-				c = &reportLimitCheck{Limiter: l, state: state, addedKeys: make(map[[2]string]bool)}
+				c = &livenessReportLimitCheck{Limiter: l, storedState: state, createdMetricsNodesAndSeries: make(map[[2]string]bool)}
 			}
-			if c.reserveReport(r, [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: true}) {
+			if c.reserveForLivenessReport(r, [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: true}) {
 				return false
 			}
 			dropped++
@@ -52,57 +56,58 @@ func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release f
 	return c.release, dropped
 }
 
-// reportLimitCheck checks the new series in one request's liveness reports against the limits.
-type reportLimitCheck struct {
+// livenessReportLimitCheck checks the new series in one request's liveness reports against the
+// limits.
+type livenessReportLimitCheck struct {
 	*Limiter
-	state       ReportState
-	addedCounts limitCounts
-	// addedKeys holds the metrics {metric, ""}, nodes {"", node} and series {metric, node} that
-	// this request adds.
-	addedKeys map[[2]string]bool
+	storedState      ReportState
+	addedCardinality limitCounts
+	// createdMetricsNodesAndSeries is the set of items that this request creates. A metric has the
+	// key {metric, ""}, a node has {"", node}, and a series has {metric, node}.
+	createdMetricsNodesAndSeries map[[2]string]bool
 }
 
-// reserveReport reserves capacity for the metric, node and series that a liveness report adds. It
-// returns false and reserves nothing if a limit would be exceeded.
-func (c *reportLimitCheck) reserveReport(r storage.SeriesReport, isNew [numLimitKinds]bool) bool {
+// reserveForLivenessReport reserves capacity for the metric, node and series that a liveness report
+// adds. It returns false and reserves nothing if a limit would be exceeded.
+func (c *livenessReportLimitCheck) reserveForLivenessReport(r storage.SeriesReport, isNew [numLimitKinds]bool) bool {
 	keys := [numLimitKinds][2]string{metricLimit: {r.Metric, ""}, nodeLimit: {"", r.Node}, seriesLimit: {r.Metric, r.Node}}
 	var adds limitCounts
 	for k := metricLimit; k <= seriesLimit; k++ {
-		if isNew[k] && !c.addedKeys[keys[k]] {
+		if isNew[k] && !c.createdMetricsNodesAndSeries[keys[k]] {
 			adds[k] = 1
 		}
 	}
-	// Read the state under the lock. A reservation is released only after its report is applied, so
-	// every addition is then either in the state or reserved.
+	// Hold the lock while reading the stored counts. A request releases its reservation only after
+	// its reports are applied, so each new series is then counted either as stored or as reserved.
 	c.reportsMu.Lock()
 	defer c.reportsMu.Unlock()
-	t := c.state.Tracked()
-	usage := limitCounts{metricLimit: int64(t.Metrics), nodeLimit: int64(t.Nodes), seriesLimit: int64(t.Series)}.plus(c.reservedByReports)
+	t := c.storedState.Tracked()
+	usage := limitCounts{metricLimit: int64(t.Metrics), nodeLimit: int64(t.Nodes), seriesLimit: int64(t.Series)}.plus(c.reservedByLivenessReports)
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if adds[k] > 0 && usage[k] >= c.limits[k] {
 			return false
 		}
 	}
 	if m, maxLabelSets := window.Metric(r.Metric), c.maxLabelSetsPerName(); adds[metricLimit] > 0 && m.Name() != r.Metric && maxLabelSets > 0 &&
-		int64(c.state.TrackedLabelled(m))+c.reservedByReports[metricLimit] >= maxLabelSets {
+		int64(c.storedState.TrackedLabelled(m))+c.reservedByLivenessReports[metricLimit] >= maxLabelSets {
 		return false
 	}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if adds[k] > 0 {
-			c.addedKeys[keys[k]] = true
+			c.createdMetricsNodesAndSeries[keys[k]] = true
 		}
 	}
-	c.reservedByReports, c.addedCounts = c.reservedByReports.plus(adds), c.addedCounts.plus(adds)
+	c.reservedByLivenessReports, c.addedCardinality = c.reservedByLivenessReports.plus(adds), c.addedCardinality.plus(adds)
 	return true
 }
 
 // maxLabelSetsPerName returns how many label sets one metric name may have.
-func (c *reportLimitCheck) maxLabelSetsPerName() int64 {
+func (c *livenessReportLimitCheck) maxLabelSetsPerName() int64 {
 	return c.limits[metricLimit] / 5 * alarmThresholdFifths
 }
 
-func (c *reportLimitCheck) release() {
+func (c *livenessReportLimitCheck) release() {
 	c.reportsMu.Lock()
 	defer c.reportsMu.Unlock()
-	c.reservedByReports = c.reservedByReports.minus(c.addedCounts)
+	c.reservedByLivenessReports = c.reservedByLivenessReports.minus(c.addedCardinality)
 }

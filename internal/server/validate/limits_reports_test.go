@@ -64,8 +64,8 @@ func TestReserveReports_YieldsToValues(t *testing.T) {
 			value(3, 0)
 			value(0, 1) // a series that has only a report has no claim to capacity for values
 			b.wantDropped(1, pairs(0, 1, 2, 3, 4)...)
-			if b.limiter.reservedByReports != (limitCounts{}) {
-				t.Errorf("%v stay reserved, want nothing", b.limiter.reservedByReports)
+			if b.limiter.reservedByLivenessReports != (limitCounts{}) {
+				t.Errorf("%v stay reserved, want nothing", b.limiter.reservedByLivenessReports)
 			}
 		})
 	}

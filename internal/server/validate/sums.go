@@ -16,22 +16,26 @@ const (
 	// sketches.
 	minEntriesToMerge = 32
 
-	// maxSumsPerBatch bounds the number of merged sketches of a batch, and thus their memory.
-	maxSumsPerBatch = 8
+	// maxMergedSketchesPerBatch bounds the number of merged sketches of a batch, and thus their
+	// memory.
+	maxMergedSketchesPerBatch = 8
 )
 
 // batchSketchMerger merges the sketches of a batch by metric and bucket while they are validated.
 type batchSketchMerger struct {
-	sumIndexByEntry []int8 // for each entry, its index in bucketSums, or -1 if the entry is not merged
+	// mergedSketchIndexByEntry maps each entry of the batch to the index of the merged sketch that
+	// includes it, or to -1 if the entry is not merged with others.
+	mergedSketchIndexByEntry []int8
 
-	mu         sync.Mutex // guards bucketSums
-	bucketSums []bucketSum
+	mu             sync.Mutex // guards mergedSketches
+	mergedSketches []mergedBucketSketch
 }
 
-// bucketSum is the merge of a batch's sketches of one metric and bucket.
-type bucketSum struct {
-	firstEntryIndex, entryCount int
-	accumulator                 *sketch.Accumulator // nil until a validation worker has added its partial sketch
+// mergedBucketSketch combines all sketches in a batch that have the same metric and time bucket,
+// whatever their node.
+type mergedBucketSketch struct {
+	firstBatchEntryIndex, batchEntryCount int
+	sketchAccumulator                     *sketch.Accumulator // nil until a validation worker has added its partial sketch
 }
 
 var accumulatorPool = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
@@ -42,101 +46,108 @@ func newAccumulator(precision int) *sketch.Accumulator {
 	return acc
 }
 
-// newBatchSketchMerger selects the buckets that have at least minEntriesToMerge entries of one
-// metric. It returns nil if no bucket has that many.
+// newBatchSketchMerger finds the combinations of metric and time bucket that have at least
+// minEntriesToMerge entries, and prepares to merge their sketches. It returns nil if there is no
+// such combination.
 func newBatchSketchMerger(entries []*dmtv1.Entry) *batchSketchMerger {
 	if len(entries) < minEntriesToMerge {
 		return nil
 	}
-	type bucket struct {
+	type metricAndBucket struct {
 		metric string
 		start  int64
 	}
-	found := make(map[bucket]*bucketSum)
+	found := make(map[metricAndBucket]*mergedBucketSketch)
 	for i, e := range entries {
-		b := bucket{e.GetMetric(), e.GetStart()}
+		b := metricAndBucket{e.GetMetric(), e.GetStart()}
 		if found[b] == nil {
-			found[b] = &bucketSum{firstEntryIndex: i}
+			found[b] = &mergedBucketSketch{firstBatchEntryIndex: i}
 		}
-		found[b].entryCount++
+		found[b].batchEntryCount++
 	}
-	s := &batchSketchMerger{sumIndexByEntry: make([]int8, len(entries))}
+	s := &batchSketchMerger{mergedSketchIndexByEntry: make([]int8, len(entries))}
 	for i, e := range entries {
-		b := found[bucket{e.GetMetric(), e.GetStart()}]
-		s.sumIndexByEntry[i] = -1
+		b := found[metricAndBucket{e.GetMetric(), e.GetStart()}]
+		s.mergedSketchIndexByEntry[i] = -1
 		switch {
-		case b.entryCount < minEntriesToMerge || b.firstEntryIndex == i && len(s.bucketSums) == maxSumsPerBatch:
-		case b.firstEntryIndex == i:
-			s.sumIndexByEntry[i] = int8(len(s.bucketSums))
-			s.bucketSums = append(s.bucketSums, *b)
+		case b.batchEntryCount < minEntriesToMerge || b.firstBatchEntryIndex == i && len(s.mergedSketches) == maxMergedSketchesPerBatch:
+		case b.firstBatchEntryIndex == i:
+			s.mergedSketchIndexByEntry[i] = int8(len(s.mergedSketches))
+			s.mergedSketches = append(s.mergedSketches, *b)
 		default:
-			s.sumIndexByEntry[i] = s.sumIndexByEntry[b.firstEntryIndex]
+			s.mergedSketchIndexByEntry[i] = s.mergedSketchIndexByEntry[b.firstBatchEntryIndex]
 		}
 	}
-	if len(s.bucketSums) == 0 {
+	if len(s.mergedSketches) == 0 {
 		return nil
 	}
 	return s
 }
 
-// workerSketchMerger holds the partial merged sketches of one validation worker.
+// workerSketchMerger merges the sketches that one validation goroutine processes. The results of
+// all goroutines are combined afterwards.
 type workerSketchMerger struct {
 	*batchSketchMerger
-	precision    int
-	accumulators [maxSumsPerBatch]*sketch.Accumulator
+	precision          int
+	sketchAccumulators [maxMergedSketchesPerBatch]*sketch.Accumulator
 }
 
-// accumulatorFor returns the accumulator for an entry, or nil if the entry's bucket is not merged.
-func (s *workerSketchMerger) accumulatorFor(entry int) *sketch.Accumulator {
-	if s.batchSketchMerger == nil || s.sumIndexByEntry[entry] < 0 {
+// accumulatorForEntry returns the accumulator into which the sketch of the given batch entry must
+// be merged. It returns nil if the entry is not merged with others.
+func (s *workerSketchMerger) accumulatorForEntry(entry int) *sketch.Accumulator {
+	if s.batchSketchMerger == nil || s.mergedSketchIndexByEntry[entry] < 0 {
 		return nil
 	}
-	acc := &s.accumulators[s.sumIndexByEntry[entry]]
+	acc := &s.sketchAccumulators[s.mergedSketchIndexByEntry[entry]]
 	if *acc == nil {
 		*acc = newAccumulator(s.precision)
 	}
 	return *acc
 }
 
-// mergeIntoBatch adds the worker's partial sketches to the merged sketches of the batch.
+// mergeIntoBatch adds the sketches that this validation goroutine has merged to the results for the
+// whole batch.
 func (s *workerSketchMerger) mergeIntoBatch() {
 	if s.batchSketchMerger == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i := range s.bucketSums {
-		switch sum, acc := &s.bucketSums[i], s.accumulators[i]; {
+	for i := range s.mergedSketches {
+		switch sum, acc := &s.mergedSketches[i], s.sketchAccumulators[i]; {
 		case acc == nil:
-		case sum.accumulator == nil:
-			sum.accumulator = acc
+		case sum.sketchAccumulator == nil:
+			sum.sketchAccumulator = acc
 		default:
-			sum.accumulator.Merge(acc.Sketch())
+			sum.sketchAccumulator.Merge(acc.Sketch())
 			accumulatorPool.Put(acc)
 		}
 	}
 }
 
-// encodeSums returns the merged sketches for the log entry. It omits the merged sketch of a bucket
-// in three cases: the bucket was rejected; the sketch is incomplete because entries spell the
-// metric differently; or validation re-encoded one of the bucket's sketches.
-func (s *batchSketchMerger) encodeSums(entries []*dmtv1.Entry, deltas []storage.Delta, rejections []*dmtv1.Refusal) (list []storage.Sum) {
+// encodeMergedSketches returns one merged sketch per metric and time bucket, for the log entry. It
+// leaves out a merged sketch that would not equal the sum of the logged deltas. That happens if the
+// bucket's entries were rejected, if they spell the metric in different ways, or if validation
+// re-encoded one of their sketches.
+func (s *batchSketchMerger) encodeMergedSketches(entries []*dmtv1.Entry, deltas []storage.Delta, rejections []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil
 	}
-	for _, sum := range s.bucketSums {
-		first, n, asSent := &deltas[sum.firstEntryIndex], 0, true
+	for _, sum := range s.mergedSketches {
+		first, n, asSent := &deltas[sum.firstBatchEntryIndex], 0, true
 		for i := range deltas {
 			if d := &deltas[i]; d.Start == first.Start && d.Metric == first.Metric {
 				n++
 				asSent = asSent && bytes.Equal(d.Sketch, entries[i].GetSketch())
 			}
 		}
-		if n == sum.entryCount && asSent && rejections[sum.firstEntryIndex] == nil { // entries of one bucket are rejected together
-			b, _ := sum.accumulator.AppendBinary(nil) // encoding a sketch never fails
+		// Checking the first entry for a rejection is enough, because all entries of one time
+		// bucket are rejected together.
+		if n == sum.batchEntryCount && asSent && rejections[sum.firstBatchEntryIndex] == nil {
+			b, _ := sum.sketchAccumulator.AppendBinary(nil) // encoding a sketch never fails
 			list = append(list, storage.Sum{Metric: first.Metric, Start: first.Start, Deltas: n, Sketch: b})
 		}
-		accumulatorPool.Put(sum.accumulator)
+		accumulatorPool.Put(sum.sketchAccumulator)
 	}
 	return list
 }

@@ -40,28 +40,31 @@ type Validator struct {
 	Precision int
 	Tiers     window.Tiers
 
-	// A bucket is accepted if its start, in Unix seconds, is between OldestStart and newestStart,
-	// inclusive.
-	clockUnixSeconds         int64 // the log clock
-	OldestStart, newestStart int64
-	ClockUnsynced            bool // the log clock may still show the time at which a cluster outage began
+	// A bucket is accepted if its start, in Unix seconds, is between OldestStart and
+	// newestAllowedBucketStart, inclusive.
+	clockUnixSeconds                      int64 // the log clock
+	OldestStart, newestAllowedBucketStart int64
+	// ClockUnsynced is true if the log clock has not been synchronised since the last election.
+	// After an outage, the log clock may then still be far behind.
+	ClockUnsynced bool
 
 	supportsLayers bool // the cluster has reached storage.ClusterFormat3
 
-	lastParsedMetric window.Metric // cached to save parsing, because consecutive batches often share a metric
+	// the metric of the last entry, kept so that a repeated metric is not parsed again
+	lastParsedMetric window.Metric
 }
 
 // NewValidator returns a Validator for the cluster's settings and log clock.
 func NewValidator(c storage.Cluster, clockMs int64) Validator {
 	clock := clockMs / 1000
 	return Validator{
-		ClusterID:        c.ID,
-		Precision:        c.Precision,
-		Tiers:            c.Tiers,
-		supportsLayers:   c.Format >= storage.ClusterFormat3,
-		clockUnixSeconds: clock,
-		OldestStart:      c.Tiers.MaxPast(clock),
-		newestStart:      clock + int64(window.MaxFuture/time.Second),
+		ClusterID:                c.ID,
+		Precision:                c.Precision,
+		Tiers:                    c.Tiers,
+		supportsLayers:           c.Format >= storage.ClusterFormat3,
+		clockUnixSeconds:         clock,
+		OldestStart:              c.Tiers.MaxPast(clock),
+		newestAllowedBucketStart: clock + int64(window.MaxFuture/time.Second),
 	}
 }
 
@@ -122,7 +125,7 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 		merged := workerSketchMerger{batchSketchMerger: merger, precision: v.Precision}
 		defer merged.mergeIntoBatch()
 		for i := from; i < to; i++ {
-			delta, rejection, err := v.checkEntry(entries[i], parsedMetric, merged.accumulatorFor(i))
+			delta, rejection, err := v.checkEntry(entries[i], parsedMetric, merged.accumulatorForEntry(i))
 			if err != nil {
 				return withEntryPath(err, BatchField(n), i)
 			}
@@ -140,7 +143,7 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 		Seq:      b.GetSeq(),
 		SeenMs:   b.GetSeenMs(),
 		Hash:     HashEntries(entries),
-		Sums:     merger.encodeSums(entries, deltas, rejections),
+		Sums:     merger.encodeMergedSketches(entries, deltas, rejections),
 		Deltas:   deltas[:0],
 	}, Acked: b.GetAcked(), PreviousIncarnation: b.GetBefore()}
 	if old := b.GetSalvaged(); old != nil {
@@ -150,7 +153,9 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 		if rejections[i] == nil {
 			batch.Data.Deltas = append(batch.Data.Deltas, deltas[i])
 			if w := window.Width(entries[i].GetWidthS()); w > v.Tiers.Base() {
-				start := deltas[i].Start // if start is not aligned to the width w, the span covers two buckets
+				// The coarse span is rounded outwards to multiples of w. It covers two buckets of
+				// that width if start is not such a multiple.
+				start := deltas[i].Start
 				batch.Coarse = append(batch.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
 			}
 			continue
@@ -187,7 +192,9 @@ func forEachChunkInParallel(ctx context.Context, entries []*dmtv1.Entry, f func(
 			select {
 			case workerSlots <- struct{}{}:
 			case <-ctx.Done():
-				errs[w] = raftfsm.ErrOverloaded // unlike a timeout, this error guarantees that nothing was stored
+				// Return ErrOverloaded instead of the context's error, because it tells the client
+				// that nothing was stored.
+				errs[w] = raftfsm.ErrOverloaded
 				return
 			}
 			defer func() { <-workerSlots }()
@@ -230,9 +237,10 @@ func withEntryPath(err error, field string, i int) error {
 	return api.Error(fe.code, api.Detail(fe.errorReason, path+"."+fe.fieldName, fe.violatedLimit), "%s.%s: %v", path, fe.fieldName, fe.err)
 }
 
-// checkEntry validates one entry. A malformed entry is an error even if its time is also out of
-// range. parsedMetric is empty or an already parsed metric, usually the previous entry's. The
-// sketch is merged into acc unless acc is nil.
+// checkEntry validates one entry of a batch. It returns an error for a malformed entry, and a
+// rejection for a well-formed entry whose time is out of range. If the entry's metric equals
+// parsedMetric, usually the metric of the previous entry, it is not parsed again. If acc is not
+// nil, the entry's sketch is merged into it.
 func (v *Validator) checkEntry(e *dmtv1.Entry, parsedMetric window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
 	if e == nil {
 		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("the batch entry is empty")}
@@ -334,9 +342,9 @@ var errClockUnsynced = fmt.Errorf("%w has synchronised the log clock yet", raftf
 func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
 	switch {
-	case start > v.newestStart && v.ClockUnsynced:
+	case start > v.newestAllowedBucketStart && v.ClockUnsynced:
 		return nil, errClockUnsynced
-	case start > v.newestStart:
+	case start > v.newestAllowedBucketStart:
 		return &dmtv1.Refusal{Reason: api.ReasonTooNew, Message: fmt.Sprintf("bucket starts at %s, the cluster's clock is %s and accepts up to %s ahead%s",
 			at(start), at(v.clockUnixSeconds), window.MaxFuture, timeUnitHint(start, v.clockUnixSeconds))}, nil
 	case start < v.OldestStart:

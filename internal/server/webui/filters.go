@@ -34,18 +34,18 @@ type filterView struct {
 	Label   string
 	Current string     // the selector's conditions on the label, such as ="GET"
 	Clear   string     // URL of the page without the conditions on this label
-	Values  []pageLink // one link per value, which replaces the conditions on this label
+	Values  []pageLink // one link per label value, which filters the page by that value
 	Total   int        // number of values that the label has
 	Omitted int        // number of values that match the search but are not listed
 
-	Search []formField // hidden fields of the search form; nil if all values are listed
+	Search []formField // hidden inputs of the menu's search form; nil if the menu is short and needs no search
 	Find   string      // text in the menu's search field
 }
 
 type formField struct{ Name, Value string }
 
-// selectorCondition is one label condition of a selector, with its source text.
-type selectorCondition struct {
+// labelConditionWithText is one label condition of a selector, with its source text.
+type labelConditionWithText struct {
 	window.Condition
 	text string
 }
@@ -55,11 +55,11 @@ var conditionPattern = regexp.MustCompile(`\w+(?:=~|!~|!=|=)"(?:[^"\\]|\\.)*"`)
 
 // conditionsOf returns the label conditions of sel. If sel names a single metric, each of its
 // labels is an equality condition.
-func conditionsOf(sel window.Selector) []selectorCondition {
-	var list []selectorCondition
+func conditionsOf(sel window.Selector) []labelConditionWithText {
+	var list []labelConditionWithText
 	for _, text := range conditionPattern.FindAllString(sel.String(), -1) {
 		if one, err := window.ParseSelector("m{" + text + ",*}"); err == nil {
-			list = append(list, selectorCondition{one.Conditions()[0], text})
+			list = append(list, labelConditionWithText{one.Conditions()[0], text})
 		}
 	}
 	return list
@@ -68,7 +68,7 @@ func conditionsOf(sel window.Selector) []selectorCondition {
 // wildcardSelector builds a selector for the metrics of a name that meet conditions and have the
 // given labels, regardless of their other labels. It returns "" if the selector would exceed a
 // limit.
-func wildcardSelector(name string, conditions []selectorCondition, labels ...window.Label) string {
+func wildcardSelector(name string, conditions []labelConditionWithText, labels ...window.Label) string {
 	var texts []string
 	for _, c := range conditions {
 		texts = append(texts, c.text)
@@ -85,7 +85,7 @@ func wildcardSelector(name string, conditions []selectorCondition, labels ...win
 
 // storageFilter returns a filter for the metrics of a name that meet conditions and have values in
 // span.
-func storageFilter(name string, conditions []selectorCondition, span window.Span) storage.Filter {
+func storageFilter(name string, conditions []labelConditionWithText, span window.Span) storage.Filter {
 	f := storage.Filter{Names: []string{name}, Span: span}
 	for _, c := range conditions {
 		f.Labels = append(f.Labels, c.Condition)
@@ -103,9 +103,10 @@ func trimResourcePrefix(name string, stored []string) string {
 	return short
 }
 
-// buildFilterMenus returns a menu for each label of the selected metrics and each label in the
-// selector. A menu lists the values that occur in span in metrics that meet the conditions on the
-// other labels. On an error it returns no menus, because the page is useful without them.
+// buildFilterMenus returns the menus with which the user filters the metric page. There is one menu
+// for each label of the selected metrics or of the selector. Each menu offers the label values that
+// have data in span, given the filters on the other labels. After an error it returns no menus,
+// because the page is useful without them.
 func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window.Span, find formField) []filterView {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
@@ -127,7 +128,7 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 	var menus []filterView
 	for _, label := range labels[:min(len(labels), maxFilterMenus)] {
 		menu := filterView{Label: label}
-		var own, others []selectorCondition
+		var own, others []labelConditionWithText
 		for _, c := range conditions {
 			if trimResourcePrefix(c.Label(), stored) == label {
 				own = append(own, c)
@@ -142,15 +143,15 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 		if find.Name == label {
 			menu.Find = find.Value
 		}
-		menu.fillLinks(form, sel.Name(), own, others, values)
+		menu.setLabelValueLinks(form, sel.Name(), own, others, values)
 		menus = append(menus, menu)
 	}
 	return menus
 }
 
-// fillLinks sets the links of a menu. own holds the selector's conditions on the menu's label, and
-// others holds the remaining conditions.
-func (menu *filterView) fillLinks(form url.Values, name string, own, others []selectorCondition, values []string) {
+// setLabelValueLinks sets the links of a menu. own holds the selector's conditions on the menu's
+// label, and others holds the remaining conditions.
+func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, others []labelConditionWithText, values []string) {
 	var current []string
 	for _, c := range own {
 		current = append(current, strings.TrimPrefix(c.text, c.Label()))
@@ -174,7 +175,7 @@ func (menu *filterView) fillLinks(form url.Values, name string, own, others []se
 		if len(menu.Values) == maxFilterValues || size > maxMenuBytes {
 			menu.Omitted++
 		} else if selector := wildcardSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
-			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c selectorCondition) bool { return !c.Match(value) })
+			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c labelConditionWithText) bool { return !c.Match(value) })
 			link := metricLink(form, "metric", selector)
 			menu.Values, size = append(menu.Values, pageLink{value, link, chosen}), size+len(link)
 		}

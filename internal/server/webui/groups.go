@@ -54,7 +54,9 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 	if err != nil || len(variants) < 2 {
 		return nil, err
 	}
-	fixed := own.Short().Labels() // the selector fixes the values of these labels, so grouping by them is pointless
+	// The selector names one value for each of these labels, so grouping by them would give a
+	// single group.
+	fixed := own.Short().Labels()
 	for _, m := range variants {
 		for _, l := range m.Metric.Short().Labels() {
 			if !slices.ContainsFunc(fixed, func(f window.Label) bool { return f.Name == l.Name }) {
@@ -71,7 +73,7 @@ type groupRow struct {
 	Count, Nodes, Median, Lower, Upper string
 }
 
-// groupsView is the table of groups.
+// groupsView is the template data for the table that has one row per value of the group-by labels.
 type groupsView struct {
 	By      string
 	Lines   []groupRow
@@ -125,8 +127,9 @@ func groupLink(form url.Values, labels []window.Label) string {
 	if m, isSingleMetric := sel.Metric(); !isSingleMetric {
 		selector = wildcardSelector(sel.Name(), conditionsOf(sel), labels...)
 	} else {
-		// The selector names a single metric, so its groups differ only in resource labels.
-		// Selecting the absence of a resource label requires its prefixed name.
+		// The selector names a single metric, so the rows of the group table differ only in
+		// resource labels. To select the row that lacks a resource label, the link must give the
+		// label's name with its __res_ prefix.
 		all := m.Labels()
 		for _, l := range labels {
 			if l.Value == "" && !l.IsResource() {

@@ -28,44 +28,46 @@ type metricView struct {
 	Last, Begin, End    string    // the window parameters from the URL, with times in the page's zone
 	AllLabelSets        *pageLink // link that widens the selector to all metrics of its name
 	P99                 string
-	Tail                pageLink // link that toggles p99 in the chart
+	Tail                pageLink // link that shows or hides the p99 line in the chart
 	zone                *time.Location
 	Windows, PanAndZoom []pageLink
 	Filters             []filterView
-	menuSearch          formField // the label whose menu is being searched, and the search text
+	// the user's search within a filter menu: the menu's label name and the search text
+	filterMenuSearch formField
 
 	StaleNotice string // notice that the data may be stale
-	// Units is set if the values have different units. Its text lists the units, and it links to a
-	// grouping by unit.
+	// Units is a notice that the selected metrics have different units, or nil. It lists the units,
+	// and links to the same page grouped by unit.
 	Units     *pageLink
 	Unmatched []window.NodeMatch     // node names and patterns from the URL that match no node
 	Problem   string                 // error shown instead of the data
-	Found     *dataOutsideWindowView // set if the window is empty but the metric has data elsewhere
+	Found     *dataOutsideWindowView // links to the metric's data at other times; set only if the window is empty
 
 	Count, NodeCount, From, To, Min, Max string
 	// Bounds is true if the minimum or maximum is not exact. Min and Max then describe
 	// bounds.
 	Bounds      bool
-	Wide        string    // note that explains why the intervals are wide, if they are
-	Marked      *pageLink // link that clears the user's selection within the window; nil without a selection
+	Wide        string    // explanation of wide certified intervals; empty if all intervals are narrow
+	Marked      *pageLink // link that deselects the time range marked in the chart; nil if no range is marked
 	Estimates   []quantileRow
 	Missing     *missingNodesView // nil if no nodes are expected
 	Compared    *nodesView
 	Picture     template.HTML
 	Heatmap     template.HTML // SVG of the heat map; empty if the result has no histogram
-	Step        string        // width of the graphs' steps
+	Step        string        // duration of one time step in the charts
 	Unit        plot.Unit
 	By          string // group-by labels from the URL
 	Labels      []pageLink
 	Groups      *groupsView
-	UTCUntil    string // if set, the chart uses UTC days up to this time
+	UTCUntil    string // time until which the chart's days follow UTC, not the page's time zone; may be empty
 	PictureLink string
 }
 
 type quantileRow struct{ Name, Value, Lower, Upper string }
 
-// medianChartHeight and heatmapHeight are in pixels. Both charts fit on a desktop screen, and each
-// heat map row is at least three pixels high.
+// medianChartHeight and heatmapHeight are the heights of the two charts, in pixels. They are small
+// enough for both charts to fit on a desktop screen, and large enough for heat map rows of at least
+// three pixels.
 const medianChartHeight, heatmapHeight = 250, 440
 
 // compareAllParam is the URL parameter that requests the node comparison even if there are more
@@ -96,7 +98,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	form.Del("step")
 	compare := form.Has(compareAllParam)
 	form.Del(compareAllParam)
-	v.menuSearch = formField{form.Get(searchLabelParam), form.Get(searchTextParam)}
+	v.filterMenuSearch = formField{form.Get(searchLabelParam), form.Get(searchTextParam)}
 	form.Del(searchLabelParam)
 	form.Del(searchTextParam)
 	v.Windows = windowLinks(form)
@@ -167,7 +169,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if v.Unmatched, err = ui.Reader.Unmatched(ctx, parsed, false); err != nil {
 		return err
 	}
-	v.Filters = ui.buildFilterMenus(ctx, form, span, v.menuSearch)
+	v.Filters = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
 	g, err := ui.queryGraphs(ctx, form, true)
 	if err != nil {
 		return err
@@ -184,15 +186,15 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
 		return err
 	}
-	v.throttleRefresh(time.Since(began))
+	v.lengthenAutoRefreshIfSlow(time.Since(began))
 	return nil
 }
 
 // drawGraphs renders the median chart and the heat map with aligned time axes.
 func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
 	v.Step, v.Unit = g.series.Step.String(), g.series.Unit
-	if g.utcDaysUntil != 0 {
-		v.UTCUntil = formatPageTime(g.utcDaysUntil, v.zone)
+	if g.daysAlignedToUTCUntil != 0 {
+		v.UTCUntil = formatPageTime(g.daysAlignedToUTCUntil, v.zone)
 	}
 	o := plot.SVGOptions{Fluid: true, Height: medianChartHeight, Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == ""}
 	if g.heatmap != nil {

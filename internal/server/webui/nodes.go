@@ -31,11 +31,11 @@ const (
 // the window.
 type missingNodesView struct {
 	Missing, Expected int
-	From, To          string // the earlier span in which the expected nodes reported
+	From, To          string // the time span before the window; nodes that reported in it are expected
 	Nodes             []missingNodeRow
 	Omitted           int    // number of missing nodes that are not listed
-	Values            string // estimated number of missing values; empty if unknown
-	Bounds            string // bounds on the median for any possible missing values; empty if there are no bounds
+	Values            string // estimate of how many values the missing nodes would have sent; empty if unknown
+	Bounds            string // range in which the median would lie if the missing nodes had reported; may be empty
 }
 
 type missingNodeRow struct{ Node, LastSeen string }
@@ -62,11 +62,13 @@ func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNo
 
 // nodesView is the template data for the table that compares the nodes of a window.
 type nodesView struct {
-	Link    string // URL that requests the comparison; set if there are too many nodes to compare by default
+	// Link is the URL of the same page with the node comparison switched on. It is set if there are
+	// too many nodes to compare automatically.
+	Link    string
 	Problem string // error shown instead of the table
 
 	Columns []columnHeader
-	Nodes   []nodeRow // the first rows in the selected order
+	Nodes   []nodeRow // the listed nodes, in the sort order that the user has chosen
 	Omitted int       // number of nodes that are not listed
 }
 
@@ -123,10 +125,11 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	return v
 }
 
-// nodeParameter returns the value of the URL parameter "node" that selects only the existing node
-// id. A name with * or ? is escaped. A name whose only special characters are [ and \ is returned
-// unchanged: the server reads such a name literally if the node exists, and its escaped form could
-// name another node.
+// nodeParameter returns a value for the URL parameter "node" that selects exactly the given node.
+// The server reads that parameter as a glob pattern, so a name with * or ? is escaped.
+//
+// A name whose only special characters are [ and \ is not escaped. The server reads such a name
+// literally if the node exists, and the escaped form could be the name of another node.
 func nodeParameter(id string) string {
 	if window.AmbiguousNode(id) {
 		return id

@@ -24,9 +24,9 @@ const (
 	// maxPageMetrics limits the rows of the overview's table of metrics.
 	maxPageMetrics = 200
 
-	// maxSummedMetrics is the largest number of label sets whose counts the overview adds up,
-	// unless it must sort by them. Each label set costs 3 µs on every refresh and on every
-	// keystroke of a search.
+	// maxSummedMetrics limits the work of the overview page. If more label sets match, the page
+	// omits the value counts, unless the user sorts by them. Counting costs 3 µs per label set, on
+	// every refresh and on every keystroke of a search.
 	maxSummedMetrics = 50_000
 )
 
@@ -36,8 +36,8 @@ type overviewView struct {
 	Alarms            []string // active alarms, each with its details
 	Search            string
 	Sort              string
-	Name              string // if set, the table lists the label sets of this name
-	AllNames          string // URL of the same search without Name
+	Name              string // metric name whose label sets the table lists; empty if the table lists metric names
+	AllNames          string // URL that leads from one metric name's label sets back to all names of the search
 	Problem           string // error message if the search is invalid
 	Columns           []columnHeader
 	Metrics           []metricTableRow
@@ -94,7 +94,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	if n := status.FailuresTolerated; n != nil {
 		data.FailuresTolerated = int(*n)
 	}
-	data.throttleRefresh(time.Since(began))
+	data.lengthenAutoRefreshIfSlow(time.Since(began))
 	return renderTemplate("overview.html", data)
 }
 
@@ -178,9 +178,9 @@ func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows
 	case err != nil:
 		return nil, 0, err
 	case byName && len(list) < total:
-		return sumByName(nil, sets), len(sets), nil
+		return sumCountsByMetricName(nil, sets), len(sets), nil
 	case byName:
-		return sumByName(list, sets), len(sets), nil
+		return sumCountsByMetricName(list, sets), len(sets), nil
 	}
 	for _, m := range list {
 		rows = append(rows, metricSummary{m, 1})
@@ -188,9 +188,9 @@ func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows
 	return rows, total, nil
 }
 
-// sumByName returns one row per metric name in sets, which maps each name to its number of label
-// sets. Each row sums the counts of that name in list.
-func sumByName(list []storage.MetricInfo, sets map[string]int) []metricSummary {
+// sumCountsByMetricName returns one table row per metric name, with the value counts of the name's
+// label sets in list added up. The map sets gives the names, each with its number of label sets.
+func sumCountsByMetricName(list []storage.MetricInfo, sets map[string]int) []metricSummary {
 	sums := make(map[string]storage.MetricInfo, len(sets))
 	for _, m := range list {
 		name := m.Metric.Name()

@@ -101,7 +101,7 @@ func (ui *UI) Routes() []route.Route {
 		view("/metric", ui.metricPage),
 		view("/plot.svg", ui.plotPage),
 		// the script is public because the login page loads it too
-		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(scriptPage)},
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(loadJavaScriptFile)},
 		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
 		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
 	}
@@ -122,7 +122,7 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	}
 }
 
-func scriptPage(context.Context, url.Values) (*renderedPage, error) {
+func loadJavaScriptFile(context.Context, url.Values) (*renderedPage, error) {
 	body, err := pageFiles.ReadFile("pages/page.js")
 	return &renderedPage{http.StatusOK, "text/javascript; charset=utf-8", body}, err
 }
@@ -182,9 +182,9 @@ func (ui *UI) newLayout(title string) layoutView {
 	return layoutView{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
 }
 
-// throttleRefresh lengthens the refresh interval of a slow page, so that an open tab
+// lengthenAutoRefreshIfSlow lengthens the refresh interval of a slow page, so that an open tab
 // cannot keep the member busy.
-func (v *layoutView) throttleRefresh(took time.Duration) {
+func (v *layoutView) lengthenAutoRefreshIfSlow(took time.Duration) {
 	if v.Refresh > 0 {
 		v.Refresh = min(max(v.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
 	}

@@ -12,31 +12,31 @@ const (
 	day  = 24 * hour
 )
 
-// setModel describes how to generate a substitute for a real data set.
-type setModel struct {
+// syntheticDataSetSpec describes how to generate a substitute for a real data set.
+type syntheticDataSetSpec struct {
 	name              string
 	numRows, numNodes int
 	startUnix         int64
 
-	// nodeSkew is 1 if all nodes report equally often. With a larger value the
+	// rowsPerNodeSkew is 1 if all nodes report equally often. With a larger value the
 	// first nodes have more of the rows.
-	nodeSkew float64
+	rowsPerNodeSkew float64
 
-	// drawRow returns the time, in seconds after startUnix, and the value of a node's i-th row.
-	drawRow func(r *rand.Rand, node, i int) (offset int64, value float64)
+	// randomRow returns the time, in seconds after startUnix, and the value of a node's i-th row.
+	randomRow func(r *rand.Rand, node, i int) (offset int64, value float64)
 }
 
-var setModels = []setModel{
-	{name: "flight_delays", numRows: 20_000, numNodes: 220, startUnix: 978_310_020, nodeSkew: 3, drawRow: drawDelay},
-	{name: "nab_system", numRows: 152_965, numNodes: 31, startUnix: 1_372_896_000, nodeSkew: 1.3, drawRow: drawSystemMetric},
-	{name: "quake_magnitude", numRows: 1_707, numNodes: 12, startUnix: 1_517_363_399, nodeSkew: 2, drawRow: drawMagnitude},
-	{name: "seattle_rtt", numRows: 417_186, numNodes: 99, startUnix: 1_325_376_060, nodeSkew: 1, drawRow: drawRoundTrip},
-	{name: "weblog_bytes", numRows: 9_331, numNodes: 1_674, startUnix: 1_431_857_100, nodeSkew: 2.4, drawRow: drawResponseSize},
+var setModels = []syntheticDataSetSpec{
+	{name: "flight_delays", numRows: 20_000, numNodes: 220, startUnix: 978_310_020, rowsPerNodeSkew: 3, randomRow: randomDelayRow},
+	{name: "nab_system", numRows: 152_965, numNodes: 31, startUnix: 1_372_896_000, rowsPerNodeSkew: 1.3, randomRow: randomSystemMetricRow},
+	{name: "quake_magnitude", numRows: 1_707, numNodes: 12, startUnix: 1_517_363_399, rowsPerNodeSkew: 2, randomRow: randomMagnitudeRow},
+	{name: "seattle_rtt", numRows: 417_186, numNodes: 99, startUnix: 1_325_376_060, rowsPerNodeSkew: 1, randomRow: randomRoundTripRow},
+	{name: "weblog_bytes", numRows: 9_331, numNodes: 1_674, startUnix: 1_431_857_100, rowsPerNodeSkew: 2.4, randomRow: randomResponseSizeRow},
 }
 
-// drawDelay draws integers over 90 days. Nearly half are negative, and the
+// randomDelayRow draws integers over 90 days. Nearly half are negative, and the
 // median is zero.
-func drawDelay(r *rand.Rand, _, _ int) (int64, float64) {
+func randomDelayRow(r *rand.Rand, _, _ int) (int64, float64) {
 	offset := 60 * r.Int64N(90*day/60)
 	switch p := r.Float64(); {
 	case p < 0.486:
@@ -48,10 +48,10 @@ func drawDelay(r *rand.Rand, _, _ int) (int64, float64) {
 	}
 }
 
-// drawSystemMetric draws a value every five minutes. Nodes are active in different weeks of two
+// randomSystemMetricRow draws a value every five minutes. Nodes are active in different weeks of two
 // years, and their typical values span eight orders of magnitude. Some nodes report integers, and
 // some mostly zero.
-func drawSystemMetric(r *rand.Rand, node, i int) (int64, float64) {
+func randomSystemMetricRow(r *rand.Rand, node, i int) (int64, float64) {
 	offset := int64(node%8)*110*day + int64(i)*300
 	scale := []float64{45, 0.1, 90, 6_000, 2, 250_000, 30, 5e7, 5}[node%9]
 	daily := 1 + 0.3*math.Sin(2*math.Pi*float64(offset)/day)
@@ -66,9 +66,9 @@ func drawSystemMetric(r *rand.Rand, node, i int) (int64, float64) {
 	}
 }
 
-// drawMagnitude draws small decimals over a week. A few are negative or zero,
+// randomMagnitudeRow draws small decimals over a week. A few are negative or zero,
 // and one node reports only large ones.
-func drawMagnitude(r *rand.Rand, node, _ int) (int64, float64) {
+func randomMagnitudeRow(r *rand.Rand, node, _ int) (int64, float64) {
 	offset := r.Int64N(7 * day)
 	if node == 2 {
 		return offset, round(4.3+0.7*r.NormFloat64(), 1)
@@ -76,9 +76,9 @@ func drawMagnitude(r *rand.Rand, node, _ int) (int64, float64) {
 	return offset, round(logNormal(r, 2.1, 0.39)-1, 1+node%2)
 }
 
-// drawRoundTrip draws heavy-tailed decimals. Every node reports about a hundred values at a time,
-// every 16 minutes for half a day.
-func drawRoundTrip(r *rand.Rand, node, i int) (int64, float64) {
+// randomRoundTripRow draws heavy-tailed decimals. Every node reports about a hundred values at a
+// time, every 16 minutes for half a day.
+func randomRoundTripRow(r *rand.Rand, node, i int) (int64, float64) {
 	offset := int64(i%43) * 16 * 60
 	switch p := r.Float64(); {
 	case p < 0.006:
@@ -90,9 +90,9 @@ func drawRoundTrip(r *rand.Rand, node, i int) (int64, float64) {
 	}
 }
 
-// drawResponseSize draws integers across six orders of magnitude, in one minute of each of 84
+// randomResponseSizeRow draws integers across six orders of magnitude, in one minute of each of 84
 // hours. Half are the sizes of a few popular files.
-func drawResponseSize(r *rand.Rand, _, _ int) (int64, float64) {
+func randomResponseSizeRow(r *rand.Rand, _, _ int) (int64, float64) {
 	offset := r.Int64N(84)*hour + r.Int64N(60)
 	switch p := r.Float64(); {
 	case p < 0.004:
@@ -115,7 +115,7 @@ func round(v float64, decimals int) float64 {
 }
 
 // generate builds the data set from a fixed seed, so every call returns the same rows.
-func (m setModel) generate() *Set {
+func (m syntheticDataSetSpec) generate() *Set {
 	r := rand.New(rand.NewPCG(1, uint64(m.numRows)))
 	names := make([]string, m.numNodes)
 	for i := range names {
@@ -125,26 +125,26 @@ func (m setModel) generate() *Set {
 	for i := range rows {
 		node := i // every node has at least one row
 		if i >= m.numNodes {
-			node = int(float64(m.numNodes) * math.Pow(r.Float64(), m.nodeSkew))
+			node = int(float64(m.numNodes) * math.Pow(r.Float64(), m.rowsPerNodeSkew))
 		}
-		offset, value := m.drawRow(r, node, counts[node])
+		offset, value := m.randomRow(r, node, counts[node])
 		counts[node]++
 		rows[i] = Row{Unix: m.startUnix + offset, Node: names[node], Value: value}
 	}
 	slices.SortFunc(rows, compareTimes)
-	return &Set{Name: m.name, Rows: rows, Summaries: drawSummaries(r, rows, names)}
+	return &Set{Name: m.name, Rows: rows, Summaries: summarizeRandomSpans(r, rows, names)}
 }
 
-// Limits on the summaries of a generated set. More would test more spans, and
-// cost one query each.
+// These constants limit how many exact summaries a generated data set has. More summaries would
+// test more time spans, but each costs the tests one query.
 const (
 	maxSummariesPerScope = 500
 	numRandomWindows     = 50
 )
 
-// drawSummaries summarizes the whole set, single nodes, hours and days, and
+// summarizeRandomSpans summarizes the whole set, single nodes, hours and days, and
 // random windows. Every summary covers at least one row.
-func drawSummaries(r *rand.Rand, rows []Row, nodes []string) []Summary {
+func summarizeRandomSpans(r *rand.Rand, rows []Row, nodes []string) []Summary {
 	var all []Summary
 	byNode := groupByNode(rows)
 	add := func(scope, node string, from, to int64) {
@@ -155,15 +155,16 @@ func drawSummaries(r *rand.Rand, rows []Row, nodes []string) []Summary {
 	for _, node := range randomSample(r, nodes) {
 		add("node", node, first, end)
 	}
-	for _, from := range randomSample(r, intervalStarts(rows, hour)) {
+	for _, from := range randomSample(r, nonEmptyIntervalStarts(rows, hour)) {
 		add("hour", AllNodes, from, from+hour)
 	}
-	for _, from := range randomSample(r, intervalStarts(rows, day)) {
+	for _, from := range randomSample(r, nonEmptyIntervalStarts(rows, day)) {
 		add("day", AllNodes, from, from+day)
 	}
 	for range numRandomWindows {
 		row := rows[r.IntN(len(rows))]
-		reach := 1 + (end-first)/hour>>(1+r.IntN(6)) // maximum extent of the window on each side, in hours
+		// the window extends less than this many hours to each side of the row
+		reach := 1 + (end-first)/hour>>(1+r.IntN(6))
 		from, to := (row.Unix/hour-r.Int64N(reach))*hour, (row.Unix/hour+1+r.Int64N(reach))*hour
 		add("window", AllNodes, from, to)
 		add("node-window", row.Node, from, to)
@@ -194,8 +195,8 @@ func summarize(rows []Row, s Summary) Summary {
 	return s
 }
 
-// intervalStarts returns the starts of the aligned intervals that contain rows.
-func intervalStarts(rows []Row, widthSeconds int64) []int64 {
+// nonEmptyIntervalStarts returns the starts of the aligned intervals that contain rows.
+func nonEmptyIntervalStarts(rows []Row, widthSeconds int64) []int64 {
 	starts := make([]int64, len(rows))
 	for i, row := range rows {
 		starts[i] = row.Unix - row.Unix%widthSeconds
