@@ -322,7 +322,7 @@ func TestClient_BatchInDoubtIsNotResentAsNew(t *testing.T) {
 }
 
 // The cluster loses a producer and all its batches while a response is lost. The batch in doubt is
-// ingested under its fallback producer ID, or under its original ID if a salvage has claimed the
+// ingested under its derived producer ID, or under its original ID if a salvage has claimed the
 // fallback. The next incarnation reports the lost batches.
 func TestClient_UsesFallbackIDAfterClusterLostBatches(t *testing.T) {
 	t.Parallel()

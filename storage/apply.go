@@ -281,7 +281,7 @@ func (db *DB) Cluster() (Cluster, bool) {
 	return db.cluster, db.cluster.ID != ""
 }
 
-// indexWaiter is a pending WaitApplied call. reached is closed once index is applied.
+// indexWaiter is a pending WaitApplied call. appliedCh is closed once index is applied.
 type indexWaiter struct {
 	index     uint64
 	appliedCh chan struct{}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Clients and members of every version must derive the same fallback producer ID.
+// Clients and members of every version must derive the same derived producer ID.
 func TestSecondName_IsStableAcrossVersions(t *testing.T) {
 	name := SecondName([16]byte{1, 2, 3}, 65)
 	if got, want := hex.EncodeToString(name[:]), "018b4e1d1cad3c104e1852fa1c94d384"; got != want {

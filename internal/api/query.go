@@ -98,7 +98,7 @@ func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error
 	if d > 0 && r != window.Stale {
 		return 0, 0, &window.InputError{
 			Field: "max_staleness", Reason: window.ReasonConflict,
-			Message: fmt.Sprintf("requires read stale, but read is %s", r),
+			Message: fmt.Sprintf("applies only to stale reads, but the read level is %s", r),
 		}
 	}
 	return r, d, nil
