@@ -11,10 +11,10 @@ import (
 const maxHealthSampleAge = 5 * healthCheckInterval
 
 // quorumClock provides the time that a leader writes into entries: the median wall clock of a
-// quorum. The other members report their clocks in heartbeats. The leader extrapolates these
+// quorum. The other members report their clocks in health checks. The leader extrapolates these
 // samples with its monotonic clock, so a jump of its own wall clock does not affect them.
 //
-// Without samples from a quorum, at the start of a term or while heartbeats fail, the log clock
+// Without samples from a quorum, at the start of a term or while health checks fail, the log clock
 // advances from its last value at the rate of the monotonic clock.
 type quorumClock struct {
 	now func() time.Time // wall clock of this member

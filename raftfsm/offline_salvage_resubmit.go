@@ -11,7 +11,7 @@ import (
 )
 
 // A batch is normally resubmitted under its original producer ID and sequence number, in log order.
-// But the cluster accepts only a window of storage.WindowSize sequence numbers after the first
+// But the cluster accepts only a window of storage.WindowSize sequence numbers from the first
 // missing number. If earlier batches are lost for good, a batch may lie above that window. It is
 // then submitted under a derived producer ID, which window.SecondName computes from its original ID
 // and number.

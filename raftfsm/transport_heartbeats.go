@@ -18,7 +18,7 @@ type heartbeatPacingTransport struct {
 	diskHealthCheckingTransport
 	heartbeatInterval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
 
-	mu           sync.Mutex // guards peers
+	mu           sync.Mutex // guards followerByID
 	followerByID map[raft.ServerID]*followerState
 }
 
