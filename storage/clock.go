@@ -19,10 +19,10 @@ import (
 //     If a batch was created while the clock was ahead, its producer is kept until seven days
 //     and one hour after that future time.
 //
-// Two kinds of rewind are rejected. The first leaves the expiry clock seven days or more ahead, so
-// that every new producer would look expired. The second goes back to a time that has expired even
-// in the coarsest tier. Neither can occur within a day of a jump, because a jump of more than an
-// hour suspends expiry for a day.
+// Two kinds of rewind are rejected. The first goes back more than maxClockRewind before the expiry
+// clock, so that new producers could look expired. The second goes back to a time that has expired
+// even in the coarsest tier. Neither can occur within a day of a jump, because a jump of more than
+// an hour suspends expiry for a day.
 
 // maxClockRewind is how far the expiry clock may be ahead of the time to which the clock is
 // rewound. It is a day less than SeenHorizon, to allow for clients whose last known log clock is
