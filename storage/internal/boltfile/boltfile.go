@@ -30,8 +30,9 @@ const (
 	lockTimeout = 500 * time.Millisecond
 )
 
-// mmapSizes lists the amounts of address space that Open tries to reserve, so that growing the file
-// need not wait for readers. The reservation uses no memory.
+// mmapSizes lists the sizes of the memory mapping that Open tries, in order. With a large mapping,
+// the file can grow without a remap, which would wait for all readers. The mapping reserves only
+// address space, not memory.
 var mmapSizes = []int64{1 << 40, 64 << 30, 8 << 30, 0}
 
 // OpenFunc opens the underlying file for bbolt. Tests use it to inject disk failures.
@@ -46,7 +47,8 @@ type File struct {
 	*bbolt.DB
 	// Disk is the operating system file that bbolt itself uses.
 	Disk *os.File
-	// Closed is closed once a retired file has been closed and CloseErr is set.
+	// Closed signals that the close requested by Retire has finished. CloseErr then holds its
+	// result.
 	Closed   chan struct{}
 	CloseErr error
 
@@ -130,7 +132,7 @@ func (f *File) Check() error {
 		if info.Size() < tx.Size() {
 			return fmt.Errorf("%s is truncated: it has %d bytes, want %d", f.Path(), info.Size(), tx.Size())
 		}
-		return checkTables(tx, f.Disk)
+		return checkTableList(tx, f.Disk)
 	})
 	if err != nil {
 		return errors.Join(err, f.Close())

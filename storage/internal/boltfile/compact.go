@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// A file of at least minCompactBytes is compacted at Open if more than half of it is free.
-	// bbolt reuses free pages, so less free space is not worth the copy.
+	// minCompactBytes is the smallest file that is worth compacting. More than half of the file
+	// must also be free. bbolt reuses free pages, so a smaller gain would not justify the copy.
 	minCompactBytes = 1 << 20
 
 	// compactTxBytes is how many bytes one transaction of a compaction holds in memory.

@@ -4,7 +4,7 @@ package boltfile
 
 import "os"
 
-// Lock does nothing on these systems, where an open file cannot be moved anyway.
+// Lock does nothing on these systems. Holding the file open already prevents it from being moved.
 func Lock(*os.File) error { return nil }
 
 // unlock does nothing on these systems, where closing the handle releases the lock.

@@ -61,8 +61,8 @@ type pageChecker struct {
 	checkAborted   func() error // if not nil, called for every page; an error ends the check
 }
 
-// newPageChecker returns a checker for the pages of a transaction, with the IDs of the root page
-// and the free list page.
+// newPageChecker returns a checker for the pages of a transaction. It also returns the page IDs of
+// the root and the free list, which it reads from the meta page.
 func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, root, freelist uint64, err error) {
 	size := tx.DB().Info().PageSize
 	front, err := MetaPages(tx, 2*size)
@@ -83,9 +83,9 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 	return c, nativeEndian.Uint64(m[16:]), nativeEndian.Uint64(m[32:]), nil
 }
 
-// CheckPages checks that every page of a transaction is safe to read. If whole is true, it also
-// checks that each page is either used exactly once or free. Pass false if the file has a writer,
-// because the free list then changes.
+// CheckPages checks that every page of a transaction is safe to read. If the argument whole is
+// true, it also checks that no page is leaked, or both used and free. Pass false if the file has a
+// writer, because the free list then changes.
 func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) error {
 	c, root, freelist, err := newPageChecker(tx, r, stop)
 	if err != nil {
@@ -108,9 +108,10 @@ func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) erro
 	return nil
 }
 
-// checkTables checks only the pages that list the tables, including inline tables, which bbolt may
-// copy to the heap.
-func checkTables(tx *bbolt.Tx, r io.ReaderAt) error {
+// checkTableList checks only the pages of bbolt's root bucket, which lists the tables. Small tables
+// are stored inline in these pages, so they are checked too. A corrupt inline table could crash the
+// process.
+func checkTableList(tx *bbolt.Tx, r io.ReaderAt) error {
 	c, root, _, err := newPageChecker(tx, r, nil)
 	if err != nil {
 		return err
@@ -173,8 +174,8 @@ type childPage struct {
 	lowerKey, upperKey []byte
 }
 
-// checkTree checks a page and its descendants, whose keys must lie in [low, high). It descends into
-// tables only if deep is set, but always checks inline tables.
+// checkTree checks a page and its descendants, whose keys must lie in [low, high). If deep is
+// false, it skips the nested tables that have pages of their own.
 func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep bool) error {
 	if depth > maxTreeDepth {
 		return pageError(id, "tree depth %d exceeds the limit", depth)
@@ -213,7 +214,8 @@ func elementCount(id uint64, p []byte) (int, error) {
 	return n, nil
 }
 
-// elementBytes returns size bytes at offset pos from the element that starts at offset at.
+// elementBytes returns p[at+pos:][:size], or an error if that lies outside the page p. The
+// element's header is at offset at, and pos is relative to that header.
 func elementBytes(id uint64, p []byte, at int, pos, size uint64) ([]byte, error) {
 	from := uint64(at) + pos
 	if from+size > uint64(len(p)) {
@@ -222,7 +224,8 @@ func elementBytes(id uint64, p []byte, at int, pos, size uint64) ([]byte, error)
 	return p[from : from+size], nil
 }
 
-// checkKeyOrder checks that a key is greater than the previous one, and within its bounds.
+// checkKeyOrder checks that key lies in [low, high). Unless it is the page's first key, it must
+// also be greater than the previous key.
 func checkKeyOrder(id uint64, first bool, before, key, low, high []byte) error {
 	switch {
 	case !first && bytes.Compare(before, key) >= 0:
@@ -266,8 +269,8 @@ func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []child
 	return below, nil
 }
 
-// checkLeaf checks a leaf page, or an inline table if tables is false. It returns the root pages of
-// the tables in it.
+// checkLeaf checks a leaf page, and returns the root pages of the tables that it lists. The
+// argument tables allows nested tables. It is false for the page of an inline table.
 func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (roots []childPage, err error) {
 	n, err := elementCount(id, p)
 	if err != nil {
@@ -348,8 +351,8 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 	return nil
 }
 
-// MetaPages returns the two meta pages as of the start of the transaction. In the file they may
-// have been overwritten since, unlike the transaction's other pages.
+// MetaPages returns bbolt's two meta pages as they were when tx began. They cannot be read from the
+// file, because later commits overwrite them.
 func MetaPages(tx *bbolt.Tx, size int) ([]byte, error) {
 	w := &truncatingWriter{limitBytes: size}
 	if _, err := tx.WriteTo(w); len(w.prefix) < size {

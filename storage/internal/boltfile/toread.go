@@ -14,7 +14,7 @@ import (
 
 // OpenToRead opens a file read-only. It returns ErrLocked if a process has it open for writing.
 func OpenToRead(path string) (*File, error) {
-	// Check first, or bbolt would initialise a missing or empty file.
+	// Reject a missing or empty file here, because bbolt would initialise it as a new database.
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err

@@ -48,12 +48,13 @@ func ParseFleetKey(key []byte) (metric uint32, start int64, err error) {
 	return metric, start, nil
 }
 
-// ParseFleetRow verifies a fleet row, except for the sketch's own checksum. The gap is the number
-// of widths since the previous row of the metric, 0 for its first.
+// ParseFleetRow decodes a fleet row and verifies the row's checksum, but not the sketch's own. The
+// result gap is the distance in buckets from the metric's previous row, or 0 for its first row.
 //
 //	uvarint gap . uvarint size . node set . CRC-32C, u32 LE . sketch
 //
-// The checksum covers the table name, the key, the preceding bytes and the sketch's last four bytes.
+// The checksum covers the table name, the key, the preceding bytes and the sketch's last four
+// bytes.
 func ParseFleetRow(table string, key, value []byte) (row rows.FleetRow, gap int64, err error) {
 	r := binread.Reader{Rest: value}
 	gap = int64(r.Number("gap", rows.MaxSeconds))

@@ -10,23 +10,24 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// The body of a block begins with the distinct node numbers of its records. There are few, because
-// neighbouring metrics mostly come from the same pods. Each record then has the position
-//
-//	metric * number of nodes + index of its node
-//
-// A record's header holds its size and its gap, which is the number of unused positions before it.
+// The body of a block encodes its records as follows:
 //
 //	body:   uvarint nodes . per node: uvarint gap to the one before . per record: header . values
 //	header: u8 gap * 32 + size . uvarint (gap - 7), if gap is 7 . uvarint size, if size is 0
 //
-// Most records therefore cost one byte beside their value. The body of an empty block is a zero
-// byte.
+// The body first lists the distinct node numbers of the records. The list is short, because
+// neighbouring metrics mostly come from the same pods. The list gives each record a position:
+//
+//	metric * length of the list + index of the record's node in the list
+//
+// A record's header holds the size of its value, and the gap since the previous record's position.
+// Most headers take one byte. The body of an empty block is a zero byte.
 const (
 	headerSizeBits = 5
 	longGapMarker  = 1<<(8-headerSizeBits) - 1
 
-	// recordOverheadBytes is the approximate size of a record's entry in the body, in bytes.
+	// recordOverheadBytes estimates the space that a record needs in a block, in addition to its
+	// value.
 	recordOverheadBytes = 2
 
 	// Blocks are compressed only if their records average at most maxCompressibleRecordBytes bytes.
@@ -36,8 +37,8 @@ const (
 	// maxDecompressedBodyBytes limits the size of a block's body after decompression.
 	maxDecompressedBodyBytes = 64 << 10
 
-	// A block is stored compressed only if that saves at least 1/minSavingDivisor of its size. For
-	// a smaller saving, decompression would cost readers more than they gain.
+	// A block is stored compressed only if compression saves at least 1/minSavingDivisor of its
+	// size. A smaller saving is not worth the time to decompress.
 	minSavingDivisor = 16
 )
 
@@ -69,15 +70,16 @@ type recordLocation struct {
 	offset, sizeBytes uint32
 }
 
-// bodyEncoder encodes block bodies, reusing its buffers.
-type bodyEncoder struct {
+// blockBodyEncoder encodes the records of a block. It reuses its buffers from block to block.
+type blockBodyEncoder struct {
 	nodes                          []uint32
 	uncompressedBuf, compressedBuf []byte
 }
 
-// encode returns the body of some records, which is valid until the next call.
-func (e *bodyEncoder) encode(records []recordLocation, data []byte, mayCompress bool) (body []byte, compressed bool) {
-	b := e.appendRecordHeaders(e.appendNodes(e.uncompressedBuf[:0], records), records)
+// encode serialises records as the body of a block, taking their values from data. The result is
+// valid until the next call.
+func (e *blockBodyEncoder) encode(records []recordLocation, data []byte, mayCompress bool) (body []byte, compressed bool) {
+	b := e.appendRecordHeaders(e.appendNodeList(e.uncompressedBuf[:0], records), records)
 	for _, r := range records {
 		b = append(b, data[r.offset:][:r.sizeBytes]...)
 	}
@@ -90,8 +92,9 @@ func (e *bodyEncoder) encode(records []recordLocation, data []byte, mayCompress 
 	return e.compressedBuf, true
 }
 
-// appendNodes sets e.nodes to the distinct nodes of the records, and appends them.
-func (e *bodyEncoder) appendNodes(b []byte, records []recordLocation) []byte {
+// appendNodeList appends the distinct node numbers of the records to b, and also stores them in
+// e.nodes.
+func (e *blockBodyEncoder) appendNodeList(b []byte, records []recordLocation) []byte {
 	e.nodes = e.nodes[:0]
 	for _, r := range records {
 		if at, ok := slices.BinarySearch(e.nodes, uint32(r.id)); !ok {
@@ -106,7 +109,7 @@ func (e *bodyEncoder) appendNodes(b []byte, records []recordLocation) []byte {
 	return b
 }
 
-func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []byte {
+func (e *blockBodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []byte {
 	next := uint64(0)
 	for _, r := range records {
 		index, _ := slices.BinarySearch(e.nodes, uint32(r.id))
@@ -127,27 +130,27 @@ func (e *bodyEncoder) appendRecordHeaders(b []byte, records []recordLocation) []
 
 // decode returns the records of a block and their data. The data aliases the body, unless the body
 // is compressed.
-func (f *blockFrame) decode() (records []recordLocation, data []byte, err error) {
-	body := f.body
-	if f.isCompressed {
+func (eb *encodedBlock) decode() (records []recordLocation, data []byte, err error) {
+	body := eb.body
+	if eb.isCompressed {
 		if body, err = decompressor.DecodeAll(body, nil); err != nil {
 			return nil, nil, fmt.Errorf("%w: %w", errMalformedBlock, err)
 		}
 	}
 	var buf [64]uint32
-	nodes, body, ok := decodeNodes(buf[:0], body)
-	if !ok || f.recordCount > len(body) || len(nodes) > f.recordCount || len(nodes) == 0 && f.recordCount > 0 {
+	nodes, body, ok := decodeNodeList(buf[:0], body)
+	if !ok || eb.recordCount > len(body) || len(nodes) > eb.recordCount || len(nodes) == 0 && eb.recordCount > 0 {
 		return nil, nil, errMalformedBlock
 	}
-	records = make([]recordLocation, f.recordCount)
+	records = make([]recordLocation, eb.recordCount)
 	data, ok = decodeRecordHeaders(records, nodes, body)
-	if n := len(records); !ok || n > 0 && (records[0].id < f.firstID(f.key.Start) || records[n-1].id > f.key.metricAndNodeID()) {
+	if n := len(records); !ok || n > 0 && (records[0].id < eb.firstID(eb.key.Start) || records[n-1].id > eb.key.metricAndNodeID()) {
 		return nil, nil, errMalformedBlock
 	}
 	return records, slices.Clip(data), nil
 }
 
-func decodeNodes(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) {
+func decodeNodeList(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) {
 	n, b := decodeUvarint(b)
 	if n > uint64(len(b)) {
 		return nil, nil, false
@@ -163,8 +166,8 @@ func decodeNodes(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) 
 	return dst, b, true
 }
 
-// decodeRecordHeaders sets the ID, offset and size of each record, and returns the bytes that hold
-// the records' values.
+// decodeRecordHeaders fills in records from the encoded headers at the start of b. It returns the
+// rest of b, which holds the values.
 func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (data []byte, ok bool) {
 	var metric, index, total uint64
 	width := uint64(len(nodes))

@@ -16,15 +16,15 @@ const MaxTotal uint64 = 1 << 62
 //
 //	uvarint count . uvarint buckets . zigzag first . uvarint (last - first)
 //
-// First and Last are starts of base buckets. Expiry does not reduce the counters. A value that
-// arrives after its base fleet row has expired updates Count, First and Last, but not Buckets,
-// because it is unknown whether the bucket already had values.
+// Expiry does not reduce the counters. A late value for an expired base bucket does not increase
+// Buckets, because that bucket may already have been counted.
 type Counters struct {
 	Count, Buckets uint64 // number of values, and of non-empty base buckets
-	First, Last    int64
+	First, Last    int64  // start times of the first and the last base bucket
 }
 
-// Add counts values in the bucket at start. stored is true if the bucket already has values.
+// Add records new values in the base bucket that begins at start. It also increments c.Buckets,
+// unless the argument stored says that this bucket already has values.
 func (c *Counters) Add(count uint64, start int64, stored bool) {
 	if c.Count == 0 {
 		c.First, c.Last = start, start

@@ -37,20 +37,21 @@ type FleetRowAt struct {
 	FleetRow
 }
 
-// ChunkBuckets is the number of consecutive buckets for which a metric's fleet rows are stored
-// together, as one chunk. A larger value saves seeks in long queries, but adds seeks for recent
-// data and keeps expired rows on disk for longer.
+// ChunkBuckets is the number of consecutive buckets in a chunk. Packing stores a metric's fleet
+// rows of one chunk next to each other. Larger chunks save seeks in long queries, but add seeks for
+// recent data and keep expired rows on disk for longer.
 const ChunkBuckets = 60
 
-// Fleet holds the fleet rows of one tier, in two tables. New rows go to the recent table, by
-// time, so that a flush appends to it. Pack moves a finished span's rows to the packed table, where
-// the rows of a metric in that span lie together as a chunk.
+// Fleet holds the fleet rows of one tier, in two tables. The recent table is sorted by time, so
+// that a flush appends to it. The packed table is divided into spans of ChunkBuckets buckets, and
+// sorted by metric within each span. Pack moves the rows of finished spans there.
 //
 //	         Key.Start            Key.Metric   Key.Node
 //	recent   start of the bucket  metric       0
 //	packed   start of the span    metric       position of the bucket in the span
 //
-// Each row has one place, which PackingProgress decides. Late rows go straight to their chunk.
+// PackingProgress determines which table holds a row. A late row for a packed span is written
+// directly to the packed table.
 type Fleet struct {
 	bucketSeconds                    int64
 	recentRowsTable, packedRowsTable fleetTable
@@ -58,15 +59,14 @@ type Fleet struct {
 	err                              error // error from reading packingProgress
 	encodeBuf                        []byte
 
-	// OldestRecent is the earliest start among the rows that this transaction put into the recent
-	// table.
+	// OldestRecent is the start time of the oldest unpacked row that this transaction has written.
 	OldestRecent int64
 }
 
-// fleetTable is a table of fleet rows in which each Key.Start covers secondsPerKeyStart seconds.
+// fleetTable is one of a tier's two tables of fleet rows, recent or packed.
 type fleetTable struct {
 	*Table
-	secondsPerKeyStart window.Width
+	secondsPerKeyStart window.Width // Key.Start is a row's time, rounded down to this width
 }
 
 // packedRowsEnd returns the time before which the rows of a metric are in the packed table.
@@ -118,9 +118,9 @@ func (f *Fleet) Delete(metric uint32, start int64) {
 	}
 }
 
-// Drop deletes the fleet rows before a time, a whole block at a time, and stops once it has deleted
-// limit rows. It returns the number deleted, and whether no such rows are left. In the packed
-// table, a chunk of ChunkBuckets buckets is deleted only once all of it precedes that time.
+// Drop deletes the fleet rows that are older than the given time. It deletes whole blocks, and
+// stops once the count of deleted rows reaches limit. It returns that count, and whether it has
+// finished. Packed rows are kept until their whole chunk of ChunkBuckets buckets is old enough.
 func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
 	packed, packedDone := f.packedRowsTable.Drop(math.MinInt64, f.packedRowsTable.secondsPerKeyStart.Floor(before), limit)
 	rows, done = f.recentRowsTable.Drop(math.MinInt64, before, limit-packed)
@@ -134,10 +134,11 @@ type FleetCursor struct {
 	metric               uint32
 	earliestNextRowStart int64 // lower bound for the start of the next row
 
-	table                   *fleetTable
-	block                   *block // nil if the next row has to be looked up
-	recordIndex             int    // index of the next record to examine in block
-	recordChangeCountAtSeek uint64 // value of table.recordChangeCount when recordIndex was computed
+	table       *fleetTable
+	block       *block // nil if the next row has to be looked up
+	recordIndex int    // index of the next record to examine in block
+	// table.recordChangeCount at the last seek; if the count has changed, recordIndex is stale
+	recordChangeCountAtSeek uint64
 }
 
 // Cursor returns a cursor before the first row of a metric.
@@ -148,8 +149,9 @@ func (f *Fleet) Cursor(metric uint32) FleetCursor {
 // Valid reports whether the cursor came from Fleet.Cursor.
 func (c *FleetCursor) Valid() bool { return c.fleet != nil }
 
-// Next returns the next row that starts in span; its sketch is nil if there is none. Rows before
-// the span are skipped permanently. On error, Start is the time that it looked for.
+// Next returns the next row that starts in span, or a row with a nil Sketch if there is none. The
+// cursor never returns to rows before the span. After an error, the result's Start is the time at
+// which the read failed.
 func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	f := c.fleet
 	if c.earliestNextRowStart < span.From {
@@ -181,8 +183,8 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	return FleetRowAt{}, nil
 }
 
-// seek finds the block that covers c.earliestNextRowStart. If no block does, it advances
-// c.earliestNextRowStart to the next one.
+// seek positions the cursor in the block that covers c.earliestNextRowStart. If that time has no
+// block, seek instead advances the time past the empty range.
 func (c *FleetCursor) seek() error {
 	f := c.fleet
 	if c.block = nil; f.err != nil {
@@ -232,8 +234,8 @@ func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, erro
 func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
 	return func(yield func(FleetRowAt, error) bool) {
 		var found []FleetRowAt
-		// Read backwards in spans of doubling length, to cross a long period without rows in few
-		// steps.
+		// Go back in spans that double in length, so that a long period without rows takes few
+		// reads.
 		for length := f.bucketSeconds; span.From < span.To; length *= 2 {
 			part := window.Span{From: max(span.From, span.To-length), To: span.To}
 			found = found[:0]

@@ -43,14 +43,15 @@ func (f *Fleet) setPackingProgress(p PackingProgress) {
 	f.packedRowsTable.writer.Put(TableMeta, []byte(f.packedRowsTable.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
 
-// Pack moves fleet rows from the recent table to the packed table, one aligned span of ChunkBuckets
-// buckets at a time. It packs the spans that end at or before closed. An empty span may still
-// receive rows, so it counts as packed only if it ends at or before abandoned, or if a later span
-// is packed.
+// Pack moves fleet rows from the recent table to the packed table. It works in aligned spans of
+// ChunkBuckets buckets, and packs every span that has ended by the time closed.
 //
-// Once Pack has moved limit rows, it finishes the current metric and stops. It reports whether all
-// spans are done. An error comes from reading the recent rows, and leaves the tables consistent.
-// Cursors must not be used across a call.
+// An empty span may still receive rows, so Pack leaves it unpacked at first. It marks the span as
+// packed once a later span is packed, or once the span has ended by the time abandoned.
+//
+// When the count of moved rows reaches limit, Pack finishes the current metric and stops. It
+// reports whether all spans are done. It fails only on a read error, and the tables then stay
+// consistent. Cursors must not be used across a call.
 func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, err error) {
 	if f.err != nil {
 		return 0, false, f.err
@@ -61,7 +62,8 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 			f.setPackingProgress(p)
 		}
 	}()
-	// Finish a partly packed span even if the clock was rewound.
+	// p.Metric > 0 means that a span is partly packed. Finish that span even if the clock went
+	// back.
 	for end := length.Floor(closed); p.Start < end || p.Metric > 0; {
 		if p.Metric == 0 {
 			first, err := f.recentRowsTable.First(Key{Start: p.Start}, end)
@@ -87,11 +89,11 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 	return moved, true, nil
 }
 
-// moveSpanToPackedTable moves the rows of the span at p.Start, metric by metric, and advances
-// p.Metric.
+// moveSpanToPackedTable packs the ChunkBuckets buckets that begin at p.Start. It moves their fleet
+// rows one metric at a time, and records its progress in p.Metric.
 func (f *Fleet) moveSpanToPackedTable(p *PackingProgress, limit int) (moved int, done bool, err error) {
-	// For each bucket of the span, heads holds the next unread row, and chunk holds the row of the
-	// current metric.
+	// Both arrays have one element per bucket. heads[i] is the next unread row of bucket i.
+	// chunk[i] is that bucket's row of the metric being moved.
 	var heads, chunk [ChunkBuckets]Record
 	advance := func(i int, metric uint32) (err error) {
 		start := p.Start + int64(i)*f.bucketSeconds
@@ -133,9 +135,9 @@ func (f *Fleet) moveSpanToPackedTable(p *PackingProgress, limit int) (moved int,
 	}
 }
 
-// Check visits all fleet rows of both tables, which must not be modified meanwhile. It calls
-// damaged for each unreadable block and each malformed or misplaced row, and visit for the other
-// rows. It skips recent rows that have already been packed.
+// Check reads all fleet rows of the tier, and calls visit for each valid row. It calls the function
+// damaged for each unreadable block, malformed row or misplaced row. It skips rows in the recent
+// table that already have a packed copy. The tables must not be modified meanwhile.
 func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged func(table string, key []byte, err error) error) error {
 	if f.err != nil {
 		return damaged(f.packedRowsTable.name, nil, f.err)

@@ -20,11 +20,13 @@ const (
 	TableMeta      = "meta"
 	TableMetrics   = "catalogue/metrics" // metric number -> name and counters
 	TableNodes     = "catalogue/nodes"   // node number -> node ID
-	TableSeries    = "catalogue/series"  // counters of each series; see Series
-	TableProducers = "producers"         // row number -> up to 16 producers
-	TableMarks     = "marks"             // key -> time of last change and value; exists only while there are marks
-	PrefixNodes    = "nodes/"
-	PrefixFleet    = "fleet/"
+	TableSeries    = "catalogue/series"  // metric and node number -> counters of that series
+	TableProducers = "producers"         // the deduplication table, with up to 16 producers per value
+	// mark key -> the mark's time of last change and its value. The table exists only while there
+	// are marks.
+	TableMarks  = "marks"
+	PrefixNodes = "nodes/"
+	PrefixFleet = "fleet/"
 )
 
 // NodeTable returns the name of the table of node rows for a bucket width.
@@ -46,9 +48,9 @@ func InBlocks(table string) bool {
 	return table == TableSeries || strings.HasPrefix(table, PrefixNodes) || strings.HasPrefix(table, PrefixFleet)
 }
 
-// Key is the key of a record in a Table, and of a block. It sorts by time first, so that new
-// buckets are appended and expired ones leave as one range from the front. The fields are named
-// for node rows; Fleet and Series say how they use them.
+// Key identifies a record or a block in a Table. Keys sort by time first, so new buckets are
+// appended at the end and expired ones are deleted from the front. The field names describe node
+// rows. The types Fleet and Series store other numbers in some of the fields.
 //
 //	0                8          12         16
 //	+----------------+----------+----------+

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// TableLiveness holds when series were live. It exists only while it has rows.
+	// TableLiveness stores the periods in which each series was live. The table exists only while
+	// it has rows.
 	TableLiveness = "liveness"
 
 	// GroupSize is how many consecutive node numbers share a liveness row.
@@ -21,8 +22,8 @@ const (
 	MaxLiveSpans = 16
 )
 
-// LivenessKey is the key of a liveness row. It sorts by nodes first, so that the rows of
-// replaced nodes share no pages with the rows that still change.
+// LivenessKey is the key of a liveness row, which covers one metric on 64 nodes. Keys sort by node
+// number first. The rows of old, replaced nodes therefore lie on pages that no longer change.
 //
 //	0            4          8
 //	+------------+----------+
@@ -57,26 +58,27 @@ const (
 
 // LiveSpan is a period in which a series had values or reports without a long gap.
 type LiveSpan struct {
-	First, Last int64  // starts of base buckets
+	First, Last int64  // start times of the period's first and last base bucket
 	Signal      Signal // kind of event in the last bucket: a value, a liveness report or the series' end
 	Reported    bool   // true if the series had a liveness report in this span
 }
 
 // SeriesLiveness records when one series was live.
 type SeriesLiveness struct {
-	WrittenMinute int64      // log clock of the last value, report or end, in Unix minutes
+	// when the series' latest value, report or end was applied, in Unix minutes of the log clock
+	WrittenMinute int64
 	Spans         []LiveSpan // ascending and disjoint
 }
 
-// LivenessRow holds the records of one metric for a group of nodes.
+// LivenessRow records when one metric was live on each of up to 64 nodes. The encoding is:
 //
 //	u64 BE Present
-//	per series: zigzag written minute, minus that of the series before . uvarint spans
-//	per span:   first . uvarint ((last - first) * 8 + reported * 4 + signal)
+//	per series: zigzag WrittenMinute . uvarint number of spans
+//	per span:   First . uvarint ((Last - First) * 8 + Reported * 4 + Signal)
 //
-// In the first span of a series, first is a zigzag difference to the same field of the series
-// before. In other spans it is the uvarint distance from the last of the span before. The
-// first series is relative to 0.
+// Times are stored as differences. WrittenMinute and the first span's First are zigzag differences
+// to the previous series, or to 0 in the first series. In each later span, First is the uvarint
+// distance from the previous span's Last.
 type LivenessRow struct {
 	Present uint64 // bit i is set if Series[i] is valid; it then has at least one span
 	Series  [GroupSize]SeriesLiveness

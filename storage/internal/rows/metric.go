@@ -19,8 +19,8 @@ const MaxTiers = 64
 // MaxSeconds is the length of the supported time range, in seconds.
 const MaxSeconds = uint64(window.MaxTime - window.MinTime)
 
-// Ends holds the starts of a metric's first and last fleet row in one tier. Dropping expired rows
-// does not change it.
+// Ends is the time range of a metric's fleet rows in one tier: the start times of the first and the
+// last row. The range does not shrink when rows expire.
 type Ends struct {
 	Exists      bool // the tier has or had rows of the metric
 	First, Last int64
@@ -34,8 +34,7 @@ func (e *Ends) Extend(start int64) {
 	e.First, e.Last = min(e.First, start), max(e.Last, start)
 }
 
-// Clip narrows span to the time from the start of the first row to the start of the last row,
-// inclusive.
+// Clip narrows span to the times from e.First to e.Last inclusive, in which rows may start.
 func (e Ends) Clip(span window.Span) window.Span {
 	if !e.Exists {
 		return window.Span{}
@@ -43,12 +42,12 @@ func (e Ends) Clip(span window.Span) window.Span {
 	return window.Span{From: max(span.From, e.First), To: min(span.To, e.Last+1)}
 }
 
-// CheckNoneSkipped detects a missing first or last row. row is the row that a cursor returned for
-// span. If the metric's first or last row should have been returned before it, CheckNoneSkipped
-// returns the start of that missing row and true. The span must not include dropped rows.
+// CheckNoneSkipped detects that a metric's first or last fleet row has been lost. Pass the span
+// that was given to FleetCursor.Next, and the row that Next returned. If Next skipped e.First or
+// e.Last, the result is that time and true. The span must not include expired rows.
 //
-// The chain of blocks cannot detect a lost write, because the older blocks form a valid chain too.
-// Ends is stored on another page, and so reveals the loss.
+// The links between blocks cannot reveal a lost disk write, because the older blocks are validly
+// linked too. Ends can, because it is stored on another page.
 func (e Ends) CheckNoneSkipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
 	if row.Sketch != nil {
 		span.To = row.Start
@@ -59,15 +58,15 @@ func (e Ends) CheckNoneSkipped(span window.Span, row FleetRowAt) (start int64, o
 	return e.Last, e.Exists && span.Contains(e.Last)
 }
 
-// MetricRow is the catalogue record of a metric.
+// MetricRow is the catalogue record of a metric. Its encoding has one line here for each section:
 //
 //	uvarint length . name . uvarint nodes . counters
 //	uvarint tiers . per tier: 0, or 1 . zigzag first . uvarint (last - first)
 //	uvarint coarsened spans . per span: uvarint tier . zigzag from . uvarint (to - from)
 //
-// The oldest files omit the tiers; their base rows then reach from the counters' first to their
-// last bucket. A metric whose values were all deleted keeps its number, but has no nodes or
-// coarsened spans.
+// The second section holds the field Ends, and the third the field Coarsened. The oldest files lack
+// Ends; EndsOf then uses the counters' First and Last for the base tier. A metric whose values were
+// all deleted keeps its number, but has no nodes and no Coarsened spans.
 type MetricRow struct {
 	Name  string
 	Nodes uint32 // number of nodes that ever sent a value of the metric
@@ -76,7 +75,7 @@ type MetricRow struct {
 	Coarsened []Coarsened
 }
 
-// EndsOf returns the starts of the metric's first and last fleet row in a tier.
+// EndsOf returns the time range of the metric's fleet rows in a tier.
 func (m *MetricRow) EndsOf(tier int) Ends {
 	switch {
 	case tier < len(m.Ends):
@@ -95,14 +94,14 @@ func (m *MetricRow) Append(b []byte) []byte {
 	if len(m.Ends) == 0 {
 		return b
 	}
-	b = appendFirstAndLastRows(b, m.Ends)
+	b = appendRowTimeRanges(b, m.Ends)
 	if len(m.Coarsened) > 0 {
 		b = appendCoarsenedSpans(b, m.Coarsened)
 	}
 	return b
 }
 
-func appendFirstAndLastRows(b []byte, ends []Ends) []byte {
+func appendRowTimeRanges(b []byte, ends []Ends) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ends)))
 	for _, e := range ends {
 		if !e.Exists {
@@ -115,15 +114,15 @@ func appendFirstAndLastRows(b []byte, ends []Ends) []byte {
 	return b
 }
 
-// Coarsened is a span in which a metric has no usable fleet rows finer than Tier. That happens if a
-// node is deleted or quarantined after its finer node rows have expired. The node's values then
-// cannot be removed from the finer fleet rows. Queries ignore those rows until they expire.
+// Coarsened is a span in which a metric has lost its finer tiers. That happens when a node is
+// deleted or quarantined after its node rows in those tiers have expired. The node's values can
+// then no longer be removed from the fleet rows of those tiers, so queries ignore these rows.
 //
-// The span's bounds are bucket boundaries of Tier. A metric's coarsened spans are disjoint and
-// ascending, and depend only on the log.
+// The span is aligned to the buckets of Tier. A metric's spans are disjoint and ascending, and
+// depend only on the Raft log.
 type Coarsened struct {
 	Span window.Span
-	Tier int // finest remaining tier
+	Tier int // index of the finest tier that queries may still read in Span
 }
 
 func appendCoarsenedSpans(b []byte, spans []Coarsened) []byte {
@@ -156,7 +155,7 @@ func readCoarsenedSpans(r *binread.Reader) (spans []Coarsened) {
 	return spans
 }
 
-func readFirstAndLastRows(r *binread.Reader) (ends []Ends) {
+func readRowTimeRanges(r *binread.Reader) (ends []Ends) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -181,7 +180,7 @@ func ParseMetricRow(b []byte) (MetricRow, error) {
 	r := binread.Reader{Rest: b}
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
 	m.Counters = readCounters(&r)
-	m.Ends = readFirstAndLastRows(&r)
+	m.Ends = readRowTimeRanges(&r)
 	m.Coarsened = readCoarsenedSpans(&r)
 	if r.Err == nil && m.Count == 0 && m.Nodes > 0 {
 		r.Fail("metric has %d nodes but no values", m.Nodes)

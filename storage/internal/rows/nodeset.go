@@ -57,8 +57,9 @@ func AppendNodeSet(b []byte, set []uint32) []byte {
 
 func uvarintSize(n uint32) int { return (bits.Len32(n|1) + 6) / 7 }
 
-// AppendNumbers appends the numbers of an encoded set to dst, ascending. It accepts any well-formed
-// encoding whose numbers are below limit; CheckNodeSet also requires the canonical one.
+// AppendNumbers decodes the node set b, and appends its node numbers to dst in ascending order. It
+// fails unless every number is below limit. Unlike CheckNodeSet, it accepts non-canonical
+// encodings.
 func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 	if len(b) < 2 {
 		return dst, fmt.Errorf("%w: truncated", ErrNodeSet)
@@ -85,7 +86,7 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 		}
 		return dst, nil
 	case encodingBitmap:
-		return appendBitmap(dst, r.Rest, n, limit)
+		return appendBitmapNumbers(dst, r.Rest, n, limit)
 	}
 	return dst, fmt.Errorf("%w: unknown encoding %d", ErrNodeSet, b[0])
 }
@@ -110,7 +111,7 @@ func HasNumber(b []byte, n uint32) (bool, error) {
 	return at == uint64(n), r.Err
 }
 
-func appendBitmap(dst []uint32, b []byte, least uint64, limit uint32) ([]uint32, error) {
+func appendBitmapNumbers(dst []uint32, b []byte, least uint64, limit uint32) ([]uint32, error) {
 	if len(b) == 0 || b[0]&1 == 0 || b[len(b)-1] == 0 {
 		return dst, fmt.Errorf("%w: bitmap starts or ends with zeros", ErrNodeSet)
 	}
@@ -139,9 +140,8 @@ func CheckNodeSet(b []byte, limit uint32) ([]uint32, error) {
 
 // NodeSet is a set of node numbers in memory. The zero value is empty.
 //
-// It is a bitmap in pages, which are allocated on first use. Node numbers are never reused,
-// so the live ones are a small part of all. The cost of a set depends on the words that it
-// uses, and hardly on how large its numbers are.
+// It is a sparse bitmap, whose pages are allocated on first use. Node numbers are never reused, so
+// a set may hold only a few large numbers. Such a set is still cheap.
 type NodeSet struct {
 	pages []*nodePage // indexed by number / nodesPerPage; nil if never used
 	Count int         // size of the set

@@ -59,7 +59,8 @@ func VerifyChecksum(table string, key, value []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// AppendBytes appends the length of s and s, for binread.Reader.Bytes.
+// AppendBytes appends s to b, prefixed with its length as a uvarint. binread.Reader.Bytes decodes
+// the result.
 func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }

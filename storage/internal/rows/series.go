@@ -6,8 +6,9 @@ import (
 	"math"
 )
 
-// Series holds the counters of all series. It uses the metric number as Key.Start, so that no block
-// holds two metrics. A lookup therefore decodes little, and a metric can be dropped as a whole.
+// Series is the table that holds the Counters of every series. Its keys store the metric number in
+// Key.Start, which gives each metric its own blocks. That keeps lookups cheap, and lets Drop delete
+// a metric's series as whole blocks.
 type Series struct {
 	table     *Table
 	nodeCount uint32 // number of nodes in the catalogue

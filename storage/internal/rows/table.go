@@ -10,36 +10,37 @@ import (
 )
 
 // Table is a sorted map from Key to bytes within one transaction. Records are small and numerous,
-// so they are stored in blocks, which are the values of a bbolt bucket.
+// so they are grouped into blocks, and each block is one bbolt value.
 //
-// The blocks cover the key space without gaps. Each stores the key of the previous block under its
-// checksum, and an empty block under lastKey ends the table. A lookup therefore finds a block that
-// proves the key present or absent. Any other outcome means corruption.
+// The blocks form a chain, so that a missing block is detected as corruption. Each block stores the
+// key of the previous block, and covers all keys between that key and its own. An empty block under
+// lastKey ends the chain. So every lookup must find a block that covers its key.
 //
-// A Table caches one decoded block for each Key.Start that it has used. Access is fast if keys
-// ascend within each start, however the starts alternate. Returned values are valid until the
-// transaction ends, and must not be modified. A Table is not safe for concurrent use.
+// A Table caches one decoded block for each Key.Start. Access is fast if the keys of each start are
+// visited in ascending order. Returned values are valid until the transaction ends, and must not be
+// modified. A Table is not safe for concurrent use.
 type Table struct {
 	name   string
 	bucket *bbolt.Bucket // nil if the table is missing
 	writer *Writer       // nil in a read-only transaction
 
 	cursor           *bbolt.Cursor
-	frameAtCursor    blockFrame // block at the cursor; valid if hasFrameAtCursor is set
-	hasFrameAtCursor bool
+	blockAtCursor    encodedBlock // the block at the bbolt cursor; valid if hasBlockAtCursor is set
+	hasBlockAtCursor bool
 	keyBuf           []byte
 
 	cachedBlocks  map[int64]*block
 	lastUsedBlock *block
 
 	recordChangeCount uint64 // counts record changes, which invalidate positions within blocks
-	// number of blocks created so far; a change invalidates cached lookups that found no block
+	// Counts the blocks created so far. A cached "no block here" result is valid only while this
+	// count is unchanged.
 	createdBlockCount uint64
 }
 
-// maxCachedBlocks limits Table.cachedBlocks, at about 5 KiB per block. A standard tier keeps node
-// rows for at most 2,880 buckets, so one block per bucket fits. With a smaller limit, a query or
-// delete that reads metric after metric would decode a block for every row.
+// maxCachedBlocks limits the decoded blocks that a Table caches, at about 5 KiB each. Queries and
+// deletes need one cached block per bucket, or they would decode a block for every row. A standard
+// tier has at most 2,880 buckets of node rows.
 const maxCachedBlocks = 4096
 
 var errBlockMissing = errors.New("the block that should hold the record is missing")
@@ -48,18 +49,18 @@ var errBlockMissing = errors.New("the block that should hold the record is missi
 // has no stored block.
 type block struct {
 	start           int64
-	firstID, lastID uint64 // inclusive range of IDs that the block may hold
+	firstID, lastID uint64 // inclusive range of the record IDs that the block may hold
 	records         []recordLocation
 	data            []byte // record values; append-only
 	searchHint      int    // the position after the last record that was looked up
 
-	isStored bool // true if bbolt has this block, under the key (start, lastID); false for a gap
+	isStored bool // false if this is only a placeholder for a key range that has no block in bbolt
 	dirty    bool // the stored block is out of date
 
-	// These fields are set only for a gap, which has no stored block. They hold the starts of the
-	// neighbouring blocks, and the value of Table.createdBlockCount when the gap was found.
+	// The remaining fields are set only if isStored is false. These two are the Key.Start of the
+	// stored blocks before and after the empty key range.
 	previousBlockStart, nextBlockStart int64
-	createdBlockCountAtLookup          uint64
+	createdBlockCountAtLookup          uint64 // Table.createdBlockCount when the range was found empty
 }
 
 func (b *block) value(at int) []byte {
@@ -87,32 +88,32 @@ func (b *block) search(id uint64) (at int, ok bool) {
 }
 
 // findStoredBlock returns the stored block whose range holds a key.
-func (t *Table) findStoredBlock(k Key) (blockFrame, error) {
+func (t *Table) findStoredBlock(k Key) (encodedBlock, error) {
 	switch {
-	case t.hasFrameAtCursor && t.frameAtCursor.contains(k):
-		return t.frameAtCursor, nil
+	case t.hasBlockAtCursor && t.blockAtCursor.contains(k):
+		return t.blockAtCursor, nil
 	case t.bucket == nil:
-		return blockFrame{}, ErrNoTable
+		return encodedBlock{}, ErrNoTable
 	case t.cursor == nil:
 		t.cursor = t.bucket.Cursor()
 	}
 	var key, value []byte
-	if t.hasFrameAtCursor && t.frameAtCursor.key.less(k) { // try the next block before seeking
+	if t.hasBlockAtCursor && t.blockAtCursor.key.less(k) { // in a sequential scan, Next is cheaper than Seek
 		key, value = t.cursor.Next()
 	}
 	if next, err := ParseKey(key); err != nil || next.less(k) {
 		t.keyBuf = k.Append(t.keyBuf[:0])
 		key, value = t.cursor.Seek(t.keyBuf)
 	}
-	if t.hasFrameAtCursor = false; key == nil {
-		return blockFrame{}, errBlockMissing
+	if t.hasBlockAtCursor = false; key == nil {
+		return encodedBlock{}, errBlockMissing
 	}
-	f, err := parseBlockFrame(t.name, key, value)
-	if err == nil && !f.contains(k) {
+	eb, err := parseEncodedBlock(t.name, key, value)
+	if err == nil && !eb.contains(k) {
 		err = errBlockMissing
 	}
-	t.frameAtCursor, t.hasFrameAtCursor = f, err == nil
-	return f, err
+	t.blockAtCursor, t.hasBlockAtCursor = eb, err == nil
+	return eb, err
 }
 
 // blockFor returns the block that a key belongs to.
@@ -131,18 +132,18 @@ func (t *Table) blockFor(k Key) (*block, error) {
 	case len(t.cachedBlocks) >= maxCachedBlocks:
 		t.evictAllBlocks()
 	}
-	f, err := t.findStoredBlock(k)
+	eb, err := t.findStoredBlock(k)
 	if err != nil {
 		return nil, err
 	}
-	b = &block{start: k.Start, firstID: f.firstID(k.Start), lastID: math.MaxUint64}
-	if b.isStored = f.key.Start == k.Start; b.isStored {
-		b.lastID = f.key.metricAndNodeID()
-		if b.records, b.data, err = f.decode(); err != nil {
+	b = &block{start: k.Start, firstID: eb.firstID(k.Start), lastID: math.MaxUint64}
+	if b.isStored = eb.key.Start == k.Start; b.isStored {
+		b.lastID = eb.key.metricAndNodeID()
+		if b.records, b.data, err = eb.decode(); err != nil {
 			return nil, err
 		}
 	} else {
-		b.previousBlockStart, b.nextBlockStart, b.createdBlockCountAtLookup = f.previousBlockKey.Start, f.key.Start, t.createdBlockCount
+		b.previousBlockStart, b.nextBlockStart, b.createdBlockCountAtLookup = eb.previousBlockKey.Start, eb.key.Start, t.createdBlockCount
 	}
 	if t.cachedBlocks == nil {
 		t.cachedBlocks = make(map[int64]*block)
@@ -178,8 +179,9 @@ type Record struct {
 	Value []byte
 }
 
-// Records yields, in order, the records at or after from that start before end. On error it yields
-// the key that it looked for and stops. The table may be modified during the iteration.
+// Records yields, in order, the records whose key is at least from and whose Start is below end.
+// After an error it stops; the Record yielded with the error holds the key being read. The table
+// may be modified during the iteration.
 func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for k := from; k.Start < end; {
@@ -212,9 +214,9 @@ func (t *Table) First(from Key, end int64) (Record, error) {
 	return Record{}, nil
 }
 
-// SkipGap skips a range of keys without blocks. It returns the lowest Key.Start that may have
-// records at or after from. It decodes no later block, so it does not displace the blocks cached
-// for later starts.
+// SkipGap returns the lowest Key.Start, from the given key onwards, that may have records. It lets
+// a scan skip empty key ranges. It decodes no later block, so the cached blocks of later starts
+// stay in place.
 func (t *Table) SkipGap(from Key) int64 {
 	if b, err := t.blockFor(from); err == nil && !b.isStored {
 		return b.nextBlockStart
@@ -232,19 +234,19 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 	previous, known := firstKey, true
 	err := t.bucket.ForEach(func(key, value []byte) error {
 		var b block
-		f, err := parseBlockFrame(t.name, key, value)
+		eb, err := parseEncodedBlock(t.name, key, value)
 		if err == nil {
-			b.records, b.data, err = f.decode()
+			b.records, b.data, err = eb.decode()
 		}
-		follows := !known || f.previousBlockKey == previous
-		if previous, known = f.key, err == nil; err == nil && !follows {
+		follows := !known || eb.previousBlockKey == previous
+		if previous, known = eb.key, err == nil; err == nil && !follows {
 			err = errors.New("the previous block is missing")
 		}
 		if err != nil {
 			return damaged(key, err)
 		}
 		for i, r := range b.records {
-			if err := visit(Record{keyFromID(f.key.Start, r.id), b.value(i)}); err != nil {
+			if err := visit(Record{keyFromID(eb.key.Start, r.id), b.value(i)}); err != nil {
 				return err
 			}
 		}

@@ -204,14 +204,14 @@ func TestTable_FillsBlocksAndPages(t *testing.T) {
 func FuzzBlock(f *testing.F) {
 	records := []recordLocation{{2, 0, 3}, {3, 3, 1}, {1<<32 | 1, 4, 200}}
 	for _, compress := range []bool{false, true} {
-		fr := blockFrame{key: lastKey, previousBlockKey: firstKey, recordCount: len(records)}
-		fr.body, fr.isCompressed = new(bodyEncoder).encode(records, make([]byte, 204), compress)
+		fr := encodedBlock{key: lastKey, previousBlockKey: firstKey, recordCount: len(records)}
+		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(records, make([]byte, 204), compress)
 		b := fr.append(nil, "", lastKey.Append(nil))
 		f.Add(b[:len(b)-checksumSize])
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		key := lastKey.Append(nil)
-		fr, err := parseBlockFrame("", key, AppendChecksum("", key, slices.Clone(payload)))
+		fr, err := parseEncodedBlock("", key, AppendChecksum("", key, slices.Clone(payload)))
 		if err != nil {
 			return
 		}
@@ -219,7 +219,7 @@ func FuzzBlock(f *testing.F) {
 		if b.records, b.data, err = fr.decode(); err != nil {
 			return
 		}
-		fr.body, fr.isCompressed = new(bodyEncoder).encode(b.records, b.data, true)
+		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(b.records, b.data, true)
 		if again.records, again.data, err = fr.decode(); err != nil || !slices.Equal(again.records, b.records) || !bytes.Equal(again.data, b.data) {
 			t.Errorf("%x is accepted, and its records do not survive encoding: %v", payload, err)
 		}

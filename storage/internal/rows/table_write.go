@@ -13,8 +13,8 @@ import (
 // Only the tables of a Writer may use the methods in this file. The methods report errors in
 // Writer.Err.
 
-// maxCachedBlockBytes is the size at which a growing cached block is split and stored. The next
-// change decodes the last part again, which a smaller limit would make more frequent.
+// maxCachedBlockBytes limits the growth of a cached block. At this size, the block is split and
+// stored. A smaller limit costs CPU, because the next write must decode a stored block again.
 const maxCachedBlockBytes = 32 * targetBlockBytes
 
 // Put sets the value of a key to a copy of value, which must not be empty.
@@ -76,21 +76,21 @@ func (t *Table) createBlock(b *block) bool {
 	if t.noteReadError(key, err) {
 		return false
 	}
-	t.putFrame(blockFrame{key: key, previousBlockKey: next.previousBlockKey, body: emptyBody})
+	t.putEncodedBlock(encodedBlock{key: key, previousBlockKey: next.previousBlockKey, body: emptyBody})
 	next.previousBlockKey = key
-	t.putFrame(next)
+	t.putEncodedBlock(next)
 	b.isStored = true
 	t.createdBlockCount++
 	return t.writer.Err == nil
 }
 
-func (t *Table) putFrame(f blockFrame) {
+func (t *Table) putEncodedBlock(eb encodedBlock) {
 	w := t.writer
-	if t.hasFrameAtCursor = false; w.Err != nil {
+	if t.hasBlockAtCursor = false; w.Err != nil {
 		return
 	}
-	t.keyBuf = f.key.Append(t.keyBuf[:0])
-	w.recordError(t.name, t.bucket.Put(t.keyBuf, w.slab.commit(f.append(w.slab.reserve(f.maxEncodedSize()), t.name, t.keyBuf))))
+	t.keyBuf = eb.key.Append(t.keyBuf[:0])
+	w.setFirstError(t.name, t.bucket.Put(t.keyBuf, w.slab.commit(eb.append(w.slab.reserve(eb.maxEncodedSize()), t.name, t.keyBuf))))
 }
 
 // evictBlock evicts a cached block, storing it first if it has changed.
@@ -111,17 +111,17 @@ func (t *Table) evictBlock(b *block) {
 	}
 }
 
-// removeBlock deletes a stored block and extends the next block over its range. If the next block
-// is corrupt, it stores the block empty instead.
-func (t *Table) removeBlock(f blockFrame) {
-	next, err := t.findStoredBlock(f.key.next())
+// removeBlock deletes a stored block, and lets the next block take over its key range. If the next
+// block is corrupt, removeBlock only empties the given block.
+func (t *Table) removeBlock(eb encodedBlock) {
+	next, err := t.findStoredBlock(eb.key.next())
 	if err != nil {
-		t.putFrame(blockFrame{key: f.key, previousBlockKey: f.previousBlockKey, body: emptyBody})
+		t.putEncodedBlock(encodedBlock{key: eb.key, previousBlockKey: eb.previousBlockKey, body: emptyBody})
 		return
 	}
-	next.previousBlockKey = f.previousBlockKey
-	t.putFrame(next)
-	t.writer.recordError(t.name, t.bucket.Delete(f.key.Append(nil)))
+	next.previousBlockKey = eb.previousBlockKey
+	t.putEncodedBlock(next)
+	t.writer.setFirstError(t.name, t.bucket.Delete(eb.key.Append(nil)))
 }
 
 // storeBlock writes a block, split into blocks of similar size if it has grown.
@@ -135,15 +135,15 @@ func (t *Table) storeBlock(b *block, previous Key) {
 		for share := size / max(1, (size+targetBlockBytes/2)/targetBlockBytes); taken < share; n++ {
 			taken += int(rest[n].sizeBytes) + recordOverheadBytes
 		}
-		f := blockFrame{key: keyFromID(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
+		eb := encodedBlock{key: keyFromID(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
 		if n == len(rest) {
-			f.key = keyFromID(b.start, b.lastID)
+			eb.key = keyFromID(b.start, b.lastID)
 		}
 		// Do not compress series counters: listings look them up one by one, and they are a small
 		// part of the file.
-		f.body, f.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
-		t.putFrame(f)
-		previous, rest, size = f.key, rest[n:], size-taken
+		eb.body, eb.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
+		t.putEncodedBlock(eb)
+		previous, rest, size = eb.key, rest[n:], size-taken
 	}
 }
 
@@ -159,9 +159,9 @@ func (t *Table) evictAllBlocks() {
 	}
 }
 
-// Drop deletes the records whose start lies in [from, to), whole blocks at a time, until it has
-// deleted at least limit. It returns their number, and whether none are left. It also deletes
-// corrupt blocks, which count as one record.
+// Drop deletes the records whose Key.Start lies in [from, to). It deletes whole blocks, and stops
+// once the count of deleted records reaches limit. It returns that count, and whether the range is
+// now empty. A corrupt block is deleted too, and counts as one record.
 func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	if t.bucket == nil {
 		t.noteReadError(Key{Start: from}, ErrNoTable)
@@ -180,8 +180,8 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 		if done = records < limit; !done {
 			break
 		}
-		f, _ := parseBlockFrame(t.name, key, value)
-		keys, records = append(keys, slices.Clone(key)), records+max(1, f.recordCount)
+		eb, _ := parseEncodedBlock(t.name, key, value)
+		keys, records = append(keys, slices.Clone(key)), records+max(1, eb.recordCount)
 	}
 	if len(keys) > 0 {
 		t.deleteBlocks(keys, t.previousBlockKey(keys[0], from), to)
@@ -189,17 +189,17 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	return records, done
 }
 
-// previousBlockKey returns the key of the last block that starts before from. first is the key of
-// the block that follows it.
+// previousBlockKey returns the key of the block that precedes the time from. The argument first is
+// the key of the first block at or after that time.
 func (t *Table) previousBlockKey(first []byte, from int64) Key {
 	if from == firstKey.Start {
 		return firstKey
 	}
-	if f, err := parseBlockFrame(t.name, first, t.bucket.Get(first)); err == nil && f.previousBlockKey.Start < from {
-		return f.previousBlockKey
+	if eb, err := parseEncodedBlock(t.name, first, t.bucket.Get(first)); err == nil && eb.previousBlockKey.Start < from {
+		return eb.previousBlockKey
 	}
-	// Only corruption leads here. Scan from the front, because Cursor.Prev would stop at a page
-	// that this transaction has emptied.
+	// The block's link to its predecessor is corrupt, so search for the predecessor. Scan from the
+	// front, because Cursor.Prev would stop at a page that this transaction has emptied.
 	previous, cursor := firstKey, t.bucket.Cursor()
 	for key, _ := cursor.First(); key != nil && !bytes.Equal(key, first); key, _ = cursor.Next() {
 		if k, err := ParseKey(key); err == nil && k.Start < from {
@@ -209,18 +209,19 @@ func (t *Table) previousBlockKey(first []byte, from int64) Key {
 	return previous
 }
 
-// deleteBlocks deletes consecutive blocks that start before the time to, and extends the following
-// block over their key range. It does not extend a block that is corrupt, or whose link names a
-// missing block at or after to. That keeps the corruption detectable.
+// deleteBlocks deletes the consecutive blocks with the given keys, which all start before the time
+// to. It then links the following block to previous, the key of the block before them.
 func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
-	t.hasFrameAtCursor = false
+	t.hasBlockAtCursor = false
 	t.recordChangeCount++
 	for _, key := range keys {
-		t.writer.recordError(t.name, t.bucket.Delete(key))
+		t.writer.setFirstError(t.name, t.bucket.Delete(key))
 	}
 	key, value := t.bucket.Cursor().Seek(keys[0])
-	if next, err := parseBlockFrame(t.name, key, value); err == nil && next.previousBlockKey.Start < to {
+	// Do not relink a block that is corrupt, or whose predecessor is missing but was not due for
+	// deletion. Relinking would hide the corruption.
+	if next, err := parseEncodedBlock(t.name, key, value); err == nil && next.previousBlockKey.Start < to {
 		next.previousBlockKey = previous
-		t.putFrame(next)
+		t.putEncodedBlock(next)
 	}
 }

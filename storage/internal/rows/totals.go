@@ -8,29 +8,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// These tables describe totals, and exist only in a file that has any. The rows of a total lie in
-// the tables of the tiers, under its number.
+// These tables describe the totals, and exist only if the file has totals. The sketches of a total
+// are stored like a metric's, with the total's number as the metric number.
 const (
-	TableGroupings = "catalogue/groupings" // grouping number -> Grouping
+	TableGroupings = "catalogue/groupings" // number of a set of totals -> its description, a Grouping
 	TableTotals    = "catalogue/totals"    // number of the total -> TotalRow
 )
 
 // FirstTotal is the number of the first total. Metric numbers are lower.
 const FirstTotal = 1 << 31
 
-// Grouping describes the totals of one name: a single one, or one for each value of a label.
+// Grouping describes a set of totals for one metric name. The set has either one total for the
+// whole name, or one total per value of a label. The encoding is:
 //
 //	uvarint length . name . uvarint length . label . uvarint flags
-//	zigzag from . uvarint (to - from)            of the unbuilt span; missing if it is empty
+//	zigzag from . uvarint (to - from)            the span Unbuilt; omitted if it is empty
 type Grouping struct {
 	Name  string
-	Label string // label whose values each have a total; empty if one total covers all metrics of the name
+	Label string // each value of this label has its own total; if empty, the name has a single total
 	// ByNode is true if the totals have node rows as well as fleet rows.
 	ByNode bool
 	// Retired is true if the totals no longer receive values, and their rows are to be deleted.
 	Retired bool
-	// Unbuilt is the span of time for which the totals still have to be computed. Rows that overlap
-	// it may be wrong, missing or stale.
+	// Unbuilt is the span for which the totals have not been computed yet. Their rows in that span
+	// may be wrong or missing.
 	Unbuilt window.Span
 }
 
@@ -74,9 +75,10 @@ func ParseGrouping(b []byte) (Grouping, error) {
 	return g, r.Done()
 }
 
-// TotalRow is a total in the catalogue.
+// TotalRow is the catalogue record of a total. It holds the number of the total's Grouping, its
+// label value, and the time range of its rows in each tier.
 //
-//	uvarint grouping . uvarint length . label value . ends as in MetricRow
+//	uvarint Grouping . uvarint length . Value . Ends, encoded as in MetricRow
 type TotalRow struct {
 	Grouping uint32
 	Value    string
@@ -86,14 +88,14 @@ type TotalRow struct {
 // Append appends the encoding of t to b.
 func (t *TotalRow) Append(b []byte) []byte {
 	b = AppendBytes(binary.AppendUvarint(b, uint64(t.Grouping)), t.Value)
-	return appendFirstAndLastRows(b, t.Ends)
+	return appendRowTimeRanges(b, t.Ends)
 }
 
 // ParseTotalRow is the inverse of TotalRow.Append.
 func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
 	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
-	if t.Ends = readFirstAndLastRows(&r); r.Err == nil && len(t.Ends) == 0 {
+	if t.Ends = readRowTimeRanges(&r); r.Err == nil && len(t.Ends) == 0 {
 		r.Fail("total record has no tiers")
 	}
 	return t, r.Done()

@@ -30,9 +30,9 @@ type Writer struct {
 	// Damaged builds the error to report when a write finds a corrupt block.
 	Damaged func(table, key string, err error) error
 
-	buckets map[string]*bbolt.Bucket
-	slab    Slab // holds encoded blocks, which bbolt references until the transaction ends
-	encoder bodyEncoder
+	boltBuckets map[string]*bbolt.Bucket
+	slab        Slab // holds encoded blocks, which bbolt references until the transaction ends
+	encoder     blockBodyEncoder
 }
 
 // NewWriter returns a writer for a transaction.
@@ -42,22 +42,22 @@ func NewWriter(tx *bbolt.Tx, damaged func(table, key string, err error) error) *
 	return w
 }
 
-// Table returns a table of checksummed values, creating it if needed. It sets the fill percentage
-// on every handle, because bbolt does not store it.
+// Table returns the bbolt bucket with the given name, and creates it if needed. It also sets the
+// bucket's FillPercent, which bbolt does not persist.
 func (w *Writer) Table(name string) *bbolt.Bucket {
-	if t := w.buckets[name]; t != nil || w.Err != nil {
+	if t := w.boltBuckets[name]; t != nil || w.Err != nil {
 		return t
 	}
 	t, err := w.Tx.CreateBucketIfNotExists([]byte(name))
 	if err != nil {
-		w.recordError(name, err)
+		w.setFirstError(name, err)
 		return nil
 	}
 	t.FillPercent = fillPercentOf(name)
-	if w.buckets == nil {
-		w.buckets = make(map[string]*bbolt.Bucket)
+	if w.boltBuckets == nil {
+		w.boltBuckets = make(map[string]*bbolt.Bucket)
 	}
-	w.buckets[name] = t
+	w.boltBuckets[name] = t
 	return t
 }
 
@@ -65,9 +65,9 @@ func (w *Writer) Table(name string) *bbolt.Bucket {
 func (w *Writer) CreateBlocks(name string) {
 	if w.Err == nil {
 		_, err := w.Tx.CreateBucket([]byte(name))
-		w.recordError(name, err)
+		w.setFirstError(name, err)
 	}
-	w.Blocks(name).putFrame(blockFrame{key: lastKey, previousBlockKey: firstKey, body: emptyBody})
+	w.Blocks(name).putEncodedBlock(encodedBlock{key: lastKey, previousBlockKey: firstKey, body: emptyBody})
 }
 
 // Flush stores the changed blocks of all tables, and returns Err.
@@ -78,7 +78,7 @@ func (w *Writer) Flush() error {
 	return w.Err
 }
 
-func (w *Writer) recordError(table string, err error) {
+func (w *Writer) setFirstError(table string, err error) {
 	if w.Err == nil && err != nil {
 		w.Err = fmt.Errorf("write %s: %w", table, err)
 	}
@@ -94,7 +94,7 @@ func (w *Writer) Put(table string, key, payload []byte) {
 // may move when the file grows.
 func (w *Writer) PutSealed(table string, key, value []byte) {
 	if t := w.Table(table); w.Err == nil {
-		w.recordError(table, t.Put(key, value))
+		w.setFirstError(table, t.Put(key, value))
 	}
 }
 
@@ -119,6 +119,6 @@ func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 // Delete removes a value, if it exists.
 func (w *Writer) Delete(table string, key []byte) {
 	if t := w.Table(table); w.Err == nil {
-		w.recordError(table, t.Delete(key))
+		w.setFirstError(table, t.Delete(key))
 	}
 }
