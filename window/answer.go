@@ -9,10 +9,12 @@ type Answer struct {
 	// Asked is the requested span, resolved to absolute times. Asked.IsAll is true for a query of
 	// all time.
 	Asked Span
-	// Span is the span that the results cover. It is Asked, widened at each end to a whole bucket
-	// of the finest retained tier. For a query of all time, it reaches from the first ingested
-	// bucket to the end of the last. Expired time is excluded. With Query.Range, Span starts where
-	// the first sliding window starts. If all of Asked has expired, Span is empty or the zero Span.
+	// Span is the span that the results cover: Asked without its expired part, widened to whole
+	// buckets. Each end uses the finest tier that still retains it. If all of Asked has expired,
+	// Span is empty or the zero Span.
+	//
+	// For a query of all time, Span reaches from the first ingested bucket to the end of the last.
+	// With Query.Range, it starts where the first sliding window starts.
 	Span Span
 	// Read is the consistency level of the query.
 	Read Read
@@ -42,8 +44,8 @@ type Answer struct {
 	// Quarantines is the number of active quarantines that may exclude values from this response.
 	// It is 0 for a query of quarantined values.
 	Quarantines int
-	// Units lists, in sorted order, the units of metrics that were merged into one group although
-	// their units differ. It is nil unless a group mixes at least two.
+	// Units warns that a result merges metrics with different units. It lists those units in sorted
+	// order, and is nil if there is no such conflict.
 	Units []string
 	// Unmatched lists the names and patterns in Query.Nodes and Query.Exclude that match no node of
 	// the metric. A cluster sets it; storage.DB.Query does not.
@@ -60,8 +62,9 @@ type Result struct {
 	// Count is the number of values that the result summarises. It is never 0.
 	Count    uint64
 	Min, Max sketch.Number
-	// Extremes is nil if Min and Max are exact. Otherwise they are only bounds: the lower end
-	// of Extremes.Min and the upper end of Extremes.Max, which may be open.
+	// Extremes holds the certified intervals of the minimum and the maximum. It is nil if Min and
+	// Max are exact. Otherwise Min and Max are only the outer ends of these intervals, which may be
+	// unbounded.
 	Extremes *Extremes
 	// Nodes is the number of nodes that the result covers.
 	Nodes int
@@ -73,15 +76,14 @@ type Result struct {
 	Stats  []StatMeasure
 	// Histogram is nil unless the query requested one.
 	Histogram *sketch.Histogram
-	// Closed is ClosedLeft or ClosedRight. With ClosedRight, each bin of Histogram includes its
-	// upper edge instead of its lower edge, and Histogram.Below counts the values up to and
-	// including each edge.
+	// Closed states which edge each bin of Histogram includes: the lower (ClosedLeft) or the upper
+	// (ClosedRight). With ClosedRight, Histogram.Below also counts the values equal to each edge.
 	Closed Closed
 	// Votes is nil unless the query weights nodes.
 	Votes *Votes
-	// Resolutions explains a wide interval, by listing how many values were measured at each scale,
-	// finest first. It is set only if coarse histograms make an interval of this result wider than
-	// three bins of the cluster's precision.
+	// Resolutions lists how many values were measured at each scale, finest first. It is set only
+	// to explain a wide interval caused by coarse histograms. Wide means more than three bins at
+	// the cluster's precision.
 	Resolutions []sketch.Resolution
 }
 

@@ -9,29 +9,28 @@ const MaxMissingNamed = 100
 // Completeness reports which expected nodes have no values in the queried window, and how far their
 // values could move the median.
 type Completeness struct {
-	// Before is the window of the same length directly before the queried one. Nodes with values in
-	// it are expected to report. It is widened to whole buckets, and is shorter if part of it has
-	// expired.
+	// Before is the window that directly precedes the queried one. A node with values in Before is
+	// expected to have values in the queried window too. Both windows have the same length, except
+	// that Before is widened to whole buckets and excludes expired time.
 	Before Span
 	// Reported counts the nodes with values in the queried window. Expected counts the nodes with
-	// values in Before. Missing counts the expected nodes without values in the queried window.
+	// values in the preceding window, Before. Missing counts the expected nodes without values in
+	// the queried window.
 	//
-	// A node is not missing if its selected series have ended, or if it had another live series
-	// with the same metric name and service.
+	// A node does not count as missing if its selected series have ended. Nor does it count if it
+	// had another live series with the same metric name and service.
 	Reported, Expected, Missing int
 	// MissingNodes lists up to MaxMissingNamed missing nodes, sorted by name.
 	MissingNodes []MissingNode
-	// Estimated is the number of values that the missing nodes would have sent at their rate in
-	// Before. If more than 256 nodes are missing, it is extrapolated from a sample of them. Unknown
-	// is true if it cannot be estimated, because the node rows of Before have expired.
+	// Estimated is the number of values that the missing nodes would have sent, judging by the
+	// preceding window. With more than 256 missing nodes, it is extrapolated from a sample.
 	Estimated uint64
-	Unknown   bool
-	// Bounded is true if the median including the missing values is certain to lie in [Lower,
-	// Upper], assuming that Estimated values are missing. Bounded is false if that number is
-	// unknown, or is at least the number of values present.
+	Unknown   bool // there is no estimate, because the preceding window's node rows have expired
+	// Bounded is true if Lower and Upper are set. They bound the median that would result if the
+	// missing values had arrived, assuming that their number is Estimated.
 	//
-	// With one vote per node, the number of missing values does not matter, but fewer nodes must be
-	// missing than have reported.
+	// Bounds exist only if that number is known, and less than the number of values present. With
+	// one vote per node, they exist if fewer nodes are missing than have reported.
 	Bounded      bool
 	Lower, Upper sketch.Number
 	// OpenBelow and OpenAbove are true if Lower or Upper is only a placeholder for an unbounded
@@ -48,9 +47,9 @@ type MissingNode struct {
 	LastSeen int64
 }
 
-// WindowBefore returns the span of the same length directly before covered. Nodes with values in it
-// are expected to report. It returns false for queries that do not report completeness: by node, by
-// group, in steps, with MaxShare, or without a start time.
+// WindowBefore returns the span that directly precedes the given one and has the same length. It is
+// used to find missing nodes. The result is false if the query reports no missing nodes, which is
+// the case with ByNode, GroupBy, Step or MaxShare, or without a start time.
 func (q Query) WindowBefore(covered Span) (Span, bool) {
 	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.Step != 0 || q.Span.IsAll() || covered.Empty() || covered.From-covered.Seconds() < MinTime {
 		return Span{}, false
@@ -74,8 +73,9 @@ func (c *Completeness) Bound(present Positions) {
 	c.Lower, c.OpenBelow, c.Upper, c.OpenAbove = low.Lower, low.OpenBelow, high.Upper, high.OpenAbove
 }
 
-// BoundVotes sets Bounded, Lower and Upper for a query with one vote per node. present is the
-// mixture of the nodes that reported.
+// BoundVotes computes how far the missing nodes could move the median when each node has one vote.
+// It sets Bounded, Lower and Upper. The argument holds the weighted sketches of the nodes that
+// reported.
 func (c *Completeness) BoundVotes(present *sketch.Mixture) {
 	if c.Missing >= c.Reported {
 		return

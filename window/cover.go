@@ -9,22 +9,22 @@ type Run struct {
 // Buckets returns the number of buckets in the run.
 func (r Run) Buckets() int64 { return r.Span.Seconds() / int64(r.Width) }
 
-// Cover returns the fewest stored buckets that tile s, as runs in time order. Adjacent runs have
-// different widths, so there are at most 2*len(t)-1 runs. s must be resolved; it is widened to the
-// base width if it is not aligned.
+// Cover returns the fewest stored buckets that make up s, as runs in time order. The span must have
+// absolute times, and is widened to whole base buckets. Adjacent runs have different widths, so
+// there are at most 2*len(t)-1 runs.
 //
-// sealed[i] is the time up to which tier i is rolled up: the tier has the buckets that end by then,
-// and no later ones. sealed[0] is ignored, because the base tier has all buckets. A tier without an
-// element in sealed has no buckets.
+// sealed[i] is the time up to which tier i has been rolled up. Cover uses only the buckets of that
+// tier that end by then. It ignores sealed[0], because the base tier has all buckets. It does not
+// use tiers beyond the end of the slice.
 func (t Tiers) Cover(s Span, sealed []int64) []Run { return t.CoverKept(s, sealed, nil) }
 
-// CoverKept returns the fewest unexpired stored buckets that make up s, in time order. Time that no
-// tier retains is omitted. s must be a result of Kept, for the same retention cutoffs or later
-// ones.
+// CoverKept returns the fewest unexpired buckets that make up s, in time order. It omits time that
+// has expired in all tiers. The span must come from Tiers.Kept, called with the same or later
+// retention cutoffs.
 //
-// sealed[i] is the time up to which tier i is rolled up; see Cover. kept[i] is the retention cutoff
-// of tier i. It must be aligned to tier i+1, and not be after sealed[i+1]. A nil kept means that
-// nothing has expired.
+// sealed[i] is the time up to which tier i has been rolled up. kept[i] is the retention cutoff of
+// tier i. Each cutoff must be aligned to the next tier, and be at most sealed[i+1]. Pass nil
+// cutoffs if nothing has expired.
 func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 	if s.Empty() {
 		return nil
@@ -40,8 +40,7 @@ func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 // buckets.
 func (t Tiers) appendCover(runs []Run, s Span, rolledUpTo, cutoffs []int64, i int) []Run {
 	if i < len(cutoffs) {
-		// Skip the time before this tier's retention cutoff, which a coarser tier has already
-		// covered.
+		// Skip the time that has expired in this tier. A coarser tier has already covered it.
 		s.From = max(s.From, t[i].Width.Floor(cutoffs[i]))
 	}
 	if s.From >= s.To {
@@ -60,8 +59,8 @@ func (t Tiers) appendCover(runs []Run, s Span, rolledUpTo, cutoffs []int64, i in
 	return t.appendCover(runs, Span{From: inner.To, To: s.To}, rolledUpTo, cutoffs, i-1)
 }
 
-// Finest returns the index of the finest tier that retains the time at, given each tier's retention
-// cutoff in kept. If no tier retains it, Finest returns the last tier.
+// Finest returns the index of the finest tier that still retains the given time. If no tier does,
+// it returns the last index. kept[i] is the retention cutoff of tier i.
 func (t Tiers) Finest(at int64, kept []int64) int {
 	for i := range kept {
 		if at >= kept[i] {
@@ -71,9 +70,11 @@ func (t Tiers) Finest(at int64, kept []int64) int {
 	return max(len(kept)-1, 0)
 }
 
-// Kept clips the resolved span s to the retained time, and widens each end to a whole bucket of the
-// finest tier that retains it. kept[i] is the retention cutoff of tier i. The result is empty if
-// all of s has expired.
+// Kept returns the part of s that has not expired, widened to whole buckets. Each end uses the
+// finest tier that still retains it. The span must have absolute times. kept[i] is the retention
+// cutoff of tier i.
+//
+// The result is empty if all of s has expired.
 func (t Tiers) Kept(s Span, kept []int64) Span {
 	if len(kept) == 0 {
 		return s.Outward(t.Base())

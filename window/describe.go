@@ -48,14 +48,14 @@ type StatMeasure struct {
 // statCostInEstimates is the cost that a statistic is charged, as a number of quantile estimates.
 const statCostInEstimates = 8
 
-// Estimates returns the cost of one result of the query, as its number of estimates. A statistic
-// counts as several, because it takes longer to compute.
+// Estimates returns the cost of computing one result of the query, counted in estimates such as a
+// quantile or a bin count. A statistic such as the mean is slower, and counts as several.
 func (q Query) Estimates() int {
 	n := len(q.Quantiles) + len(q.Counts) + statCostInEstimates*len(q.Stats)
 	if q.Weighs() {
 		n += len(q.Quantiles) // a query that weights nodes also returns each quantile unweighted, in Votes.Pooled
 	}
-	// A histogram has one estimate per edge and one per bin, and one more bin than edges.
+	// A histogram with k edges needs 2k+1 estimates: k cumulative counts, and k+1 bin counts.
 	switch {
 	case len(q.Edges) > 0:
 		n += 2*len(q.Edges) + 1

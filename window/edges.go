@@ -58,9 +58,9 @@ func (q Query) checkHistogramFields() error {
 	return nil
 }
 
-// RoundEdges returns round edges that divide all values into at most bins bins, which must be at
-// least MinBins. No value lies outside the edges, unless it is beyond the largest round number. It
-// returns nil for an empty profile.
+// RoundEdges chooses round numbers as the edges of a histogram of p. The argument bins is the
+// maximum number of bins, and must be at least MinBins. The edges enclose all values, except values
+// too large for any round float64. An empty profile gives nil.
 func RoundEdges(p *sketch.Profile, bins int, scale BinScale) []sketch.Number {
 	if p.Count() == 0 {
 		return nil
@@ -153,12 +153,14 @@ func scaleByPow10(n float64, e int) float64 {
 	case e < -290: // for such tiny exponents, math.Pow10 is inexact or its reciprocal overflows
 		v, _ = strconv.ParseFloat(strconv.FormatFloat(n, 'f', -1, 64)+"e"+strconv.Itoa(e), 64)
 	case e < 0:
-		v = n / math.Pow10(-e) // dividing is exact where multiplying is not: 3/10 is 0.3, but 3·0.1 is not
+		// dividing rounds correctly: 3/10 gives 0.3, whereas 3·0.1 gives 0.30000000000000004
+		v = n / math.Pow10(-e)
 	}
 	return min(max(v, -math.MaxFloat64), math.MaxFloat64)
 }
 
-// preferredNumbers are ways to divide a decade into roughly equal ratios, finest first.
+// preferredNumbers lists sets of round histogram edges between 1 and 10, finest first. The edges of
+// each set are about evenly spaced on a logarithmic axis.
 var preferredNumbers = [][]float64{
 	{1, 1.25, 1.6, 2, 2.5, 3.15, 4, 5, 6.3, 8},
 	{1, 2, 5},
@@ -176,8 +178,8 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 		binsLeft--
 	}
 	if high <= 0 {
-		// Negative values get mirrored edges, so a bin includes its edge of larger magnitude. Shift
-		// both ends towards zero to allow for that.
+		// The edges are computed for magnitudes and negated afterwards, which swaps the edge that a
+		// bin includes. Compensate by moving near and far slightly towards zero.
 		near, far = math.Nextafter(near, 0), math.Nextafter(far, 0)
 		near, far = max(near, math.SmallestNonzeroFloat64), max(far, math.SmallestNonzeroFloat64)
 	}
@@ -199,9 +201,9 @@ func logEdges(p *sketch.Profile, bins int) []float64 {
 	return edges
 }
 
-// roundLogEdges returns round, logarithmically spaced histogram edges that form at most bins bins.
-// The first edge is at or below near, and the last is above far. 10^first and 10^last enclose that
-// range.
+// roundLogEdges returns round, logarithmically spaced histogram edges that enclose [near, far]. The
+// argument bins is the maximum number of bins. The exponents first and last select the powers of
+// ten around that range.
 func roundLogEdges(near, far float64, first, last, bins int) []float64 {
 	for _, steps := range preferredNumbers {
 		var all []float64
@@ -220,7 +222,7 @@ func roundLogEdges(near, far float64, first, last, bins int) []float64 {
 		}
 	}
 	for scaleByPow10(1, first) > near {
-		first-- // rounding made the logarithm too large, so 10^first was above near
+		first-- // the caller's logarithm was rounded up; the first edge must not exceed near
 	}
 	// Even one bin per power of ten gives too many bins. So widen the bins by one power of ten at a
 	// time, until they are few enough.

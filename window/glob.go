@@ -17,10 +17,10 @@ const (
 // NodeMatcher selects the nodes that match any of its patterns and are not excluded. The zero value
 // matches every node.
 type NodeMatcher struct {
-	hasPatterns bool // there is at least one pattern, and none matches every node
-	literalIDs  map[string]struct{}
-	globs       []glob
-	excluded    *NodeMatcher // excluded nodes; nil excludes none
+	hasIncludeFilter bool // false if all nodes are included, because there is no pattern or one pattern is *
+	literalIDs       map[string]struct{}
+	globs            []glob
+	excluded         *NodeMatcher // excluded nodes; nil excludes none
 }
 
 // CompileNodes compiles glob patterns that match a whole node ID: * matches any sequence of
@@ -55,19 +55,19 @@ func compileNodePatterns(field string, patterns []string) (NodeMatcher, error) {
 	if all {
 		return NodeMatcher{}, nil
 	}
-	m.hasPatterns = true
+	m.hasIncludeFilter = true
 	return m, nil
 }
 
 // All reports whether every node matches.
-func (m NodeMatcher) All() bool { return !m.hasPatterns && m.excluded == nil }
+func (m NodeMatcher) All() bool { return !m.hasIncludeFilter && m.excluded == nil }
 
 // Match reports whether the node is selected.
 func (m NodeMatcher) Match(id string) bool {
 	if m.excluded != nil && m.excluded.Match(id) {
 		return false
 	}
-	if !m.hasPatterns {
+	if !m.hasIncludeFilter {
 		return true
 	}
 	if _, ok := m.literalIDs[id]; ok {
@@ -84,7 +84,7 @@ func (m NodeMatcher) Match(id string) bool {
 // Exact returns the selected node IDs in sorted order if all patterns are literal, so that callers
 // can look them up instead of scanning. Otherwise it returns false.
 func (m NodeMatcher) Exact() ([]string, bool) {
-	if !m.hasPatterns || len(m.globs) > 0 {
+	if !m.hasIncludeFilter || len(m.globs) > 0 {
 		return nil, false
 	}
 	ids := slices.Sorted(maps.Keys(m.literalIDs))

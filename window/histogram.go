@@ -15,9 +15,9 @@ const (
 	// ClosedRight bins hold a < value ≤ b, as the buckets of classic histograms do. Their
 	// counts are exact between edges that all senders share.
 	ClosedRight
-	// ClosedAuto chooses ClosedRight if most values came in explicit buckets, and ClosedLeft
-	// otherwise. With ClosedRight, automatic edges (Query.Bins) follow the senders' common bucket
-	// edges instead of round numbers, unless BinScale is LinearBins.
+	// ClosedAuto chooses ClosedRight if most values came from histograms with explicit buckets, and
+	// ClosedLeft otherwise. In the first case, Query.Bins also prefers the edges of those
+	// histograms to round numbers. The BinScale LinearBins turns that preference off.
 	ClosedAuto
 )
 
@@ -43,7 +43,7 @@ func (q Query) buildHistogram(r *Result, d Distribution, p *sketch.Profile) {
 		if full, ok := d.(layeredDistribution); ok && hasMostlyExplicitBuckets(full) {
 			closed = ClosedRight
 			if q.Bins > 0 && q.BinScale != LinearBins {
-				edges = exactExplicitEdges(full, p, q.Bins)
+				edges = sharedBucketEdges(full, p, q.Bins)
 			}
 		}
 	}
@@ -64,8 +64,8 @@ func hasMostlyExplicitBuckets(d layeredDistribution) bool {
 	return slices.ContainsFunc(d.Resolutions(), func(r sketch.Resolution) bool { return r.Explicit && r.Count > d.Count()/2 })
 }
 
-// rightClosedHistogram counts the values between edges, in bins that include their upper edge.
-// Below counts the values up to and including each edge.
+// rightClosedHistogram builds a histogram whose bins include their upper edge. Its cumulative
+// counts, in the field Below, include the values equal to each edge.
 func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Histogram {
 	h := &sketch.Histogram{Edges: edges}
 	from := sketch.Inf(-1)
@@ -78,15 +78,15 @@ func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Hist
 	return h
 }
 
-// maxBucketsWalked limits the search for histogram bucket edges that all senders share. Default
-// bucket layouts have 11 to 15 buckets. Far more buckets mean that the data includes fine-grained
-// sketches, so that no shared edge exists.
+// maxBucketsWalked is how many histogram buckets sharedBucketEdges examines before it gives up.
+// Default layouts have 11 to 15 buckets. Data with far more includes fine-grained sketches, and
+// then has no edge that all senders share.
 const maxBucketsWalked = 128
 
-// exactExplicitEdges returns histogram edges at which the number of values below is known exactly.
-// It takes them from the non-empty explicit buckets, and keeps at most bins+1. It returns nil if
-// too few of the buckets have such an edge.
-func exactExplicitEdges(d layeredDistribution, p *sketch.Profile, bins int) []sketch.Number {
+// sharedBucketEdges returns the histogram bucket edges that all senders share, so that the counts
+// between them are exact. It considers only non-empty buckets, and thins the result to at most
+// bins+1 edges. It returns nil if too few edges are shared.
+func sharedBucketEdges(d layeredDistribution, p *sketch.Profile, bins int) []sketch.Number {
 	var edges []sketch.Number
 	add := func(e sketch.Number, open bool) {
 		if !open && (len(edges) == 0 || edges[len(edges)-1].Cmp(e) < 0) && p.AtMost(e.Real()).Exact() {
@@ -105,8 +105,8 @@ func exactExplicitEdges(d layeredDistribution, p *sketch.Profile, bins int) []sk
 		}
 		rank = max(rank+1, p.AtMost(e.Upper.Real()).Lower)
 	}
-	// Give up if fewer than half of the buckets gave an edge. Two of the walked steps may have been
-	// the exact minimum and maximum, which give none.
+	// Give up if fewer than half of the histogram buckets had a shared edge. Subtract 2, because
+	// the loop may also have counted the exact minimum and maximum as buckets.
 	if len(edges) == 0 || 2*len(edges) < walked-2 {
 		return nil
 	}

@@ -65,8 +65,8 @@ func ParseMetric(s string) (Metric, error) {
 // typicalLabelCount is the number of labels that ParseMetric parses without allocating.
 const typicalLabelCount = 16
 
-// isCanonicalMetricText reports whether s, which was parsed into name and labels, is sorted and has
-// neither blanks nor escapes.
+// isCanonicalMetricText reports whether s is already canonical: its labels are sorted, and it has
+// no blanks or escapes. The other arguments are the result of parsing s.
 func isCanonicalMetricText(s, name string, labels []Label) bool {
 	size := len(name) + len("}")
 	for i, l := range labels {

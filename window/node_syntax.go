@@ -2,20 +2,19 @@ package window
 
 import "strings"
 
-// NodeSyntax determines whether the texts that select nodes are names or patterns.
+// NodeSyntax determines whether the strings that select nodes are literal names or glob patterns.
 //
-// A node name may contain the special characters of a pattern, so a text such as worker[1] is
-// ambiguous. The ambiguity is resolved once, before a query runs or a command enters the log. All
-// later steps see only patterns, in which names are escaped.
+// A string such as worker[1] could be either. This is decided once, before a query runs or a
+// command enters the log. Names are then escaped, so later steps handle only patterns.
 type NodeSyntax uint8
 
 const (
 	// AutoNodes treats a string as a node name if that node exists and the string has no * or ?. It
 	// treats every other string as a pattern.
 	AutoNodes NodeSyntax = iota
-	// LiteralNodes reads every text as a name.
+	// LiteralNodes treats every string as a literal node name.
 	LiteralNodes
-	// PatternNodes reads every text as a pattern: see CompileNodes.
+	// PatternNodes treats every string as a glob pattern, in the syntax of CompileNodes.
 	PatternNodes
 )
 
@@ -35,15 +34,16 @@ var nodeEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`
 // EscapeNode returns the pattern that matches only the node id.
 func EscapeNode(id string) string { return nodeEscaper.Replace(id) }
 
-// AmbiguousNode reports whether text could be either a node name or a pattern with another meaning,
-// as in worker[1]. Under AutoNodes, its meaning depends on whether that node exists.
+// AmbiguousNode reports whether text is a valid node name that means something else as a glob
+// pattern, such as worker[1]. AutoNodes treats such a string as a name only if that node exists. A
+// string with * or ? is never ambiguous.
 func AmbiguousNode(text string) bool {
 	return strings.ContainsAny(text, `[\`) && !strings.ContainsAny(text, "*?") && CheckNode(text) == nil
 }
 
-// Patterns converts node names and patterns into the syntax of CompileNodes, by escaping the names.
-// Under AutoNodes, it calls exists to learn whether an ambiguous string names a node. A nil exists
-// means that no node exists. The result may alias texts.
+// Patterns converts a list of node names and glob patterns into patterns only, by escaping the
+// names. Under AutoNodes, an ambiguous string is a name if the callback finds such a node. A nil
+// callback finds none. The result may alias the input.
 func (s NodeSyntax) Patterns(texts []string, exists func(id string) bool) []string {
 	var patterns []string
 	for i, text := range texts {
@@ -60,9 +60,9 @@ func (s NodeSyntax) Patterns(texts []string, exists func(id string) bool) []stri
 	return patterns
 }
 
-// Check validates node names and patterns, as far as that is possible without knowing which nodes
-// exist. It returns an *InputError, and reports whether they select every node. A malformed pattern
-// such as a[1 passes under AutoNodes, because it may be a name.
+// Check validates a list of node names and patterns, and reports whether the list selects every
+// node. Errors are *InputErrors. Under AutoNodes, a malformed pattern such as a[1 passes, because
+// it may be a node's name.
 func (s NodeSyntax) Check(texts []string) (all bool, err error) {
 	return s.checkNamesOrPatterns("nodes", texts)
 }
@@ -87,11 +87,12 @@ type NodeMatch struct {
 	Pattern bool
 	// Exclude is true if Text is from Query.Exclude.
 	Exclude bool
-	// Count is the number of matching nodes, and Names are the first of them in sorted order.
+	// Count is the number of matching nodes. Names lists up to MaxMatchedNames of them, in sorted
+	// order.
 	Count int
 	Names []string
-	// AlsoName is true if the metric has a node named Text, but AutoNodes treated Text as a pattern
-	// because it contains * or ?.
+	// AlsoName warns that Text was treated as a pattern although a node has exactly that name.
+	// AutoNodes does so if Text contains * or ?.
 	AlsoName bool
 }
 

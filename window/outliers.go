@@ -77,11 +77,11 @@ type Outliers struct {
 	// NodeMedian is the median of the ranked nodes' medians. MAD is the median absolute deviation
 	// of those medians from NodeMedian. Both are NaN if no node is ranked.
 	NodeMedian, MAD Interval
-	// List holds the at most Top ranked nodes that shift Median the most.
+	// List holds the ranked nodes that shift the overall median the most. OutliersQuery.Top limits
+	// its length.
 	List []Outlier
 	// Resolutions lists how many values, over all nodes, were measured at each scale. It is set
-	// only if coarse histograms widen the interval of the overall median, or of a ranked node's
-	// median.
+	// only if coarse histograms give one of the computed medians a wide interval.
 	Resolutions []sketch.Resolution
 	// Unmatched lists the query's node names and patterns that match no node. It is set even if
 	// there is no data.
@@ -99,7 +99,8 @@ type Outlier struct {
 	// Without is the median of all other nodes' values, computed from their stored sketches. It is
 	// Empty if there are no other nodes.
 	Without sketch.Estimate
-	// Shift is the overall median minus Without. It is NaN if there are no other nodes.
+	// Shift is how far this node moves the overall median: the median with the node, minus the
+	// median without it. It is NaN if there are no other nodes.
 	Shift Interval
 	// Distance is |Median - NodeMedian| / MAD, computed from the estimates; it has no certified
 	// interval. It is 0 if Median equals NodeMedian, and otherwise +Inf if MAD is 0.
@@ -150,15 +151,16 @@ func absDifference(a, b sketch.Estimate) Interval {
 	return Interval{math.Abs(d.Value), max(0, d.Lower, -d.Upper), max(-d.Lower, d.Upper)}
 }
 
-// FindOutliers ranks nodes by how far they move the overall median (Outlier.Shift), and then by
-// name. parts holds each node's sketch at the given precision, and is not modified. The caller sets
-// the result's fields from Metric to BucketsMerged, and Unmatched.
+// FindOutliers ranks nodes by how far they move the overall median, and breaks ties by name.
+// parts[i] is the sketch of nodes[i] at the given precision, and is not modified. The caller must
+// fill in the result's metadata: the fields from Metric to BucketsMerged, and Unmatched.
 func FindOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketch.Sketch) Outliers {
 	return RankOutliers(q, nodes, sketch.NewEnsemble(precision, parts))
 }
 
-// RankOutliers ranks nodes by the absolute value of their Shift, and then by name. e holds one
-// sketch per node. For nodes outside the top of the list, only their medians are kept in memory.
+// RankOutliers ranks nodes by how far they move the overall median, and breaks ties by name. The
+// ensemble e holds one sketch per node. To save memory, a node that drops out of the top keeps only
+// its median.
 func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers {
 	all := e.All()
 	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: undefinedInterval(), MAD: undefinedInterval()}
@@ -272,7 +274,7 @@ func medianOfIntervals(is []Interval) Interval {
 	if low, high = end(func(i Interval) float64 { return i.Lower }); low == high {
 		m.Lower = low
 	} else {
-		// Nextafter compensates for two roundings of at most half an ulp each.
+		// The average may have been rounded up by one ulp, so step down to keep it a lower bound.
 		m.Lower = max(low, math.Nextafter(low/2+high/2, math.Inf(-1)))
 	}
 	if low, high = end(func(i Interval) float64 { return i.Upper }); low == high {

@@ -112,11 +112,12 @@ type Query struct {
 	// instead of one for all metrics together. A missing label counts as the empty value.
 	GroupBy []string
 	// Step requests one result per step, and must be a multiple of the base width. Steps start at
-	// multiples of Step, in UTC. Zero requests one result for the whole span.
+	// multiples of Step in UTC, unless they follow Zone. Zero requests one result for the whole
+	// span.
 	Step time.Duration
-	// Zone is the time zone that steps of a day or more follow, including daylight saving changes.
-	// Where the retained buckets are too wide to align with its midnight, steps begin at midnight
-	// UTC; see Answer.UTCUntil.
+	// Zone is the time zone in which steps of a day or more begin at midnight. Old buckets may be
+	// too wide for that, and their steps then begin at midnight UTC. Answer.UTCUntil reports up to
+	// when.
 	Zone Zone
 	// Range requests sliding windows: each step's result covers a window of this length that ends
 	// with the step. The last window ends with the span. Range requires Step, and must be a
@@ -142,8 +143,8 @@ type Query struct {
 	Stats []Stat
 	// Edges requests a histogram with these edges, which must ascend.
 	Edges []sketch.Number
-	// Bins requests a histogram of at most this many bins, with round edges that are chosen for
-	// each result. It cannot be combined with Edges.
+	// Bins requests a histogram with automatic, round edges, and sets its maximum number of bins.
+	// The edges are chosen for each result. Bins cannot be combined with Edges.
 	Bins int
 	// BinScale selects the spacing of the edges for Bins.
 	BinScale BinScale
@@ -187,7 +188,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if err = cmp.Or(q.Zone.check(), q.checkStep(base)); err != nil {
 		return Query{}, err
 	}
-	if err = q.checkRange(base); err != nil {
+	if err = q.checkSlidingWindow(base); err != nil {
 		return Query{}, err
 	}
 	if err = q.checkAlign(base, relative); err != nil {
@@ -281,8 +282,8 @@ func (q Query) checkReadLevel() error {
 	return nil
 }
 
-// Point returns the span of the query's step that contains time t, clipped to the span covered. For
-// a query without Step it returns covered. q must have passed Check.
+// Point returns the step that contains time t, clipped to the given span. If the query has no Step,
+// it returns the whole span. q must have passed Check.
 func (q Query) Point(t int64, covered Span) Span {
 	if q.Step == 0 {
 		return covered

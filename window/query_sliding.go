@@ -4,9 +4,8 @@ import (
 	"time"
 )
 
-// NodeMatcher returns a matcher for the nodes that q.Nodes selects and q.Exclude does not. It
-// cannot look up which nodes exist, so under AutoNodes it treats every string as a pattern; see
-// NodeSyntax.Patterns.
+// NodeMatcher returns a matcher for the nodes in q.Nodes, minus those in q.Exclude. Under AutoNodes
+// it treats every string as a pattern, because it cannot look up which node names exist.
 func (q Query) NodeMatcher() (NodeMatcher, error) {
 	m, err := compileNodePatterns("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
 	if err != nil || len(q.Exclude) == 0 {
@@ -33,7 +32,7 @@ func (q *Query) resolveSpan(now time.Time) error {
 		return inputErrorf("offset", ReasonConflict, `cannot be applied to all time: give the window as "last", or as "from" and "to"`)
 	}
 	by := int64(q.Offset / time.Second)
-	if q.Span.From != MinTime { // a window without a start time still has none after the shift
+	if q.Span.From != MinTime { // MinTime means that the window has no start, so do not shift it
 		q.Span.From -= by
 	}
 	q.Span.To -= by
@@ -44,8 +43,8 @@ func (q *Query) resolveSpan(now time.Time) error {
 	return nil
 }
 
-// checkRange rejects a Range without Step, or one that is not a whole number of buckets.
-func (q Query) checkRange(base Width) error {
+// checkSlidingWindow rejects a Range without Step, or one that is not a whole number of buckets.
+func (q Query) checkSlidingWindow(base Width) error {
 	switch {
 	case q.Range == 0:
 		return nil
@@ -62,8 +61,8 @@ func (q Query) checkRange(base Width) error {
 // Rolls reports whether the query has sliding windows, which may overlap or leave gaps.
 func (q Query) Rolls() bool { return q.Range != 0 }
 
-// Windows calls fn with the sliding window of each step in covered, oldest first, until fn returns
-// false. q must have a Range. A window may start before covered, but not before MinTime.
+// Windows calls fn with one sliding window per step of the given span, oldest first, until fn
+// returns false. q.Range must be set. A window may start before the span, but not before MinTime.
 func (q Query) Windows(covered Span, fn func(Span) bool) { q.Steps(nil).Windows(covered, q.Range, fn) }
 
 // Reach returns how far before the query's span its first sliding window may start, in seconds. For

@@ -7,10 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// wideIntervalBins is the width, in bins of the cluster's precision, above which a certified
-// interval counts as wide. A result with a wide interval lists its Resolutions. With a smaller
-// number, a few coarse values among many fine ones would be reported too. A larger number would
-// hide coarse histograms.
+// wideIntervalBins is how many sketch bins a certified interval may span before it counts as wide.
+// A result with a wide interval reports the resolutions of its values. A lower limit would report
+// harmless cases, and a higher one would hide coarse histograms.
 const wideIntervalBins = 3
 
 // Extremes holds the least and the greatest value with their intervals.
@@ -38,8 +37,9 @@ func ExtremesOf(d Distribution) *Extremes {
 	return &Extremes{least, greatest}
 }
 
-// Explain sets r.Resolutions if r has a wide interval and some values were measured more coarsely
-// than precision. r must have been computed from values.
+// Explain shows why r has a wide interval, by setting r.Resolutions. It does nothing if the
+// intervals are narrow, or if all values were measured at the given precision or better. The
+// accumulator must be the one from which r was computed.
 func (r *Result) Explain(values *sketch.Accumulator, precision int) {
 	all := coarseResolutions(values, precision)
 	if all != nil && r.hasWideInterval(values, intervalWidthLimitFor(precision)) {
@@ -56,8 +56,8 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 	}
 	if len(all) == 1 && !all[0].Explicit && values.ExactExtremes() {
 		if s := values.Sketch(); !s.Layered() && s.Cap() == s.Precision() {
-			// the values were measured finely and only coarsened to fit sketch.MaxBins, so the
-			// senders cannot help
+			// The sketch is coarse only because it had to fit sketch.MaxBins. The senders measured
+			// finely, so there is nothing for them to change.
 			return nil
 		}
 	}
@@ -68,10 +68,11 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 // result lists its Resolutions.
 type intervalWidthLimit float64
 
-// intervalWidthLimitFor returns the intervalWidthLimit for a precision. It approximates the
-// relative width of a bin by ln(2)/2^precision, which, unlike math.Pow, gives the same result on
-// every machine.
+// intervalWidthLimitFor returns the relative width above which an interval counts as wide at this
+// precision.
 func intervalWidthLimitFor(precision int) intervalWidthLimit {
+	// The relative width of a bin is about ln(2)/2^precision. The exact formula needs math.Pow,
+	// whose result may differ between machines.
 	return intervalWidthLimit(math.Ldexp(wideIntervalBins*math.Ln2, -precision))
 }
 
@@ -84,9 +85,9 @@ func (w intervalWidthLimit) isExceededBy(e sketch.Estimate) bool {
 	return e.OpenBelow || e.OpenAbove || w.isExceededByInterval(e.Lower.Float64(), e.Upper.Float64())
 }
 
-// isExceededAroundThreshold reports whether a count is uncertain because its threshold cuts a wide
-// bin. rank bounds the number of values up to the threshold. The uncertain values may lie on either
-// side of it, and their interval is compared with the limit w.
+// isExceededAroundThreshold reports whether the count of values up to a threshold is uncertain
+// because of a wide bin. The argument rank holds the bounds of that count. The values between these
+// two ranks may lie on either side of the threshold, so their spread is compared with w.
 func (w intervalWidthLimit) isExceededAroundThreshold(rank sketch.Ranks, values Positions) bool {
 	if rank.Exact() {
 		return false
@@ -95,8 +96,8 @@ func (w intervalWidthLimit) isExceededAroundThreshold(rank sketch.Ranks, values 
 	return w.isExceededByInterval(first.Lower.Float64(), last.Upper.Float64())
 }
 
-// hasWideInterval reports whether the interval of a quantile, statistic, count or histogram bin of
-// r exceeds the limit w.
+// hasWideInterval reports whether any estimate in r has an interval wider than w. It checks
+// quantiles, statistics, counts and histogram bins.
 func (r *Result) hasWideInterval(values *sketch.Accumulator, w intervalWidthLimit) bool {
 	switch {
 	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.isExceededBy(e.Estimate) }),

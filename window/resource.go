@@ -110,9 +110,9 @@ func resolveLabel(labels []Label, name string) (string, bool) {
 	return "", false
 }
 
-// matchExactLabels reports whether a metric's labels match want, the labels of a selector without *
-// or operators. The metric may have further resource labels, but no further ordinary labels. An
-// empty resource label in want requires that label to be absent.
+// matchExactLabels reports whether a metric's labels match a selector that names a single metric.
+// The metric must have all wanted labels, and may add only resource labels. A wanted resource label
+// with an empty value must be absent instead.
 func matchExactLabels(want, labels []Label) bool {
 	for _, l := range labels {
 		if _, mentioned := lookUpLabel(want, l.Name); !mentioned && !l.IsResource() {

@@ -17,11 +17,11 @@ const (
 	// MaxMatchers bounds the conditions of a selector.
 	MaxMatchers = MaxLabels + MaxResourceLabels
 	// MaxPatternBytes limits the length of one regular expression before escaping.
-	// maxRegexpInstructions limits its compiled instructions, which bound the cost of matching each
-	// byte.
-	MaxPatternBytes       = 512
+	MaxPatternBytes = 512
+	// maxRegexpInstructions limits the size of a compiled regular expression, and so the cost of
+	// matching each byte.
 	maxRegexpInstructions = 2048
-	// MaxSelected is a safe size for a selection: a query can always select this many metrics.
+	// MaxSelected is a number of metrics that one query can always select.
 	//
 	// Deprecated: queries are limited by their work and memory.
 	MaxSelected = 20_000
@@ -232,8 +232,8 @@ func (sel Selector) String() string { return sel.canonicalText }
 // Name returns the name of the metrics, without labels.
 func (sel Selector) Name() string { return sel.name }
 
-// Metric returns the metric that the selector names, or false if the selector has a * or an
-// operator other than =. The selector also matches metrics that differ from the named one only in
+// Metric returns the single metric that the selector names. It returns false if the selector has a
+// * or an operator other than =. Even a single-metric selector also matches that metric with added
 // resource labels.
 func (sel Selector) Metric() (Metric, bool) { return Metric(sel.canonicalText), sel.namesSingleMetric }
 
@@ -256,11 +256,12 @@ func (sel Selector) Match(m Metric) bool {
 	return true
 }
 
-// Narrow returns a metric that, used as a selector, selects m but nothing that sel excludes. sel
-// must match m. It fails if the result exceeds the limits of a metric.
+// Narrow returns a selector, in the form of a metric, that matches m but nothing that sel excludes.
+// sel must match m. Narrow fails if the result exceeds the limits of a metric.
 //
-// For each label that sel mentions and m lacks, Narrow adds an empty resource label, which requires
-// that label to be absent. For example, lat{job!="cart"} narrows lat to lat{__res_job=""}.
+// The result is m with some empty resource labels added, each of which requires that label to be
+// absent. One is added for each label that sel mentions and m lacks. For example, the selector
+// lat{job!="cart"} narrows the metric lat to lat{__res_job=""}.
 func (sel Selector) Narrow(m Metric) (Metric, error) {
 	labels := m.Labels()
 	for _, c := range sel.conditions {
@@ -274,8 +275,9 @@ func (sel Selector) Narrow(m Metric) (Metric, error) {
 	return ParseMetric(string(m.withLabels(labels)))
 }
 
-// Conditions returns the selector's label conditions, which a metric must all meet. They define the
-// selector only if it has a * or an operator other than =.
+// Conditions returns the selector's label conditions. A matching metric meets all of them. If the
+// selector names a single metric, that is not sufficient: a match must also have no other labels,
+// except resource labels.
 func (sel Selector) Conditions() []Condition { return slices.Clone(sel.conditions) }
 
 // Label returns the label name as written in the selector. It may refer to a resource label; see

@@ -26,7 +26,7 @@ type spanKind uint8
 const (
 	spanAbsolute spanKind = iota
 	spanRelative          // a relative span that covers Span.relativeLength before now
-	spanEmpty             // an explicitly empty span, because a plain [0, 0) means all time
+	spanEmpty             // an empty span; it needs its own kind, because the zero Span means all time
 )
 
 // All returns the span of all time, the zero Span.
@@ -48,12 +48,12 @@ func Between(from, to time.Time) Span {
 	return s
 }
 
-// IsAll reports whether s is all time, resolved or not.
+// IsAll reports whether s is all time, either as the zero Span or as [MinTime, MaxTime).
 func (s Span) IsAll() bool {
 	return s == Span{} || s == Span{From: MinTime, To: MaxTime}
 }
 
-// Relative returns the duration passed to Last, and whether s is relative and still unresolved.
+// Relative returns the duration passed to Last. It returns false if s is not a relative span.
 func (s Span) Relative() (time.Duration, bool) { return s.relativeLength, s.kind == spanRelative }
 
 // At resolves s to absolute times: a relative span ends at now, and all time becomes [MinTime,
@@ -82,17 +82,17 @@ func (s Span) At(now time.Time) (Span, error) {
 	return Span{From: s.From, To: s.To}, nil
 }
 
-// Empty reports whether a resolved span has no length.
+// Empty reports whether s has no length. s must have absolute times, as returned by At.
 func (s Span) Empty() bool { return s.kind == spanEmpty || s.From >= s.To }
 
-// Contains reports whether the second t lies in a resolved span.
+// Contains reports whether Unix time t lies in s. The span must have absolute times.
 func (s Span) Contains(t int64) bool { return s.From <= t && t < s.To }
 
-// Overlaps reports whether two resolved spans share a second.
+// Overlaps reports whether s and o share a second. Both must have absolute times.
 func (s Span) Overlaps(o Span) bool { return max(s.From, o.From) < min(s.To, o.To) }
 
-// Intersect returns the intersection of two resolved spans. If they are disjoint, the result is
-// Empty.
+// Intersect returns the intersection of s and o, which is Empty if they are disjoint. Both must
+// have absolute times.
 func (s Span) Intersect(o Span) Span {
 	both := Span{From: max(s.From, o.From), To: min(s.To, o.To)}
 	if both.From >= both.To { // avoid returning the zero Span, which means all time
@@ -101,17 +101,18 @@ func (s Span) Intersect(o Span) Span {
 	return both
 }
 
-// Outward returns the smallest span of whole buckets of width w that contains the resolved s.
+// Outward widens s to whole buckets of width w. The span must have absolute times.
 func (s Span) Outward(w Width) Span {
 	return Span{From: w.Floor(s.From), To: w.Ceil(s.To), kind: s.kind}
 }
 
-// Aligned reports whether a resolved span is made of whole buckets of width w.
+// Aligned reports whether s consists of whole buckets of width w. The span must have absolute
+// times.
 func (s Span) Aligned(w Width) bool {
 	return w.Floor(s.From) == s.From && w.Floor(s.To) == s.To
 }
 
-// Seconds returns the length of a resolved span.
+// Seconds returns the length of s, which must have absolute times.
 func (s Span) Seconds() int64 { return s.To - s.From }
 
 // String returns the span as RFC 3339, "all time", or "last 1h".

@@ -43,7 +43,7 @@ func ZoneOf(l *time.Location) Zone {
 		if end.IsZero() || end.Unix() >= zoneOffsetsEnd {
 			break
 		}
-		if !end.After(t) { // ZoneBounds does not advance on the last day of leap years after 2037
+		if !end.After(t) { // Go's ZoneBounds gets stuck on 31 December of leap years after 2037, so skip that day
 			end = t.Add(24 * time.Hour)
 		}
 		t = end
@@ -86,8 +86,9 @@ func (z Zone) offsetSeconds(t int64) int64 {
 	return int64(z.Offsets[z.offsetIndex(t)].Seconds)
 }
 
-// wallToUnix returns the first Unix time at which the zone's clocks show wall, or the end of the
-// gap if they skip it. wall is a local clock reading, expressed as Unix seconds as if it were UTC.
+// wallToUnix converts a local clock reading to Unix time. The reading is given in Unix seconds, as
+// if the zone were UTC. If daylight saving repeats the reading, the result is its first occurrence.
+// If daylight saving skips it, the result is the moment of the change.
 func (z Zone) wallToUnix(wall int64) int64 {
 	for i := z.offsetIndex(wall - int64(Day)); ; i++ {
 		o := z.Offsets[i]
@@ -115,11 +116,11 @@ type Steps struct {
 	splitsBucketAt func(int64) bool
 }
 
-// Steps returns the steps of a query that has a Step. Steps of a day or more begin at midnight in
-// the query's zone, and shorter steps at multiples of Step in UTC.
+// Steps returns the division of time into the query's steps. q.Step must be set. Steps of a day or
+// more begin at midnight in the query's zone. Shorter steps begin at multiples of q.Step in UTC.
 //
-// The callback inside reports whether time t lies inside a retained bucket. A step that would begin
-// there begins at midnight UTC instead. inside may be nil.
+// The optional callback reports whether a step boundary at time t would split a stored bucket. Such
+// a boundary moves to midnight UTC.
 func (q Query) Steps(inside func(t int64) bool) Steps {
 	s := Steps{widthSeconds: int64(q.Step / time.Second), splitsBucketAt: inside}
 	if s.widthSeconds >= int64(Day) {
@@ -128,8 +129,8 @@ func (q Query) Steps(inside func(t int64) bool) Steps {
 	return s
 }
 
-// stepBoundaryAtWallTime converts a step boundary from local time to Unix time. If the boundary
-// would split a bucket, it returns the same clock reading in UTC instead.
+// stepBoundaryAtWallTime converts a step boundary from local time to Unix time. If that time would
+// split a stored bucket, the boundary is interpreted as UTC instead.
 func (s Steps) stepBoundaryAtWallTime(wall int64) int64 {
 	if s.Zone.IsUTC() {
 		return wall
@@ -146,8 +147,8 @@ func (s Steps) Number(t int64) int64 {
 	if s.Zone.IsUTC() {
 		return Width(s.widthSeconds).Floor(t) / s.widthSeconds
 	}
-	// Start one step late and search backwards. That suffices, because a UTC offset is shorter than
-	// a step of a day or more.
+	// Start at the next UTC step boundary and search backwards. One step ahead is enough: steps in
+	// a zone last at least a day, and UTC offsets are shorter.
 	wall := Width(s.widthSeconds).Floor(t) + s.widthSeconds
 	for s.stepBoundaryAtWallTime(wall) > t {
 		wall -= s.widthSeconds
@@ -161,10 +162,12 @@ func (s Steps) At(t int64) Span {
 	return Span{From: s.stepBoundaryAtWallTime(wall), To: s.stepBoundaryAtWallTime(wall + s.widthSeconds)}
 }
 
-// Windows calls fn with the sliding window of each step in covered, oldest first, until fn returns
-// false. Each window has the given length and ends with its step, except that the last one ends
-// with covered. A length of a day or more is measured in the zone's days. A window may start before
-// covered, but not before MinTime.
+// Windows calls fn with one sliding window per step of the given span, oldest first, until fn
+// returns false. Each window has the given length and ends where its step ends. The last window
+// ends where the span ends.
+//
+// A length of a day or more is measured in local days. A window may start before the span, but not
+// before MinTime.
 func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 	if covered.Empty() {
 		return
@@ -185,8 +188,9 @@ func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 	}
 }
 
-// UTCUntil returns the time up to which the steps in span follow UTC days, because local midnight
-// would split a bucket. It returns 0 if all steps follow the zone.
+// UTCUntil returns the time from which the steps in span follow local days. Earlier steps follow
+// UTC days, because local midnight would split a stored bucket. It returns 0 if all steps follow
+// local days.
 func (s Steps) UTCUntil(span Span) int64 {
 	if s.Zone.IsUTC() || span.Empty() {
 		return 0

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// MaxFuture is how far after the log clock a bucket may start. A larger value would tolerate worse
-// clocks, but also timestamps in a wrong unit.
+// MaxFuture is how far ahead of the log clock a bucket may start. A larger value would tolerate
+// more clock skew, but would also accept more timestamps in a wrong unit.
 const MaxFuture = 10 * time.Minute
 
 // Limits of tiers. The longest finite retention is a hundred years.
@@ -222,13 +222,13 @@ func retentionCutoff(w Width, keep, now int64) int64 {
 	return max(MinTime, w.Floor(now-keep))
 }
 
-// SealGrace is the delay between the end of a bucket and its rollup. A longer delay leaves fewer
-// late values that must be merged into several tiers.
+// SealGrace is the delay between the end of a bucket and its rollup. Values that arrive after the
+// rollup must be merged into several tiers, and a longer delay makes that rarer.
 const SealGrace = 30 * time.Second
 
-// Sealed returns, for each tier, the time up to which its buckets are due for rollup at now. A
-// bucket is due once it has been over for SealGrace. The base tier has no rollup; values before its
-// time count as late.
+// Sealed returns, for each tier, the time up to which its buckets are due for rollup. A bucket is
+// due SealGrace after its end. The base tier needs no rollup, but its element is computed in the
+// same way.
 func (t Tiers) Sealed(now int64) []int64 {
 	sealed := make([]int64, len(t))
 	for i := range t {
@@ -237,15 +237,15 @@ func (t Tiers) Sealed(now int64) []int64 {
 	return sealed
 }
 
-// Horizons returns each tier's retention cutoffs for node rows and for fleet rows at now. A tier
-// keeps its buckets at least until the next coarser tier has rolled them up. Each cutoff is aligned
-// to that coarser tier, so that its whole buckets can cover all earlier time.
+// Horizons returns the retention cutoffs of all tiers at the given time, for node rows and for
+// fleet rows. A bucket never expires before it is due for rollup into the next tier. Each cutoff is
+// aligned to the next tier's buckets, so that these can cover all earlier time.
 func (t Tiers) Horizons(now int64) (node, fleet []int64) {
 	sealed := t.Sealed(now)
 	node, fleet = make([]int64, len(t)), make([]int64, len(t))
 	for i := range t {
 		node[i], fleet[i] = t[i].Horizon(now), t[i].FleetHorizon(now)
-		if i > 0 { // a tier must not expire before the finer tier, whose cutoff may be waiting for a rollup
+		if i > 0 { // never expire data that the finer tier still keeps while it waits for a rollup
 			node[i], fleet[i] = min(node[i], node[i-1]), min(fleet[i], fleet[i-1])
 		}
 		if i+1 < len(t) {
@@ -262,8 +262,9 @@ func (t Tiers) SameWidths(o Tiers) bool {
 	return slices.EqualFunc(t, o, func(a, b Tier) bool { return a.Width == b.Width })
 }
 
-// Landing returns the finest tier that still retains node rows for time start at now. It returns
-// false if that time has expired in all tiers.
+// Landing returns the finest tier that can still store a node row for the timestamp start. The
+// argument now is the current time. Landing returns false if the timestamp has expired in all
+// tiers.
 func (t Tiers) Landing(start, now int64) (Tier, bool) {
 	for _, tier := range t {
 		if start >= tier.Horizon(now) {

@@ -203,7 +203,8 @@ func instantsAtWallTime(wall time.Time, zone *time.Location) []time.Time {
 	return found
 }
 
-// startOfDay returns the start of a calendar day in zone. The day is given as its midnight in UTC.
+// startOfDay returns the first instant of a date in the given zone. The argument midnight is 00:00
+// UTC on that date.
 func startOfDay(midnight time.Time, zone *time.Location) time.Time {
 	if at := instantsAtWallTime(midnight, zone); len(at) > 0 {
 		return at[0]

@@ -38,7 +38,7 @@ func ParseShare(s string) (sketch.Billionths, error) {
 	if percent, ok := strings.CutSuffix(s, "%"); ok {
 		whole, decimals, _ := strings.Cut(strings.TrimSpace(percent), ".")
 		if whole+decimals == "" {
-			decimals = "?" // a bare % is invalid, so make ParseBillionths reject it below
+			decimals = "?" // the input has no digits; this placeholder makes ParseBillionths fail below
 		}
 		whole = strings.Repeat("0", max(0, 3-len(whole))) + whole
 		decimal = whole[:len(whole)-2] + "." + whole[len(whole)-2:] + decimals
@@ -85,17 +85,18 @@ type Votes struct {
 	Node string
 	// ValueShare is Node's fraction of all values, and VoteShare its fraction of all votes.
 	ValueShare, VoteShare float64
-	// Capped is the number of nodes whose weight MaxShare reduced. With one vote per node, all
-	// nodes count as capped.
+	// Capped is the number of nodes whose weight was reduced to meet Query.MaxShare. With one vote
+	// per node, it is the number of all nodes.
 	Capped int
 	// Pooled holds the estimates that would result if each value had one vote.
 	Pooled []QuantileEstimate
 }
 
-// Weigh sets the count, extremes, estimates and votes of r from the nodes' sketches, which have the
-// given precision. There must be at least one node, and each must have a value. It returns the
-// weighted mixture behind the estimates. The order of the nodes does not matter, and the sketches
-// are not modified.
+// Weigh computes a result in which nodes are weighted by q.Vote and q.MaxShare. It fills in r, and
+// returns the weighted distribution.
+//
+// parts[i] is the sketch of nodes[i], at the given precision. There must be at least one sketch,
+// and none may be empty. Their order does not matter, and they are not modified.
 func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.Sketch) *sketch.Mixture {
 	m, capped := q.weightNodeSketches(precision, parts)
 	pooled := m.Pooled()
@@ -122,8 +123,8 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 	return m
 }
 
-// weightNodeSketches weights the nodes' sketches, and returns the number of nodes that were
-// weighted down.
+// weightNodeSketches combines one sketch per node into a weighted distribution. It also returns the
+// number of nodes whose weight it capped.
 func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
 	left := uint64(0)
 	if q.Vote == PerValue {
@@ -143,26 +144,25 @@ func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *ske
 	return sketch.NewMixture(precision, append(parts[:capped:capped], pool.Sketch()), weights), capped
 }
 
-// countCappedNodes returns how many nodes must be weighted down so that no node has more than share
-// of the votes. It also returns the share that remains for all other nodes, in billionths. parts
-// must be sorted by descending count. If even equal votes would exceed share, nothing remains.
-//
-// If the first m nodes have the share s each, the other nodes have 1-m·s together. A node with n of
-// their r values then has (1-m·s)·n/r. m is the smallest number for which that is at most s for the
-// largest remaining node.
+// countCappedNodes returns how many of the largest nodes must be capped, so that no node exceeds
+// the given share of the votes. It also returns the share left for the other nodes, in billionths.
+// That is 0 if even equal weights exceed the cap. The sketches must be sorted by descending count.
 func countCappedNodes(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
 	rest := uint64(0)
 	for _, p := range parts {
 		rest += p.Count()
 	}
 	left = uint64(sketch.Whole)
+	// The uncapped nodes divide the remaining votes in proportion to their counts, so p gets
+	// left * p.Count() / rest. Stop at the first node for which that is within the cap.
 	for m, p := range parts {
 		h1, l1 := bits.Mul64(left, p.Count())
 		h2, l2 := bits.Mul64(share, rest)
 		if h1 < h2 || h1 == h2 && l1 <= l2 {
 			return m, left
 		}
-		left, rest = left-share, rest-p.Count() // no underflow: the loop returns above whenever left ≤ share
+		// cannot underflow, because left ≤ share always takes the return above
+		left, rest = left-share, rest-p.Count()
 	}
 	return len(parts), 0
 }
