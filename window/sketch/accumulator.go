@@ -101,8 +101,9 @@ func (a *Accumulator) addDecodedSketch(in *decodedSketch) {
 	}
 }
 
-// Check validates an encoded sketch like the function Check. If the sketch is valid and has the
-// accumulator's precision, Check also merges it, which saves decoding it twice.
+// Check validates an encoded sketch, with the same results as the package-level Check. It also
+// merges the sketch if it is valid and has the accumulator's precision. That saves decoding it
+// twice.
 func (a *Accumulator) Check(b []byte) (Header, error) {
 	if isLayeredEncoding(b) {
 		body, err := verifiedBody(b)
@@ -163,7 +164,7 @@ func (a *Accumulator) mergeMetadata(s *Sketch) {
 
 // Sketch returns the merged values as an independent sketch.
 func (a *Accumulator) Sketch() *Sketch {
-	s := new(Sketch) // stays on the caller's stack if it does not escape there
+	s := new(Sketch) // need not be allocated on the heap if this method is inlined
 	a.CopyTo(s)
 	return s
 }
@@ -225,7 +226,8 @@ func (c *denseBins) reserve(first, last int32) {
 	c.firstIndex, c.counts = base-slack, counts
 }
 
-// addDecodedBins adds the decoded bins of one sign, with their indexes shifted right by d.
+// addDecodedBins adds the decoded bins of one sign to the counters. It coarsens them by d scale
+// steps.
 func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
 	low, high := p.indexMap.decodeBinIndex(p.lowestEncodedIndex)>>d, p.indexMap.decodeBinIndex(p.lowestEncodedIndex+p.encodedIndexSpan)>>d
 	c.reserve(low, high)
@@ -245,7 +247,8 @@ func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
 		counts[p.indexMap.decodeBinIndex(values[0])>>d-c.firstIndex]++
 		values = values[1:]
 	}
-	// For the remaining bins, the bin index is the index in the encoding plus a constant.
+	// The encoding skips no bin from here on, so a constant offset converts an encoded index to a
+	// position in counts.
 	offset := uint32(p.indexMap.firstWideBinIndex-c.firstIndex) - p.indexMap.firstWideBinEncodedIndex
 	for k := range bins {
 		counts[uint32(bins[k].index)+offset] += bins[k].count
@@ -254,13 +257,13 @@ func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
 		counts[x+offset]++
 	}
 	c.addEliasFanoBitmap(p, d)
-	c.addFrameCounts(p, d)
+	c.addConsecutiveBinCounts(p, d)
 }
 
-// addFrameCounts adds p.frameCounts, the decoded counts of consecutive bins. It lowers their scale
-// by d.
-func (c *denseBins) addFrameCounts(p *decodedSignBins, d uint8) {
-	index, rest := p.lowestEncodedIndex, p.frameCounts
+// addConsecutiveBinCounts adds p.consecutiveBinCounts to the counters. It coarsens the bins by d
+// scale steps.
+func (c *denseBins) addConsecutiveBinCounts(p *decodedSignBins, d uint8) {
+	index, rest := p.lowestEncodedIndex, p.consecutiveBinCounts
 	for ; len(rest) > 0 && (d > 0 || index < p.indexMap.firstWideBinEncodedIndex); index++ {
 		if rest[0] > 0 {
 			c.counts[p.indexMap.decodeBinIndex(index)>>d-c.firstIndex] += rest[0]
@@ -276,8 +279,8 @@ func (c *denseBins) addFrameCounts(p *decodedSignBins, d uint8) {
 	}
 }
 
-// addEliasFanoBitmap adds the values that the decoder left in an Elias-Fano bitmap. Each one bit is
-// a value in the current bin, and each zero bit advances to the next bin.
+// addEliasFanoBitmap adds the values in p.eliasFanoBitmap to the counters. In the bitmap, a 1
+// stands for a value in the current bin, and a 0 advances to the next bin.
 func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 	if len(p.eliasFanoBitmap) == 0 {
 		return
@@ -287,7 +290,7 @@ func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 		return
 	}
 	counts := c.counts[uint32(p.indexMap.firstWideBinIndex-c.firstIndex)-p.indexMap.firstWideBinEncodedIndex+p.bitmapFirstEncodedIndex:][:p.bitmapBinCount]
-	// position in the current 64-bit word of the bitmap at which the current bin's one bits start
+	// bit position, in the current word, at which the current bin's run of 1s starts
 	begin := uint64(0)
 	for bitmap := p.eliasFanoBitmap; ; bitmap = bitmap[8:] {
 		if len(bitmap) < 8 {
@@ -313,8 +316,8 @@ func (c *denseBins) addEliasFanoBitmap(p *decodedSignBins, d uint8) {
 	}
 }
 
-// addEliasFanoBitmapSlow adds the values of an Elias-Fano bitmap one at a time. It is needed if the
-// bins must be coarsened, or if the encoding has skipped some bins.
+// addEliasFanoBitmapSlow adds the values of an Elias-Fano bitmap one at a time. It is used when the
+// bitmap's bins do not correspond to consecutive counters.
 func (c *denseBins) addEliasFanoBitmapSlow(p *decodedSignBins, d uint8) {
 	bitmap := p.eliasFanoBitmap
 	for at := p.bitmapFirstEncodedIndex; len(bitmap) > 0; at += 64 {
@@ -477,8 +480,8 @@ func (a *Accumulator) orderStat(r uint64) orderStat {
 	panic("sketch: rank beyond count")
 }
 
-// orderStatInBin returns the j-th smallest value in the bin at offset k of the used counters of one
-// sign.
+// orderStatInBin estimates the j-th smallest value in one bin. The bin has the given sign, and the
+// index usedFrom+k.
 func (a *Accumulator) orderStatInBin(sign, k int, j uint64) orderStat {
 	c := &a.binsBySign[sign]
 	i := c.usedFrom + int32(k)

@@ -52,11 +52,11 @@ func (e *layerAccumulator) invalidateCaches() {
 	e.cacheValid.mergedSketch, e.cacheValid.overlappingBins, e.cacheValid.locator, e.cacheValid.metadata = false, false, false, false
 }
 
-// layer returns the accumulator for values that were measured at scale 8-sourceShift. A new
-// accumulator takes its precision from the first sketch merged into it.
+// layer returns the accumulator of the layer whose scale is 8 minus sourceShift, and creates it if
+// needed.
 func (e *layerAccumulator) layer(sourceShift uint8) *Accumulator {
 	if e.layerBySourceShift[sourceShift] == nil {
-		e.layerBySourceShift[sourceShift] = NewAccumulator(MaxPrecision)
+		e.layerBySourceShift[sourceShift] = NewAccumulator(MaxPrecision) // the first merge sets the actual precision
 	}
 	return e.layerBySourceShift[sourceShift]
 }

@@ -36,7 +36,8 @@ func (b Billionths) String() string {
 	return strings.TrimSuffix(s, ".")
 }
 
-// Of returns b·n as a whole number and a remainder in billionths.
+// Of multiplies n by the fraction b. It returns the whole part of the product, and the remainder in
+// billionths.
 func (b Billionths) Of(n uint64) (whole, rest uint64) {
 	high, low := bits.Mul64(n, uint64(b))
 	return bits.Div64(high, low, uint64(Whole))

@@ -67,7 +67,7 @@ func (s *Sketch) outermostBins() (first, last Bin) {
 // binBounds returns the smallest and largest value that a bin can hold, clamped to the extremes of
 // the sketch.
 func (s *Sketch) binBounds(i int32, negative bool) (lower, upper Number) {
-	lower, upper = binRange(i, s.binShift, negative, s.hasFloats)
+	lower, upper = numberRangeOfBin(i, s.binShift, negative, s.hasFloats)
 	if lower.less(s.min) {
 		lower = s.min
 	}
@@ -90,15 +90,14 @@ func findBin(bins []bin, i int32) (at int, found bool) {
 	return lo, lo < len(bins) && bins[lo].index == i
 }
 
-// fitToMaxBins coarsens the bins to the finest scale at which there are at most MaxBins.
-//
-// Two neighbours fall into one bin after lowering the scale by d exactly if their indexes differ
-// only in the lowest d bits. So one pass finds the number of bins at every scale.
+// fitToMaxBins coarsens the bins until there are at most MaxBins, and no further.
 func (s *Sketch) fitToMaxBins() {
 	if s.numUnlayeredBins() <= MaxBins {
 		return
 	}
-	var merging [33]int // merging[d] counts the pairs of neighbouring bins that merge when the scale drops by d
+	// merging[d] counts the pairs of neighbouring bins that merge when the scale drops by d. Two
+	// bins merge if their indexes differ only in the lowest d bits, so one pass covers all scales.
+	var merging [33]int
 	for _, bins := range [][]bin{s.negative, s.positive} {
 		for k := 1; k < len(bins); k++ {
 			merging[bits.Len32(uint32(bins[k].index^bins[k-1].index))]++
@@ -112,8 +111,8 @@ func (s *Sketch) fitToMaxBins() {
 	s.coarsenBins(s.binShift + d)
 }
 
-// coarsenBins lowers the scale of the bins to 8-shift, which must not be finer than their current
-// scale.
+// coarsenBins lowers the scale of the bins to 8 minus shift. The new scale must not be finer than
+// the current one.
 func (s *Sketch) coarsenBins(shift uint8) {
 	if d := shift - s.binShift; d > 0 {
 		s.negative = coarsenBinsBy(s.negative, d)

@@ -38,8 +38,8 @@ func (w *bitWriter) putBits64(v uint64, n uint) {
 	w.putBits(v>>low, n-low)
 }
 
-// riceEscape is the unary prefix that introduces an escaped number: its bit length, and then the
-// number itself. It limits every code to 85 bits.
+// riceEscape limits the unary part of a Rice code, so that no code exceeds 85 bits. A run of this
+// many 1s marks an escaped number. The number's bit length follows, and then its bits.
 const riceEscape = 15
 
 // writeRice appends the Rice code of v: v>>k in unary, a zero bit, and the lowest k bits of v.
@@ -93,9 +93,9 @@ func (r *bitReader) fillBuffer() {
 	}
 }
 
-// refillLocalBuffer loads bytes into the bit buffer acc, which holds n bits, and returns the buffer
-// and its new length of at least 56 bits. It serves hot loops that keep the buffer in local
-// variables. At least eight bytes must remain.
+// refillLocalBuffer refills a bit buffer that a hot loop keeps in local variables: acc holds the
+// bits, and n is their number. It returns both, with at least 56 bits. At least eight bytes of
+// input must remain.
 func (r *bitReader) refillLocalBuffer(acc uint64, n uint) (uint64, uint) {
 	acc |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (n & 63)
 	r.pos += int(63-n) >> 3
@@ -171,15 +171,15 @@ func (r *bitReader) remainingBytes() ([]byte, bool) {
 	return r.input[r.pos-int(whole):], !r.failed && padding == 0
 }
 
-// bitString gives random access to the output of a bitWriter. Bits past the end are zero. For short
-// inputs it is faster than a bitReader, which loads the last seven bytes one by one.
-type bitString struct {
+// randomAccessBits reads the output of a bitWriter at any bit position. Bits past the end are zero.
+// For short inputs it is faster than a bitReader, which loads the last seven bytes one by one.
+type randomAccessBits struct {
 	input             []byte
 	lastWord          uint64 // the last 8 bytes, or all if there are fewer
 	lastWordBitOffset uint   // bit position at which lastWord starts
 }
 
-func (s *bitString) setInput(b []byte) {
+func (s *randomAccessBits) setInput(b []byte) {
 	s.input = b
 	switch n := len(b); {
 	case n >= 8:
@@ -191,10 +191,10 @@ func (s *bitString) setInput(b []byte) {
 	}
 }
 
-func (s *bitString) sizeBits() uint { return 8 * uint(len(s.input)) }
+func (s *randomAccessBits) sizeBits() uint { return 8 * uint(len(s.input)) }
 
 // peek returns at least 57 bits, starting at bit position at.
-func (s *bitString) peek(at uint) uint64 {
+func (s *randomAccessBits) peek(at uint) uint64 {
 	if at >= s.lastWordBitOffset {
 		return s.lastWord >> (at - s.lastWordBitOffset)
 	}
@@ -202,11 +202,11 @@ func (s *bitString) peek(at uint) uint64 {
 }
 
 // peek64 returns 64 bits, starting at bit position at.
-func (s *bitString) peek64(at uint) uint64 { return s.peek(at) | s.peek(at+32)<<32 }
+func (s *randomAccessBits) peek64(at uint) uint64 { return s.peek(at) | s.peek(at+32)<<32 }
 
 // riceAt decodes the Rice code with parameter k ≤ 40 at bit position at, and returns the position
 // after it.
-func (s *bitString) riceAt(at, k uint) (v uint64, next uint) {
+func (s *randomAccessBits) riceAt(at, k uint) (v uint64, next uint) {
 	word := s.peek(at)
 	if v, n := decodeShortRice(word, k); n-k <= riceEscape {
 		return v, at + n
@@ -216,8 +216,8 @@ func (s *bitString) riceAt(at, k uint) (v uint64, next uint) {
 	return s.peek64(at) & (1<<n - 1), at + n
 }
 
-// decodeShortRice returns the value of the Rice code at the start of word, and the code's length n
-// in bits. If n-k exceeds riceEscape, the code is an escaped number and v is not valid.
+// decodeShortRice decodes the Rice code at the start of word. It returns the value, and the code's
+// length n in bits. It cannot decode escaped numbers, so v is invalid if n-k > riceEscape.
 func decodeShortRice(word uint64, k uint) (v uint64, n uint) {
 	q := trailingOnes(word)
 	return uint64(q)<<(k&63) | word>>((q+1)&63)&lowMask(k), q + 1 + k

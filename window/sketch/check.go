@@ -9,8 +9,8 @@ func (d *decodedSketch) checkConsistency() error {
 	case n > MaxBins:
 		return corruptError("too many bins")
 	case s.binShift > s.coarsestSourceShift && (2*n <= MaxBins || s.count <= MaxBins):
-		// A sketch is coarsened only to fit MaxBins. This one would have fitted at the next finer
-		// scale, where each bin splits into at most two.
+		// The scale is lowered only when there are more than MaxBins bins. This sketch would not
+		// have had that many at the next finer scale, which at most doubles the bins.
 		return corruptError("scale is coarser than the number of bins requires")
 	case s.count == 0 && (s.hasFloats || s.inexactExtremes || s.binShift != s.precisionShift):
 		return corruptError("empty sketch has flags or a scale set")
@@ -65,7 +65,7 @@ func (p *decodedSignBins) hasValidBins() bool {
 		if i >= -1022<<maxScale>>p.indexMap.binShift {
 			return true, false
 		}
-		lower, upper := binRange(i, p.indexMap.binShift, false, true)
+		lower, upper := numberRangeOfBin(i, p.indexMap.binShift, false, true)
 		return !upper.less(lower), true
 	}
 	found, more := some(p.lowestEncodedIndex)
@@ -82,13 +82,11 @@ func (p *decodedSignBins) hasValidBins() bool {
 	return found
 }
 
-// isSumConsistent reports whether the sum of a sketch of integers is consistent with its bins and
-// extremes. Every sum between the minimum and the maximum possible one is attainable.
-//
-// A cheap lower estimate of the maximum settles most cases. The exact maximum is computed only for
-// sums close to it.
+// isSumConsistent reports whether the stored sum of a sketch of integers is possible, given its
+// bins and extremes. It tries a cheap test first. Only a sum near the largest possible one needs
+// the exact test.
 func (d *decodedSketch) isSumConsistent() bool {
-	return d.isSumWithinBinBounds(false) || d.isSumWithinBinBounds(true)
+	return d.isSumWithinBinBounds(false) || d.isSumWithinBinBounds(true) // every sum within the bounds is attainable
 }
 
 // isSumWithinBinBounds reports whether the sketch's sum is possible, given the bounds of its bins.
@@ -109,11 +107,10 @@ func (d *decodedSketch) isSumWithinBinBounds(exact bool) bool {
 // exact is false, it saves time by underestimating the largest sum.
 func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, greatest int128) {
 	low, between, high := p.splitOutermostBins()
-	least, greatest = p.indexMap.sumRange(between, exact)
+	least, greatest = p.indexMap.sumBoundsOfBins(between, exact)
 
-	// The sketch's minimum and maximum narrow the lowest and the highest bin. If they are exact,
-	// they also fix two of the values: outer, of largest magnitude, and inner, of smallest
-	// magnitude.
+	// The sketch's extremes narrow the ranges of the lowest and the highest bin. An exact extreme
+	// also fixes one value in its bin.
 	outer, inner, known := s.extremesOfSign(p.isNegative)
 	most, fewest := magnitude(int64(outer.bits)), uint64(0)
 	if known {
@@ -126,22 +123,22 @@ func (s *Sketch) magnitudeSumBounds(p *decodedSignBins, exact bool) (least, grea
 			isInner = 1
 		}
 	}
-	from, to := p.indexMap.integerRange(p.lowestEncodedIndex)
+	from, to := p.indexMap.integerRangeOfBin(p.lowestEncodedIndex)
 	from, to = max(from, fewest), min(to, most)
 	greatest = greatest.add(mul128(to, low-isInner)).add(mul128(fewest, isInner))
 	if high > 0 {
 		least = least.add(mul128(from, low))
 		low = high
-		from, to = p.indexMap.integerRange(p.lowestEncodedIndex + p.encodedIndexSpan)
+		from, to = p.indexMap.integerRangeOfBin(p.lowestEncodedIndex + p.encodedIndexSpan)
 		from, to = max(from, fewest), min(to, most)
 		greatest = greatest.add(mul128(to, high))
 	}
 	return least.add(mul128(from, low-isOuter)).add(mul128(most, isOuter)), greatest
 }
 
-// integerRange returns the smallest and largest integer magnitude in a bin, given the bin's index
+// integerRangeOfBin returns the smallest and largest integer magnitude in a bin, given the bin's index
 // in the encoding.
-func (c *binIndexMap) integerRange(encoded uint32) (from, to uint64) {
+func (c *binIndexMap) integerRangeOfBin(encoded uint32) (from, to uint64) {
 	if encoded < c.firstWideBinEncodedIndex {
 		return uint64(encoded), uint64(encoded)
 	}
@@ -149,15 +146,17 @@ func (c *binIndexMap) integerRange(encoded uint32) (from, to uint64) {
 	return binLowerBoundInt(i, c.binShift) + 1, binLowerBoundInt(i+1, c.binShift)
 }
 
-// sumRange returns the smallest and largest possible sum of the integer magnitudes in bins, which
-// have encoded indexes. If exact is false, it saves time by underestimating the largest sum.
-func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) {
+// sumBoundsOfBins returns the smallest and largest possible sum of the absolute values in bins. The
+// bins hold integers, and have encoded indexes. If exact is false, it saves time by underestimating
+// the largest sum.
+func (c *binIndexMap) sumBoundsOfBins(bins []bin, exact bool) (least, greatest int128) {
 	for ; len(bins) > 0 && (uint32(bins[0].index) < c.firstWideBinEncodedIndex || c.binShift > maxScale); bins = bins[1:] {
-		from, to := c.integerRange(uint32(bins[0].index))
+		from, to := c.integerRangeOfBin(uint32(bins[0].index))
 		least = least.add(mul128(from, bins[0].count))
 		greatest = greatest.add(mul128(to, bins[0].count))
 	}
-	// The bounds of all remaining bins lie between 1 and 2^63, as sumOfLowerBounds requires.
+	// sumOfLowerBounds handles only bin bounds between 1 and 2^63. The loop above has removed all
+	// other bins.
 	offset := uint32(c.firstWideBinIndex) - c.firstWideBinEncodedIndex
 	lower, count := c.sumOfLowerBounds(bins, offset)
 	least = least.add(lower).add(int128{0, count})
@@ -165,9 +164,9 @@ func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) 
 		upper, _ := c.sumOfLowerBounds(bins, offset+1)
 		return least, greatest.add(upper)
 	}
-	// Underestimate the sum of the upper bounds from the sum of the lower bounds. Their ratio is
-	// more than 1 + (177/256) / 2^scale, because 177/256 < ln 2. Rounding the bounds down costs
-	// less than 1 per value.
+	// Compute a cheap underestimate of the sum of the bins' upper bounds. Each upper bound exceeds
+	// its lower bound times 1 + (177/256)/2^scale, because 177/256 < ln 2. Subtract 1 per value,
+	// because the bounds are rounded down.
 	shift := maxScale + maxScale - c.binShift&31
 	upper := mul128(lower.low, 177)
 	if lower.high > 0 {
@@ -177,9 +176,8 @@ func (c *binIndexMap) sumRange(bins []bin, exact bool) (least, greatest int128) 
 	return least, greatest.add(lower).add(upper).sub(int128{0, count})
 }
 
-// sumOfLowerBounds returns the sum of the values if each lay at its bin's lower bound, rounded
-// down. It also returns the number of values. The bins have encoded indexes, and adding offset
-// converts those to bin indexes.
+// sumOfLowerBounds adds up the lower bound of each value's bin, rounded down to an integer. It also
+// returns the number of values. offset converts the encoded indexes in bins to bin indexes.
 func (c *binIndexMap) sumOfLowerBounds(bins []bin, offset uint32) (sum int128, count uint64) {
 	shift := c.binShift & 31
 	for k := range bins {

@@ -60,10 +60,9 @@ func AppendCompact(dst, b []byte) ([]byte, error) {
 	return append(append(dst, tagGeneral|b[0]), body...), nil
 }
 
-// appendPackedFromBody converts the body of a layered sketch to the bit-packed form, and appends
-// that to dst. It returns false unless the sketch fits that form, which needs one layer and no
-// explicit buckets. It also returns false for a body that Check rejects, because unpacking would
-// give different bytes.
+// appendPackedFromBody converts the body of an encoded layered sketch to the bit-packed form, and
+// appends the result to dst. It returns false if that form cannot hold the sketch. It also returns
+// false for an invalid body, which unpacking could not reproduce.
 func appendPackedFromBody(dst, body []byte) ([]byte, bool) {
 	buf := codecBufferPool.Get().(*codecBuffers)
 	defer codecBufferPool.Put(buf)
@@ -76,9 +75,9 @@ func appendPackedFromBody(dst, body []byte) ([]byte, bool) {
 	return appendPacked(dst, layer, buf.binsToPack, &x.sum)
 }
 
-// AppendExpanded appends the standard encoding of a compact sketch to dst: the bytes that
-// AppendCompact was given. A standard encoding is copied after its version and checksum
-// are verified. On error the result is dst and ErrCorrupt.
+// AppendExpanded reverses AppendCompact: it appends the standard encoding of a compact sketch to
+// dst. If the input already is a standard encoding, it verifies the version and checksum, and
+// copies it. On error it returns dst and ErrCorrupt.
 func AppendExpanded(dst, compact []byte) ([]byte, error) {
 	if !isPackedEncoding(compact) {
 		v, body, err := encodingBody(compact)

@@ -6,12 +6,12 @@ import (
 	"slices"
 )
 
-// The Elias-Fano payload lists the encoded bin index of every value (see encoded_index.go). These
-// indexes are sorted, x[0] ≤ … ≤ x[n-1], and lie between low and low+span.
+// The Elias-Fano payload lists one number per value: the index of the value's bin, as defined in
+// encoded_index.go. The n indexes are sorted, x[0] ≤ … ≤ x[n-1].
 //
-// The outermost values of a heavy tail lie far apart, and would lengthen the bitmap. So the t
-// lowest and the t highest values, called the tails, are written first as gaps, from the outside
-// in. t is at most 16.
+// Outliers lie far apart, and would lengthen the bitmap. So the t lowest and the t highest values,
+// called the tails, are written separately. Each is written as the gap from its outer neighbour. t
+// is at most 16.
 //
 //	+----------------+------------------+----------------------+
 //	| gaps of the t  | low l bits of    | bitmap: bit          |
@@ -20,11 +20,12 @@ import (
 //	| Rice codes     | x - x[t-1]       |                      |
 //	+----------------+------------------+----------------------+
 //
-// Each of the three sections is padded to a whole byte. t and l are derived from n, low and span.
+// Each of the three sections is padded to a whole byte. t and l are not written: the decoder
+// derives them from n and the range of the indexes.
 
 const (
-	// maxEliasFanoValues is the maximum number of values in an Elias-Fano payload. It takes more
-	// than one bit per value, so beyond a few thousand values the Rice payload is smaller.
+	// maxEliasFanoValues is the maximum number of values in an Elias-Fano payload. Elias-Fano needs
+	// more than one bit per value, so Rice coding is smaller beyond a few thousand values.
 	maxEliasFanoValues = 1 << 16
 
 	// maxTailValues is the maximum number of lowest values, and of highest values, that are written
@@ -36,17 +37,17 @@ const (
 // first.
 type outermostValues [maxTailValues]uint32
 
-// tailValueCount returns how many of the lowest of n values, and how many of the highest, are
-// written as gaps instead of in the bitmap.
+// tailValueCount returns the number of outliers at each end of n sorted values. Outliers are
+// encoded separately, to keep the Elias-Fano bitmap short.
 func tailValueCount(n int) int { return min(n/32, maxTailValues) }
 
-// expectedOutermostValueGap returns the expected gap before the outermost value, which seeds the
-// Rice parameter for the following gaps.
-func expectedOutermostValueGap(span uint32) runningMean { return runningMean(span) >> 2 }
+// initialMeanTailGap returns the starting value for the running mean of the gaps between outliers.
+// That mean selects the Rice parameter of each gap.
+func initialMeanTailGap(span uint32) runningMean { return runningMean(span) >> 2 }
 
-// chooseLowBitCount chooses the number l of low bits for n values within span: the smallest for
-// which one more bit would not shorten the payload. It also returns the sizes in bytes of the low
-// bits and of the bitmap.
+// chooseLowBitCount chooses l, the number of low bits that Elias-Fano stores directly for each of n
+// values. It raises l for as long as that shortens the payload. It also returns the sizes in bytes
+// of the low bits and of the bitmap.
 func chooseLowBitCount(n int, span uint32) (l uint, low, high int) {
 	low, high = 0, (n+int(span)+7)/8
 	for {
@@ -60,27 +61,28 @@ func chooseLowBitCount(n int, span uint32) (l uint, low, high int) {
 
 // eliasFanoPlan holds the parameters and sizes of an Elias-Fano payload before it is written.
 type eliasFanoPlan struct {
-	// number of values in the Elias-Fano code proper, which excludes the outermost values
+	// number of values in the bitmap: all but the outliers at both ends
 	bitmapValueCount int
 	tailValueCount   int // number of values at each end that are written as gaps
 	// encoded bin indexes of the outermost values, which are written as gaps
 	lowestValues, highestValues                     outermostValues
 	lowestEncodedIndex, highestEncodedIndex         uint32
-	bitmapFirstEncodedIndex, bitmapLastEncodedIndex uint32 // range of encoded bin indexes that the bitmap covers
+	bitmapFirstEncodedIndex, bitmapLastEncodedIndex uint32 // bins at which the bitmap starts and ends
 	lowBitCount                                     uint
 	lowBitsBytes, bitmapBytes                       int
 	sizeBytes                                       int // size of the whole payload
 }
 
-// planEliasFano computes the parameters and the size of the payload for count values.
-func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
-	p.tailValueCount = tailValueCount(count)
-	p.bitmapValueCount = count - 2*p.tailValueCount
+// planEliasFano computes the parameters and the size of the Elias-Fano payload for bins, without
+// writing it.
+func planEliasFano(bins []bin, numValues int, low, span uint32) (p eliasFanoPlan) {
+	p.tailValueCount = tailValueCount(numValues)
+	p.bitmapValueCount = numValues - 2*p.tailValueCount
 	p.lowestEncodedIndex, p.highestEncodedIndex = low, low+span
 	p.bitmapFirstEncodedIndex, p.bitmapLastEncodedIndex = p.lowestEncodedIndex, p.highestEncodedIndex
 	if p.tailValueCount > 0 {
 		gapBits := uint(0)
-		gap := expectedOutermostValueGap(span)
+		gap := initialMeanTailGap(span)
 		for k, at := 0, 0; k < p.tailValueCount; at++ {
 			for end := k + int(min(bins[at].count, uint64(p.tailValueCount-k))); k < end; k++ {
 				v := uint32(bins[at].index)
@@ -89,7 +91,7 @@ func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
 				p.bitmapFirstEncodedIndex, p.lowestValues[k] = v, v
 			}
 		}
-		gap = expectedOutermostValueGap(span)
+		gap = initialMeanTailGap(span)
 		for k, at := 0, len(bins)-1; k < p.tailValueCount; at-- {
 			for end := k + int(min(bins[at].count, uint64(p.tailValueCount-k))); k < end; k++ {
 				v := uint32(bins[at].index)
@@ -105,7 +107,8 @@ func planEliasFano(bins []bin, count int, low, span uint32) (p eliasFanoPlan) {
 	return p
 }
 
-// appendPayload writes the planned payload to b. It modifies bins.
+// appendPayload appends the Elias-Fano payload of bins to b, using the parameters in p. It modifies
+// bins.
 func (p *eliasFanoPlan) appendPayload(b []byte, bins []bin, tmp *scratchBuffers) []byte {
 	b = slices.Grow(b, p.sizeBytes+8) // 8 spare bytes, because whole words are stored
 	if p.tailValueCount > 0 {
@@ -128,7 +131,7 @@ func (p *eliasFanoPlan) appendPayload(b []byte, bins []bin, tmp *scratchBuffers)
 
 // writeTailValues writes the gaps between ascending values, starting from low.
 func writeTailValues(w *bitWriter, values []uint32, low, high uint32) {
-	gap := expectedOutermostValueGap(high - low)
+	gap := initialMeanTailGap(high - low)
 	for _, v := range values {
 		w.writeRice(uint64(v-low), gap.riceParameter())
 		gap = gap.next(uint64(v - low))
@@ -151,12 +154,13 @@ func removeTailValues(bins []bin, t uint64) []bin {
 	return bins[:last+1]
 }
 
-// appendLowBits appends the lowest l bits of each value's distance from low.
-func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
+// appendLowBits appends the low-bits section of an Elias-Fano payload. For each value, it writes
+// the lowest l bits of its bin index minus firstIndex.
+func appendLowBits(b []byte, bins []bin, firstIndex uint32, l uint) []byte {
 	mask := uint64(1)<<(l&63) - 1
 	acc, n := uint64(0), uint(0)
 	for _, x := range bins {
-		v := uint64(uint32(x.index)-low) & mask
+		v := uint64(uint32(x.index)-firstIndex) & mask
 		for range x.count {
 			acc |= v << (n & 63)
 			if n += l; n >= 32 {
@@ -173,15 +177,16 @@ func appendLowBits(b []byte, bins []bin, low uint32, l uint) []byte {
 	return b
 }
 
-// appendBitmap appends the bitmap that encodes the high bits of each value's distance from low.
-func appendBitmap(b []byte, bins []bin, low uint32, l uint, size int, tmp *scratchBuffers) []byte {
+// appendBitmap appends the bitmap section of an Elias-Fano payload. For each value, the bitmap
+// encodes the high bits of its bin index minus firstIndex.
+func appendBitmap(b []byte, bins []bin, firstIndex uint32, l uint, size int, tmp *scratchBuffers) []byte {
 	n := size/8 + 2 // allocate a spare word, because setBitmapRuns may write one word past the end
 	if cap(tmp.wordBuffer) < n {
 		tmp.wordBuffer = make([]uint64, n)
 	}
 	words := tmp.wordBuffer[:n]
 	clear(words)
-	setBitmapRuns(words, bins, low, l)
+	setBitmapRuns(words, bins, firstIndex, l)
 	b = slices.Grow(b, size+8)
 	end := len(b) + size
 	for _, word := range words[:(size+7)/8] {
@@ -216,10 +221,10 @@ func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
 	}
 }
 
-// readEliasFano decodes an Elias-Fano payload into p, and returns the rest of b. It checks that the
-// values are sorted, lie between the lowest and the highest bin, fill at most MaxBins bins, and
-// were encoded canonically. If merging is set, it saves time by not grouping the values into bins.
-func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging bool) (rest []byte, ok bool) {
+// readEliasFano decodes an Elias-Fano payload into p, and returns the rest of b. ok is false if the
+// values are unsorted or out of range, fill more than MaxBins bins, or are not encoded canonically.
+// If forMerge is set, it saves time by not grouping the values into bins.
+func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, forMerge bool) (rest []byte, ok bool) {
 	count, low, high := int(p.valueCount-2), p.lowestEncodedIndex, p.lowestEncodedIndex+p.encodedIndexSpan
 	bins := tmp.resizeBins(min(count, MaxBins))
 	t := tailValueCount(count)
@@ -243,16 +248,16 @@ func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, merging b
 	switch {
 	case !hasZeroPadding(b[:lower], uint(n)*l):
 		return nil, false
-	case l == 0 && !merging:
-		// With l = 0, the bitmap alone determines each value's bin. That is usual for a sketch of a
-		// thousand values.
+	case l == 0 && !forMerge:
+		// There are no low bits, so the bitmap alone determines each value's bin. That is usual for
+		// a sketch of a thousand values.
 		used, ok = readBitmapAsBins(bins, used, set, n, low, high)
 	case l == 0:
 		p.eliasFanoBitmap, p.bitmapFirstEncodedIndex, p.bitmapBinCount = set, low, high-low+1
 		ok = isValidBitmap(set, n, high-low)
 	default:
 		values := resizeValues(&tmp.encodedIndexes, n)
-		if ok = readBitmap(values, set); ok && merging {
+		if ok = readBitmap(values, set); ok && forMerge {
 			p.encodedIndexPerValue, ok = values, addLowBits(values, b, l, low, high)
 		} else if ok {
 			used, ok = readLowBits(bins, used, values, b, l, low, high)
@@ -304,7 +309,7 @@ func appendValuesAsBins(bins []bin, values []uint32) []bin {
 // and returns the rest of b. Each index is encoded as the gap from its outer neighbour.
 func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []byte, ok bool) {
 	r := bitReader{input: b}
-	start := expectedOutermostValueGap(high - low)
+	start := initialMeanTailGap(high - low)
 	gap := start
 	for k := range lows {
 		v := r.readRice(gap.riceParameter())
@@ -329,22 +334,20 @@ func readTailValues(lows, highs []uint32, b []byte, low, high uint32) (rest []by
 }
 
 // readBitmapAsBins decodes an Elias-Fano bitmap of n values, and appends their bins to bins[:used].
-// low and high are the lowest and highest encoded bin index, and any last bin of bins[:used] has
-// the index low.
+// The bitmap covers the bins from firstIndex to lastIndex. If used > 0, bins[used-1] must have the
+// index firstIndex.
 //
-// Each run of one bits is a bin. The number of zero bits before the run is the bin's distance from
-// low. The starts and ends of a word's runs are kept in two masks, so that the runs can be decoded
-// independently.
-func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint32) (int, bool) {
+// Each run of 1s is one bin. The number of 0s before the run is the bin's distance from firstIndex.
+func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, firstIndex, lastIndex uint32) (int, bool) {
 	left := uint64(n)
-	joins := uint64(0) // 1 if one bits at the start of the next word belong to the last decoded bin
+	joins := uint64(0) // 1 if a run of 1s at the start of the next word continues the last bin
 	if used > 0 {
 		joins = 1
 	}
-	for at := low; len(bitmap) > 0; at += 64 {
+	for at := firstIndex; len(bitmap) > 0; at += 64 {
 		var word uint64
 		word, bitmap = loadWord(bitmap)
-		starts, ends := word&^(word<<1), word&^(word>>1)
+		starts, ends := word&^(word<<1), word&^(word>>1) // two masks let the runs be decoded independently
 		joins &= word
 		from, before := used-int(joins), uint64(0)
 		if joins > 0 {
@@ -373,7 +376,7 @@ func readBitmapAsBins(bins []bin, used int, bitmap []byte, n int, low, high uint
 		}
 		joins = word >> 63
 	}
-	return used, left == 0 && used > 0 && uint32(bins[used-1].index) <= high
+	return used, left == 0 && used > 0 && uint32(bins[used-1].index) <= lastIndex
 }
 
 // loadWord returns the first eight bytes of b as a word, padded with zeros if b is shorter, and the
@@ -396,52 +399,53 @@ func loadPartialWord(b []byte) (word uint64) {
 // readBitmap decodes the high bits of each value from an Elias-Fano bitmap: values[k] is the
 // position of the k-th one bit, minus k. It returns false unless exactly len(values) bits are set.
 func readBitmap(values []uint32, bitmap []byte) bool {
-	for at := uint32(0); len(bitmap) > 0; {
+	for zerosBefore := uint32(0); len(bitmap) > 0; {
 		var word uint64
 		word, bitmap = loadWord(bitmap)
 		n := bits.OnesCount64(word)
 		if n > len(values) {
 			return false
 		}
-		// A value is the number of zero bits before its one bit. The variable at counts the zero
-		// bits in all earlier words.
+		// Each value equals the number of 0s before its 1 in the bitmap.
 		for j := range values[:n] {
-			values[j] = at + uint32(bits.TrailingZeros64(word)) - uint32(j)
+			values[j] = zerosBefore + uint32(bits.TrailingZeros64(word)) - uint32(j)
 			word &= word - 1
 		}
 		values = values[n:]
-		at += 64 - uint32(n)
+		zerosBefore += 64 - uint32(n)
 	}
 	return len(values) == 0
 }
 
-// addLowBits finishes Elias-Fano decoding in place. It appends l low bits from b to each value, and
-// adds the offset low. It returns false if the results are not sorted or exceed high.
-func addLowBits(values []uint32, b []byte, l uint, low, high uint32) bool {
+// addLowBits finishes Elias-Fano decoding in place. It extends each element of values by l low bits
+// from b, and adds firstIndex. It returns false if the results are unsorted or exceed lastIndex.
+func addLowBits(values []uint32, b []byte, l uint, firstIndex, lastIndex uint32) bool {
 	mask := uint64(1)<<(l&31) - 1
-	previous, bit, unsorted := low, uint(0), uint32(0)
+	previous, bit, unsorted := firstIndex, uint(0), uint32(0)
 	for k, v := range values {
-		v = low + v<<(l&31) + uint32(loadBits(b, bit)&mask)
+		v = firstIndex + v<<(l&31) + uint32(loadBits(b, bit)&mask)
 		bit += l
 		unsorted |= v - previous
 		previous = v
 		values[k] = v
 	}
-	return unsorted>>31 == 0 && previous <= high
+	return unsorted>>31 == 0 && previous <= lastIndex
 }
 
-// readLowBits finishes Elias-Fano decoding, and appends the values to bins[:used] as bins. It
-// appends l low bits from b to each value, and adds the offset low. Any last bin of bins[:used] has
-// the index low. It returns false if the results are not sorted, exceed high or need too many bins.
-func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, high uint32) (int, bool) {
+// readLowBits finishes Elias-Fano decoding, and appends the resulting bins to bins[:used]. It
+// extends each element of values by l low bits from b, and adds firstIndex. It returns false if the
+// results are unsorted, exceed lastIndex or do not fit in bins.
+//
+// If used > 0, bins[used-1] must have the index firstIndex.
+func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, firstIndex, lastIndex uint32) (int, bool) {
 	mask := uint64(1)<<(l&31) - 1
 	last, index, n := used-1, ^uint32(0), uint64(0)
 	if used > 0 {
-		index, n = low, bins[last].count
+		index, n = firstIndex, bins[last].count
 	}
 	bit, unsorted := uint(0), uint32(0)
 	for _, v := range values {
-		v = low + v<<(l&31) + uint32(loadBits(b, bit)&mask)
+		v = firstIndex + v<<(l&31) + uint32(loadBits(b, bit)&mask)
 		bit += l
 		// Bin indexes are far below 2^31, so bit 31 of the difference is set if the index has
 		// decreased.
@@ -456,7 +460,7 @@ func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, low, h
 		}
 		bins[last] = bin{int32(v), n}
 	}
-	return last + 1, unsorted>>31 == 0 && index <= high
+	return last + 1, unsorted>>31 == 0 && index <= lastIndex
 }
 
 // hasZeroPadding reports whether the bits from position n to the end of their byte are zero.

@@ -5,12 +5,11 @@ package sketch
 // in the encoding is its encoded index. In a sketch with floats, and at scales below 0, the encoded
 // index is the bin index plus a constant.
 
-// binIndexMap converts between bin indexes and the indexes used in the encoding, at one scale. The
-// encoding skips bins that can hold no value. Below firstWideBinIndex, a bin holds at most one
-// integer, and that integer is its encoded index. From there on, both kinds of index count
-// consecutive bins. With floats, or at a scale below 0, no bin is skipped, and firstWideBinIndex is
-// the lowest bin.
+// binIndexMap converts between bin indexes and the indexes that are written in the encoding, at one
+// scale. They differ because the encoding skips bins that can hold no value.
 type binIndexMap struct {
+	// No bin is skipped from this index on. Each lower bin holds at most one integer, which serves
+	// as its encoded index. With floats, or at a scale below 0, this is the lowest possible bin.
 	firstWideBinIndex        int32
 	firstWideBinEncodedIndex uint32
 	binShift                 uint8

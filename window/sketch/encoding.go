@@ -14,7 +14,7 @@ type codecBuffers struct {
 	sections layeredSections
 
 	binsToPack     []bin    // the bins of a sketch that is being packed
-	unpackedLayers layerSet // the decoded layer while AppendExpanded converts a bit-packed sketch
+	unpackedLayers layerSet // buffer into which AppendExpanded decodes a bit-packed sketch
 }
 
 var codecBufferPool = sync.Pool{New: func() any { return new(codecBuffers) }}
@@ -139,10 +139,10 @@ func (d *decodedSketch) verifyAndDecode(b []byte, tmp *[2]scratchBuffers) error 
 	return d.decodeAndValidate(body, tmp)
 }
 
-// decode decodes the body of an encoded sketch, using tmp for its bins. It rejects non-canonical
-// fields and codes. It does not check that the best payload format was chosen, or that the bins
-// agree with the header. If merging is set, it may save time by not grouping the values into bins.
-func (d *decodedSketch) decode(b []byte, tmp *[2]scratchBuffers, merging bool) error {
+// decode decodes the body of an encoded sketch, and stores its bins in tmp. It rejects fields and
+// codes that are not canonical; decodeAndValidate does the remaining checks. If forMerge is set, it
+// may save time by not grouping the values into bins.
+func (d *decodedSketch) decode(b []byte, tmp *[2]scratchBuffers, forMerge bool) error {
 	d.metadata = Sketch{}
 	rest, negatives, err := d.metadata.readHeader(b)
 	if err != nil {
@@ -155,7 +155,7 @@ func (d *decodedSketch) decode(b []byte, tmp *[2]scratchBuffers, merging bool) e
 			p.valueCount, p.bins = 0, nil
 			continue
 		}
-		if rest, err = d.metadata.readBinsOfSign(p, rest, sign == negativeSign, n, &tmp[sign], merging); err != nil {
+		if rest, err = d.metadata.readBinsOfSign(p, rest, sign == negativeSign, n, &tmp[sign], forMerge); err != nil {
 			return err
 		}
 	}
@@ -165,14 +165,8 @@ func (d *decodedSketch) decode(b []byte, tmp *[2]scratchBuffers, merging bool) e
 	return nil
 }
 
-// decodeAndValidate decodes b, and rejects it unless AppendBinary would produce these bytes for
-// some values.
-//
-// Bytes that decode may still be non-canonical. Each header field and payload code has one valid
-// form, and decode rejects the others. An Elias-Fano payload is determined by its bins, except for
-// the padding. That leaves the choice of payload format and the layout of frames, which
-// decodedSignBins.hasCanonicalPayload checks. TestCheck_EqualsEncodingAgain compares this function
-// with re-encoding.
+// decodeAndValidate decodes b, and accepts only bytes that AppendBinary could have produced.
+// TestCheck_EqualsEncodingAgain verifies this by re-encoding.
 func (d *decodedSketch) decodeAndValidate(b []byte, tmp *[2]scratchBuffers) error {
 	if err := d.decode(b, tmp, false); err != nil {
 		return err
@@ -180,6 +174,8 @@ func (d *decodedSketch) decodeAndValidate(b []byte, tmp *[2]scratchBuffers) erro
 	if err := d.checkConsistency(); err != nil {
 		return err
 	}
+	// decode has rejected all non-canonical header fields and codes. Only the choice of the payload
+	// format and the layout of frames remain to be checked.
 	for sign := range d.binsBySign {
 		if p := &d.binsBySign[sign]; p.valueCount > 2 && p.encodedIndexSpan > 0 && !p.hasCanonicalPayload(&tmp[sign]) {
 			return corruptError("payload format is not the canonical one for these bins")

@@ -9,15 +9,16 @@ type Ensemble struct {
 	metadata    subtractableMetadata
 	mergeOfAll  *Accumulator
 
-	excludedSketch             *Sketch      // the sketch that the last Without call excluded
-	excludedSketchIsSubtracted bool         // excludedSketch is currently subtracted from mergeOfAll
-	metadataBeforeSubtraction  Sketch       // the metadata of mergeOfAll before excludedSketch was subtracted
-	exceedsMaxBins             bool         // mergeOfAll has more than MaxBins bins
-	resultBuffer               *Accumulator // holds the result when mergeOfAll cannot be returned directly
+	excludedSketch             *Sketch // the sketch that the last Without call excluded
+	excludedSketchIsSubtracted bool    // excludedSketch is currently subtracted from mergeOfAll
+	metadataBeforeSubtraction  Sketch  // the metadata of mergeOfAll before excludedSketch was subtracted
+	exceedsMaxBins             bool    // mergeOfAll has more than MaxBins bins
+	// reusable accumulator for results that differ from mergeOfAll or copy it
+	resultBuffer *Accumulator
 
 	precision int
-	// cache of mergeLayeredSketchesExcept: for each level of its bisection, the merge of the
-	// sketches outside the current half
+	// cachedMerges speeds up Without for layered sketches. It holds one partial merge for each
+	// halving of the list of sketches.
 	cachedMerges []partialEnsembleMerge
 }
 
@@ -28,9 +29,8 @@ func NewEnsemble(precision int, parts []*Sketch) *Ensemble {
 	return EnsembleOf(precision, len(parts), func(i int) *Sketch { return parts[i] })
 }
 
-// EnsembleOf returns an ensemble of sketches that are produced on demand. parts is their number.
-// part returns the i-th sketch, and may overwrite it in the next call. The rules for precisions of
-// NewEnsemble apply.
+// EnsembleOf is like NewEnsemble, but fetches the sketches on demand. It calls part(i) for 0 ≤ i <
+// parts. Each call may overwrite the sketch that the previous call returned.
 func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
 	e := &Ensemble{precision: precision, numSketches: parts, sketchAt: part, mergeOfAll: NewAccumulator(precision), resultBuffer: NewAccumulator(precision)}
 	e.metadata.add(New(precision))
@@ -47,12 +47,12 @@ func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
 // the next call of a method of e.
 func (e *Ensemble) All() *Accumulator {
 	e.restoreExcludedSketch()
-	return e.mergeOfAllOrCopy()
+	return e.readableMergeOfAll()
 }
 
-// mergeOfAllOrCopy returns the merge of all sketches for the caller to read. It returns a copy if
-// the merge exceeds MaxBins, because computing an estimate would then coarsen the bins.
-func (e *Ensemble) mergeOfAllOrCopy() *Accumulator {
+// readableMergeOfAll returns the merge of all sketches. It returns a copy if the merge exceeds
+// MaxBins, because a caller's estimate would coarsen the original.
+func (e *Ensemble) readableMergeOfAll() *Accumulator {
 	if !e.exceedsMaxBins {
 		return e.mergeOfAll
 	}
@@ -100,7 +100,7 @@ func (e *Ensemble) Without(i int) *Accumulator {
 		all.binsBySign[sign].subtractBins(bins, all.metadata.binShift-e.excludedSketch.binShift)
 	}
 	all.metadata = head
-	return e.mergeOfAllOrCopy()
+	return e.readableMergeOfAll()
 }
 
 // LeftOut returns the sketch that the last Without call excluded. It is read-only, and valid until
@@ -180,9 +180,8 @@ func (h *subtractableMetadata) metadataWithout(s *Sketch) Sketch {
 	return o
 }
 
-// coarsestShift returns the coarsest scale that any sketch has, as 8 minus that scale. counts holds
-// the number of sketches for each such value. If exclude is set, one sketch at excludedShift is
-// ignored.
+// coarsestShift returns the largest shift (8 minus the scale) that any sketch has. counts[i] is the
+// number of sketches with shift i. If exclude is set, one sketch with excludedShift does not count.
 func coarsestShift(counts *[numScales]int, excludedShift uint8, exclude bool) uint8 {
 	for i := len(counts) - 1; i > 0; i-- {
 		if n := counts[i]; n > 1 || n == 1 && !(exclude && i == int(excludedShift)) {
@@ -197,7 +196,7 @@ func (s *Sketch) binsBySign() [2][]bin {
 	return [2][]bin{negativeSign: s.negative, positiveSign: s.positive}
 }
 
-// subtractBins subtracts bins that were added earlier, with their indexes shifted right by d.
+// subtractBins reverses a call of addBins with the same arguments.
 func (c *denseBins) subtractBins(bins []bin, d uint8) {
 	for _, b := range bins {
 		c.counts[b.index>>d-c.firstIndex] -= b.count
@@ -217,7 +216,8 @@ type partialEnsembleMerge struct {
 	merged                   *Accumulator
 }
 
-// mergeLayeredSketchesExcept implements Without for an ensemble that contains a layered sketch.
+// mergeLayeredSketchesExcept returns the merge of all sketches but the i-th. It is used if the
+// ensemble contains a layered sketch, which cannot be subtracted.
 func (e *Ensemble) mergeLayeredSketchesExcept(i int) *Accumulator {
 	if i < 0 || i >= e.numSketches {
 		panic("sketch: ensemble index out of range")

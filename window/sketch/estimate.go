@@ -133,12 +133,12 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 	if l == u {
 		return o
 	}
-	if !s.hasWideBins() && isMuchFullerThanNeighbour(b.count, before, after) {
+	if !s.hasCoarseSourceScale() && isMuchFullerThanNeighbour(b.count, before, after) {
 		o.value = harmonicMean(l, u)
 		return o
 	}
 	fraction := divideTo32BitFraction(j, b.count+1)
-	if s.hasWideBins() {
+	if s.hasCoarseSourceScale() {
 		fraction = positionInSlopedBin(fraction, densitySlope(b.count, negative, before, after))
 	}
 	if !s.hasFloats && u-l <= 64 {
@@ -152,9 +152,9 @@ func (s *Sketch) orderStatInBin(b bin, negative bool, j, before, after uint64) o
 	return o
 }
 
-// hasWideBins reports whether the values were measured at a scale below MinPrecision. Estimates in
-// such bins always interpolate by rank.
-func (s *Sketch) hasWideBins() bool { return s.coarsestSourceShift > maxScale-MinPrecision }
+// hasCoarseSourceScale reports whether the values were measured at a scale below MinPrecision.
+// Estimates in such wide bins always interpolate by rank.
+func (s *Sketch) hasCoarseSourceScale() bool { return s.coarsestSourceShift > maxScale-MinPrecision }
 
 // isMuchFullerThanNeighbour reports whether a narrow bin is much fuller than one of its neighbours.
 // It then probably holds a few repeated or rounded values, so its centre is a safer estimate than
@@ -164,10 +164,9 @@ func isMuchFullerThanNeighbour(count, before, after uint64) bool {
 	return before < quarter || after < quarter
 }
 
-// densitySlope estimates the slope of the density within a wide bin, as a number from -1/2 to 1/2.
-// It compares the bin's count with the counts of both neighbours, and uses the smaller difference.
-// The slope is 0 at a peak or a trough. Steeper slopes would suit smooth data better, and rounded
-// data worse.
+// densitySlope estimates how steeply the density of values rises across a wide bin, from -1/2 to
+// 1/2. before and after are the counts of the neighbouring bins. The slope is 0 at a peak or a
+// trough.
 func densitySlope(count uint64, negative bool, before, after uint64) float64 {
 	if negative {
 		before, after = after, before
@@ -177,6 +176,8 @@ func densitySlope(count uint64, negative bool, before, after uint64) float64 {
 	if into > 0 != (outOf > 0) {
 		return 0
 	}
+	// Use the smaller of the two differences. A steeper slope would suit smooth data better, but
+	// rounded data worse.
 	return math.Copysign(min(math.Abs(into), math.Abs(outOf))/n/2, into)
 }
 

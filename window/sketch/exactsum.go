@@ -71,8 +71,8 @@ func (l *exactSum) addShifted(high, low uint64, shift int, negative bool) {
 	}
 }
 
-// bitsAt returns the 128 bits that start at bit position shift, and whether all other bits are
-// zero.
+// bitsAt extracts 128 bits of the sum, starting at the given bit position. It also reports whether
+// all other bits are zero.
 func (l *exactSum) bitsAt(shift int) (high, low uint64, only bool) {
 	at, by := shift/64, uint(shift%64)
 	high, low = l[at+1]>>by|l[at+2]<<(64-by), l[at]>>by|l[at+1]<<(64-by)
@@ -89,7 +89,7 @@ func (l *exactSum) addSum(o *exactSum) {
 	}
 }
 
-// subSum subtracts o from l.
+// subSum subtracts o from the sum.
 func (l *exactSum) subSum(o *exactSum) {
 	borrow := uint64(0)
 	for i := range l {
@@ -167,8 +167,8 @@ func (m Measure) Float64() float64 {
 	return m.Value.Float64()
 }
 
-// newMeasure returns the interval from lower/denominator to upper/denominator, with its midpoint as
-// the estimate. The denominator must be positive.
+// newMeasure returns a Measure with the interval [lower/denominator, upper/denominator]. Its
+// estimate is the midpoint. The denominator must be positive.
 func newMeasure(lower, upper *exactSum, denominator *big.Int) Measure {
 	var m Measure
 	n, e := lower.big()
@@ -188,7 +188,7 @@ func newMeasure(lower, upper *exactSum, denominator *big.Int) Measure {
 	if m.Value.Cmp(m.Lower) < 0 {
 		m.Value = m.Lower
 	}
-	if m.Value.Infinite() < 0 { // prefer a finite estimate, which is no less accurate
+	if m.Value.Infinite() < 0 { // replace an estimate of -Inf by a finite one, which is no less accurate
 		m.Value = realOf(-math.MaxFloat64)
 	}
 	m.MaxRelativeError = relativeErrorBound(m.Value, m.Lower, m.Upper)

@@ -22,11 +22,12 @@ type Exponential struct {
 	// outside the outermost bin.
 	Min, Max *float64
 
-	// Bounds is true if Min and Max are only bounds of the values. That is the case if they cover a
-	// longer period than the counts.
+	// Bounds is true if Min and Max only bound the values, and need not be values themselves. Set
+	// it if they were measured over a longer period than the counts.
 	Bounds bool
 
-	// ZeroThreshold is finite and not negative.
+	// ZeroThreshold is the largest magnitude that the histogram counts as zero. It must be finite
+	// and not negative.
 	ZeroThreshold float64
 
 	// Sum is the sum of the values, nil if unknown. It sets the estimates of sums and
@@ -65,7 +66,7 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	}
 	nearZero, binned := h.splitZeroBucket()
 	var bins Sketch
-	if err := binned.setBins(&bins); err != nil {
+	if err := binned.fillUnlayeredSketch(&bins); err != nil {
 		return nil, err
 	}
 	if nearZero.count > MaxCount-bins.count {
@@ -98,14 +99,14 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	return s, nil
 }
 
-// splitZeroBucket removes the zero bucket from the histogram, and returns it as an explicit bucket.
-// It does so only if ZeroThreshold is not 0. Min and Max each stay with the result that contains
-// them.
+// splitZeroBucket converts the zero bucket to an explicit bucket, and returns it together with the
+// rest of the histogram. If ZeroThreshold is 0, the zeros are exact and stay in the histogram.
 func (h Exponential) splitZeroBucket() (rangeSet, Exponential) {
 	if h.Zeros == 0 || h.ZeroThreshold == 0 {
 		return rangeSet{}, h
 	}
 	r := newRangeSet([]valueRange{zeroBucketRange(h.ZeroThreshold, h.Zeros)}, h.Min, h.Max, h.Bounds)
+	// An extreme inside the zero bucket does not describe the remaining bins.
 	for _, v := range []**float64{&h.Min, &h.Max} {
 		if *v != nil && math.Abs(**v) <= h.ZeroThreshold {
 			*v = nil
@@ -115,9 +116,9 @@ func (h Exponential) splitZeroBucket() (rangeSet, Exponential) {
 	return r, h
 }
 
-// setBins converts the histogram's zeros and bins into s, which must be the zero Sketch. The result
-// is unlayered, and has the highest precision.
-func (h *Exponential) setBins(s *Sketch) error {
+// fillUnlayeredSketch copies the histogram's zeros and bins into s. s must be the zero value of
+// Sketch, and keeps its precision of 8.
+func (h *Exponential) fillUnlayeredSketch(s *Sketch) error {
 	s.coarsestSourceShift = uint8(maxScale - min(h.Scale, maxScale))
 	s.binShift = s.coarsestSourceShift
 	if err := s.addImportedCount(h.Zeros); err != nil {
@@ -172,17 +173,19 @@ func (s *Sketch) importBins(from []ExponentialBin, scale int) ([]bin, error) {
 func binContainsAnyFloat(i int32, shift uint8) bool {
 	fine := int64(i) << shift
 	switch {
-	case -1022<<maxScale <= fine && fine < 1023<<maxScale: // the bin starts in the range of normal floats
+	// the bin's lower bound is a normal float64, neither subnormal nor too large
+	case -1022<<maxScale <= fine && fine < 1023<<maxScale:
 		return true
 	case fine != int64(i<<shift): // the bin's bounds would overflow
 		return false
 	}
-	lower, upper := binRange(i, shift, false, true)
+	lower, upper := numberRangeOfBin(i, shift, false, true)
 	return !upper.less(lower)
 }
 
-// setExtremes sets min and max of a sketch whose bins are filled. It uses least and greatest if
-// they are known and lie in the outermost bins, and otherwise the bounds of those bins.
+// setExtremes sets s.min and s.max after a histogram's bins were imported. It uses each extreme
+// that the sender reported if it lies in the outermost bin. Otherwise it uses the bound of that
+// bin.
 func (s *Sketch) setExtremes(least, greatest *float64, bounds bool) {
 	s.hasFloats, s.inexactExtremes = true, true
 	s.min, s.max = finiteNumber(-math.MaxFloat64), finiteNumber(math.MaxFloat64)

@@ -6,11 +6,12 @@ import (
 	"math/bits"
 )
 
-// frameHeader is the header of a frame, which holds the counts of eight consecutive bins in the
-// frames payload. That payload suits many values in neighbouring bins, as in rolled-up rows. It is
-// slightly larger than the Rice payload, and several times faster to decode. Each count is written
-// as its difference from the frame's smallest count, in as many bits (the width) as the largest
-// difference needs:
+// frameHeader describes one frame: the encoded counts of eight consecutive bins. Frames suit many
+// values in neighbouring bins, as in rollups. They are slightly larger than Rice coding, and
+// several times faster to decode.
+//
+// A frame stores each count as its difference from the frame's smallest count. All eight
+// differences have the same width in bits. The header holds the changes from the previous frame:
 //
 //	Rice(0)                zigzag of the change of the width
 //	Rice(max(0, width-2))  zigzag of the change of the smallest count
@@ -26,19 +27,19 @@ type frameHeader struct {
 const (
 	binsPerFrame = 8
 
-	// The frames format writes the count of every bin, empty or not, so it suits only dense
-	// sketches. It needs at least minFrameValues values, and more than one non-empty bin in
-	// maxTotalBinsPerNonEmptyBin. Otherwise it would cost bytes and save little time.
+	// These limits restrict the frames format to dense sketches with many values. That format
+	// writes a count for every bin, empty or not. For other sketches it would cost bytes and save
+	// little time.
 	minFrameValues             = 1 << 12
 	maxTotalBinsPerNonEmptyBin = 4
 )
 
 // appendFrames appends the counts of bins in frames of eight consecutive bins. The encoded bin
-// indexes lie between low and low+span.
-func appendFrames(b []byte, bins []bin, low, span uint32) []byte {
+// indexes lie between firstIndex and firstIndex+indexSpan.
+func appendFrames(b []byte, bins []bin, firstIndex, indexSpan uint32) []byte {
 	w := bitWriter{output: b}
 	var before frameHeader
-	for at := low; at <= low+span; at += binsPerFrame {
+	for at := firstIndex; at <= firstIndex+indexSpan; at += binsPerFrame {
 		var counts [binsPerFrame]uint64
 		for len(bins) > 0 && uint32(bins[0].index)-at < binsPerFrame {
 			counts[uint32(bins[0].index)-at] = bins[0].count
@@ -74,40 +75,40 @@ func (f frameHeader) riceParameter() uint { return max(f.bitWidth, 2) - 2 }
 func zigzag(d int64) uint64   { return uint64(d<<1 ^ d>>63) }
 func unzigzag(v uint64) int64 { return int64(v>>1 ^ -(v & 1)) }
 
-// readFrames decodes the counts of span+1 consecutive bins, which must total count, and returns the
-// rest of b. It does not check that the frames are canonical.
-func readFrames(tmp *scratchBuffers, b []byte, count uint64, span uint32) (counts []uint64, rest []byte, ok bool) {
-	if span >= maxTotalBinsPerNonEmptyBin*MaxBins {
+// readFrames decodes the counts of indexSpan+1 consecutive bins, and returns the rest of b. The
+// counts must add up to numValues. It does not check that the encoding is canonical.
+func readFrames(tmp *scratchBuffers, b []byte, numValues uint64, indexSpan uint32) (counts []uint64, rest []byte, ok bool) {
+	if indexSpan >= maxTotalBinsPerNonEmptyBin*MaxBins {
 		return nil, nil, false
 	}
-	n := int(span/binsPerFrame) + 1
+	n := int(indexSpan/binsPerFrame) + 1
 	if cap(tmp.wordBuffer) < n*binsPerFrame {
 		tmp.wordBuffer = make([]uint64, n*binsPerFrame)
 	}
 	counts = tmp.wordBuffer[:n*binsPerFrame]
 	// Pad a copy of the input, so that whole words can be loaded past its end.
 	tmp.framesPayload = append(append(tmp.framesPayload[:0], b...), make([]byte, 16)...)
-	end, ok := readAllFrames(counts, tmp.framesPayload, uint(len(b))*8, count)
+	end, ok := readPaddedFrames(counts, tmp.framesPayload, uint(len(b))*8, numValues)
 	if !ok || !hasZeroPadding(b, end) {
 		return nil, nil, false
 	}
 	left := uint64(0)
-	for _, n := range counts[span+1:] {
+	for _, n := range counts[indexSpan+1:] {
 		left |= n
 	}
-	if left > 0 || span >= MaxBins && countNonZero(counts) > MaxBins {
+	if left > 0 || indexSpan >= MaxBins && countNonZero(counts) > MaxBins {
 		return nil, nil, false
 	}
-	return counts[:span+1], b[(end+7)/8:], true
+	return counts[:indexSpan+1], b[(end+7)/8:], true
 }
 
-// readAllFrames decodes bin counts, eight per frame, from the first size bits of b. Those bits must
-// be followed by 16 bytes of padding. It returns the bit position after the last frame, and false
-// if the counts do not add up to count.
-func readAllFrames(counts []uint64, b []byte, size uint, count uint64) (bit uint, ok bool) {
+// readPaddedFrames decodes bin counts from b, which holds sizeBits bits of input and then 16 bytes
+// of padding. It returns the bit position after the last frame. ok is false unless the counts add
+// up to numValues.
+func readPaddedFrames(counts []uint64, b []byte, sizeBits uint, numValues uint64) (bit uint, ok bool) {
 	var f frameHeader
 	for ; len(counts) > 0; counts = counts[binsPerFrame:] {
-		if bit > size {
+		if bit > sizeBits {
 			return 0, false
 		}
 		header := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)
@@ -131,17 +132,17 @@ func readAllFrames(counts []uint64, b []byte, size uint, count uint64) (bit uint
 				return 0, false
 			}
 		}
-		if bit > size {
-			return 0, false // readCounts could otherwise load beyond the 16 bytes of padding
+		if bit > sizeBits {
+			return 0, false // the input is truncated; going on could read past the padding
 		}
 		sum := f.readCounts((*[binsPerFrame]uint64)(counts), b, bit)
-		if f.minCount > maxTotalCount/binsPerFrame || sum > count {
+		if f.minCount > maxTotalCount/binsPerFrame || sum > numValues {
 			return 0, false
 		}
-		count -= sum
+		numValues -= sum
 		bit += binsPerFrame * f.bitWidth
 	}
-	return bit, bit <= size && count == 0
+	return bit, bit <= sizeBits && numValues == 0
 }
 
 // readCounts decodes the frame's counts, starting at the given bit, and returns their sum. It

@@ -16,16 +16,22 @@ import (
 //	|   = 1   |         |  i8 each  |       |
 //	+---------+---------+- - - - - -+-------+ - - - - - - - - - - - - -
 //
-// Flags: bits 0-1 are 8 minus the precision; bit 2 means that some value is not an integer; bit 3
-// that min and max are only bounds; bit 4 that cap and scale follow, because they differ from the
-// precision. Bits 5-7 are zero. An empty sketch ends after count.
+// The flags are:
 //
-// The extremes come next. They determine which signs occur, and the bins at both ends:
+//	bits 0-1   8 minus the precision
+//	bit 2      some value is not an integer
+//	bit 3      min and max are only bounds
+//	bit 4      Cap and Scale follow; otherwise both equal the precision
+//	bits 5-7   zero
 //
-//	integers   zigzag(min), max-min
-//	others     u8 kinds: bit 0 min and bit 1 max are float64, bit 2 max = min
-//	           min, max: zigzag, or a float64 of 8 bytes, little endian; no max
-//	           if it equals min
+// An empty sketch ends after the count. The extremes come next. They determine which signs occur,
+// and the bins at both ends. A sketch of integers has zigzag(min) and max-min. Other sketches have:
+//
+//	u8 kinds   bit 0: min is a float64; bit 1: max is a float64; bit 2: max equals min
+//	min, max   zigzag of an integer, or a float64 of 8 bytes, little endian; max is
+//	           omitted if it equals min
+//
+// The header ends with these fields:
 //
 //	sum        the sum minus its smallest possible value, as a uvarint of up to
 //	           128 bits; only for integers, and omitted if the extremes imply it
@@ -160,8 +166,8 @@ func appendNumber(b []byte, n Number) []byte {
 	return binary.AppendVarint(b, int64(n.bits))
 }
 
-// isZeroCountEncoded reports whether the header includes the number of zeros, because the extremes do
-// not determine it.
+// isZeroCountEncoded reports whether the header includes the number of zeros. That number is
+// omitted if the minimum and maximum determine it.
 func (s *Sketch) isZeroCountEncoded() bool {
 	return s.min.sign() <= 0 && s.max.sign() >= 0 && s.min != s.max
 }

@@ -11,22 +11,22 @@ const (
 	maxScale = 8
 	minScale = -11 // at this scale all of float64 fits in two bins per sign, so coarsening always ends
 
-	// a mantissa's fraction bits, shifted right by this much, give its index in indexTable
+	// indexTableShift reduces the fraction bits of a mantissa to an index into indexTable.
 	indexTableShift = 63 - maxScale
 )
 
-// indexTable finds the bin of a mantissa with one load, one add and one shift. It divides the
-// mantissa's range into 512 equal intervals, with one element for each. An interval is 0.5/256 wide
-// and a bin at least 0.69/256, so an interval contains at most one bin bound.
+// indexTable maps a mantissa to its bin with one load, one add and one shift. Each element covers
+// 1/512 of the range of mantissas. That is narrower than any bin, so an element covers at most one
+// bin bound.
 //
-// An element holds the number of bins below its interval in the high bits, and an addend in the low
-// bits. Adding the mantissa's fraction carries into the high bits exactly if the mantissa is above
-// the interval's bin bound.
+// The high bits of an element hold the bin at which the element starts. The lookup adds the
+// mantissa's fraction to the element. The low bits are chosen so that the addition carries into the
+// next bin if the mantissa is above the bound.
 var indexTable = makeMantissaToBinTable()
 
 func makeMantissaToBinTable() (t [2 << maxScale]uint64) {
 	const low = uint64(1)<<indexTableShift - 1
-	below := 0 // index in thresholds of the last bin bound at or below the start of table element j
+	below := 0 // the bin in which table element j starts
 	for j := range t {
 		start := uint64(j) << indexTableShift
 		entry := uint64(below) << indexTableShift
@@ -34,8 +34,7 @@ func makeMantissaToBinTable() (t [2 << maxScale]uint64) {
 			// A bin includes its upper bound, so an exact power of two belongs to the bin below.
 			entry = math.MaxUint64
 		} else if below+1 < len(thresholds) {
-			// Drop the threshold's leading one bit, because the table is indexed by fraction bits
-			// only.
+			// Shift out the threshold's leading 1, because the table uses only fraction bits.
 			if bound := thresholds[below+1] << 1; bound <= start|low {
 				entry += low - (bound - start)
 				below++
@@ -116,10 +115,9 @@ func binLowerBoundFloat(i int32, shift uint8) float64 {
 	return 0
 }
 
-// binRange returns the smallest and largest number that bin i of the given sign can hold. They are
-// integers unless floats is set. With floats, each is the int64 or float64 closest to the bin's
-// bound. For a bin that contains no number, lower > upper.
-func binRange(i int32, shift uint8, negative, floats bool) (lower, upper Number) {
+// numberRangeOfBin returns the smallest and largest number that bin i can hold. It considers only
+// integers unless floats is set. If the bin can hold no number, lower > upper.
+func numberRangeOfBin(i int32, shift uint8, negative, floats bool) (lower, upper Number) {
 	lower, upper = firstNumberInBin(i, shift, floats), lastNumberBeforeBin(i+1, shift, negative, floats)
 	if negative {
 		return upper.neg(), lower.neg()
@@ -127,7 +125,8 @@ func binRange(i int32, shift uint8, negative, floats bool) (lower, upper Number)
 	return lower, upper
 }
 
-// firstNumberInBin returns the smallest number above the lower bound of bin i.
+// firstNumberInBin returns the smallest number that exceeds the lower bound of bin i. It considers
+// only integers unless floats is set.
 func firstNumberInBin(i int32, shift uint8, floats bool) Number {
 	if _, e := binLowerBound(i, shift); !floats || e >= 53 && e < 63 {
 		// Beyond 2^53, integers lie closer together than floats.

@@ -130,13 +130,13 @@ func TestBinRange(t *testing.T) {
 		floats := n.isFloat || r.IntN(2) == 0
 		index, negative := n.binIndex()
 		index >>= shift
-		lower, upper := binRange(index, shift, negative, floats)
+		lower, upper := numberRangeOfBin(index, shift, negative, floats)
 		if n.less(lower) || upper.less(n) {
-			t.Fatalf("binRange at shift %d = [%v, %v], which lacks %v", shift, lower, upper, n)
+			t.Fatalf("numberRangeOfBin at shift %d = [%v, %v], which lacks %v", shift, lower, upper, n)
 		}
 		for _, end := range []Number{lower, upper} {
 			if i, sign := end.binIndex(); i>>shift != index || sign != negative {
-				t.Fatalf("binRange of %v at shift %d: end %v is outside", n, shift, end)
+				t.Fatalf("numberRangeOfBin of %v at shift %d: end %v is outside", n, shift, end)
 			}
 		}
 		for _, out := range []Number{nextNumber(lower, floats, -1), nextNumber(upper, floats, +1)} {
@@ -144,7 +144,7 @@ func TestBinRange(t *testing.T) {
 				continue // zero has no bin, and the extreme numbers have no neighbour
 			}
 			if i, sign := out.binIndex(); i>>shift == index && sign == negative {
-				t.Fatalf("binRange of %v at shift %d = [%v, %v], but %v is inside", n, shift, lower, upper, out)
+				t.Fatalf("numberRangeOfBin of %v at shift %d = [%v, %v], but %v is inside", n, shift, lower, upper, out)
 			}
 		}
 	}
@@ -176,7 +176,7 @@ func TestBinIndexMap_NumbersOnlyBinsWithIntegers(t *testing.T) {
 		c := binIndexMapOf(shift, false)
 		want := uint32(1)
 		for i := int32(-1); i < 63<<maxScale>>shift; i++ {
-			if lower, upper := binRange(i, shift, false, false); upper.less(lower) {
+			if lower, upper := numberRangeOfBin(i, shift, false, false); upper.less(lower) {
 				continue
 			}
 			if got := c.encodeBinIndex(i); got != want {

@@ -13,7 +13,7 @@ type int128 struct{ high, low uint64 }
 func signedProduct(v int64, n uint64) int128 {
 	high, low := bits.Mul64(uint64(v), n)
 	if v < 0 {
-		high -= n // Mul64 treated v as v + 2^64
+		high -= n // correct for the unsigned multiplication, which read the negative v as v + 2^64
 	}
 	return int128{high, low}
 }
@@ -35,7 +35,7 @@ func (a int128) cmp(b int128) int {
 	switch {
 	case a == b:
 		return 0
-	case a.sub(b).high>>63 != 0: // cannot overflow, because both lie within ±2^126
+	case a.sub(b).high>>63 != 0: // a < b; the subtraction cannot overflow, because both lie within ±2^126
 		return -1
 	}
 	return 1

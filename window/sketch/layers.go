@@ -21,7 +21,7 @@ const numScales = maxScale - minScale + 1
 type layerSet struct {
 	layers []Sketch // one layer per source scale, finest first; a layer is neither empty nor layered itself
 	ranges rangeSet
-	sum    exactSum // estimated sum of the values in layers and ranges; see setSum
+	sum    exactSum // sum of the values in the layers and explicit buckets, as reported by senders or estimated
 }
 
 // Layered reports whether the sketch has layers of imported bins, explicit buckets, or a sum
@@ -29,9 +29,9 @@ type layerSet struct {
 // cannot read.
 func (s *Sketch) Layered() bool { return s.layerSet != nil }
 
-// Separate moves bins that are coarser than the precision into a layer, so that a merge does not
-// coarsen other values to their scale. It changes no interval, and does nothing if there are no
-// such bins.
+// Separate protects finer sketches from being coarsened by a merge with s. If the values of s were
+// measured at a scale below its precision, Separate moves their bins into a layer. No interval
+// changes.
 func (s *Sketch) Separate() {
 	if s.coarsestSourceShift == s.precisionShift {
 		return
@@ -45,8 +45,8 @@ func (s *Sketch) Separate() {
 	s.layerSet = moved
 }
 
-// Flatten returns the same values as an unlayered sketch, at the finest scale at which every bin
-// and explicit bucket lies within one bin. Its intervals are wider, and still contain the true
+// Flatten converts s to an unlayered sketch. It uses the finest scale at which each original bin
+// and explicit bucket fits into a single bin. The intervals may widen, but still contain the true
 // values. It returns ErrNotFlat if there is no such scale.
 func (s *Sketch) Flatten() (*Sketch, error) {
 	flat := New(s.Precision())
@@ -151,9 +151,9 @@ func (e *layerSet) setPrecision(precision int) {
 	}
 }
 
-// setSum sets the sum of one histogram's values. It uses the sender's sum if that is consistent
-// with the bins, and otherwise an estimate. So the sum of a merge always covers all layers and
-// explicit buckets, and a sender with a wrong sum cannot move the mean of a fleet far.
+// setSum sets the sum of one histogram's values. It uses the sum that the sender reported, if the
+// bins allow that sum. Otherwise it estimates the sum from the bins. So every histogram has a sum,
+// and a faulty sender cannot move the mean of a fleet far.
 func (e *layerSet) setSum(sent *float64) {
 	var lower, middle, upper float64
 	add := func(l, m, u float64, count uint64) {
@@ -212,13 +212,13 @@ func (s *Sketch) overallMetadata() *Sketch {
 	return &t.metadata
 }
 
-// add includes the count, extremes and sum of part, without any layers that part may have.
+// add merges the count, extremes and sum of part into t. It ignores any layers of part.
 func (t *combinedMetadata) add(part *Sketch) {
 	t.addMetadata(part, !part.inexactExtremes, !part.inexactExtremes)
 }
 
-// addRanges includes the count and extremes of the explicit buckets. It must be called after all
-// calls of add.
+// addRanges merges the count and extremes of the explicit buckets into t. Call it last, after all
+// layers were added.
 func (t *combinedMetadata) addRanges(r *rangeSet) {
 	if r.count == 0 {
 		return
@@ -239,7 +239,8 @@ func (t *combinedMetadata) addMetadata(part *Sketch, exactMin, exactMax bool) {
 	}
 }
 
-// Resolution counts the values of a sketch that are held at one scale, or in explicit buckets.
+// Resolution is one entry of the list that Sketch.Resolutions returns. It says how many values are
+// stored at one scale, or in explicit buckets.
 type Resolution struct {
 	// Explicit is set for values in explicit buckets or below a zero threshold.
 	Explicit bool

@@ -50,7 +50,8 @@ const (
 	rangesMaxWritten = 1 << 3
 	rangesRounded    = 1 << 4
 
-	sumUnitsByteIndex = -unitExponent / 8 // index of the byte of an exactSum that contains the bit with the value 1
+	// sumUnitsByteIndex is the byte of an exactSum in which the integer part begins.
+	sumUnitsByteIndex = -unitExponent / 8
 
 	edgeKindBits = 4
 	edgeFloat    = 14
@@ -303,7 +304,8 @@ func (x *layeredSections) splitBody(body []byte) (err error) {
 			continue
 		}
 		var head Sketch
-		head.readFlags(&byteReader{unread: part.body}) // an error is reported later, when the section is decoded
+		// a malformed section fails later, when it is decoded in full
+		head.readFlags(&byteReader{unread: part.body})
 		if part.sourceShift = head.coarsestSourceShift; head.precisionShift != x.precisionShift || part.sourceShift < finest {
 			r.fail("layers out of order, or of another precision")
 		}
@@ -349,8 +351,8 @@ func (x *layeredSections) releaseInput() {
 	x.encodedRanges = nil
 }
 
-// readLayered decodes a layered body and returns its header. It calls read to decode each section
-// and obtain its metadata.
+// readLayered decodes the body of a layered sketch, and returns its header. It passes each section
+// of bins to the callback read, which must decode the section and return its metadata.
 func (x *layeredSections) readLayered(body []byte, read func(encodedSection) (*Sketch, error)) (Header, error) {
 	if err := x.splitBody(body); err != nil {
 		return Header{}, err
@@ -372,8 +374,8 @@ func (x *layeredSections) readLayered(body []byte, read func(encodedSection) (*S
 	return h, nil
 }
 
-// checkLayered validates an encoded layered sketch. It calls visit for each layer, and for the
-// values outside layers, while buf.decodedSketch holds them.
+// checkLayered validates an encoded layered sketch. It decodes each section of bins into
+// buf.decodedSketch, and then calls visit.
 func (buf *codecBuffers) checkLayered(b []byte, visit func(encodedSection)) (Header, error) {
 	body, err := verifiedBody(b)
 	if err != nil {
@@ -410,7 +412,7 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *codecBuffers) error {
 	if err != nil {
 		return err
 	}
-	base.Coarsen(h.Precision) // If all values are in layers, nothing has set the sketch's precision yet.
+	base.Coarsen(h.Precision) // Set the precision: base is still the zero value if all values are in layers.
 	e.sum = buf.sections.sum
 	e.ranges.merge(&buf.sections.ranges)
 	*s = base

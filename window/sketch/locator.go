@@ -11,8 +11,8 @@ import "sort"
 // of the bins' values. The value zero has the index 0.
 type signedBinIndex int32
 
-// signedBinIndexOffset exceeds the magnitude of every bin index. Adding it makes every index
-// positive, so that an signedBinIndex can have the sign of its number.
+// signedBinIndexOffset is added to a bin index to make it positive. The sign of a signedBinIndex is
+// then free to mark the bins of negative values.
 const signedBinIndexOffset = 1 << 20
 
 func signedBinIndexOf(n Number) signedBinIndex {
@@ -31,7 +31,7 @@ type signedBinRange struct{ first, last signedBinIndex }
 
 var allSignedBins = signedBinRange{-2 * signedBinIndexOffset, 2 * signedBinIndexOffset}
 
-// signedBinRangeOfBin returns the range of signedBinIndex values that a bin covers.
+// signedBinRangeOfBin returns the range of bins at the finest scale that make up the coarser bin i.
 func signedBinRangeOfBin(i int32, shift uint8, negative bool) signedBinRange {
 	near, far := signedBinIndex(i<<shift+signedBinIndexOffset), signedBinIndex((i+1)<<shift-1+signedBinIndexOffset)
 	if negative {
@@ -45,11 +45,11 @@ func (r *rangeSet) signedBinRangeOf(x valueRange) signedBinRange {
 	return signedBinRange{signedBinIndexOf(lower.value), signedBinIndexOf(upper)}
 }
 
-// countedBinRange describes one bin or explicit bucket by the finest-scale bins that it covers, and
-// by its count.
+// countedBinRange is a bin or explicit bucket with its count. Its extent is given as a range of
+// bins at the finest scale.
 type countedBinRange struct {
 	signedBinRange
-	count uint64 // number of values; for a bin, this includes all lower bins of the same layer
+	count uint64 // number of values in an explicit bucket; for a bin, the cumulative count within its layer
 }
 
 // orderStatLocator finds the r-th smallest value of a layered sketch by examining only the bins
@@ -84,8 +84,9 @@ func (l *orderStatLocator) build(s *Sketch) {
 	}
 }
 
-// signedBinIndexAtRank returns the finest-scale bin of the r-th smallest value, assuming that every
-// value lies at one end of its bin. The function end selects the lower or the upper end.
+// signedBinIndexAtRank bounds the position of the r-th smallest value, as a bin at the finest
+// scale. It moves every value to one end of its bin, which the callback selects. Lower ends give a
+// lower bound, and upper ends an upper bound.
 func (l *orderStatLocator) signedBinIndexAtRank(r uint64, end func(signedBinRange) signedBinIndex) signedBinIndex {
 	return allSignedBins.first + signedBinIndex(sort.Search(int(allSignedBins.last-allSignedBins.first), func(offset int) bool {
 		limit, n, start := allSignedBins.first+signedBinIndex(offset), uint64(0), 0

@@ -19,7 +19,7 @@ func (s *weightedSum) add(n Number, w fixedPointWeight) {
 	}
 }
 
-// inBillionths returns the sum multiplied by a billion.
+// inBillionths returns the weighted sum in units of one billionth.
 func (s *weightedSum) inBillionths() exactSum {
 	l := s.wholePartSum
 	l.multiply(uint64(Whole))
@@ -65,26 +65,13 @@ func (p *Profile) sumBounds() (lower, upper exactSum) {
 	return lower, upper
 }
 
-// Trimmed returns the mean of the values between the quantiles from and to. A value that straddles
-// from or to counts with the fraction that lies inside:
+// Trimmed returns the mean of the values between two quantiles. Trimmed(0, Whole) is the mean, and
+// Trimmed(Whole/4, 3*(Whole/4)) is the interquartile mean. A value at either boundary counts with
+// the fraction that lies inside. For n sorted values x, the result is
 //
 //	1/(to-from) · ∫ x(⌈u·n⌉) du over [from, to]
 //
-// So Trimmed(0, Whole) is the mean, and Trimmed(Whole/4, 3*(Whole/4)) is the interquartile mean. It
-// panics unless from < to ≤ Whole.
-//
-// The interval is certified as follows. Let w be the weights of the sorted values x. The weights
-// depend only on the count, and are not negative. Each x has a certified interval [l, u], so
-//
-//	Σ w·l ≤ Σ w·x ≤ Σ w·u.
-//
-// If all values are integers, their sum S is known, and Σ w·x = S - Σ (1-w)·x. This gives a second
-// interval,
-//
-//	S - Σ (1-w)·u ≤ Σ w·x ≤ S - Σ (1-w)·l,
-//
-// which is narrower if little is trimmed. The result is the intersection of the two. All sums are
-// exact, and the quotient is rounded outwards.
+// It panics unless from < to ≤ Whole.
 func (p *Profile) Trimmed(from, to Billionths) Measure {
 	checkTrimQuantiles(from, to)
 	n := p.metadata.count
@@ -94,6 +81,16 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 	if p.overlappingBins != nil && from == 0 && to == Whole {
 		return p.Mean()
 	}
+	// Each sorted value x has a weight w ≥ 0 and a certified interval [l, u], so
+	//
+	//	Σ w·l ≤ Σ w·x ≤ Σ w·u.
+	//
+	// If all values are integers, their sum S is known. That gives a second interval, which is
+	// narrower if little is trimmed:
+	//
+	//	S - Σ (1-w)·u ≤ Σ w·x ≤ S - Σ (1-w)·l.
+	//
+	// The result is the intersection. All sums are exact, and the quotient is rounded outwards.
 	var inside, outside [2]weightedSum // index 0 sums the lower bounds of the values, and index 1 the upper bounds
 	estimate := p.newMeanEstimator()
 	first, last := signedProduct(int64(from), n), signedProduct(int64(to), n)
@@ -134,17 +131,17 @@ func overlapLength(from, to, start, end int128) int128 {
 	return to.sub(from)
 }
 
-// addWeightedIntervalBounds adds the interval's lower bound to to[0] and its upper bound to to[1],
-// each multiplied by w billionths.
-func addWeightedIntervalBounds(to *[2]weightedSum, g *countedInterval, w int128) {
+// addWeightedIntervalBounds adds g.lower to sums[0], and g.upper to sums[1]. Both get the weight w,
+// which is in billionths.
+func addWeightedIntervalBounds(sums *[2]weightedSum, g *countedInterval, w int128) {
 	whole, part := bits.Div64(w.high, w.low, uint64(Whole))
-	to[0].add(g.lower, fixedPointWeight{whole, part})
-	to[1].add(g.upper, fixedPointWeight{whole, part})
+	sums[0].add(g.lower, fixedPointWeight{whole, part})
+	sums[1].add(g.upper, fixedPointWeight{whole, part})
 }
 
-// narrowByExactSum tightens the bounds of the sum of some values, given in billionths. That sum is
-// also the exact sum of all values minus the sum of the rest, which lies between leastRest and
-// mostRest.
+// narrowByExactSum tightens lower and upper, which bound the sum of a subset of the values. It
+// subtracts the bounds of the remaining values (leastRest, mostRest) from the exact total. All
+// arguments are in billionths.
 func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest exactSum) {
 	var all exactSum
 	all.addInt128(p.metadata.sum)
@@ -160,17 +157,12 @@ func (p *Profile) narrowByExactSum(lower, upper *exactSum, leastRest, mostRest e
 	}
 }
 
-// Winsorised returns the mean after replacing the lowest ⌊from·count⌋ values by the next higher
-// one, and the highest ⌊(1-to)·count⌋ values by the next lower one. So Winsorised(0, Whole) is the
-// mean. It panics unless from < to ≤ Whole.
+// Winsorised returns the mean after clamping outliers. The lowest ⌊from·count⌋ values are raised to
+// the smallest remaining value. The highest ⌊(1-to)·count⌋ values are lowered to the largest
+// remaining value. So Winsorised(0, Whole) is the mean. It panics unless from < to ≤ Whole.
 //
-// The interval comes from the weighted sum of the values' certified bounds. The two replacement
-// values also carry the weight of the values that they replace.
-//
-// For integers, the exact sum gives a second interval. The winsorised sum is the exact sum, plus
-// the increase of the low values, minus the decrease of the high values. Each such change is the
-// difference of two values, and is bounded by their certified intervals. If both lie in the same
-// interval, the change is between 0 and its width.
+// The interval comes from the certified bounds of the values. For integers, the exact sum narrows
+// it further.
 func (p *Profile) Winsorised(from, to Billionths) Measure {
 	checkTrimQuantiles(from, to)
 	n := p.metadata.count
@@ -232,24 +224,26 @@ func (p *Profile) intervalContainingRank(r uint64) *countedInterval {
 	return &p.intervals[low]
 }
 
-// winsorisedSumBounds bounds the sum of integer values after winsorising. low and high are the
-// numbers of smallest and largest values that are replaced. Their replacements lie in the intervals
-// floor and ceiling.
-func (p *Profile) winsorisedSumBounds(low, high uint64, floor, ceiling *countedInterval) (least, most exactSum) {
+// winsorisedSumBounds bounds the sum of integers after their outliers are clamped. The numLow
+// smallest values are raised to a value in the interval floor. The numHigh largest are lowered to a
+// value in the interval ceiling.
+//
+// It starts from the exact sum, and adds the bounds of each change.
+func (p *Profile) winsorisedSumBounds(numLow, numHigh uint64, floor, ceiling *countedInterval) (least, most exactSum) {
 	least.addInt128(p.metadata.sum)
 	most = least
 	for i := range p.intervals {
 		g := &p.intervals[i]
-		if g.countBefore < low {
-			count := min(g.count, low-g.countBefore)
-			if g != floor {
+		if g.countBefore < numLow {
+			count := min(g.count, numLow-g.countBefore)
+			if g != floor { // within the same interval, the smallest possible change is 0
 				least.add(floor.lower, count)
 				least.add(g.upper.neg(), count)
 			}
 			most.add(floor.upper, count)
 			most.add(g.lower.neg(), count)
 		}
-		if kept := p.metadata.count - high; g.countBefore+g.count > kept {
+		if kept := p.metadata.count - numHigh; g.countBefore+g.count > kept {
 			count := min(g.count, g.countBefore+g.count-kept)
 			if g != ceiling {
 				most.add(ceiling.upper, count)
@@ -295,8 +289,7 @@ func (p *Profile) layeredSumDividedBy(n uint64) Measure {
 	o := p.overlappingBins
 	s := o.sourceSketch
 	var lower, upper exactSum
-	// Accumulate twice the estimated sum, so that a midpoint can be added as lower bound plus upper
-	// bound.
+	// Keep the estimated sum doubled. Adding the midpoint of two bounds then needs no division.
 	twice := s.layerSet.sum
 	twice.multiply(2)
 	isBase := s.count > 0
@@ -352,18 +345,17 @@ func (m Measure) withEstimate(value Real, openBelow, openAbove bool) Measure {
 	return m
 }
 
-// meanEstimator estimates a trimmed or winsorised mean of a layered sketch. For any other sketch it
-// is nil, and its methods do nothing.
+// meanEstimator estimates a trimmed or winsorised mean of a layered sketch. Other sketches use a
+// nil meanEstimator, whose methods do nothing.
 //
-// It first assumes that each value lies at the midpoint of its interval. Comparing the sum of the
-// midpoints with the sum that the senders reported gives the total error. That error is spread over
-// the values in proportion to the square of their interval's width. If some values have no upper
-// bound, they take all of it.
+// It places each value at the midpoint of its interval. It then shifts the values until they add up
+// to the sum that the senders reported. The shift is proportional to the square of the interval's
+// width. If some values have no upper bound, only those are shifted.
 type meanEstimator struct {
 	overlappingBins  *overlappingBins
 	maxIntervalWidth float64
-	// shift of a value from its interval's midpoint; multiplied by the value's share of the error
-	// in the sum
+	// A value is estimated as the midpoint of its interval plus share·midpointCorrection. The
+	// method midpoint returns the share.
 	midpointCorrection float64
 
 	weightedSum, totalWeight float64
@@ -403,8 +395,8 @@ func (w *meanEstimator) assumedEnds(g *countedInterval) (from, to float64) {
 	return assumedFiniteEnds(low, high)
 }
 
-// midpoint returns the midpoint of an interval, and the weight with which w.midpointCorrection
-// shifts each value in it.
+// midpoint returns the midpoint of an interval, and the factor by which w.midpointCorrection
+// applies to its values.
 func (w *meanEstimator) midpoint(g *countedInterval) (middle, share float64) {
 	from, to := w.assumedEnds(g)
 	if _, above := w.overlappingBins.unboundedEnds(g.lower, g.upper); w.overlappingBins.maxIsUnbounded {
@@ -427,8 +419,8 @@ func (w *meanEstimator) add(g *countedInterval, weight int128) {
 	w.totalWeight += n
 }
 
-// withEstimatedMean returns m with its value replaced by the estimated mean. The result has no
-// lower or upper bound if one of the averaged values has none.
+// withEstimatedMean returns m with its value replaced by the estimated mean. If an averaged value
+// is unbounded on one side, so is the result.
 func (w *meanEstimator) withEstimatedMean(m Measure) Measure {
 	if w == nil {
 		return m

@@ -14,10 +14,10 @@ import (
 // rounded down by less than one unit. Where this rounding could change a quantile, exact fractions
 // are used instead. So every tie is found, and the order of the sketches does not matter.
 type Mixture struct {
-	sketches       []*Sketch
-	weights        []uint64
-	totalWeight    uint64 // sum of the weights of all sketches
-	fixedPointUnit uint64 // factor that converts a weight to fixed point, so that the total is about 2^62
+	sketches         []*Sketch
+	weights          []uint64
+	totalWeight      uint64 // sum of the weights of all sketches
+	fixedPointFactor uint64 // factor that converts a weight to fixed point, so that the total is about 2^62
 
 	unweightedMerge      *Accumulator
 	hasEqualValueWeights bool // all values have the same weight
@@ -28,9 +28,8 @@ type Mixture struct {
 	scratchBins []bin        // reusable buffer for the bin weights of one input sketch
 	weightSteps []cumulativeWeightStep
 
-	// all bins with weights in place of counts; used instead of weightSteps if any sketch is
-	// layered
-	weightedLayers *overlappingBins
+	// merge of all sketches with weights in place of counts; built only if a sketch is layered
+	weightedLayeredBins *overlappingBins
 }
 
 // NewMixture returns the weighted mixture of the sketches in parts. It keeps them, so they must not
@@ -48,7 +47,7 @@ func NewMixture(precision int, parts []*Sketch, weights []uint64) *Mixture {
 		m.hasEqualValueWeights = m.hasEqualValueWeights && equalFractions(weights[i], p.Count(), weights[0], parts[0].Count())
 	}
 	m.unweightedMerge.fitToMaxBins()
-	m.fixedPointUnit = 1 << 62 / m.totalWeight
+	m.fixedPointFactor = 1 << 62 / m.totalWeight
 	return m
 }
 
@@ -62,16 +61,15 @@ func equalFractions(a, b, c, d uint64) bool {
 // Pooled returns the unweighted merge of all sketches in the mixture. The result is read-only.
 func (m *Mixture) Pooled() *Accumulator { return m.unweightedMerge }
 
-// Quantile returns the weighted q-quantile with its certified interval. That is the first sorted
-// value at which the cumulative weight exceeds the fraction q of the total. If the cumulative
-// weight equals that fraction exactly at some value, it is the mean of that value and the next. So
-// 0 is the minimum, 0.5 the median and 1 the maximum, and the result is monotone in q. q is taken
-// as its shortest decimal representation.
+// Quantile returns the weighted q-quantile with its certified interval. That is the smallest value
+// whose cumulative weight exceeds the fraction q of the total. If a value reaches that fraction
+// exactly, the result is the mean of that value and the next. So 0 is the minimum, 0.5 the median
+// and 1 the maximum, and the result is monotone in q.
 //
-// If all values have the same weight, Quantile returns the quantile of Pooled. The two definitions
-// agree for the median, and otherwise lie between the same two values.
+// If all values have the same weight, Quantile returns Pooled().Quantile(q), which interpolates
+// instead. That gives the same median, and other quantiles lie between the same two values.
 //
-// It panics for q outside [0, 1].
+// q is read as its shortest decimal representation. Quantile panics for q outside [0, 1].
 func (m *Mixture) Quantile(q float64) Estimate {
 	if m.hasEqualValueWeights {
 		return m.unweightedMerge.Quantile(q)
@@ -93,9 +91,9 @@ func (m *Mixture) NearestRank(q float64) Estimate {
 	return m.orderStat(k, rank).estimate()
 }
 
-// MedianBeside bounds the median that the mixture would have if unknown values of the given total
-// weight were added. The bounds hold even if those values all lie below the median, or all above.
-// It panics unless weight is less than the mixture's total weight.
+// MedianBeside bounds how far missing values could move the median. weight is the total weight of
+// the missing values. The bounds hold even if they all lie below the median, or all above. It
+// panics unless weight is less than the mixture's total weight.
 func (m *Mixture) MedianBeside(weight uint64) (lower, upper Number) {
 	if weight >= m.totalWeight {
 		panic("sketch: weight out of range")
@@ -118,24 +116,24 @@ func (m *Mixture) quantile(fraction *big.Rat) Estimate {
 	return a.estimate()
 }
 
-func checkFraction(fraction *big.Rat) {
+func checkQuantileRange(fraction *big.Rat) {
 	if fraction.Sign() < 0 || fraction.Cmp(big.NewRat(1, 1)) > 0 {
 		panic("sketch: q out of range")
 	}
 }
 
-// findWeightStep locates a weighted quantile. It returns the index of the first element of
-// m.weightSteps whose cumulative weight reaches the given fraction of the total. rank is the target
-// weight in fixed point, and exactly is true if the cumulative weight equals the target.
+// findWeightStep finds the bin that contains a weighted quantile. It returns that bin's index in
+// m.weightSteps, and the quantile's target weight in fixed point. It also reports whether the bin's
+// cumulative weight equals the target exactly.
 func (m *Mixture) findWeightStep(fraction *big.Rat) (k int, rank uint64, exactly bool) {
-	checkFraction(fraction)
+	checkQuantileRange(fraction)
 	if m.weightSteps == nil {
 		m.buildWeightSteps()
 	}
-	rank = ceilFractionOf(fraction, m.totalWeight*m.fixedPointUnit)
-	// Rounding has lowered each cumulative weight by less than 1 per sketch, and so by less than
-	// slack. The true weight therefore reaches rank if cumulativeWeight does, and falls short if
-	// cumulativeWeight+slack does.
+	rank = ceilFractionOf(fraction, m.totalWeight*m.fixedPointFactor)
+	// Because of rounding, a stored cumulative weight is too low by less than 1 per sketch. So the
+	// stored weights only narrow the search to a range of bins. Exact arithmetic decides within
+	// that range.
 	slack := uint64(len(m.sketches))
 	first := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight+slack >= rank })
 	last := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight >= rank })
@@ -146,8 +144,8 @@ func (m *Mixture) findWeightStep(fraction *big.Rat) (k int, rank uint64, exactly
 	return k, rank, m.compareWeightAtStep(k, fraction) == 0
 }
 
-// orderStat estimates the value at which the cumulative weight reaches rank, in fixed point. That
-// value belongs to m.weightSteps[k].
+// orderStat estimates the value at which the cumulative weight reaches a target. rank is that
+// target in fixed point, and m.weightSteps[k] is the bin that contains the value.
 func (m *Mixture) orderStat(k int, rank uint64) orderStat {
 	step, head := &m.weightSteps[k], &m.unweightedMerge.metadata
 	sign := positiveSign
@@ -177,7 +175,7 @@ type cumulativeWeightStep struct {
 	kind        weightStepKind
 	binIndex    int32
 	containsMax bool // true if this bin also holds the exact maximum, whose weight is counted separately
-	// fixed-point weight of all values up to and including this bin, rounded down for each sketch
+	// weight of all values up to and including this bin, in fixed point and rounded down
 	cumulativeWeight uint64
 }
 
@@ -194,7 +192,7 @@ const (
 // weightOf returns the weight of n values of one sketch of the mixture, in fixed point and rounded
 // down.
 func (m *Mixture) weightOf(part int, n uint64) uint64 {
-	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointUnit)
+	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointFactor)
 	w, _ := bits.Div64(high, low, m.sketches[part].Count())
 	return w
 }
@@ -223,14 +221,15 @@ func (m *Mixture) addSketchWeights(part int) {
 	m.binWeights[positiveSign].addBins(m.scratchBins, d)
 }
 
-// buildWeightSteps computes m.weightSteps.
+// buildWeightSteps fills m.weightSteps with the cumulative weight of each bin, in ascending order
+// of value.
 func (m *Mixture) buildWeightSteps() {
 	for i := range m.sketches {
 		m.addSketchWeights(i)
 	}
 	head := &m.unweightedMerge.metadata
 	if head.min == head.max {
-		m.weightSteps = []cumulativeWeightStep{{kind: stepMin, cumulativeWeight: m.totalWeight * m.fixedPointUnit}}
+		m.weightSteps = []cumulativeWeightStep{{kind: stepMin, cumulativeWeight: m.totalWeight * m.fixedPointFactor}}
 		return
 	}
 	builder := newWeightStepBuilder(m)
@@ -244,7 +243,7 @@ func (m *Mixture) buildWeightSteps() {
 		builder.add(stepPositive, i, sign.countAt(i), weights.countAt(i))
 	}
 	if builder.valuesAtMaxCount > 0 {
-		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: stepMax, cumulativeWeight: m.totalWeight * m.fixedPointUnit})
+		m.weightSteps = append(m.weightSteps, cumulativeWeightStep{kind: stepMax, cumulativeWeight: m.totalWeight * m.fixedPointFactor})
 	}
 }
 
@@ -255,7 +254,7 @@ type weightStepBuilder struct {
 	valuesAtMinCount, valuesAtMaxCount uint64
 	// fixed-point weight of all values except those known to equal the maximum
 	weightBelowMax   uint64
-	addedCount       uint64 // number of values in the bins added so far
+	addedValueCount  uint64 // number of values in the bins added so far
 	cumulativeWeight uint64
 }
 
@@ -274,19 +273,19 @@ func newWeightStepBuilder(m *Mixture) *weightStepBuilder {
 	return l
 }
 
-// add appends a bin's cumulative weight to weightSteps. The exact minimum and maximum are listed
-// separately, so a bin that holds only those values is omitted.
+// add appends a bin and its cumulative weight to weightSteps. It omits a bin that holds only the
+// exact minimum or maximum, because these have entries of their own.
 func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight uint64) {
 	if count == 0 {
 		return
 	}
-	first := l.addedCount == 0
-	l.addedCount, l.cumulativeWeight = l.addedCount+count, l.cumulativeWeight+weight
+	first := l.addedValueCount == 0
+	l.addedValueCount, l.cumulativeWeight = l.addedValueCount+count, l.cumulativeWeight+weight
 	v := cumulativeWeightStep{kind: kind, binIndex: index, cumulativeWeight: l.cumulativeWeight}
 	if first {
 		count -= l.valuesAtMinCount
 	}
-	if l.addedCount == l.unweightedMerge.metadata.count && l.valuesAtMaxCount > 0 {
+	if l.addedValueCount == l.unweightedMerge.metadata.count && l.valuesAtMaxCount > 0 {
 		v.containsMax, v.cumulativeWeight = true, l.weightBelowMax
 		count -= l.valuesAtMaxCount
 	}
@@ -295,8 +294,8 @@ func (l *weightStepBuilder) add(kind weightStepKind, index int32, count, weight 
 	}
 }
 
-// countValuesAtExtremes returns how many values of p are known to equal the overall minimum, and
-// the overall maximum. Each is 0 or 1.
+// countValuesAtExtremes reports whether p holds the exact minimum of the mixture, and whether it
+// holds the exact maximum. Each result is 1 if so, and 0 otherwise.
 func (m *Mixture) countValuesAtExtremes(p *Sketch) (lows, highs uint64) {
 	head := &m.unweightedMerge.metadata
 	if head.inexactExtremes {
@@ -336,11 +335,11 @@ func (m *Mixture) compareWeightAtStep(k int, fraction *big.Rat) int {
 	return m.compareWeightExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.weightSteps[k]) }, fraction)
 }
 
-// compareWeightExactly compares the weight of some values with a fraction of the total weight, in
-// exact arithmetic. count returns how many values of each input sketch are included.
+// compareWeightExactly compares the weight of a subset of the values with a fraction of the total
+// weight, without rounding. The callback returns how many values of a sketch are in the subset.
 func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, fraction *big.Rat) int {
-	// First add the terms that share a denominator, as the terms of sketches with equal counts do.
-	// That keeps the common denominator small.
+	// Each sketch contributes a fraction. Add the fractions with equal denominators first, which
+	// keeps the common denominator small.
 	byDenominator := make(map[uint64]*big.Int)
 	term, factor := new(big.Int), new(big.Int)
 	for i, p := range m.sketches {
@@ -367,8 +366,7 @@ func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, fraction *big
 	return all.numerator.Mul(all.numerator, fraction.Denom()).Cmp(wanted)
 }
 
-// countUpTo returns how many values of p lie in or below the bin, minimum or maximum that step
-// describes.
+// countUpTo returns the number of values of p that are included in step.cumulativeWeight.
 func (m *Mixture) countUpTo(p *Sketch, step *cumulativeWeightStep) (n uint64) {
 	lows, highs := m.countValuesAtExtremes(p)
 	switch {

@@ -5,22 +5,22 @@ import (
 	"sort"
 )
 
-// Layered sketches have no common bins in which to add weights. So the bounds of a weighted
-// quantile are found by binary search among the bin ends of all sketches. A bin end is an upper
-// bound if the bins entirely at or below it have enough weight to reach the quantile. It is a lower
-// bound if the bins that begin below it do not have enough weight.
+// The bins of layered sketches overlap, so their weights cannot be added bin by bin. Instead, a
+// binary search over all bin ends finds each bound of a weighted quantile. For the upper bound, it
+// assumes that every value lies at the upper end of its bin. For the lower bound, it assumes the
+// lower end.
 
-// layeredQuantile implements Mixture.quantile, or NearestRank if nearest is set, for a mixture that
-// contains a layered sketch.
+// layeredQuantile returns a weighted quantile of a mixture that contains a layered sketch. If
+// nearest is set, it never averages two values, as in NearestRank.
 func (m *Mixture) layeredQuantile(fraction *big.Rat, nearest bool) Estimate {
-	checkFraction(fraction)
-	if m.weightedLayers == nil {
-		m.weightedLayers = m.mergeWeighted().overlappingBins()
+	checkQuantileRange(fraction)
+	if m.weightedLayeredBins == nil {
+		m.weightedLayeredBins = m.mergeWeighted().overlappingBins()
 	}
 	if fraction.IsInt() { // the fraction is 0 or 1: the minimum or the maximum
 		o := m.unweightedMerge.overlappingBins()
 		lower, upper := o.intervalAtRank(max(1, uint64(fraction.Sign())*o.metadata.count))
-		return o.orderStatInInterval(lower, upper, &m.weightedLayers.model, float64(uint64(fraction.Sign())*m.weightedLayers.metadata.count)).estimate()
+		return o.orderStatInInterval(lower, upper, &m.weightedLayeredBins.model, float64(uint64(fraction.Sign())*m.weightedLayeredBins.metadata.count)).estimate()
 	}
 	a, tie := m.layeredOrderStat(fraction, 0)
 	if !tie || nearest {
@@ -31,11 +31,11 @@ func (m *Mixture) layeredQuantile(fraction *big.Rat, nearest bool) Estimate {
 	return a.interpolate(b, 0.5)
 }
 
-// layeredOrderStat returns the first value at which the cumulative weight reaches the given
-// fraction of the total. With minComparison = 1, the weight must exceed the fraction. tie is true
-// if the weight equals the fraction somewhere, so that the two variants may differ.
+// layeredOrderStat returns the smallest value whose cumulative weight reaches the given fraction of
+// the total. minComparison is 0 if equality suffices, and 1 if the weight must be greater. tie
+// reports whether the search met a weight exactly equal to the fraction.
 func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orderStat, tie bool) {
-	o, rank := m.unweightedMerge.overlappingBins(), ceilFractionOf(fraction, m.totalWeight*m.fixedPointUnit)
+	o, rank := m.unweightedMerge.overlappingBins(), ceilFractionOf(fraction, m.totalWeight*m.fixedPointFactor)
 	reaches := func(count func(*Sketch) uint64) bool {
 		c := m.compareWeight(count, fraction, rank)
 		tie = tie || c == 0
@@ -51,12 +51,11 @@ func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orde
 			return p.countValuesWhere(func(_ binEnd, upper Number) bool { return !o.upperEnds[k].value.less(upper) })
 		})
 	})
-	return o.orderStatInInterval(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weightedLayers.model, float64(rank)), tie
+	return o.orderStatInInterval(o.lowerEnds[i-1], o.upperEnds[j].value, &m.weightedLayeredBins.model, float64(rank)), tie
 }
 
-// compareWeight compares the weight of some values with a fraction of the total weight. count
-// returns how many values of each input sketch are included, and rank is the fraction in fixed
-// point. Exact arithmetic is used only if the rounded weights cannot decide.
+// compareWeight is a faster compareWeightExactly: it tries rounded weights first. rank must be the
+// given fraction of the total weight, in fixed point.
 func (m *Mixture) compareWeight(count func(*Sketch) uint64, fraction *big.Rat, rank uint64) int {
 	var weight uint64
 	for i, p := range m.sketches {
@@ -71,8 +70,9 @@ func (m *Mixture) compareWeight(count func(*Sketch) uint64, fraction *big.Rat, r
 	return m.compareWeightExactly(count, fraction)
 }
 
-// countValuesWhere sums the counts of the bins and explicit buckets for which satisfies returns
-// true. It uses binary search, so satisfies must also be true for all lower bins of the same layer.
+// countValuesWhere counts the values in the bins and explicit buckets that satisfy a predicate. It
+// uses binary search: a predicate that holds for a bin must hold for all lower bins of the same
+// layer.
 func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) bool) (n uint64) {
 	for part := range s.baseAndLayers() {
 		holds := func(b bin, negative bool) bool {

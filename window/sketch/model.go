@@ -9,14 +9,14 @@ import (
 // Nothing in this file affects an interval. To give the same bits on every machine, each product is
 // rounded before it is added, and no machine-dependent function of package math is used.
 
-// binModel is the assumed distribution of the values within one bin, which reaches from the field
-// from to the field to. If both ends are equal, all values lie at that point.
-type binModel struct {
+// binDistribution is the assumed distribution of the values within one bin. If the bin's two ends
+// are equal, all values lie at that point.
+type binDistribution struct {
 	from, to float64
 	count    uint64
 
-	// The values are spread on a linear axis, or on a logarithmic one if logOfEndRatio is not 0.
-	// Their density rises from 1-densitySlope to 1+densitySlope across the bin.
+	// If logOfEndRatio is 0, the values are spread on a linear axis, and otherwise on a logarithmic
+	// one. Across the bin, their density rises from 1-densitySlope to 1+densitySlope.
 	logOfLowerEnd, logOfEndRatio, densitySlope float64
 }
 
@@ -33,15 +33,15 @@ func assumedFiniteEnds(low, high float64) (from, to float64) {
 	return low, high
 }
 
-// distributionOfBin returns the assumed distribution of the values in the bin from l to u. before
-// and after are the counts of the neighbouring bins of smaller and of greater magnitude. The
-// assumptions match those of orderStatInBin.
-func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, before, after uint64) binModel {
-	x := binModel{from: l, to: u, count: count}
+// distributionOfBin returns the assumed distribution of the values in the bin [l, u]. It makes the
+// same assumptions as orderStatInBin. The last two arguments are the counts of the neighbouring
+// bins, the one nearer to zero first.
+func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, before, after uint64) binDistribution {
+	x := binDistribution{from: l, to: u, count: count}
 	switch {
 	case l == u:
-	case s.hasWideBins():
-		x.spreadLogarithmically()
+	case s.hasCoarseSourceScale():
+		x.useLogarithmicAxis()
 		x.densitySlope = densitySlope(count, negative, before, after)
 	case isMuchFullerThanNeighbour(count, before, after):
 		x.from = min(max(harmonicMean(l, u), l), u)
@@ -50,11 +50,11 @@ func (s *Sketch) distributionOfBin(l, u float64, count uint64, negative bool, be
 	return x
 }
 
-// distributionOfRange returns the assumed distribution of an explicit range. negative reports
-// whether the sketch has negative values.
-func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
+// distributionOfRange returns the assumed distribution of the values in an explicit bucket. Set
+// negative if the sketch has any negative values.
+func (e *layerSet) distributionOfRange(r valueRange, negative bool) binDistribution {
 	low, high, exclusive := e.ranges.clip(r)
-	x := binModel{count: r.count}
+	x := binDistribution{count: r.count}
 	switch {
 	case !isFinite(low) && !isFinite(high): // the range is unbounded on both sides, so use the mean
 		n, exponent := e.sum.big()
@@ -67,22 +67,23 @@ func (e *layerSet) distributionOfRange(r valueRange, negative bool) binModel {
 		high = low // ignore the maximum, which may be far from all other values
 	}
 	if x.from, x.to = assumedFiniteEnds(low, high); !isFinite(r.high) && x.from > 0 {
-		x.spreadLogarithmically() // this is the +Inf bucket, bounded by the sender's minimum and maximum
+		x.useLogarithmicAxis() // this is the +Inf bucket, bounded by the sender's minimum and maximum
 	}
 	return x
 }
 
-// spreadLogarithmically spreads the values, which must have one sign, logarithmically.
-func (x *binModel) spreadLogarithmically() {
+// useLogarithmicAxis assumes that the bin's values are spread on a logarithmic axis. Both ends of
+// the bin must have the same sign.
+func (x *binDistribution) useLogarithmicAxis() {
 	x.logOfLowerEnd = portableLog(x.from)
 	if width := portableLog(x.to) - x.logOfLowerEnd; math.Abs(width) > 0x1p-20 { // a narrower bin is practically linear
 		x.logOfEndRatio = width
 	}
 }
 
-// countUpTo estimates the number of values at or below v, for from < v < to. logV caches the
-// logarithm of v, and is NaN until it is first needed.
-func (x *binModel) countUpTo(v float64, logV *float64) float64 {
+// countUpTo estimates how many of the bin's values are at most v. v must lie strictly inside the
+// bin. logV caches the logarithm of v between calls, and starts as NaN.
+func (x *binDistribution) countUpTo(v float64, logV *float64) float64 {
 	var t float64
 	switch width := x.to - x.from; {
 	case x.logOfEndRatio != 0:
@@ -114,13 +115,13 @@ func portableLog(x float64) float64 {
 
 // distributionModel is the assumed distribution of all values of a layered sketch.
 type distributionModel struct {
-	bins        []binModel
-	countBelow  uint64     // number of values below all listed bins
-	from, to    float64    // lowest and highest end among the elements of bins
-	scratchBins []binModel // reusable buffer for valueAtRank
+	bins        []binDistribution
+	countBelow  uint64            // number of values below all listed bins
+	from, to    float64           // the range that the listed bins cover together
+	scratchBins []binDistribution // reusable buffer for valueAtRank
 }
 
-func (s *distributionModel) add(x binModel) {
+func (s *distributionModel) add(x binDistribution) {
 	if len(s.bins) == 0 || x.from < s.from {
 		s.from = x.from
 	}
@@ -133,11 +134,11 @@ func (s *distributionModel) add(x binModel) {
 // countUpTo estimates how many values are at most v. If strict is set, it counts only values below
 // v.
 func (s *distributionModel) countUpTo(v float64, strict bool) float64 {
-	whole, part := sumModelCountsUpTo(s.bins, v, strict)
+	whole, part := estimateCountUpTo(s.bins, v, strict)
 	return float64(whole) + part
 }
 
-func sumModelCountsUpTo(list []binModel, v float64, strict bool) (whole uint64, part float64) {
+func estimateCountUpTo(list []binDistribution, v float64, strict bool) (whole uint64, part float64) {
 	logV := math.NaN()
 	for i := range list {
 		switch x := &list[i]; {
@@ -151,15 +152,16 @@ func sumModelCountsUpTo(list []binModel, v float64, strict bool) (whole uint64, 
 	return whole, part
 }
 
-// valueAtRank returns the smallest number in [low, high] with at least rank values at or below it,
-// or high if there is no such number. It bisects the float64 values between low and high. Each step
-// drops the bins outside the remaining interval, so the time is linear in the number of bins.
+// valueAtRank estimates the value of the given rank, by binary search in [low, high]. The result is
+// the smallest float64 whose cumulative count reaches the rank. It is clamped to that interval.
 func (s *distributionModel) valueAtRank(rank, low, high float64) float64 {
 	low, high = max(low, min(s.from, high)), min(high, max(s.to, low))
 	first, last := floatOrdinal(low), floatOrdinal(high)
 	below, active := s.countBelow, s.bins
 	for first < last {
 		low, high = floatFromOrdinal(first), floatFromOrdinal(last)
+		// Drop the bins outside the remaining interval, so that the total time is linear in the
+		// number of bins.
 		kept := s.scratchBins[:0]
 		for i := range active {
 			if x := &active[i]; x.to <= low {
@@ -170,7 +172,7 @@ func (s *distributionModel) valueAtRank(rank, low, high float64) float64 {
 		}
 		s.scratchBins, active = kept, kept
 		middle := first + (last-first)/2
-		if whole, part := sumModelCountsUpTo(active, floatFromOrdinal(middle), false); float64(below+whole)+part >= rank {
+		if whole, part := estimateCountUpTo(active, floatFromOrdinal(middle), false); float64(below+whole)+part >= rank {
 			last = middle
 		} else {
 			first = middle + 1

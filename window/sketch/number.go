@@ -12,8 +12,8 @@ import (
 // larger integers.
 const maxSafeInt = 1 << 53
 
-// Number is an int64, or a finite float64 that is not an integer in the range of int64. Each value
-// has one representation, so Numbers can be compared with ==. The zero value is 0.
+// Number is an int64 or a finite float64. An integer that fits an int64 is always stored as one, so
+// Numbers can be compared with ==. The zero value is 0.
 type Number struct {
 	bits    uint64 // the int64, or the IEEE 754 bits if isFloat is set
 	isFloat bool
@@ -62,7 +62,7 @@ func finiteNumber(v float64) Number {
 	return Number{bits: math.Float64bits(v), isFloat: true}
 }
 
-// numberFromMagnitude returns u ≤ 2^63 as a Number.
+// numberFromMagnitude converts u to a Number. u must not exceed 2^63.
 func numberFromMagnitude(u uint64) Number {
 	if u > math.MaxInt64 {
 		return Number{bits: math.Float64bits(float64(u)), isFloat: true}
@@ -72,8 +72,8 @@ func numberFromMagnitude(u uint64) Number {
 
 // asInt converts v to an int64, and reports whether v is an integer in that range.
 func asInt(v float64) (int64, bool) {
-	// An out-of-range conversion differs between machines, so check the upper limit explicitly.
-	// Below the lower limit, no result converts back to v.
+	// Some machines convert 2^63 to math.MaxInt64, which rounds back to 2^63. So the round trip
+	// alone is not enough, and the upper limit needs its own check.
 	i := int64(v)
 	return i, float64(i) == v && v < 1<<63
 }
@@ -97,8 +97,8 @@ func (n Number) Float64() float64 {
 }
 
 // Rounded formats an integer in full, and any other number with at most seven significant digits.
-// towards selects the rounding: down for -1, up for 1, and to nearest for 0. Directed rounding
-// keeps a displayed interval from becoming too narrow.
+// The argument selects the direction: -1 rounds down, 1 up, and 0 to the nearest. Round the bounds
+// of an interval outwards, so that it does not look narrower than it is.
 func (n Number) Rounded(towards int) string {
 	if _, whole := n.Int64(); whole {
 		return n.String()

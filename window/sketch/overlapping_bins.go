@@ -28,7 +28,8 @@ type overlappingBins struct {
 type binEnd struct {
 	value       Number
 	isExclusive bool // true if this is a lower end and the bin excludes it
-	// number of values in the bin; after overlappingBins.build, the cumulative count up to this end
+	// At first, the number of values in this end's bin. overlappingBins.build then replaces it by
+	// the cumulative count.
 	count uint64
 }
 
@@ -67,8 +68,9 @@ func (s *Sketch) orderStats() orderStatSource {
 	return l
 }
 
-// build collects the bins and explicit buckets of a layered sketch that overlap the range wanted.
-// It only counts the values below that range. It keeps a reference to the sketch.
+// build fills o from a layered sketch, and keeps a reference to the sketch. It includes only the
+// bins and explicit buckets that overlap the wanted range. Of the lower ones, it keeps just the
+// total count.
 func (o *overlappingBins) build(s *Sketch, wanted signedBinRange) {
 	o.combinedMetadata, o.sourceSketch = s.combinedMetadata(), s
 	o.lowerEnds, o.upperEnds, o.model.bins, o.model.countBelow = o.lowerEnds[:0], o.upperEnds[:0], o.model.bins[:0], 0
@@ -96,8 +98,8 @@ func (o *overlappingBins) layerWithAllValues() *Sketch {
 	return nil
 }
 
-// overlapsWantedRange reports whether a bin, whose range is values, overlaps the range wanted. If
-// the bin lies below that range, its count is added to o.model.countBelow.
+// overlapsWantedRange reports whether a bin overlaps the wanted range. If the bin lies below that
+// range, it adds the bin's count to o.model.countBelow.
 func (o *overlappingBins) overlapsWantedRange(values, wanted signedBinRange, count uint64) bool {
 	if values.last < wanted.first {
 		o.model.countBelow += count
@@ -119,17 +121,18 @@ func (o *overlappingBins) addBins(part *Sketch, wanted signedBinRange) {
 	}
 	if part.zeroCount > 0 && o.overlapsWantedRange(signedBinRange{}, wanted, part.zeroCount) {
 		o.appendBinEnds(binEnd{count: part.zeroCount}, Number{})
-		o.model.add(binModel{count: part.zeroCount})
+		o.model.add(binDistribution{count: part.zeroCount})
 	}
 	for k, b := range part.positive {
 		if o.overlapsWantedRange(signedBinRangeOfBin(b.index, part.binShift, false), wanted, b.count) {
 			add(part.positive, k, false)
 		}
 	}
-	o.mergePendingEnds()
+	o.mergeCurrentLayerEnds()
 }
 
-// addRanges adds the explicit ranges. negative reports whether any bin has negative values.
+// addRanges adds the explicit buckets that overlap the wanted range. Set negative if any bin of the
+// sketch has negative values.
 func (o *overlappingBins) addRanges(e *layerSet, wanted signedBinRange, negative bool) {
 	r := &e.ranges
 	negative = negative || slices.ContainsFunc(r.ranges, func(x valueRange) bool { return x.high < 0 })
@@ -141,14 +144,14 @@ func (o *overlappingBins) addRanges(e *layerSet, wanted signedBinRange, negative
 	}
 	slices.SortFunc(o.currentLayerEnds[0], compareBinEnds)
 	slices.SortFunc(o.currentLayerEnds[1], compareBinEnds)
-	o.mergePendingEnds()
+	o.mergeCurrentLayerEnds()
 }
 
 func (o *overlappingBins) appendBinEnds(lower binEnd, upper Number) {
 	o.currentLayerEnds[0], o.currentLayerEnds[1] = append(o.currentLayerEnds[0], lower), append(o.currentLayerEnds[1], binEnd{value: upper, count: lower.count})
 }
 
-func (o *overlappingBins) mergePendingEnds() {
+func (o *overlappingBins) mergeCurrentLayerEnds() {
 	o.lowerEnds, o.upperEnds = mergeSortedBinEnds(o.lowerEnds, o.currentLayerEnds[0]), mergeSortedBinEnds(o.upperEnds, o.currentLayerEnds[1])
 	o.currentLayerEnds[0], o.currentLayerEnds[1] = o.currentLayerEnds[0][:0], o.currentLayerEnds[1][:0]
 }
@@ -170,7 +173,7 @@ func mergeSortedBinEnds(a, b []binEnd) []binEnd {
 	return a
 }
 
-// binEndAtRank returns the end that belongs to the r-th smallest value.
+// binEndAtRank returns the first bin end whose cumulative count reaches r.
 func binEndAtRank(ends []binEnd, r uint64) binEnd {
 	return ends[sort.Search(len(ends), func(k int) bool { return ends[k].count >= r })]
 }
@@ -186,8 +189,8 @@ func (o *overlappingBins) intervalAtRank(r uint64) (lower binEnd, upper Number) 
 	return binEndAtRank(o.lowerEnds, r), binEndAtRank(o.upperEnds, r).value
 }
 
-// unboundedEnds reports whether lower and upper stand for infinite ends, which are stored as
-// ±math.MaxFloat64.
+// unboundedEnds reports whether the interval [lower, upper] is really unbounded below, and above.
+// An infinite end is stored as ±math.MaxFloat64.
 func (t *combinedMetadata) unboundedEnds(lower, upper Number) (below, above bool) {
 	return t.minIsUnbounded && lower == t.metadata.min && lower != upper, t.maxIsUnbounded && upper == t.metadata.max && lower != upper
 }
@@ -197,8 +200,8 @@ func (o *overlappingBins) orderStat(r uint64) orderStat {
 	return o.orderStatInInterval(lower, upper, &o.model, float64(r)-0.5)
 }
 
-// orderStatInInterval returns the value of the given rank, whose certified interval is [lower,
-// upper]. The estimate comes from the assumed distribution s.
+// orderStatInInterval combines the certified interval [lower, upper] with an estimate of the value
+// at the given rank. The estimate comes from the assumed distribution s.
 func (t *combinedMetadata) orderStatInInterval(lower binEnd, upper Number, s *distributionModel, rank float64) orderStat {
 	a := orderStat{lower: lower.value, upper: upper, value: s.valueAtRank(rank, lower.value.Float64(), upper.Float64())}
 	a.openBelow, a.openAbove = t.unboundedEnds(lower.value, upper)
@@ -216,31 +219,31 @@ func (o *overlappingBins) withPrometheusEstimate(e Estimate, q float64) Estimate
 	return orderStat{e.Lower, e.Upper, value, e.OpenBelow, e.OpenAbove, e.AboveLower}.estimate()
 }
 
-// valueUpperBound selects the numbers up to threshold, or only those below it if isExclusive is
-// set.
+// valueUpperBound is the condition x ≤ threshold, or x < threshold if isExclusive is set.
 type valueUpperBound struct {
 	threshold   Real
 	isExclusive bool
 }
 
-// includes reports whether a value at the bin end e is within the limit.
+// includes reports whether a value at the bin end e meets the upper bound l.
 func (l valueUpperBound) includes(e binEnd) bool {
 	c := e.value.Real().Cmp(l.threshold)
 	return c < 0 || c == 0 && !l.isExclusive && !e.isExclusive
 }
 
-func (l valueUpperBound) countWithin(ends []binEnd) uint64 {
+func (l valueUpperBound) countIncluded(ends []binEnd) uint64 {
 	if k := sort.Search(len(ends), func(k int) bool { return !l.includes(ends[k]) }); k > 0 {
 		return ends[k-1].count
 	}
 	return 0
 }
 
-// countEntirelyBetween counts the values whose bin or explicit bucket lies entirely between from
-// and to. It subtracts the bins that begin below from, from the bins that end within to. A bin that
-// reaches beyond both bounds is subtracted without having been counted, so it is added back.
+// countEntirelyBetween counts the values whose bin or explicit bucket lies entirely between two
+// bounds.
 func (o *overlappingBins) countEntirelyBetween(from, to valueUpperBound) uint64 {
-	n := to.countWithin(o.upperEnds)
+	// Count the bins that end by the higher bound, and subtract those that begin before the lower
+	// one. A bin that spans both bounds is subtracted without having been counted, so add it back.
+	n := to.countIncluded(o.upperEnds)
 	addSpanning := func(lower binEnd, upper Number) {
 		if from.includes(lower) && !to.includes(binEnd{value: upper}) {
 			n += lower.count
@@ -252,7 +255,7 @@ func (o *overlappingBins) countEntirelyBetween(from, to valueUpperBound) uint64 
 			k := sort.Search(len(bins), func(k int) bool {
 				_, upper := part.binBounds(bins[k].index, negative)
 				return to.includes(binEnd{value: upper}) == negative
-			}) - boolToInt(negative) // k is the index of the lowest bin that ends above the bound to
+			}) - boolToInt(negative) // k is the lowest bin that extends past the higher bound
 			if k >= 0 && k < len(bins) {
 				lower, upper := part.binBounds(bins[k].index, negative)
 				addSpanning(binEnd{value: lower, count: bins[k].count}, upper)
@@ -263,14 +266,13 @@ func (o *overlappingBins) countEntirelyBetween(from, to valueUpperBound) uint64 
 	for _, x := range r.ranges {
 		addSpanning(r.clippedEnds(x))
 	}
-	return n - min(n, from.countWithin(o.lowerEnds))
+	return n - min(n, from.countIncluded(o.lowerEnds))
 }
 
-// countWithin bounds the number of values that are within the limit l. The lower bound counts the
-// bins whose upper end is within l, and the upper bound counts the bins whose lower end is within
-// l.
-func (o *overlappingBins) countWithin(l valueUpperBound) Ranks {
-	r := Ranks{Lower: l.countWithin(o.upperEnds), Upper: l.countWithin(o.lowerEnds)}
+// countValuesUpTo estimates and bounds the number of values that meet the condition l. Bins that
+// meet it entirely give the lower bound. Bins that meet it at least in part give the upper bound.
+func (o *overlappingBins) countValuesUpTo(l valueUpperBound) Ranks {
+	r := Ranks{Lower: l.countIncluded(o.upperEnds), Upper: l.countIncluded(o.lowerEnds)}
 	if o.minIsExact && l.includes(binEnd{value: o.metadata.min}) {
 		r.Lower = max(r.Lower, 1)
 	}
@@ -291,7 +293,7 @@ func (o *overlappingBins) appendCountedIntervals(intervals []countedInterval) []
 	for below, i, j := uint64(0), 0, 0; below < n; {
 		g := countedInterval{lower: o.lowerEnds[i].value, upper: o.upperEnds[j].value, countBefore: below}
 		last := min(o.lowerEnds[i].count, o.upperEnds[j].count)
-		// the minimum and maximum each get an interval of their own, since they may be exact
+		// the minimum and the maximum may be known exactly, so each gets its own interval
 		if below == 0 || below == n-1 {
 			last = below + 1
 			lower, upper := o.intervalAtRank(last)

@@ -2,9 +2,9 @@ package sketch
 
 import "math/bits"
 
-// The packed form holds a typical native histogram: a layered sketch with one layer of positive
-// values at a scale of 0 or more, whose extremes are the bounds of its outermost bins. After the
-// first byte it is a bit stream, least significant bit first.
+// The packed form is a very small encoding for a typical native histogram. The sketch must consist
+// of one layer of positive values, at a scale of 0 or more. Its extremes must be the bounds of its
+// outermost bins. After the first byte, the form is a bit stream, least significant bit first.
 //
 //	  7   6   5 … 0
 //	+---+---+-------+- - - - - -+-------+-------+- - - -+- - - -+-----
@@ -14,7 +14,7 @@ import "math/bits"
 //
 //	u       set for precision 7 and scale 3; otherwise 2 bits of 8-precision and 4 bits of
 //	        8-scale follow
-//	count   a 1 for each bit below its highest, a 0, and those bits
+//	count   Elias gamma code: a 1 for each bit below the highest, a 0, and those bits
 //	first   zigzag of the lowest bin's index minus the index of packedOrigin: 6 low bits in
 //	        the first byte, the others as Rice(scale-3), or Rice(0) below scale 3
 //	span    the highest index minus the lowest: Rice(scale), or Rice(scale+1) from 4 values
@@ -35,18 +35,19 @@ const (
 	usualPrecisionShift = maxScale - 7
 	usualBinShift       = maxScale - 3
 
-	// packedOrigin makes values near 2^-4 the cheapest to encode, because most histograms hold
-	// latencies in seconds. The first bin's index is written relative to that value.
+	// packedOrigin is the binary exponent of the values that are cheapest to encode: the first
+	// bin's index is written relative to 2^packedOrigin. That suits latencies in seconds, which
+	// most histograms hold.
 	packedOrigin = -4
 
-	// A packed sketch has fewer than 2^packedCountBits values and spans fewer than MaxBins bins.
-	// Its values lie between 2^-packedOctaves and 2^packedOctaves. These limits keep the results of
-	// possibleSumRange within 64 bits, and the sum within an exactSum.
+	// Limits of the packed form. They keep the results of possibleSumRange within 64 bits, and the
+	// sum within an exactSum. The count must be below 2^packedCountBits, and the values between
+	// 2^-packedOctaves and 2^packedOctaves. The sketch must also span fewer than MaxBins bins.
 	packedCountBits = 36
 	packedOctaves   = 512
 
-	// The packed sum is counted in units of 2^(e-sumUnitShift), where e is the binary exponent of
-	// the highest bin. The sum may have 64 more bits below that unit.
+	// The packed form stores the sum in fixed point, with up to 64 fraction bits. Its unit is
+	// 2^(e-sumUnitShift), where the highest bin starts between 2^e and 2^(e+1).
 	sumUnitShift = 24
 )
 
@@ -59,15 +60,15 @@ type packedSketch struct {
 	firstBinIndex, lastBinIndex int32
 	bins                        []bin // sorted by index; after decoding, an index may repeat
 
-	// the sum of the values in fixed point, with 64 fraction bits; sumUnitShift defines the unit
+	// the sum of the values as a 128-bit fixed-point number, in the unit defined at sumUnitShift
 	scaledSumWholePart, scaledSumFraction uint64
 
-	input bitString // the encoded bytes during decoding
+	input randomAccessBits // the encoded bytes during decoding
 }
 
 func (p *packedSketch) scale() uint { return uint(maxScale-p.binShift) & 15 }
 
-func (p *packedSketch) referenceBinIndex() int32 { return packedOrigin << p.scale() }
+func (p *packedSketch) originBinIndex() int32 { return packedOrigin << p.scale() }
 
 func (p *packedSketch) riceParameterForFirstBin() uint { return max(p.scale(), 3) - 3 }
 
@@ -89,9 +90,10 @@ func updateMeanCount(mean runningMean, count uint64) runningMean {
 	return mean>>1 + runningMean(count<<3)
 }
 
-// riceParameterForCount returns the Rice parameter for a bin count's deviation from the running
-// mean of the previous counts. For small counts, the expected deviation is the mean's square root.
-// For large counts, the slope of the distribution dominates, so it is proportional to the mean.
+// riceParameterForCount returns the Rice parameter for encoding how far a bin's count is from the
+// mean of the previous counts. A small count is expected to deviate by the square root of the mean.
+// A large count is expected to deviate in proportion to the mean, because the slope of the
+// distribution dominates.
 func riceParameterForCount(mean runningMean) uint {
 	n := int(bitLength(uint64(mean) >> 3))
 	return uint(max(n>>1, n-3))
@@ -119,19 +121,18 @@ func (p *packedSketch) addSumTo(l *exactSum) {
 	l.addShifted(p.scaledSumWholePart, p.scaledSumFraction, p.sumBitOffset(), false)
 }
 
-// possibleSumRange returns an interval [least, least+2^width) that contains the sum of the values
-// in the bins. So only the lowest width bits of the sum need to be stored. The interval allows for
-// the rounding error that setSum tolerates in a sender's sum.
-//
-// The unit is 2^(e-sumUnitShift), where e is the binary exponent of the highest bin.
+// possibleSumRange bounds the sum by the bins alone: it lies in [least, least+2^width). So the
+// packed form need not store the higher bits of the sum. The bounds include a margin for the
+// sender's rounding errors. Their unit is defined at sumUnitShift.
 func (p *packedSketch) possibleSumRange() (least uint64, width uint) {
 	top, step := p.lastBinIndex>>p.scale()+63-sumUnitShift, int32(1)<<p.binShift
 	for _, b := range p.bins {
 		i := b.index * step
 		least += thresholds[uint8(i)] >> (min(top-i>>maxScale, 63) & 63) * b.count
 	}
-	// Compute how far the sum can exceed least. Each bin's lower bound was rounded down by less
-	// than 1, and its upper bound is a fixed multiple of the lower bound.
+	// Compute the distance from the smallest to the largest possible sum. A bin's upper bound is a
+	// fixed multiple of its lower bound. Add 1 per value, because the lower bounds were rounded
+	// down.
 	spread := least + p.count
 	if p.binShift < maxScale {
 		spread, _ = bits.Mul64(spread, thresholds[step]<<1)
@@ -168,7 +169,7 @@ func appendPacked(dst []byte, layer *Sketch, bins []bin, sum *exactSum) ([]byte,
 }
 
 func (p *packedSketch) writeHeader(w *bitWriter) {
-	first := zigzag(int64(p.firstBinIndex - p.referenceBinIndex()))
+	first := zigzag(int64(p.firstBinIndex - p.originBinIndex()))
 	tag := tagPacked | first&(1<<packedFirstBits-1)
 	if p.precisionShift == usualPrecisionShift && p.binShift == usualBinShift {
 		w.putBits(tag|packedUsualScalesFlag, 8)
@@ -241,7 +242,7 @@ func (p *packedSketch) readHeader(b []byte) (at uint, ok bool) {
 	if first, at = p.input.riceAt(at, p.riceParameterForFirstBin()); p.count > 1 {
 		span, at = p.input.riceAt(at, p.riceParameterForSpan())
 	}
-	p.firstBinIndex = p.referenceBinIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
+	p.firstBinIndex = p.originBinIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
 	p.lastBinIndex = p.firstBinIndex + int32(span)
 	const limit = 1 << 20 // rejects huge decoded numbers, which would overflow int32; every valid index is smaller
 	return at, first < limit && span < limit && at <= p.input.sizeBits() && p.hasValidBinIndexes()

@@ -2,30 +2,28 @@ package sketch
 
 import "bytes"
 
-// appendPayload chooses the payload format for count values, and appends the format byte and the
-// payload. It modifies bins.
-func appendPayload(b []byte, bins []bin, count uint64, low, span uint32, tmp *scratchBuffers) []byte {
-	riceEstimate := estimateRiceSize(bins, low)
-	if count <= maxEliasFanoValues {
-		if plan := planEliasFano(bins, int(count), low, span); prefersEliasFano(plan.sizeBytes, riceEstimate, len(bins), count) {
+// appendPayload chooses a format for the bins, and appends the format byte and the encoded bins. It
+// modifies bins.
+func appendPayload(b []byte, bins []bin, numValues uint64, firstIndex, indexSpan uint32, tmp *scratchBuffers) []byte {
+	riceEstimate := estimateRiceSize(bins, firstIndex)
+	if numValues <= maxEliasFanoValues {
+		if plan := planEliasFano(bins, int(numValues), firstIndex, indexSpan); prefersEliasFano(plan.sizeBytes, riceEstimate, len(bins), numValues) {
 			return plan.appendPayload(append(b, formatEliasFano), bins, tmp)
 		}
 	}
-	if isDenseEnoughForFrames(bins, count, span) {
+	if isDenseEnoughForFrames(bins, numValues, indexSpan) {
 		start := len(b) + 1
-		if b = appendFrames(append(b, formatFrames), bins, low, span); prefersFramesOverRiceCoding(len(b)-start, riceEstimate) {
+		if b = appendFrames(append(b, formatFrames), bins, firstIndex, indexSpan); prefersFramesOverRiceCoding(len(b)-start, riceEstimate) {
 			return b
 		}
 		b = b[:start-1]
 	}
-	return appendRice(append(b, formatRice), bins, count, low, span)
+	return appendRice(append(b, formatRice), bins, numValues, firstIndex, indexSpan)
 }
 
 // estimateRiceSize returns a number that is roughly proportional to the size of the bins in Rice
-// coding. It serves to choose between Rice coding and a faster format. Computing the exact size
-// would take as long as encoding, and would hardly save bytes.
-//
-// Each bin contributes the bit length of its count times its distance from the previous bin.
+// coding. The encoder uses it to choose a format. Computing the exact size would take as long as
+// encoding, and would hardly improve the choice.
 func estimateRiceSize(bins []bin, low uint32) (riceEstimate uint) {
 	before := int32(low) - 1
 	for k := range bins {
@@ -35,15 +33,14 @@ func estimateRiceSize(bins []bin, low uint32) (riceEstimate uint) {
 	return riceEstimate
 }
 
-// prefersEliasFano reports whether to encode the bins with Elias-Fano, which takes size bytes,
-// instead of Rice coding. Elias-Fano is faster, so it wins unless Rice coding is smaller by more
-// than about a ninth. riceEstimate comes from estimateRiceSize. That estimate needs another factor
-// if most values have a bin of their own.
-func prefersEliasFano(size int, riceEstimate uint, bins int, count uint64) bool {
-	if 4*uint64(bins) > 3*count {
-		return 4*uint(size) <= riceEstimate
+// prefersEliasFano reports whether to use Elias-Fano instead of Rice coding. Elias-Fano is faster,
+// so it wins unless Rice coding is smaller by more than about a ninth. sizeBytes is the Elias-Fano
+// size, and riceEstimate the result of estimateRiceSize.
+func prefersEliasFano(sizeBytes int, riceEstimate uint, numBins int, numValues uint64) bool {
+	if 4*uint64(numBins) > 3*numValues { // most values have their own bin, so the estimate scales differently
+		return 4*uint(sizeBytes) <= riceEstimate
 	}
-	return 48*uint(size) <= 11*riceEstimate
+	return 48*uint(sizeBytes) <= 11*riceEstimate
 }
 
 // prefersFramesOverRiceCoding reports whether to encode the bin counts in fixed-width frames, which

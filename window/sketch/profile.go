@@ -8,22 +8,22 @@ import (
 // Profile is a view of a sketch for computing counts, histograms and means cheaply. It lists
 // intervals in ascending order, each with the number of values that it is certain to contain.
 type Profile struct {
-	metadata        Sketch // count, extremes, sum and scales; its bins are unused
+	metadata        Sketch // copy of the sketch without its bins: count, extremes, sum and scales
 	orderStats      orderStatSource
 	intervals       []countedInterval
 	overlappingBins *overlappingBins // nil unless the sketch is layered
 }
 
-// countedInterval is the certified interval [lower, upper] of count values with consecutive ranks.
-// Its values are never above the values of the next interval. In a layered sketch, the intervals
-// themselves may overlap.
+// countedInterval is a run of consecutive sorted values that share the certified interval [lower,
+// upper]. In a layered sketch, the intervals of neighbouring runs may overlap.
 type countedInterval struct {
 	lower, upper Number
 	count        uint64
 	countBefore  uint64 // number of values in all earlier intervals
 }
 
-// Profile returns the profile of s. It is valid until s changes.
+// Profile returns a view of s for computing counts, histograms and means. It is valid until s
+// changes.
 func (s *Sketch) Profile() *Profile {
 	p := new(Profile)
 	if s.layerSet != nil {
@@ -77,8 +77,8 @@ func (p *Profile) setOverlappingBins(o *overlappingBins) {
 	}
 }
 
-// reset empties the profile. An exact minimum gets an interval of its own here, so appendInterval
-// later omits it from its bin.
+// reset starts a new profile with the metadata of head. If the minimum is exact, it adds the first
+// interval, [min, min].
 func (p *Profile) reset(head *Sketch, source orderStatSource) {
 	p.metadata, p.orderStats, p.intervals, p.overlappingBins = *head, source, p.intervals[:0], nil
 	p.metadata.negative, p.metadata.positive = nil, nil
@@ -90,7 +90,7 @@ func (p *Profile) reset(head *Sketch, source orderStatSource) {
 func (p *Profile) appendInterval(lower, upper Number, count uint64) {
 	below := p.valueCountInIntervals()
 	if lower == p.metadata.min && !p.metadata.inexactExtremes {
-		count-- // the minimum is in this bin, but already has an interval of its own
+		count-- // do not count the minimum twice: reset has added it as [min, min]
 	}
 	if count > 0 {
 		p.intervals = append(p.intervals, countedInterval{lower, upper, count, below})
@@ -106,7 +106,8 @@ func (p *Profile) valueCountInIntervals() uint64 {
 	return last.countBefore + last.count
 }
 
-// splitMaxIntoOwnInterval moves an exact maximum out of the last bin, into the interval [max, max].
+// splitMaxIntoOwnInterval moves the maximum from the last interval into a new one, [max, max]. It
+// does so only if the maximum is exact.
 func (p *Profile) splitMaxIntoOwnInterval() {
 	if p.metadata.inexactExtremes || p.metadata.count < 2 {
 		return
@@ -127,10 +128,9 @@ func (p *Profile) Min() Number { return p.metadata.min }
 // Max returns the largest value. See Sketch.Max.
 func (p *Profile) Max() Number { return p.metadata.max }
 
-// Extent returns a finite range of the values, for the axis of a plot. The range is from Min to
-// Max. If the values have no lower bound, it begins at 0 or at the first bucket edge. If they have
-// no upper bound, it ends at the last bucket edge. A zero threshold alone does not make the range
-// begin below 0.
+// Extent returns a finite range for the axis of a plot, normally from Min to Max. An unbounded
+// lower end is replaced by 0 or the first bucket edge. An unbounded upper end is replaced by the
+// last bucket edge. The zero bucket of a histogram does not by itself make the range start below 0.
 func (p *Profile) Extent() (low, high Number) {
 	low, high = p.metadata.min, p.metadata.max
 	if o := p.overlappingBins; o != nil && (o.minIsUnbounded || !o.minIsExact && o.model.from == 0) {
@@ -145,8 +145,9 @@ func (p *Profile) Extent() (low, high Number) {
 // Integers reports whether every value is an integer in the range of int64.
 func (p *Profile) Integers() bool { return !p.metadata.hasFloats }
 
-// Nearest returns a lower bound on the magnitude of the non-zero value nearest to zero, or 0 if all
-// values are zero. It ignores explicit buckets that reach zero.
+// Nearest returns how close the non-zero values come to zero: a lower bound on their absolute
+// values. It returns 0 if all values are zero. It ignores explicit buckets that include or touch
+// zero.
 func (p *Profile) Nearest() Number {
 	var nearest Number
 	for i := range p.intervals {
@@ -196,19 +197,19 @@ func (s *Sketch) Rank(x Number) Ranks { return s.Profile().AtMost(x.Real()) }
 
 // AtMost returns the number of values that are at most x, which may be infinite.
 func (p *Profile) AtMost(x Real) Ranks {
-	return p.rank(x, false, func(g *countedInterval) bool { return g.upper.Real().Cmp(x) <= 0 })
+	return p.countValuesUpTo(x, false, func(g *countedInterval) bool { return g.upper.Real().Cmp(x) <= 0 })
 }
 
 // Below returns the number of values that are less than x, which may be infinite.
 func (p *Profile) Below(x Real) Ranks {
-	return p.rank(x, true, func(g *countedInterval) bool { return g.upper.Real().Cmp(x) < 0 })
+	return p.countValuesUpTo(x, true, func(g *countedInterval) bool { return g.upper.Real().Cmp(x) < 0 })
 }
 
-// Between returns the number of values between from and to, where from ≤ to. openFrom and openTo
-// exclude the respective end.
+// Between returns the number of values in [from, to]. It requires from ≤ to. Set openFrom or openTo
+// to exclude that end.
 //
-// Only the values in the two bins that contain from and to are uncertain. So unless bins overlap,
-// the bounds are as narrow as the bins allow.
+// Only the values in the bins at the two ends are uncertain. If no bins overlap, the bounds are as
+// narrow as the bins allow.
 func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	upTo, before := p.AtMost, p.Below
 	if openTo {
@@ -223,9 +224,9 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	return p.tightenLowerCountBound(upTo(to).minus(before(from)), valueUpperBound{from, !openFrom}, valueUpperBound{to, openTo})
 }
 
-// tightenLowerCountBound improves the lower bound of r, the number of values between from and to in
-// a layered sketch. r is the difference of two cumulative counts. Its lower bound is too low if a
-// wide bucket reaches beyond both from and to.
+// tightenLowerCountBound raises r.Lower where possible, for a layered sketch. r counts the values
+// in a range, and was computed by subtracting two cumulative counts. That makes r.Lower too low if
+// a wide bucket spans the whole range.
 func (p *Profile) tightenLowerCountBound(r Ranks, from, to valueUpperBound) Ranks {
 	if p.overlappingBins != nil && r.Lower < r.Value && p.overlappingBins.layerWithAllValues() == nil {
 		r.Lower = max(r.Lower, min(r.Value, p.overlappingBins.countEntirelyBetween(from, to)))
@@ -233,12 +234,11 @@ func (p *Profile) tightenLowerCountBound(r Ranks, from, to valueUpperBound) Rank
 	return r
 }
 
-// rank returns the number of values that are at most x, or below x if strict is set. isWithin
-// reports whether a whole interval meets that condition. The values of the interval that contains x
-// are uncertain, and widen the result's bounds.
-func (p *Profile) rank(x Real, strict bool, isWithin func(*countedInterval) bool) Ranks {
+// countValuesUpTo returns the number of values ≤ x, or < x if strict is set. The callback must
+// report whether a whole interval meets that condition.
+func (p *Profile) countValuesUpTo(x Real, strict bool, isWithin func(*countedInterval) bool) Ranks {
 	if p.overlappingBins != nil {
-		return p.overlappingBins.countWithin(valueUpperBound{x, strict})
+		return p.overlappingBins.countValuesUpTo(valueUpperBound{x, strict})
 	}
 	k := sort.Search(len(p.intervals), func(k int) bool { return !isWithin(&p.intervals[k]) })
 	if k == len(p.intervals) {

@@ -60,8 +60,8 @@ func linearQuantile(s orderStatSource, count uint64, q float64) Estimate {
 	return interpolateOrderStats(s, count-1, 0) // beyond 2^53 values, float64(count-1) may round up
 }
 
-// interpolateOrderStats interpolates between the k-th smallest value, counted from 0, and the next
-// value, at 0 ≤ fraction < 1.
+// interpolateOrderStats interpolates between the sorted values at the zero-based positions k and
+// k+1. fraction must lie in [0, 1).
 func interpolateOrderStats(s orderStatSource, k uint64, fraction float64) Estimate {
 	a := s.orderStat(k + 1)
 	if fraction == 0 {
@@ -186,7 +186,7 @@ func (s *Sketch) AtHalf(halves uint64) Estimate {
 	return estimateAtHalfPosition(s.orderStats(), s.Count(), halves)
 }
 
-// AtHalf is equivalent to Sketch().AtHalf(halves).
+// AtHalf returns the value at position halves/2 of the sorted values. See Sketch.AtHalf.
 func (a *Accumulator) AtHalf(halves uint64) Estimate {
 	return estimateAtHalfPosition(a.orderStats(), a.Count(), halves)
 }

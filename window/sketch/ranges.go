@@ -34,9 +34,8 @@ func (r valueRange) isZeroBucket() bool {
 	return r.low < 0 && r.high > 0 && isFinite(r.high) && r == zeroBucketRange(r.high, r.count)
 }
 
-// rounded widens r by rounding both edges outwards, until the given number of low bits of each
-// float64 is zero. Rounding in several steps gives the same result as rounding once by the largest
-// number of bits.
+// rounded widens r by rounding both edges outwards. bits is the number of low bits that become zero
+// in each float64. Rounding in stages gives the same result as applying only the coarsest rounding.
 func (r valueRange) rounded(bits uint8) valueRange {
 	if bits > 0 {
 		r.low, r.high = 0-roundUp(-r.low, bits), roundUp(r.high, bits)
@@ -71,7 +70,7 @@ func (e rangeExtreme) moreExtreme(o rangeExtreme, direction int) rangeExtreme {
 	return e
 }
 
-// rangeSet holds the buckets of explicit histograms. They may overlap.
+// rangeSet holds the buckets of one or more explicit histograms. The buckets may overlap.
 type rangeSet struct {
 	ranges   []valueRange // sorted and distinct; each has a non-zero count
 	count    uint64
@@ -81,9 +80,9 @@ type rangeSet struct {
 	edgeRoundingBits uint8
 }
 
-// newRangeSet returns the set of one histogram's explicit buckets. list must be sorted and
-// non-empty. The minimum least and the maximum greatest are ignored unless they lie in the first
-// and the last bucket.
+// newRangeSet builds a rangeSet from the explicit buckets of one histogram, which must be sorted
+// and not empty. It uses the sender's minimum only if it lies in the first bucket, and the maximum
+// only if it lies in the last.
 func newRangeSet(list []valueRange, least, greatest *float64, bounds bool) rangeSet {
 	first, last := list[0], list[len(list)-1]
 	r := rangeSet{ranges: list, min: rangeExtreme{value: first.low}, max: rangeExtreme{value: last.high}}
@@ -96,7 +95,7 @@ func newRangeSet(list []valueRange, least, greatest *float64, bounds bool) range
 		minKnown, maxKnown = false, false
 	}
 	if minKnown {
-		r.min = rangeExtreme{*least + 0, !bounds} // adding 0 turns -0 into 0
+		r.min = rangeExtreme{*least + 0, !bounds} // adding 0 normalises a negative zero
 	}
 	if maxKnown {
 		r.max = rangeExtreme{*greatest + 0, !bounds}
@@ -163,7 +162,8 @@ func (r *rangeSet) roundEdges(bits uint8) {
 // reset empties r and keeps its memory.
 func (r *rangeSet) reset() { *r = rangeSet{ranges: r.ranges[:0]} }
 
-// clip returns the ends of a range, clipped to the extremes, and whether the lower end is excluded.
+// clip narrows the explicit bucket x to the set's minimum and maximum, and returns its ends. It
+// also reports whether the lower end is exclusive.
 func (r *rangeSet) clip(x valueRange) (low, high float64, exclusive bool) {
 	low, exclusive = x.low, true
 	if x.isZeroBucket() {

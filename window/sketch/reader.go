@@ -67,7 +67,7 @@ func (r *byteReader) readUvarint128() (v int128) {
 	for shift := uint(0); shift < 126; shift += 7 {
 		c := r.readByte()
 		low := uint64(c & 0x7f)
-		// Shifts by 64 or more give zero, so each group of 7 bits lands only in the right word.
+		// These 7 bits may straddle the two words. In Go, a shift by 64 or more gives zero.
 		v.low |= low << shift
 		if shift < 64 {
 			v.high |= low >> (64 - shift)

@@ -16,8 +16,8 @@ type Real struct {
 	float   float64 // the number, if it is not an integer; the integer field is then 0
 }
 
-// integerBits is the maximum bit length of an integer Real. It holds any sum of 2^62 int64 values,
-// and their differences still fit an int128.
+// integerBits is the maximum bit length of an integer in a Real. It suffices for the sum of 2^62
+// int64 values. The difference of two such integers still fits an int128.
 const integerBits = 126
 
 // Inf returns +∞ if sign ≥ 0, and -∞ otherwise.
@@ -178,8 +178,8 @@ func (r *Real) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// quotientBits is a big.Float precision at which a rounded quotient still lies between the same two
-// float64 values, and the same two integers, as the exact one.
+// quotientBits is the big.Float precision for divisions. It is so high that rounding never moves a
+// quotient past a float64 or an integer.
 const quotientBits = 256
 
 // quotient returns numerator·2^exponent/denominator, rounded down and rounded up to the nearest

@@ -6,30 +6,29 @@ import (
 	"slices"
 )
 
-// Recorder counts values at scale 8 as fast as possible, and returns them as a Sketch. A Sketch
-// searches for each value's bin, while a Recorder computes the address of its counter.
+// Recorder counts values at scale 8 as fast as possible, and returns them as a Sketch. It is faster
+// than adding to a Sketch, because it computes the address of each counter instead of searching for
+// it.
 //
-// Up to 64 bins are kept as a list, to save memory. Beyond that, the recorder allocates a page of
-// 256 counters for each sign and each octave (the range between two powers of two) that has values.
+// To save memory, it keeps up to 64 bins in a list. With more bins, it switches to pages. A page is
+// an array of 256 counters, for the values of one sign between two powers of two.
 //
 // The zero value is an empty recorder, ready for use. It is not safe for concurrent use.
 type Recorder struct {
-	// pages holds one array of counters per sign and power of two. The positive values between 2^o
-	// and 2^(o+1) are at index 2o-firstPageIndex, and the negative ones at the next index. pages is
-	// empty while sparseSketch holds the bins.
+	// pages holds one array of counters per sign and power of two. It is empty while the recorder
+	// has few bins. The positive values between 2^e and 2^(e+1) are at index 2·e - firstPageIndex.
+	// The matching negative values are at the next index.
 	pages          []*counterPage
 	firstPageIndex int
 
-	// These fields hold the count, sum and extremes of the values that were added to the counter
-	// arrays (pages).
+	// The count, sum and extremes of the values that were added directly to the counter arrays.
 	valueCountInPages  uint64
 	sum                int128 // sum of the integer values only
 	minInt, maxInt     int64
 	minFloat, maxFloat float64
 
-	// sparseSketch holds all values while there are few bins. With many bins, they move to the
-	// counter arrays (pages). sparseSketch then keeps the count, sum and extremes of the moved
-	// values, and receives only zeros.
+	// sparseSketch holds all values while there are few bins. Later its bins move to the counter
+	// arrays, but its count, sum and extremes stay. From then on, only zeros are added to it.
 	sparseSketch Sketch
 }
 
@@ -188,15 +187,15 @@ func (r *Recorder) Drain() *Sketch {
 	return s
 }
 
-// resetMetadataOfPages resets the count, sum and extremes of the values in pages.
+// resetMetadataOfPages resets the count, sum and extremes that belong to the counter arrays.
 func (r *Recorder) resetMetadataOfPages() {
 	r.valueCountInPages, r.sum = 0, int128{}
 	r.minInt, r.maxInt = math.MaxInt64, math.MinInt64
 	r.minFloat, r.maxFloat = math.Inf(1), math.Inf(-1)
 }
 
-// metadataOfPages returns the count, sum and extremes of the values in pages, as a sketch without
-// bins.
+// metadataOfPages returns the count, sum and extremes that belong to the counter arrays, as a
+// sketch without bins.
 func (r *Recorder) metadataOfPages() Sketch {
 	h := Sketch{count: r.valueCountInPages, sum: r.sum}
 	h.hasFloats = r.minFloat <= r.maxFloat
@@ -218,7 +217,8 @@ func (r *Recorder) metadataOfPages() Sketch {
 	return h
 }
 
-// switchToPagesIfDense moves the bins to pages once there are more than maxSparseBins.
+// switchToPagesIfDense switches from a list of bins to counter arrays once there are more than
+// maxSparseBins bins.
 func (r *Recorder) switchToPagesIfDense() {
 	if r.sparseSketch.NumBins() <= maxSparseBins {
 		return
@@ -227,7 +227,7 @@ func (r *Recorder) switchToPagesIfDense() {
 	r.moveBinsToPages()
 }
 
-// moveBinsToPages moves the list of bins to pages.
+// moveBinsToPages moves the bins of r.sparseSketch into the counter arrays.
 func (r *Recorder) moveBinsToPages() {
 	for _, b := range r.sparseSketch.negative {
 		r.ensurePage(b.index, true).add(uint8(b.index), b.count)

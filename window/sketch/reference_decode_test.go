@@ -138,7 +138,7 @@ func referenceIsConsistent(s *Sketch) bool {
 		return s.sum.cmp(least) >= 0 && s.sum.cmp(greatest) <= 0
 	}
 	for _, b := range slices.Concat(s.negative, s.positive) {
-		if lower, upper := binRange(b.index, s.binShift, false, true); upper.less(lower) {
+		if lower, upper := numberRangeOfBin(b.index, s.binShift, false, true); upper.less(lower) {
 			return false
 		}
 	}

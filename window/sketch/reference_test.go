@@ -273,7 +273,7 @@ func referenceLowBits(n int, span uint32) (l uint, low, high int) {
 
 func referenceEliasFano(x []uint32, low, span uint32) []byte {
 	var gaps, lower, upper referenceBits
-	t, high, start := tailValueCount(len(x)), low+span, expectedOutermostValueGap(span)
+	t, high, start := tailValueCount(len(x)), low+span, initialMeanTailGap(span)
 	gap := start
 	for _, v := range x[:t] {
 		gaps.putRice(uint64(v-low), gap.riceParameter())
@@ -300,7 +300,7 @@ func referenceEliasFano(x []uint32, low, span uint32) []byte {
 func (p *referenceBits) skipToByteBoundary() { p.readPos = (p.readPos + 7) / 8 * 8 }
 
 func (p *referenceBits) readEliasFano(n int, low, span uint32) (bins []bin, ok bool) {
-	t, high, start := tailValueCount(n), uint64(low)+uint64(span), expectedOutermostValueGap(span)
+	t, high, start := tailValueCount(n), uint64(low)+uint64(span), initialMeanTailGap(span)
 	first := uint64(low)
 	x := make([]uint64, n)
 	gap := start

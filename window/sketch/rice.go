@@ -21,8 +21,8 @@ import (
 // runningMean is a moving average over about the last eight inputs, in units of 1/16.
 type runningMean uint64
 
-// runningMeanLimit caps the inputs of a runningMean, to prevent overflow. The cap does not change
-// the encoded bytes.
+// runningMeanLimit caps the inputs of a runningMean, to prevent overflow. The encoded bytes would
+// be the same without the cap.
 const runningMeanLimit = 1 << 54
 
 // next returns the mean after one more value. A value is capped at about four times the mean, so
@@ -46,19 +46,18 @@ type riceModel struct {
 	meanCount         runningMean // mean number of values per bin, including empty bins
 	meanDeviation     runningMean // in dense mode, how far the bin counts deviate from meanCount on average
 	meanGap           runningMean // mean number of empty bins before a non-empty bin
-	meanCountMinusOne runningMean // mean of a non-empty bin's count minus one, in sparse mode
+	meanCountMinusOne runningMean // in sparse mode, the mean of count-1 over the non-empty bins
 }
 
-// newRiceModel returns the initial coder state for count values in span+1 consecutive bins. It
-// always starts by coding the gaps between bins (sparse mode), because most distributions have
-// sparse ends.
-func newRiceModel(count uint64, span uint32) riceModel {
-	numBins := uint64(span) + 1
-	d := runningMean(min(count, runningMeanLimit) << 4 / numBins)
+// newRiceModel returns the initial state for coding numValues values in indexSpan+1 consecutive
+// bins. Coding starts in the mode for sparse bins, because most distributions have sparse ends.
+func newRiceModel(numValues uint64, indexSpan uint32) riceModel {
+	numBins := uint64(indexSpan) + 1
+	d := runningMean(min(numValues, runningMeanLimit) << 4 / numBins)
 	return riceModel{
 		meanCount:         min(d, 16),
 		meanDeviation:     d / 2,
-		meanGap:           runningMean(numBins << 4 / (count + 1)),
+		meanGap:           runningMean(numBins << 4 / (numValues + 1)),
 		meanCountMinusOne: d / 2,
 	}
 }
@@ -67,9 +66,9 @@ func newRiceModel(count uint64, span uint32) riceModel {
 // per bin.
 const denseModeThreshold runningMean = 24
 
-// encodeDeviationFromMean maps the count n to a number that is small if n is near the mean. Counts
-// below and above the mean alternate, as in zigzag coding. Counts of at least twice the mean have
-// no counterpart below the mean, and map to themselves.
+// encodeDeviationFromMean maps the count n to a number that is small if n is near the mean. It
+// returns the zigzag code of n-mean. From twice the mean on, it returns n itself, because negative
+// counts need no codes.
 func encodeDeviationFromMean(n uint64, density runningMean) uint64 {
 	mean := uint64(density+8) >> 4
 	d := int64(n - mean)
@@ -89,14 +88,14 @@ func decodeDeviationFromMean(v uint64, density runningMean) uint64 {
 	return n
 }
 
-// meanCountOverGap approximates n/(gap+1): the mean count of a bin with n values and of the empty
-// bins before it, whose number is gap.
-func meanCountOverGap(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
+// approxCountPerBin approximates n/(gap+1) without a division. That is the mean count of a run of
+// empty bins and the following bin of n values.
+func approxCountPerBin(n, gap uint64) uint64 { return n >> (bitLength(gap) & 63) }
 
-// appendRice appends bins in Rice coding. They hold count values, and their encoded indexes lie
-// between low and low+span.
-func appendRice(b []byte, bins []bin, count uint64, low, span uint32) []byte {
-	w := riceWriter{riceModel: newRiceModel(count, span), output: b, nextEncodedIndex: int32(low)}
+// appendRice appends bins in Rice coding. Their counts must add up to numValues. Their encoded
+// indexes lie in [firstIndex, firstIndex+indexSpan].
+func appendRice(b []byte, bins []bin, numValues uint64, firstIndex, indexSpan uint32) []byte {
+	w := riceWriter{riceModel: newRiceModel(numValues, indexSpan), output: b, nextEncodedIndex: int32(firstIndex)}
 	for len(bins) > 0 {
 		if w.meanCount < denseModeThreshold {
 			bins = bins[w.writeSparse(bins):]
@@ -124,8 +123,8 @@ type riceWriter struct {
 // may touch.
 const maxStepBytes = 32
 
-// growBufferForRiceCode grows b until at least maxStepBytes follow pos, and returns it resliced to
-// its full capacity.
+// growBufferForRiceCode makes room in b for at least maxStepBytes after the offset pos. The
+// returned slice extends to its full capacity.
 func growBufferForRiceCode(b []byte, pos int) []byte {
 	b = slices.Grow(b[:pos], max(maxStepBytes, pos))
 	return b[:cap(b)]
@@ -161,7 +160,7 @@ func (w *riceWriter) writeSparse(bins []bin) (used int) {
 			b, pos, acc, n = long.output[:cap(long.output)], len(long.output), long.bitBuffer, long.bitCount
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(meanCountOverGap(more+1, gap))
+		density = density.next(approxCountPerBin(more+1, gap))
 		if used = k + 1; density >= denseModeThreshold {
 			break
 		}
@@ -206,16 +205,16 @@ func (w *riceWriter) writeDense(bins []bin) (used int) {
 	return used
 }
 
-// readRice decodes Rice-coded bins that hold count values, and returns them with the rest of b. The
-// bins use the memory of tmp. It checks that there are at most MaxBins, that their indexes lie
-// between low and low+span, and that they were encoded canonically.
-func readRice(tmp *scratchBuffers, b []byte, count uint64, low, span uint32) (bins []bin, rest []byte, ok bool) {
+// readRice reverses appendRice. It returns the bins, which use the memory of tmp, and the rest of
+// b. ok is false for more than MaxBins bins, an index out of range, or an encoding that is not
+// canonical.
+func readRice(tmp *scratchBuffers, b []byte, numValues uint64, firstIndex, indexSpan uint32) (bins []bin, rest []byte, ok bool) {
 	// Allocate one spare element, which an empty bin may temporarily occupy.
-	bins = tmp.resizeBins(int(min(count, uint64(span)+1, MaxBins)) + 1)
-	m := newRiceModel(count, span)
+	bins = tmp.resizeBins(int(min(numValues, uint64(indexSpan)+1, MaxBins)) + 1)
+	m := newRiceModel(numValues, indexSpan)
 	to := riceReader{
 		bitReader: bitReader{input: b}, riceModel: m, bins: bins,
-		remainingValues: count, nextEncodedIndex: uint64(low), lastEncodedIndex: uint64(low) + uint64(span), maxGap: uint64(span),
+		remainingValues: numValues, nextEncodedIndex: uint64(firstIndex), lastEncodedIndex: uint64(firstIndex) + uint64(indexSpan), maxGap: uint64(indexSpan),
 	}
 	for to.remainingValues > 0 {
 		if to.meanCount < denseModeThreshold {
@@ -239,7 +238,8 @@ type riceReader struct {
 	numBins int
 
 	remainingValues uint64 // number of values still to decode
-	// encoded indexes of the next and the last bin, and the most empty bins that a gap may skip
+	// The next bin to decode, and the highest valid bin. maxGap is the longest valid run of empty
+	// bins.
 	nextEncodedIndex, lastEncodedIndex, maxGap uint64
 }
 
@@ -276,7 +276,7 @@ func (r *riceReader) readSparse() bool {
 			return false
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(meanCountOverGap(n, gap))
+		density = density.next(approxCountPerBin(n, gap))
 		r.bins[r.numBins] = bin{int32(r.nextEncodedIndex), n}
 		r.numBins++
 		r.remainingValues -= n

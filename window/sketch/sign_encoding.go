@@ -6,45 +6,47 @@ import (
 	"slices"
 )
 
-// The bins of one sign are encoded by ascending magnitude. Their encoded indexes skip the bins that
-// can hold no value (see encoded_index.go). The minimum and maximum of the sketch determine the
-// highest bin, and also the lowest bin if all values have this sign. One value in each of those two
-// bins is implied, and the payload holds all other values.
+// The negative and the positive bins are encoded separately, each by ascending magnitude.
+// encoded_index.go defines the indexes that are written.
 //
 //	+---------------+- - - - - -+- - - - -
 //	| highest index | u8 format | payload
 //	| minus lowest  |           |
 //	+---------------+- - - - - -+- - - - -
 //
-// The first field is omitted if the minimum and maximum determine it, or if there is only one
-// value. Format and payload are omitted if there are at most two values, or all are in one bin.
-// payload.go chooses the format.
+// The highest bin follows from the sketch's extremes. So does the lowest bin if all values have the
+// same sign. The first field is omitted in that case, and for a single value.
+//
+// The lowest and the highest bin each hold at least one value, so the payload leaves out those two
+// values. Format and payload are omitted if no values remain, or if all are in one bin. payload.go
+// chooses the format.
 const (
 	formatEliasFano = 0
 	formatRice      = 1
 	formatFrames    = 2
 )
 
-// decodedSignBins holds the decoded positive or negative values of a sketch. Its bins still have
-// the indexes used in the encoding (see encoded_index.go). The field bins omits one value of the
-// lowest bin and one of the highest, because the encoding implies them. If encodedIndexSpan is 0,
-// all values are in the lowest bin.
+// decodedSignBins holds the decoded bins of either the positive or the negative values of a sketch.
+// The bins keep the indexes used in the encoding. If encodedIndexSpan is 0, all values are in one
+// bin.
 type decodedSignBins struct {
 	indexMap                             binIndexMap
 	isNegative                           bool
 	valueCount                           uint64
 	lowestEncodedIndex, encodedIndexSpan uint32
-	bins                                 []bin // bins in ascending order, with the indexes used in the encoding
+	// The bins in ascending order. Like the payload, they leave out one value of the lowest bin and
+	// one of the highest.
+	bins []bin
 
-	// For a merge, the decoder saves time by not grouping all values into bins. It may leave them
-	// in encodedIndexPerValue, which has each value's bin in ascending order. Or it may leave them
-	// in eliasFanoBitmap, which covers bitmapBinCount bins from bitmapFirstEncodedIndex on.
+	// When decoding for a merge, grouping the values into bins would waste time. So the values may
+	// be left in one of two other forms: a sorted list with one bin index per value, or the
+	// undecoded Elias-Fano bitmap.
 	encodedIndexPerValue    []uint32
 	eliasFanoBitmap         []byte
 	bitmapFirstEncodedIndex uint32
 	bitmapBinCount          uint32
-	// count of every bin from the lowest on, including empty bins; set only for the frames format
-	frameCounts []uint64
+	// one count per bin, including empty bins; set only if the payload has the frames format
+	consecutiveBinCounts []uint64
 
 	payloadFormat byte
 	payload       []byte // the encoded payload, including its format byte
@@ -76,9 +78,9 @@ func resizeValues(values *[]uint32, n int) []uint32 {
 	return (*values)[:n]
 }
 
-// extremesOfSign returns the extremes among the negative or the positive values. outer is the value
-// of largest magnitude. inner is the value of smallest magnitude, and is known only if all values
-// have this sign.
+// extremesOfSign returns two values of the given sign: outer is the farthest from zero, and inner
+// the nearest. inner is valid only if the sketch has no values of another sign, which the last
+// result reports.
 func (s *Sketch) extremesOfSign(negative bool) (outer, inner Number, known bool) {
 	if negative {
 		return s.min, s.max, s.max.sign() < 0
@@ -86,10 +88,10 @@ func (s *Sketch) extremesOfSign(negative bool) (outer, inner Number, known bool)
 	return s.max, s.min, s.min.sign() > 0
 }
 
-// appendBinsOfSign encodes the bins of one sign, which hold count values. source may alias
-// tmp.bins.
-func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, count uint64, tmp *scratchBuffers) []byte {
-	if count <= 1 {
+// appendBinsOfSign encodes either the negative or the positive bins. Their counts must add up to
+// numValues. source may alias tmp.bins.
+func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, numValues uint64, tmp *scratchBuffers) []byte {
+	if numValues <= 1 {
 		return b
 	}
 	c := binIndexMapOf(s.binShift, s.hasFloats)
@@ -100,7 +102,7 @@ func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, count u
 	if _, _, known := s.extremesOfSign(negative); !known {
 		b = binary.AppendUvarint(b, uint64(high-low))
 	}
-	if count == 2 || low == high {
+	if numValues == 2 || low == high {
 		return b
 	}
 	if bins[last].count--; bins[last].count == 0 {
@@ -109,12 +111,13 @@ func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, count u
 	if bins[0].count--; bins[0].count == 0 {
 		bins = bins[1:]
 	}
-	return appendPayload(b, bins, count-2, low, high-low, tmp)
+	return appendPayload(b, bins, numValues-2, low, high-low, tmp)
 }
 
-// readBinsOfSign decodes the count values of one sign into p, and returns the rest of b.
-func (s *Sketch) readBinsOfSign(p *decodedSignBins, b []byte, negative bool, count uint64, tmp *scratchBuffers, merging bool) ([]byte, error) {
-	*p = decodedSignBins{indexMap: binIndexMapOf(s.binShift, s.hasFloats), isNegative: negative, valueCount: count}
+// readBinsOfSign decodes either the negative or the positive bins into p, and returns the rest of
+// b. Their counts must add up to numValues.
+func (s *Sketch) readBinsOfSign(p *decodedSignBins, b []byte, negative bool, numValues uint64, tmp *scratchBuffers, forMerge bool) ([]byte, error) {
+	*p = decodedSignBins{indexMap: binIndexMapOf(s.binShift, s.hasFloats), isNegative: negative, valueCount: numValues}
 	outer, inner, known := s.extremesOfSign(negative)
 	high := p.indexMap.encodedBinIndexOf(outer)
 	r := byteReader{unread: b}
@@ -122,7 +125,7 @@ func (s *Sketch) readBinsOfSign(p *decodedSignBins, b []byte, negative bool, cou
 	case known:
 		p.lowestEncodedIndex = p.indexMap.encodedBinIndexOf(inner)
 		p.encodedIndexSpan = high - p.lowestEncodedIndex
-	case count > 1:
+	case numValues > 1:
 		span := r.readUvarint()
 		if span > uint64(high-p.indexMap.encodedBinIndexOf(smallestPositiveValue(s.hasFloats))) {
 			r.fail("lowest bin out of range")
@@ -132,17 +135,17 @@ func (s *Sketch) readBinsOfSign(p *decodedSignBins, b []byte, negative bool, cou
 	default:
 		p.lowestEncodedIndex = high
 	}
-	if count == 1 && p.encodedIndexSpan > 0 {
+	if numValues == 1 && p.encodedIndexSpan > 0 {
 		r.fail("one value in two bins")
 	}
-	if count > 2 && p.encodedIndexSpan > 0 {
-		p.readPayload(&r, tmp, merging)
+	if numValues > 2 && p.encodedIndexSpan > 0 {
+		p.readPayload(&r, tmp, forMerge)
 	}
 	return r.unread, r.err()
 }
 
 // readPayload decodes the format byte and the payload.
-func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, merging bool) {
+func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, forMerge bool) {
 	count := p.valueCount - 2
 	p.payload = r.unread
 	p.payloadFormat = r.readByte()
@@ -151,11 +154,11 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, mergin
 	case r.firstError != "":
 		return
 	case p.payloadFormat == formatEliasFano && count <= maxEliasFanoValues:
-		r.unread, ok = p.readEliasFano(tmp, r.unread, merging)
+		r.unread, ok = p.readEliasFano(tmp, r.unread, forMerge)
 	case p.payloadFormat == formatRice:
 		p.bins, r.unread, ok = readRice(tmp, r.unread, count, p.lowestEncodedIndex, p.encodedIndexSpan)
 	case p.payloadFormat == formatFrames:
-		if p.frameCounts, r.unread, ok = readFrames(tmp, r.unread, count, p.encodedIndexSpan); ok && !merging {
+		if p.consecutiveBinCounts, r.unread, ok = readFrames(tmp, r.unread, count, p.encodedIndexSpan); ok && !forMerge {
 			p.countsToBins(tmp)
 		}
 	}
@@ -165,16 +168,16 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, mergin
 	}
 }
 
-// countsToBins converts p.frameCounts, which include zeros, to a list of at most MaxBins non-empty
-// bins.
+// countsToBins converts p.consecutiveBinCounts, which include zeros, to a list of at most MaxBins
+// non-empty bins.
 func (p *decodedSignBins) countsToBins(tmp *scratchBuffers) {
 	bins := tmp.resizeBins(MaxBins + 1)
 	used := uint64(0)
-	for k, n := range p.frameCounts {
+	for k, n := range p.consecutiveBinCounts {
 		bins[used] = bin{int32(p.lowestEncodedIndex) + int32(k), n} // an empty bin is overwritten by the next one
 		used += (n | -n) >> 63
 	}
-	p.bins, p.frameCounts = bins[:used], nil
+	p.bins, p.consecutiveBinCounts = bins[:used], nil
 }
 
 // smallestPositiveValue returns the smallest positive number that a sketch with or without floats

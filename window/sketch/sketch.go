@@ -50,9 +50,9 @@ const (
 	// sketch that a cluster accepts. TestEncodedSize_Worst shows that no layer comes near it.
 	MaxEncodedSize = 256 << 10
 
-	// MaxCount is the maximum number of values in a sketch that is to be stored. Merge does not
-	// check it. Code that accepts sketches must do so, and must limit the total of all accepted
-	// values to 2^62.
+	// MaxCount is the maximum number of values in a sketch that a cluster accepts. Merge does not
+	// check this limit, so code that accepts sketches must. It must also keep the total of all
+	// accepted values within 2^62.
 	MaxCount = 1 << 40
 )
 
@@ -87,9 +87,10 @@ type Sketch struct {
 
 	// Each of the three scales below is stored as a shift: 8 minus the scale. A shift is the number
 	// of bits to drop from a bin index at scale 8, so the zero value means the finest scale.
-	precisionShift      uint8 // 8 minus the precision
-	coarsestSourceShift uint8 // 8 minus the coarsest scale at which any value was measured; see Cap
-	binShift            uint8 // 8 minus the current scale of the bins
+	precisionShift uint8 // 8 minus the precision
+	// 8 minus the coarsest scale of any source of the values, such as an imported histogram
+	coarsestSourceShift uint8
+	binShift            uint8 // 8 minus the scale that the bins have now
 }
 
 // bin is the number of values of one sign that have one bin index.
@@ -163,9 +164,12 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 	s.fitToMaxBins()
 }
 
-// Merge adds all values of o, which is not modified. The result has the lower Precision and the
-// lower Cap of the two sketches. Layers keep their resolution. Bins outside layers take the coarser
-// scale of the two sketches (see Separate). Merging a sketch with itself doubles its counts.
+// Merge adds all values of o, which is not modified. Merging a sketch with itself doubles its
+// counts.
+//
+// The result has the lower Precision and the lower Cap of the two sketches. Bins in layers keep
+// their scale, up to that precision. All other bins are coarsened to a common scale; Separate
+// prevents that.
 func (s *Sketch) Merge(o *Sketch) {
 	s.coarsenBins(s.mergeMetadata(o))
 	s.negative = mergeBins(s.negative, o.negative, s.binShift-min(s.binShift, o.binShift))
@@ -180,8 +184,8 @@ func (s *Sketch) Merge(o *Sketch) {
 	s.layerSet.setPrecision(s.Precision())
 }
 
-// mergeMetadata merges all fields of o except its bins. It returns the scale to which the bins of
-// both sketches must be coarsened, as a shift (8 minus the scale).
+// mergeMetadata merges all fields of o except its bins. The caller must then coarsen the bins of
+// both sketches to the returned shift, which is 8 minus the scale.
 func (s *Sketch) mergeMetadata(o *Sketch) (shift uint8) {
 	s.precisionShift = max(s.precisionShift, o.precisionShift)
 	if o.count == 0 {
@@ -253,8 +257,8 @@ func (s *Sketch) Clone() *Sketch {
 	return &c
 }
 
-// Reset empties the sketch, so that Cap equals the precision again. It keeps the precision and the
-// allocated memory.
+// Reset empties the sketch, and restores its finest scale. It keeps the precision and the allocated
+// memory.
 func (s *Sketch) Reset() {
 	*s = Sketch{
 		negative:            s.negative[:0],
@@ -298,7 +302,7 @@ func (s *Sketch) ExactExtremes() bool { return !s.overallMetadata().inexactExtre
 // Integers reports whether every value is an integer in the range of int64.
 func (s *Sketch) Integers() bool { return !s.overallMetadata().hasFloats }
 
-// Sum returns the exact sum, if every value is an integer.
+// Sum returns the exact sum of the values. ok is false unless every value is an integer.
 func (s *Sketch) Sum() (sum *big.Int, ok bool) {
 	if s = s.overallMetadata(); s.hasFloats {
 		return nil, false

@@ -15,28 +15,27 @@ const (
 	tallyCountBits = 24
 	tallyCountMask = 1<<tallyCountBits - 1
 
-	// Each bin's count and sum share one 64-bit word, and tallyStopBits masks the highest bit of
-	// both. Add fails if either bit is set, so neither can overflow. Close sets all bits of every
-	// word.
+	// tallyStopBits prevents overflow in a 64-bit counter, which holds a bin's count and sum. It
+	// masks the highest bit of each, and Add fails if either is set. Close also stops Add this way,
+	// by setting all bits.
 	tallyStopBits   = 1<<63 | 1<<(tallyCountBits-1)
 	tallyClosedWord = math.MaxUint64
 )
 
-// Tally counts positive integers for a Recorder from many goroutines without a lock. A value costs
-// one compare-and-swap on the word of its bin, where a mutex would cost two atomic operations.
-// Goroutines that add to different bins do not contend.
+// Tally counts positive integers for a Recorder, from many goroutines and without a lock. Each bin
+// has one 64-bit counter. Adding a value costs one compare-and-swap, where a mutex would cost two
+// atomic operations. Goroutines that add to different bins do not contend.
 //
-// A Tally supplements its Recorder. It accepts only values between the smallest and largest value
-// passed to Widen. The Recorder already holds those two, so the Tally need not track extremes.
+// A Tally does not track extremes. It accepts only values between the smallest and largest value
+// passed to Widen, and the Recorder already holds those two. The zero value accepts nothing.
 //
 // Add is safe for concurrent use. The other methods must be called under the lock that guards the
-// Recorder. The zero value accepts nothing until it is widened. A closed Tally is never reopened,
-// so a goroutine that was paused inside Add finds only closed words, and retries with the next
-// Tally.
+// Recorder. A closed Tally is never reopened. So an Add that races with Close is either counted or
+// fails, and the caller can retry with the next Tally.
 //
 //	63               24 23           0
 //	+------------------+--------------+
-//	| sum of offsets,  | count,       |  the word of a bin; an offset is a
+//	| sum of offsets,  | count,       |  the counter of a bin; an offset is a
 //	| 40 bits          | 24 bits      |  value minus the bin's lower bound
 //	+------------------+--------------+
 type Tally struct {
@@ -64,7 +63,7 @@ func (t *Tally) Add(v int64) bool {
 	if p == nil {
 		return false
 	}
-	lower := thresholds[uint8(i)] >> (64 - at) // the bin's lower bound; binLowerBoundInt, inlined
+	lower := thresholds[uint8(i)] >> (64 - at) // the bin's lower bound, rounded down to an integer
 	one := (uint64(v)-lower)<<tallyCountBits | 1
 	w := &p[uint8(i)]
 	for {
@@ -96,7 +95,7 @@ func (t *Tally) Widen(v int64, r *Recorder) {
 	}
 	if p[uint8(i)].Load()&tallyStopBits != 0 {
 		// the bin's counter is full, so move its content to the recorder
-		r.addPackedCountAndSum(int32(i), p[uint8(i)].Swap(0))
+		r.addTallyCounter(int32(i), p[uint8(i)].Swap(0))
 	}
 	if least := t.minAccepted.Load(); least == 0 || v < least {
 		t.minAccepted.Store(v)
@@ -115,7 +114,7 @@ func (t *Tally) Close(r *Recorder) {
 			continue
 		}
 		for slot := range p {
-			r.addPackedCountAndSum(int32((at-1)<<maxScale+slot), p[slot].Swap(tallyClosedWord))
+			r.addTallyCounter(int32((at-1)<<maxScale+slot), p[slot].Swap(tallyClosedWord))
 		}
 	}
 }
@@ -144,16 +143,16 @@ func (t *Tally) Count() (n uint64) {
 	return n
 }
 
-// addPackedCountAndSum adds the values of one Tally counter to bin i. word holds both their count
+// addTallyCounter adds the values of one Tally counter to bin i. word holds both their count
 // and their sum.
-func (r *Recorder) addPackedCountAndSum(i int32, word uint64) {
+func (r *Recorder) addTallyCounter(i int32, word uint64) {
 	n := word & tallyCountMask
 	if n == 0 {
 		return
 	}
 	if len(r.pages) == 0 {
-		// The recorder still keeps its bins as a list. Move them to arrays of counters; the minimum
-		// and maximum stay in r.sparseSketch.
+		// The recorder still keeps its bins in a list, so switch to counter arrays. r.sparseSketch
+		// keeps the minimum and maximum.
 		r.resetMetadataOfPages()
 		r.moveBinsToPages()
 	}
