@@ -160,7 +160,7 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 		db.idempotencyProducerCount++
 	}
 	db.producers.recordApplied(s)
-	db.currentHead.appliedBatches = appendWithDoubledCapacity(db.currentHead.appliedBatches, s)
+	db.currentHead.appliedBatches = appendDoubling(db.currentHead.appliedBatches, s)
 	db.currentHead.sizeBytes += deltaOverheadBytes
 	for i := range b.Sums {
 		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {

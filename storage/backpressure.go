@@ -10,10 +10,10 @@ const (
 	blockingFactor = 4
 )
 
-// isHeadOverLimitWhileFlushBlocked reports whether the head exceeds the given multiple of its size
-// limit while the next flush cannot start. A running flush, compaction or maintenance transaction
-// blocks the next flush. DB.mu is held.
-func (db *DB) isHeadOverLimitWhileFlushBlocked(times int64) bool {
+// isHeadBackedUp reports whether the head exceeds the given multiple of its size limit while the
+// next flush cannot start. A running flush, compaction or maintenance transaction blocks the next
+// flush. DB.mu is held.
+func (db *DB) isHeadBackedUp(times int64) bool {
 	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.sizeBytes > times*db.headLimitBytes
 }
 
@@ -23,14 +23,14 @@ func (db *DB) isHeadOverLimitWhileFlushBlocked(times int64) bool {
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.isHeadOverLimitWhileFlushBlocked(overloadFactor)
+	return db.isHeadBackedUp(overloadFactor)
 }
 
 // waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
 func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
-		if db.checkUsable() != nil || !db.isHeadOverLimitWhileFlushBlocked(blockingFactor) {
+		if db.checkUsable() != nil || !db.isHeadBackedUp(blockingFactor) {
 			db.mu.Unlock()
 			return
 		}

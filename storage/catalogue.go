@@ -23,15 +23,15 @@ type catalogue struct {
 	nodesWithValues rows.NodeSet
 
 	// Totals are not replicated: each member builds its own. See totals.go.
-	totalGroupings             []*totalGrouping
+	totalSets                  []*totalSet
 	totals                     []*total
 	familiesAwaitingTotalsPlan []*metricFamily // families that have grown since their totals were last planned
 
 	recentSeries recentSeriesIndex
 
 	// appliedIndexAtOpen is the applied index when the file was opened or installed.
-	// lastChangeLogIndex is the index of the last entry that changed values since then, or
-	// appliedIndexAtOpen if no entry did.
+	// lastChangeLogIndex is the index of the last entry that changed any values. It starts at
+	// appliedIndexAtOpen.
 	appliedIndexAtOpen, lastChangeLogIndex uint64
 }
 
@@ -50,18 +50,20 @@ type metric struct {
 	unit string // unit of the values; see window.Metric.Unit
 
 	// valueSpan bounds the time in which the metric has values. It contains the start of every base
-	// bucket with values, and every span in which a delete reduced the time resolution. The span
-	// only grows while the file is open, so it may differ between members. DB.mu guards it.
+	// bucket with values. It also contains every span whose time resolution a delete has reduced.
+	//
+	// valueSpan never shrinks while the file is open, so it may differ between members. DB.mu
+	// guards it.
 	valueSpan window.Span
 
 	// liveSpan covers the time in which any series of the metric was live. It only grows. DB.mu
 	// guards it.
 	liveSpan window.Span
 
-	// hasCoarsenedSpans is true if a delete or quarantine has reduced the time resolution of some
-	// of the metric's fleet rows. The metric is then listed in family.coarsenedMetrics. DB.mu
-	// guards it.
-	hasCoarsenedSpans bool
+	// hasLowResolutionSpans is true if a delete or quarantine has reduced the time resolution of
+	// some of the metric's fleet rows. The metric is then listed in family.lowResolutionMetrics.
+	// DB.mu guards it.
+	hasLowResolutionSpans bool
 
 	// lastChangeLogIndex is the index of the last entry that changed the metric's values since the
 	// file was opened; see ChangedAt. DB.mu guards it.
@@ -77,9 +79,9 @@ type metric struct {
 	// DB.mu guards it.
 	hasCorruptSeries bool
 
-	// nodeGroupsWithOnlyLiveness helps readers find the liveness rows of nodes that are in neither
-	// nodesWithValues nor recentSeries. It holds node number / 64 for each such node, because 64
-	// nodes share a row. DB.mu guards it.
+	// nodeGroupsWithOnlyLiveness lets readers find the liveness rows of inactive nodes that have no
+	// values. Neither nodesWithValues nor recentSeries lists those nodes. 64 nodes share a row, so
+	// the set holds node number / 64. DB.mu guards it.
 	nodeGroupsWithOnlyLiveness runLengthSet
 
 	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
@@ -138,7 +140,7 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 		return db.catalogue.lastChangeLogIndex, nil
 	}
 	changed := db.catalogue.appliedIndexAtOpen
-	for _, m := range db.catalogue.selectedAndQuarantinedMetrics(metric) {
+	for _, m := range db.catalogue.metricsAndShadows(metric) {
 		changed = max(changed, m.lastChangeLogIndex)
 	}
 	return changed, nil
@@ -146,7 +148,7 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 
 // recordMetricChange records that the entry at index changed the values of a metric.
 func (c *catalogue) recordMetricChange(metric string, index uint64) {
-	for _, m := range c.selectedAndQuarantinedMetrics(window.Metric(metric)) {
+	for _, m := range c.metricsAndShadows(window.Metric(metric)) {
 		m.lastChangeLogIndex, c.lastChangeLogIndex = index, index
 	}
 }

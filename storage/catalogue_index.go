@@ -32,23 +32,23 @@ type metricFamily struct {
 	// labelIndexes holds one index per label name, as returned by selectableLabels. It is nil if
 	// the family has fewer than minMetricsForLabelIndex metrics.
 	labelIndexes map[string]*labelIndex
-	// These two maps serve listings of labels. Their values are indexes into the metrics field.
-	// Both maps are nil if labelIndexes is nil.
+	// These two maps speed up listings of label names and label values. Each maps a label name to
+	// indexes into the metrics field. Both are nil if labelIndexes is nil.
 	//
-	// metricIndexesByLabelName lists the metrics that have a label, keyed by its stored name.
-	// metricIndexesByEmptyLabel lists the metrics in which a label is empty, keyed by the names
-	// that selectableLabels returns.
+	// metricIndexesByLabelName lists the metrics that have the label, under the label's stored
+	// name. metricIndexesByEmptyLabel lists the metrics whose value for the label is "", under each
+	// name that selectableLabels returns.
 	metricIndexesByLabelName, metricIndexesByEmptyLabel map[string][]uint32
-	// coarsenedMetrics lists the metrics in which a delete or quarantine has reduced, or is about
-	// to reduce, the resolution of fleet rows.
-	coarsenedMetrics []*metric
+	// lowResolutionMetrics lists the metrics in which a delete or quarantine has reduced, or is
+	// about to reduce, the resolution of fleet rows.
+	lowResolutionMetrics []*metric
 
 	livenessNodeGroups runLengthSet // groups of 64 nodes in which a metric of the family may have a liveness row
 	// number of metrics with an open series: one that was written recently and has not ended
-	numMetricsWithOpenSeries int
+	activeMetricCount int
 
-	totalGroupings  []*totalGrouping // this name's sets of totals, including the sets no longer in use
-	needsTotalsPlan bool             // the family is listed in catalogue.familiesAwaitingTotalsPlan
+	totalSets       []*totalSet // this name's sets of totals, including the sets no longer in use
+	needsTotalsPlan bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan
 
 	// These fields track the nodes and series that this metric name ever had. The number of series
 	// per node decides whether the name's total gets node rows.
@@ -108,9 +108,9 @@ func (c *catalogue) metricsNamed(name string) []*metric {
 	return nil
 }
 
-// metricsWithAnyResourceLabels returns the metrics that equal text or add only resource labels to
-// it, sorted by number. If prefix is rows.ShadowMark, it instead returns the hidden metrics that
-// hold their quarantined values. DB.mu is held.
+// metricsWithAnyResourceLabels returns the metric that text names, and all its variants with
+// additional resource labels. The result is sorted by metric number. Pass rows.ShadowMark as prefix
+// to get their shadow metrics instead. DB.mu is held.
 func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metric) []*metric {
 	f := c.familiesByName[prefix+text.Name()]
 	if f == nil {
@@ -147,9 +147,9 @@ func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metr
 	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 }
 
-// selectedAndQuarantinedMetrics returns the given metric with any resource labels. It also returns
-// the hidden metrics that hold the quarantined values of those metrics. DB.mu is held.
-func (c *catalogue) selectedAndQuarantinedMetrics(text window.Metric) []*metric {
+// metricsAndShadows returns a metric, its variants with additional resource labels, and the shadow
+// metrics of all of these. DB.mu is held.
+func (c *catalogue) metricsAndShadows(text window.Metric) []*metric {
 	return append(c.metricsWithAnyResourceLabels("", text), c.metricsWithAnyResourceLabels(rows.ShadowMark, text)...)
 }
 
@@ -185,11 +185,11 @@ func (m *metric) extendValueSpan(s window.Span) {
 	}
 }
 
-// markCoarsened records that a delete or quarantine has reduced the time resolution of some of the
-// metric's fleet rows; see rows.Coarsened. DB.mu is held.
-func (m *metric) markCoarsened() {
-	if !m.hasCoarsenedSpans {
-		m.hasCoarsenedSpans, m.family.coarsenedMetrics = true, append(m.family.coarsenedMetrics, m)
+// markLowResolution records that a delete or quarantine has reduced the time resolution of some of
+// the metric's fleet rows; see rows.Coarsened. DB.mu is held.
+func (m *metric) markLowResolution() {
+	if !m.hasLowResolutionSpans {
+		m.hasLowResolutionSpans, m.family.lowResolutionMetrics = true, append(m.family.lowResolutionMetrics, m)
 	}
 }
 

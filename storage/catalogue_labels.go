@@ -108,9 +108,10 @@ type labelFilter struct {
 	LabelCondition
 	index *labelIndex // nil if no metric has the label
 	// matchesAbsent is true if a metric without the label meets the condition.
-	// exceptionValueIndexes lists the label values for which the result differs from matchesAbsent,
-	// as ascending indexes into index.values.
-	matchesAbsent         bool
+	matchesAbsent bool
+
+	// exceptionValueIndexes lists the label values that give the opposite result to matchesAbsent.
+	// Its elements are ascending indexes into index.values.
 	exceptionValueIndexes []int
 }
 

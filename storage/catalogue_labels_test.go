@@ -63,8 +63,8 @@ func TestTotals_TrackVaryingLabels(t *testing.T) {
 			c.ensureMetric(string(genLabelledMetric.Draw(t, "metric")))
 		}
 		f := c.metrics[0].family
-		g := c.newTotalGrouping(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
-		c.activateGrouping(g)
+		g := c.newTotalSet(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
+		c.switchOnTotals(g)
 		for _, m := range rapid.SliceOfN(genLabelledMetric, 0, 5).Draw(t, "later") {
 			c.ensureMetric(string(m))
 		}

@@ -41,8 +41,8 @@ func (x *nodeTimeBounds) widenBounds(node uint32, first, last int64) {
 	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/nodeBoundSeconds+1))
 }
 
-// selectNodes returns the node numbers below limit whose first and last time satisfy accepts. If
-// accepts returns true for a time range, it must also return true for every wider range.
+// selectNodes returns the nodes whose time bounds pass the accepts callback. It considers only node
+// numbers less than limit. A callback that accepts a time range must also accept every wider range.
 func (x nodeTimeBounds) selectNodes(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
 	nodes := new(rows.NodeSet)
 	for group, g := range x {

@@ -27,10 +27,13 @@ type runLengthChunk struct {
 	lowestNumber uint32 // first number of the lowest run
 	highestRun   numberRun
 
-	// The last usedBytes bytes of encodedRunsBelowHighest hold the runs below highestRun, in descending order.
-	// Each run is encoded as follows, where long is 1 for a run of more than one number:
+	// All runs of consecutive numbers except highestRun are encoded, highest first, in the last
+	// usedBytes bytes of encodedRunsBelowHighest. A run is stored as its gap to the run above it:
 	//
-	//	uvarint ((first of the run above - last) * 2 + long) . if long, uvarint (last - first)
+	//	run of one number:  uvarint (gap * 2)
+	//	longer run:         uvarint (gap * 2 + 1) . uvarint (last - first)
+	//
+	// The gap is the first number of the run above, minus the last number of this run.
 	usedBytes               uint8
 	encodedRunsBelowHighest [51]byte
 }
@@ -179,7 +182,7 @@ func (s *runLengthSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 		if s.empty() {
 			return
 		}
-		// n is the next candidate: the greatest element of other that may also be in s.
+		// n walks down through the other set, starting at the highest number of s.
 		n := other.Floor(int64(s.chunks[len(s.chunks)-1].highestRun.last))
 		for n >= int64(s.chunks[0].lowestNumber) {
 			c := &s.chunks[s.findChunk(uint32(n))]

@@ -8,9 +8,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The cardinality limits count live series. recentSeriesIndex holds the series that were written in
-// the last hour of log clock. It counts series, metrics and nodes by the time of their last value
-// or liveness report. The number that is live at any timestamp is then a short sum.
+// The cardinality limits count live series. recentSeriesIndex provides these counts. It holds the
+// series that were written in the last hour of log clock. It keeps tallies of series, metrics and
+// nodes by the time of their last value or liveness report. Adding up a few tallies gives the
+// counts for any timestamp.
 //
 // The leader uses the index to enforce the limits and to skip redundant liveness reports. Readers
 // use it to find the liveness rows of series without values. Replicated state does not depend on
@@ -33,20 +34,23 @@ func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSec
 
 // Census holds the counts that the cardinality limits apply to.
 //
-// A series counts as live if it has had values, has not ended, and had an unexpired value or
-// liveness report in the last hour. A metric or node is live while it has a live series. After its
-// last live series ends, a metric or node that has other, silent series may count for up to another
-// hour.
+// A series is live if it had an unexpired value or liveness report in the last hour and has not
+// ended. A series that never had a value is not counted.
+//
+// A metric or node is live while it has a live series. If it also has silent series, it may stay
+// counted for up to an hour after its last live series ends.
 type Census struct {
-	Producers int // number of client producers; an expired producer may count for another hour
+	Producers int // number of client producers; may include some that expired in the last hour
 	Metrics   int // live metrics
 	Nodes     int // live nodes
 	Series    int // live series
 }
 
-// Census returns the current numbers of producers and of live metrics, nodes and series. For an
-// hour after a backfill has added a series, it returns the numbers at the timestamp of the
-// backfilled data. Status and alarms then show when a limit rejects old data.
+// Census returns the current numbers of producers and of live metrics, nodes and series.
+//
+// A backfill changes this for an hour after it adds a series. Census then counts what was live at
+// the time of the backfilled data. That lets status and alarms show a limit that is rejecting old
+// data.
 func (db *DB) Census() Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -54,10 +58,11 @@ func (db *DB) Census() Census {
 }
 
 // CensusAt returns the numbers of metrics, nodes and series that were live at t, in Unix seconds.
-// The cardinality limits use them to admit a new series whose data has that timestamp.
+// The cardinality limits use them to admit a new series whose data has that timestamp. A later t
+// never gives higher counts.
 //
-// A series counts if it was written in the last hour of log clock, has not ended, and had a value
-// or liveness report at most an hour before t, or later. A later t never gives higher counts.
+// CensusAt considers the series that were written in the last hour of log clock and have not ended.
+// It counts those whose newest value or liveness report is no older than t minus one hour.
 func (db *DB) CensusAt(t int64) Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -83,8 +88,8 @@ func (db *DB) censusAt(t int64) Census {
 	}
 }
 
-// AliveFrom returns the oldest time of a last value or report for which a series is still alive at
-// time t. Both are in Unix seconds.
+// AliveFrom returns the start of the hour before t. A series counts as live at t only if it has a
+// value or liveness report from then on. Both times are in Unix seconds.
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
 
 func (db *DB) oldestTimeCountedAsLive(t int64) int64 {
@@ -136,9 +141,9 @@ type recentSeriesIndex struct {
 	openSeriesCounts openSeriesCounts
 	metricsByNode    livenessIndex
 
-	// lastBackfilledSeries records the last time that a new series arrived with data more than an
-	// hour old. minute is the log clock at the arrival, in minutes. dataTime is the newest
-	// timestamp among the backfilled series that arrived in that minute.
+	// lastBackfilledSeries describes the latest backfill: the arrival of a new series with data
+	// more than an hour old. The minute field is the log clock at the arrival. The dataTime field
+	// is the newest timestamp that was backfilled in that minute.
 	lastBackfilledSeries struct{ minute, dataTime int64 }
 }
 
@@ -159,8 +164,8 @@ type metricRecentSeries struct {
 	liveSeriesSummary
 	openSeriesCount        int // number of recently written series that have not ended
 	numSeriesWithoutValues int // number of recently written series that never had a value
-	// lastActiveTimesOfSameName is shared by all live metrics of this name, through
-	// recentSeriesIndex.lastActiveTimesByName. It is nil while this metric has no live series.
+	// lastActiveTimesOfSameName points to the entry for this metric's name in
+	// recentSeriesIndex.lastActiveTimesByName. It is nil while the metric has no live series.
 	lastActiveTimesOfSameName *timeMultiset
 	seriesByNodeGroup         map[uint32]*nodeGroupRecentSeries // keyed by node number / 64; empty groups are removed
 }
@@ -210,9 +215,9 @@ func (a *metricRecentSeries) insert(node uint32, span rows.LiveSpan) *recentSeri
 	return &g.series[at]
 }
 
-// recordWrite records that a series was written at the given minute of log clock. For a series that
-// is already in the index, span must be a single bucket. That bucket extends or replaces the
-// series' newest period of liveness, by the rules of addLivenessSignal.
+// recordWrite records that a series was written at the given minute of log clock. If the series is
+// already in the index, the span argument must be a single bucket. The series' newest live span is
+// then extended or replaced, as in addLivenessSignal.
 func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSpan, minute int64) {
 	s := m.recentSeries.find(node)
 	wasTracked := s != nil && s.hasNotEnded()
@@ -301,8 +306,8 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 	x.advanceLastActiveTime(m, node, last)
 }
 
-// liveSeriesOfNode returns the summary of a node's live series. At least one of the 64 nodes in its
-// group must have a live series.
+// liveSeriesOfNode returns the summary of a node's live series. Summaries are allocated for 64
+// consecutive nodes at a time, so one of those nodes must have a live series.
 func (x *recentSeriesIndex) liveSeriesOfNode(n uint32) *liveSeriesSummary {
 	return &x.censusByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
@@ -314,8 +319,8 @@ func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *timeMu
 	x.lastActiveTimesByName[name] = counts
 }
 
-// advanceLastActiveTime raises the time at which a live metric and a live node were last active,
-// unless that time is already later than last.
+// advanceLastActiveTime records that a live metric and a live node were active at the given time.
+// It never moves their last active times back.
 func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last int64) {
 	if n := x.liveSeriesOfNode(node); last > n.lastValueOrReportAt {
 		x.nodeLastActiveTimes.replaceTime(n.lastValueOrReportAt, last)
@@ -362,7 +367,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			remaining = append(remaining, s)
 			continue
 		}
-		if !s.hasValues { // record the node group, so that readers still find this series' liveness row
+		if !s.hasValues { // The series leaves this index, but readers must still find its liveness row.
 			m.recentSeries.numSeriesWithoutValues--
 			m.nodeGroupsWithOnlyLiveness.add(group)
 		}
@@ -405,9 +410,9 @@ func (db *DB) evictInactiveSeries() {
 	x.metricsByNode.evict(now, x.openSeriesCounts.hasNode)
 }
 
-// The Census omits series that never had a value, so that they cannot displace series with values.
-// Such series come from liveness reports, and are limited separately by the counts in Tracked. Like
-// the census, these counts are not replicated.
+// Liveness reports can create series that never have a value. The Census omits these series, so
+// that they cannot use up the limits of series with values. The Tracked type has separate counts
+// that limit them. Those counts are not replicated either.
 
 // Tracked holds the numbers of open series, and of the metrics and nodes that have an open series.
 // A series is open if it was written in about the last hour of log clock and has not ended. It need
@@ -422,13 +427,13 @@ func (db *DB) Tracked() Tracked {
 	return Tracked{Metrics: t.metricCount, Nodes: len(t.seriesCountByNode), Series: t.seriesCount}
 }
 
-// TrackedLabelled returns how many metrics with the same name as metric have an open series; see
-// Tracked.
+// TrackedLabelled returns the number of active label sets of the metric's name. A label set is
+// active if one of its series was written recently and has not ended; see Tracked.
 func (db *DB) TrackedLabelled(metric window.Metric) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if f := db.catalogue.familiesByName[metric.Name()]; f != nil {
-		return f.numMetricsWithOpenSeries
+		return f.activeMetricCount
 	}
 	return 0
 }
@@ -466,7 +471,7 @@ func (t *openSeriesCounts) add(m *metric, node uint32) {
 	t.seriesCountByNode[node]++
 	if m.recentSeries.openSeriesCount++; m.recentSeries.openSeriesCount == 1 {
 		t.metricCount++
-		m.family.numMetricsWithOpenSeries++
+		m.family.activeMetricCount++
 	}
 }
 
@@ -477,13 +482,13 @@ func (t *openSeriesCounts) remove(m *metric, node uint32) {
 	}
 	if m.recentSeries.openSeriesCount--; m.recentSeries.openSeriesCount == 0 {
 		t.metricCount--
-		m.family.numMetricsWithOpenSeries--
+		m.family.activeMetricCount--
 	}
 }
 
-// timePageBits sets the time that one page of a timeMultiset covers: 2^14 seconds, or 4.5 hours.
-// For two years of data, the number of pages is then close to the number of 10 s buckets per page.
-// That balance minimises the cost of an operation.
+// timePageBits sets the time that one page of a timeMultiset covers: 2^14 seconds, or 4.5 hours. An
+// operation is cheapest if there are about as many pages as entries per page. This size achieves
+// that for two years of 10 s buckets.
 const timePageBits = 14
 
 // timeMultiset is a multiset of times in seconds. It has two levels, so that a backfill with

@@ -11,18 +11,21 @@ import (
 // KindSetClock rewinds a log clock that followed wrong wall clocks into the future. Guarantees
 // given while the clock was ahead must still hold, so three things do not move back:
 //
-//   - Retention cutoffs, because older rows may already be deleted.
-//   - Rollup watermarks. New values are then merged into every tier that is already
-//     rolled up, like late values.
-//   - The highest clock values before the rewind (peakClockMs and peakExpiryClockMs), which
-//     deduplication uses. A producer that expired while the clock was ahead stays expired.
-//     If a batch was created while the clock was ahead, its producer is kept until seven days
-//     and one hour after that future time.
+//   - Retention cutoffs. Older rows may already be deleted.
+//   - The times up to which tiers are rolled up. New values before those times are merged
+//     directly into the coarser tiers, like late values.
+//   - The time that deduplication uses. The state keeps the clocks from before the rewind in
+//     peakClockMs and peakExpiryClockMs, so an expired producer stays expired. A batch created
+//     before the rewind has a future timestamp. Its producer is kept for producerTTL after that.
 //
-// Two kinds of rewind are rejected. The first goes back more than maxClockRewind before the expiry
-// clock, so that new producers could look expired. The second goes back to a time that has expired
-// even in the coarsest tier. Neither can occur within a day of a jump, because a jump of more than
-// an hour suspends expiry for a day.
+// A rewind is rejected in two cases:
+//
+//   - Its target is more than maxClockRewind before the expiry clock. New producers could then
+//     look expired.
+//   - Its target has expired even in the coarsest tier.
+//
+// Neither case can occur within a day of a jump, because a jump of more than an hour suspends
+// expiry for a day.
 
 // maxClockRewind is how far the expiry clock may be ahead of the time to which the clock is
 // rewound. It is a day less than SeenHorizon, to allow for clients whose last known log clock is
@@ -68,9 +71,9 @@ func (db *DB) setClock(ms int64) {
 		return
 	}
 	s := &db.appliedState
-	// Producers that have expired must stay expired on every member. Some may still be in memory,
-	// so remove them from both the live and the stored table.
-	expiry := appliedBatch{isProducerExpiryMarker: true, expiryClockMs: s.expiryClockMs}
+	// The rewind must not revive expired producers that are still in memory. Remove them now, and
+	// queue a marker so that the flush removes them from the file too.
+	expiry := appliedBatch{isExpiryMarker: true, expiryClockMs: s.expiryClockMs}
 	db.producers.dropExpired(s.expiryClockMs)
 	db.idempotencyProducerCount = db.producers.countIdempotencyProducers()
 	db.currentHead.appliedBatches = append(db.currentHead.appliedBatches, expiry)
@@ -86,16 +89,16 @@ func (db *DB) setClock(ms int64) {
 	db.advanceRetentionCutoffs()
 }
 
-// clearReachedClockPeaks resets peakClockMs and peakExpiryClockMs once the log clock and the expiry
-// clock have reached those values again after a rewind.
-func (s *state) clearReachedClockPeaks() {
+// forgetRewindIfCaughtUp forgets a clock rewind once both the log clock and the expiry clock have
+// caught up with their values from before it.
+func (s *state) forgetRewindIfCaughtUp() {
 	if s.peakClockMs != 0 && s.clockMs >= s.peakClockMs && s.expiryClockMs >= s.peakExpiryClockMs {
 		s.peakClockMs, s.peakExpiryClockMs = 0, 0
 	}
 }
 
-// dedupCutoffMs returns the log clock before which a batch of an unknown producer may be a retry
-// from an expired producer.
+// dedupCutoffMs returns the oldest Batch.SeenMs that is accepted from an unknown producer. An older
+// batch could be a retry whose producer has expired from the deduplication table.
 func (s *state) dedupCutoffMs() int64 {
 	expiryMs := s.expiryClockMs
 	if s.peakClockMs != 0 {
@@ -104,10 +107,10 @@ func (s *state) dedupCutoffMs() int64 {
 	return expiryMs - SeenHorizon.Milliseconds()
 }
 
-// producerLastActiveMs returns the time to record as the producer's last activity when batch b is
-// applied. The producer's expiry is measured from that time. It is normally the log clock. After a
-// clock rewind, the producer may have seen a later clock. The result is then b.SeenMs, capped at
-// the highest log clock before the rewind.
+// producerLastActiveMs returns the time from which a producer's expiry is measured once its batch b
+// is applied. This is normally the log clock. A batch created before a clock rewind may carry a
+// later time in SeenMs. That time is then used, but no more than the log clock had actually
+// reached.
 func (s *state) producerLastActiveMs(b *Batch) int64 {
 	if s.peakClockMs == 0 {
 		return s.clockMs

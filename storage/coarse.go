@@ -56,8 +56,8 @@ func (l coarseSpanList) covers(c Coarse) bool {
 	})
 }
 
-// withSpans returns a copy of the list with the spans in more added. It drops a span once the
-// finest retained buckets at that time are at least as wide as the span's Width.
+// withSpans returns a copy of the list with further spans added. It also drops obsolete spans. A
+// span is obsolete once all tiers finer than its Width have expired there.
 func (l coarseSpanList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseSpanList {
 	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool {
 		tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })

@@ -7,10 +7,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// finestTierInCoarsenedSpans returns the finest tier whose fleet rows remain at time t after a
-// delete or quarantine reduced the resolution there. It returns 0 if t is outside all such spans.
-// See rows.Coarsened.
-func finestTierInCoarsenedSpans(coarsened []rows.Coarsened, t int64) int {
+// Deleting or quarantining a node rebuilds the fleet rows from the remaining node rows. Fleet rows
+// can outlive the node rows of their tier, and then cannot be rebuilt. Such rows are deleted, and
+// queries use a coarser tier. The affected time is a low-resolution span of the metric, and is
+// stored as a rows.Coarsened.
+
+// finestTierAfterDeletes returns the finest tier of fleet rows that deletes and quarantines have
+// left usable at time t. It returns 0, the base tier, if none of the given spans contains t.
+func finestTierAfterDeletes(coarsened []rows.Coarsened, t int64) int {
 	for _, h := range coarsened {
 		if h.Span.Contains(t) {
 			return h.Tier
@@ -19,10 +23,10 @@ func finestTierInCoarsenedSpans(coarsened []rows.Coarsened, t int64) int {
 	return 0
 }
 
-// addCoarsenedSpan adds h to a list of spans in which deletes or quarantines reduced the time
-// resolution. Where h overlaps an existing span, h replaces it. That never restores a finer tier,
-// because the retained node rows only get coarser with age.
-func addCoarsenedSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
+// addLowResolutionSpan adds h to a list of spans whose time resolution was reduced by deletes or
+// quarantines. h overwrites any overlapping part of an older span. This cannot bring back a finer
+// tier, because retention only ever removes fine node rows.
+func addLowResolutionSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
 	var out []rows.Coarsened
 	for _, o := range coarsened {
 		if left := (window.Span{From: o.Span.From, To: min(o.Span.To, h.Span.From)}); left.From < left.To {
@@ -42,15 +46,16 @@ func addCoarsenedSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coars
 	return out
 }
 
-// unexpiredCoarsenedSpans returns the spans of reduced resolution that still matter. It omits those
-// whose finer rows would have expired by now anyway.
-func unexpiredCoarsenedSpans(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
+// unexpiredLowResolutionSpans returns the spans in which a delete or quarantine still affects the
+// time resolution. It omits a span once the fine rows that were lost there would have expired
+// anyway.
+func unexpiredLowResolutionSpans(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
 	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= cutoffs[h.Tier-1] })
 }
 
-// unionCoarsenedSpans returns the union of two lists of spans of reduced resolution. Where they
+// unionLowResolutionSpans returns the union of two lists of spans of reduced resolution. Where they
 // overlap, the coarser tier wins.
-func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
+func unionLowResolutionSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	if len(a) == 0 || len(b) == 0 {
 		return append(slices.Clone(a), b...)
 	}
@@ -62,7 +67,7 @@ func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	ends = slices.Compact(ends)
 	var both []rows.Coarsened
 	for i := 0; i+1 < len(ends); i++ {
-		tier := max(finestTierInCoarsenedSpans(a, ends[i]), finestTierInCoarsenedSpans(b, ends[i]))
+		tier := max(finestTierAfterDeletes(a, ends[i]), finestTierAfterDeletes(b, ends[i]))
 		// Join adjacent spans with the same tier. Otherwise the boundary between them could split a
 		// bucket of that tier.
 		if n := len(both); n > 0 && both[n-1].Tier == tier && both[n-1].Span.To == ends[i] {
@@ -77,22 +82,22 @@ func unionCoarsenedSpans(a, b []rows.Coarsened) []rows.Coarsened {
 // finestTierFinder determines the finest tier that is available at each time. It considers the
 // retention cutoffs and the spans in which a delete or quarantine reduced the resolution.
 type finestTierFinder struct {
-	tiers          window.Tiers
-	cutoffs        []int64
-	coarsenedSpans []rows.Coarsened
-	coarseSpans    coarseSpanList // buckets of coarse values, which a window must not split in any tier
+	tiers              window.Tiers
+	cutoffs            []int64
+	lowResolutionSpans []rows.Coarsened
+	coarseSpans        coarseSpanList // buckets of coarse values, which a window must not split in any tier
 }
 
 // finestTier returns the finest tier available at time t, or the last tier if t has expired in all.
 func (s *finestTierFinder) finestTier(t int64) int {
-	return max(s.tiers.Finest(t, s.cutoffs), finestTierInCoarsenedSpans(s.coarsenedSpans, t))
+	return max(s.tiers.Finest(t, s.cutoffs), finestTierAfterDeletes(s.lowResolutionSpans, t))
 }
 
 // alignOutward clips a span to the retention and widens it to whole buckets of the finest available
 // tier at each end. It also widens the span so that no bucket of coarse values is split.
 func (s *finestTierFinder) alignOutward(span window.Span) window.Span {
 	retained := s.tiers.Kept(span, s.cutoffs)
-	if len(s.coarsenedSpans) == 0 && len(s.coarseSpans) == 0 || retained.Empty() {
+	if len(s.lowResolutionSpans) == 0 && len(s.coarseSpans) == 0 || retained.Empty() {
 		return retained
 	}
 	for {
@@ -117,8 +122,8 @@ func (s *finestTierFinder) alignOutward(span window.Span) window.Span {
 	}
 }
 
-// alignInward returns the whole buckets within span, or the zero Span if there are none. outer is
-// alignOutward(span).
+// alignInward shrinks a span to the whole buckets inside it. It returns the zero Span if no bucket
+// fits. The caller passes the result of alignOutward as outer.
 func (s *finestTierFinder) alignInward(span, outer window.Span) window.Span {
 	inner := outer
 	if outer.From < span.From {
@@ -133,24 +138,27 @@ func (s *finestTierFinder) alignInward(span, outer window.Span) window.Span {
 	return inner
 }
 
-// splitsBucket reports whether t lies strictly inside a bucket that has no finer representation.
+// splitsBucket reports whether a window bound at time t would cut through a bucket. It tests the
+// finest available tier and the wide buckets of coarse values.
 func (s *finestTierFinder) splitsBucket(t int64) bool {
 	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarseSpans, func(c Coarse) bool { return c.splitsBucket(t) })
 }
 
-// spanWithFinestTier is a span of time and the finest tier that is still usable there after deletes
-// and quarantines.
+// spanWithFinestTier is a span of time, with the finest tier that deletes and quarantines have left
+// usable in it.
 type spanWithFinestTier struct {
 	span       window.Span
 	finestTier int
 }
 
-// splitAtCoarsenedSpans splits a span at the points where deletes or quarantines changed the finest
-// usable tier (see s.coarsenedSpans). It ignores such a change where the next finer tier has
-// expired anyway, because the remaining buckets there may be wider and must not be split. If
-// s.cutoffs is empty, it ignores no change.
-func (s *finestTierFinder) splitAtCoarsenedSpans(span window.Span) (list []spanWithFinestTier) {
-	for _, h := range s.coarsenedSpans {
+// splitByFinestTier splits a span into parts that each have one finest usable tier. The tier varies
+// where deletes or quarantines have reduced the time resolution.
+//
+// A reduction is ignored where the lost tier has expired anyway, according to s.cutoffs. The
+// buckets that remain there may be wider, and must not be split. With empty s.cutoffs, every
+// reduction counts.
+func (s *finestTierFinder) splitByFinestTier(span window.Span) (list []spanWithFinestTier) {
+	for _, h := range s.lowResolutionSpans {
 		in := window.Span{From: max(span.From, h.Span.From), To: min(span.To, h.Span.To)}
 		if len(s.cutoffs) > 0 {
 			in.From = max(in.From, s.cutoffs[h.Tier-1])
@@ -170,9 +178,9 @@ func (s *finestTierFinder) splitAtCoarsenedSpans(span window.Span) (list []spanW
 	return list
 }
 
-// cutoffsHidingFinerTiers returns a copy of the retention cutoffs in which every tier finer than
-// s.finestTier appears fully expired.
-func (s spanWithFinestTier) cutoffsHidingFinerTiers(from []int64) []int64 {
+// effectiveCutoffs returns a modified copy of the retention cutoffs. The copy marks all tiers finer
+// than s.finestTier as expired, so that queries do not read them.
+func (s spanWithFinestTier) effectiveCutoffs(from []int64) []int64 {
 	from = slices.Clone(from)
 	for i := range s.finestTier {
 		from[i] = window.MaxTime
@@ -186,10 +194,11 @@ type tierSpan struct {
 	tier int
 }
 
-// tierSpans divides the retained time by the finest available tier, oldest first.
+// tierSpans splits the retained time into spans, oldest first. Each span comes with the finest tier
+// that is available in it.
 func (s *finestTierFinder) tierSpans() (list []tierSpan) {
-	for _, c := range s.splitAtCoarsenedSpans(allTime) {
-		cutoffs := c.cutoffsHidingFinerTiers(s.cutoffs)
+	for _, c := range s.splitByFinestTier(allTime) {
+		cutoffs := c.effectiveCutoffs(s.cutoffs)
 		for tier := len(cutoffs) - 1; tier >= c.finestTier; tier-- {
 			span := window.Span{From: max(c.span.From, cutoffs[tier]), To: c.span.To}
 			if tier > c.finestTier {

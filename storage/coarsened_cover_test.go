@@ -35,10 +35,11 @@ func (h retentionCutoffs) forward(tiers window.Tiers, now int64) retentionCutoff
 	return retentionCutoffs{node, fleet}
 }
 
-// coarsenedCase is a file that lags the visible state, with the coarsened spans of a few metrics.
+// coarsenedCase is a file that lags the visible state, with the low-resolution spans of a few
+// metrics.
 type coarsenedCase struct {
 	tiers     window.Tiers
-	coarsened [][]rows.Coarsened // stored coarsened spans, per metric
+	coarsened [][]rows.Coarsened // stored low-resolution spans, per metric
 	file      state
 	shown     state
 	now       int64 // log clock of the visible state
@@ -68,7 +69,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 			continue
 		}
 		m := rapid.IntRange(0, len(c.coarsened)-1).Draw(t, "metric")
-		c.coarsened[m] = addCoarsenedSpan(unexpiredCoarsenedSpans(c.coarsened[m], cutoffs.fleetRows), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
+		c.coarsened[m] = addLowResolutionSpan(unexpiredLowResolutionSpans(c.coarsened[m], cutoffs.fleetRows), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "flushed after")
 	c.file.cutoffs = cutoffs.forward(c.tiers, c.now)
@@ -90,7 +91,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 }
 
 // check verifies that a cover tiles the span using only rows that the file has for a metric with
-// these coarsened spans.
+// these low-resolution spans.
 func (c *coarsenedCase) check(t *rapid.T, description string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
 	dropped, at := c.file.rowDropCutoffs(true), span.From
 	for _, r := range runs {
@@ -121,7 +122,7 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, snapshotState: &c.shown}
 		s := &queryExecution{view: v, readsFleetRows: true}
 		for _, list := range c.coarsened {
-			s.coarsenedSpans = unionCoarsenedSpans(s.coarsenedSpans, list)
+			s.lowResolutionSpans = unionLowResolutionSpans(s.lowResolutionSpans, list)
 		}
 		from := c.now - rapid.Int64Range(0, 12_000).Draw(t, "from")
 		s.span = s.newFinestTierFinder().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
@@ -130,7 +131,7 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 			c.check(t, "together", s.span, s.cover, slices.Concat(c.coarsened...))
 		}
 		for _, list := range c.coarsened {
-			w := &rowWalker{queryExecution: queryExecution{view: v, readsFleetRows: true, coarsenedSpans: list}}
+			w := &rowWalker{queryExecution: queryExecution{view: v, readsFleetRows: true, lowResolutionSpans: list}}
 			at := c.shown.cutoffs.fleetRows[len(c.tiers)-1]
 			err := w.eachTier(func(tier int) error {
 				if w.span.From != at {

@@ -9,8 +9,8 @@ import (
 )
 
 // coarsenedTiers retain node rows for a shorter time than fleet rows, so that deletes create
-// coarsened spans. A span of minutes is possible after one minute, and hides finer rows up to an
-// age of 5 minutes. A span of ten minutes is possible after ten minutes and lasts up to 2 hours,
+// low-resolution spans. A span of minutes is possible after one minute, and hides finer rows up to
+// an age of 5 minutes. A span of ten minutes is possible after ten minutes and lasts up to 2 hours,
 // and a span of hours lasts up to 4 hours.
 var coarsenedTiers = window.Tiers{
 	{Width: 10, KeepNode: 60, KeepFleet: 300},
@@ -80,9 +80,9 @@ func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 	}
 }
 
-// Once only rows wider than a coarsened span are retained, in all of it or in its older part, the
-// span no longer applies. The other nodes' values must then come from those rows, so covers must
-// not be split at the span's bounds.
+// Once only rows wider than a low-resolution span are retained, in all of it or in its older part,
+// the span no longer applies. The other nodes' values must then come from those rows, so covers
+// must not be split at the span's bounds.
 func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 	t.Parallel()
 	for name, work := range map[string]int{"rolled up at once": defaultRowsPerTx, "rolled up in steps": 1} {
@@ -137,8 +137,8 @@ func TestCoarsened_EndsWhenAClockJumpIsAccepted(t *testing.T) {
 	h.wantAll(9139, "m", 3)
 }
 
-// If metrics in one query have coarsened spans of different widths, the bounds of the narrow span
-// must not split the wide one.
+// If metrics in one query have low-resolution spans of different widths, the bounds of the narrow
+// span must not split the wide one.
 func TestCoarsened_OfSeveralMetrics(t *testing.T) {
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
 	h.ingest(30, `m{a="1"}`, "stays", 0, 200, 590)
@@ -154,8 +154,8 @@ func TestCoarsened_OfSeveralMetrics(t *testing.T) {
 	}
 }
 
-// A sliding window that reaches into a coarsened span is widened to the remaining buckets, like a
-// single window.
+// A sliding window that reaches into a low-resolution span is widened to the remaining buckets,
+// like a single window.
 func TestCoarsened_RollingWindows(t *testing.T) {
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
 	stays := []int64{-20, 0, 10, 50, 60, 70}

@@ -37,9 +37,9 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	return result
 }
 
-// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine of the given
-// metric applies to, sorted by number. If prefix is rows.ShadowMark, it instead returns the hidden
-// metrics that hold their quarantined values. DB.mu is held.
+// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine applies to,
+// sorted by number. The text argument is the metric named in the request. Pass rows.ShadowMark as
+// prefix to get their shadow metrics instead. DB.mu is held.
 func (db *DB) metricsAffectedByRemoval(prefix, text string) []*metric {
 	if db.cluster.Format >= ClusterFormat2 {
 		return db.catalogue.metricsWithAnyResourceLabels(prefix, window.Metric(text))
@@ -50,8 +50,8 @@ func (db *DB) metricsAffectedByRemoval(prefix, text string) []*metric {
 	return nil
 }
 
-// alignDeleteSpan returns a Removal with the aligned span of d. It sets Refused if d's span is not
-// aligned or has expired.
+// alignDeleteSpan widens the span of a delete to whole buckets, and returns a Removal that holds
+// the result. It marks the Removal as Refused if the requested span splits a bucket or has expired.
 func (db *DB) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 	result := &Removal{db: db}
 	if db.cluster.ID == "" {
@@ -69,8 +69,8 @@ func (db *DB) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 	return result
 }
 
-// queueRemovals queues one delete per metric in the head, and returns the queued deletes. For a
-// quarantine or release, the caller then sets isQuarantineOrRelease on each of them.
+// queueRemovals adds a pending delete to the head for each metric, and returns these deletes. The
+// caller may then turn them into quarantines or releases.
 func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
 	if len(metrics) == 0 {
 		return nil
@@ -93,8 +93,8 @@ func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span w
 	return list
 }
 
-// encodeMatchingNodes returns the encoded set of the nodes that match patterns, and whether any
-// node matches. If the patterns select all nodes, it returns nil and true. DB.mu is held.
+// encodeMatchingNodes returns the encoded set of the nodes that match the patterns. A nil set
+// stands for all nodes. The boolean is false if no node matches. DB.mu is held.
 func (db *DB) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
 	nodes, err := window.CompileNodes(patterns)
 	if err != nil || nodes.All() { // checkEntry has already validated the patterns
@@ -133,14 +133,14 @@ func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
 	return s
 }
 
-// Deletable returns the smallest span around s that a delete of some nodes accepts now. Each end is
-// a bucket boundary of the finest tier that retains node rows there. The result is empty if s has
-// expired in all tiers.
+// Deletable widens s to the smallest span in which individual nodes can be deleted now. Each end
+// moves to a bucket boundary of the finest tier that still has node rows there. The result is empty
+// if s has expired in all tiers.
 func (db *DB) Deletable(s window.Span) (window.Span, error) { return db.DeletableOf("", s) }
 
-// DeletableOf returns the smallest span around s that a delete in the given metric accepts now.
-// Unlike Deletable, it also widens the span to whole buckets of the metric's coarse values; see
-// Coarse.
+// DeletableOf widens s to the smallest span in which the given metric can be deleted now. The ends
+// are aligned as by Deletable. In addition, they never split a wide bucket that holds coarse values
+// of the metric.
 func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -184,8 +184,8 @@ func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
 	return anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
 }
 
-// waitForRemovals flushes until no delete or quarantine is pending for a metric for which
-// isRelevant returns true, or until ctx is done. A nil isRelevant selects all metrics.
+// waitForRemovals flushes until the relevant metrics have no pending delete or quarantine, or until
+// ctx is done. The isRelevant callback selects these metrics; nil selects all.
 func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool) error {
 	for {
 		db.mu.RLock()
@@ -205,7 +205,7 @@ func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool)
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
 	db.mu.RLock()
-	for _, m := range db.catalogue.selectedAndQuarantinedMetrics(name) {
+	for _, m := range db.catalogue.metricsAndShadows(name) {
 		numbers = append(numbers, m.number)
 	}
 	db.mu.RUnlock()
@@ -227,8 +227,8 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 
 // Removal is the outcome of a KindDelete or KindQuarantine entry.
 type Removal struct {
-	// Refused is true if the entry was rejected and changed nothing: its span splits a bucket or
-	// exceeds the retention of node rows, or Full is set.
+	// Refused is true if the entry was rejected and changed nothing. Either Full is set, or the
+	// entry's span splits a bucket or reaches back beyond the retention of node rows.
 	Refused bool
 	// Aligned is the span that the entry affected. If the entry was rejected, Aligned is the
 	// smallest span that contains the requested one and would be accepted. It is empty if all node
@@ -278,13 +278,14 @@ func (l *removalResults) sum() (sum Removed, err error) {
 	}
 	sum.Nodes = l.affectedNodes.Count
 	if len(l.perMetric) > 1 {
-		sum.Lost = joinLostResolutionSpans(sum.Lost)
+		sum.Lost = coalesceSpans(sum.Lost)
 	}
 	return sum, nil
 }
 
-// joinLostResolutionSpans joins the spans of one width that touch or overlap.
-func joinLostResolutionSpans(list []LostResolution) (joined []LostResolution) {
+// coalesceSpans sorts the list, and joins touching or overlapping spans that have the same bucket
+// width.
+func coalesceSpans(list []LostResolution) (joined []LostResolution) {
 	slices.SortFunc(list, func(a, b LostResolution) int {
 		return cmp.Or(cmp.Compare(b.Width, a.Width), cmp.Compare(a.Span.From, b.Span.From))
 	})
@@ -310,7 +311,8 @@ type Removed struct {
 	Lost []LostResolution
 }
 
-// LostResolution is a span and the finest bucket width that remains in it.
+// LostResolution describes a span whose time resolution a delete or quarantine has reduced. Width
+// is the finest bucket width that is left there.
 type LostResolution struct {
 	Span  window.Span
 	Width window.Width

@@ -16,10 +16,11 @@ import (
 // counterDecrement is the amount that a delete subtracts from the counters of a series.
 type counterDecrement struct{ valueCount, bucketCount uint64 }
 
-// planRemoval runs the first phase of a delete, quarantine or release, when the file contains all
-// values applied before it and no later ones. It updates the counters and records any loss of
-// resolution. It reads only rows that every member has, so the result does not depend on flush
-// timing. executeRemovals deletes the rows later.
+// planRemoval runs the first phase of a delete, quarantine or release. It updates the counters and
+// records any loss of time resolution. In the second phase, executeRemovals deletes the rows.
+//
+// The file must contain exactly the values that were applied before the removal. planRemoval reads
+// only rows that every member has, so its result does not depend on flush timing.
 func (f *flusher) planRemoval(r *removal) error {
 	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.isQuarantineOrRelease && n == r.destinationMetric }) {
 		// finish the earlier delete, or its rows would be subtracted twice
@@ -103,8 +104,8 @@ func (f *flusher) reportPlannedRemovals() {
 	}
 }
 
-// rollUpToCutoffs completes the rollups of all data that has expired from a finer tier. There is
-// rarely anything to do, because retention cutoffs are hours older than the rollup watermarks.
+// rollUpToCutoffs makes sure that all expired rows have been rolled up into the next tier. There is
+// rarely anything to do, because rows are normally rolled up hours before they expire.
 func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 	need := func(tier int) int64 { return max(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1]) }
 	late := false
@@ -119,8 +120,8 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 		return err
 	}
 	for tier := 1; tier < len(f.tiers); tier++ {
-		// After a clock rewind the cutoff may be later than the log clock, so do not use
-		// rollupTargetTime.
+		// Roll up to the retention cutoff. rollupTargetTime follows the log clock, which may be
+		// earlier than the cutoff after a rewind.
 		for f.fileState.rolledUpUntil[tier] < need(tier) {
 			if err := f.runRollupStep(tier, need(tier), math.MaxInt); err != nil {
 				return err
@@ -195,7 +196,8 @@ func (p *removalPlanner) planPartialRemoval() error {
 			return err
 		}
 	}
-	buckets, err := p.countRemovedBuckets() // must run before countRemovedValues reduces the resolution
+	// Count the buckets first, because countRemovedValues may mark base rows as unusable.
+	buckets, err := p.countRemovedBuckets()
 	if err != nil {
 		return err
 	}
@@ -216,8 +218,8 @@ func spanWhereTierIsFinest(cutoffs []int64, tier int) window.Span {
 	return span
 }
 
-// eachAffectedRow calls fn for each fleet row of a tier that lies in both span and the deleted
-// span and has a selected node. fn receives the row's nodes and the selected subset.
+// eachAffectedRow calls fn for each fleet row of a tier that the removal changes within the given
+// span. fn receives all nodes of the row, and the nodes to be removed.
 func (p *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(start int64, nodes, removedNodes []uint32) error) error {
 	span.From, span.To = max(span.From, p.removal.span.From), min(span.To, p.removal.span.To)
 	var removedNodes []uint32
@@ -244,9 +246,9 @@ func appendIntersection(dst, a, b []uint32, all bool) []uint32 {
 	return dst
 }
 
-// countRemovedValues counts the removed values in the span where tier is the finest one with node
-// rows. Finer fleet rows there cannot be separated by node, so it records that their resolution is
-// lost.
+// countRemovedValues counts the values to be removed, from the node rows of one tier. It covers the
+// time in which no finer node rows are left. Finer fleet rows may still exist in that time, but a
+// node cannot be taken out of them. They are therefore recorded as unusable.
 func (p *removalPlanner) countRemovedValues(tier int) error {
 	w, removed := p.tiers[tier].Width, &p.removal.result.removed
 	var hull window.Span
@@ -273,11 +275,11 @@ func (p *removalPlanner) countRemovedValues(tier int) error {
 		return err
 	}
 	if !p.removal.selectsAllNodes() {
-		p.addCoarsenedSpan(p.metric, p.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
+		p.addLowResolutionSpan(p.metric, p.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
 	// The moved rows have no finer tier, so the destination metric loses time resolution too.
 	if p.destinationMetric != nil {
-		p.addCoarsenedSpan(p.destinationMetric, p.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
+		p.addLowResolutionSpan(p.destinationMetric, p.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
 	}
 	return nil
 }
@@ -291,10 +293,10 @@ func (p *removalPlanner) decrementOf(node uint32) *counterDecrement {
 	return l
 }
 
-// addCoarsenedSpan records that a metric loses its finer fleet rows in a span. It also reports the
-// loss in the result, unless the metric holds quarantined values.
-func (p *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
-	before := finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: row.Coarsened}
+// addLowResolutionSpan records that a metric loses its finer fleet rows in a span. It also reports
+// the loss in the result, unless the metric holds quarantined values.
+func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
+	before := finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: row.Coarsened}
 	for _, c := range before.tierSpans() {
 		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
 		if m.holdsQuarantinedValues || c.tier >= h.Tier || span.From >= span.To {
@@ -307,18 +309,19 @@ func (p *removalPlanner) addCoarsenedSpan(m *metric, row *rows.MetricRow, h rows
 		}
 		*lost = append(*lost, LostResolution{span, p.tiers[h.Tier].Width})
 	}
-	row.Coarsened = addCoarsenedSpan(unexpiredCoarsenedSpans(row.Coarsened, p.removal.cutoffs.fleetRows), h)
+	row.Coarsened = addLowResolutionSpan(unexpiredLowResolutionSpans(row.Coarsened, p.removal.cutoffs.fleetRows), h)
 	p.db.mu.Lock()
 	// Flag the metric before the commit, so that every snapshot with the reduced resolution also
 	// sees the flag.
-	m.markCoarsened()
+	m.markLowResolution()
 	p.db.mu.Unlock()
 }
 
-// countRemovedBuckets counts the base buckets that each series loses, and returns how many the
-// metric loses. It can count only buckets whose base fleet row is retained.
+// countRemovedBuckets counts the base buckets that the removal empties. It records the count for
+// each series, and returns the count for the whole metric. It misses buckets whose fleet row has
+// expired from the base tier.
 func (p *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
-	for _, c := range (&finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}).splitAtCoarsenedSpans(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
+	for _, c := range (&finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.Coarsened}).splitByFinestTier(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
 		if c.finestTier > 0 {
 			continue
 		}
@@ -409,8 +412,8 @@ func (p *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
 	return p.writer.Err
 }
 
-// updateSeriesBounds recomputes the first and last bucket of each series where they fall in the
-// deleted span. The result is as precise as the retained fleet rows allow.
+// updateSeriesBounds finds a new first or last bucket for each series that loses its current one.
+// It searches the retained fleet rows, so the result is only as precise as their buckets.
 func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
 	span, base := p.removal.span, int64(p.tiers.Base())
 	firsts, lasts := make(map[uint32]bool), make(map[uint32]bool)
@@ -418,7 +421,7 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, coarsenedSpans: p.metricRecord.Coarsened}
+	shown := &finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.Coarsened}
 	spans := shown.tierSpans()
 	err := p.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)
@@ -446,8 +449,9 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 	return nil
 }
 
-// findNearestBuckets finds, for each node in want, its first bucket in a span, or its last bucket
-// if back is set. For each node with such a bucket, it calls found and sets want[node] to false.
+// findNearestBuckets searches a span for the first bucket of each wanted node. If back is true, it
+// searches for the last bucket instead. For each hit it calls the found callback, and sets
+// want[node] to false.
 func (p *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
 	var nodes []uint32
 	for n, wanted := range want {

@@ -19,11 +19,11 @@ func (f *flusher) executeRemovals(budget int) error {
 			}
 			if !done {
 				f.hasMaintenanceBacklog = true
-				return f.flushQuarantineMoveBuffer()
+				return f.writeMovedRows()
 			}
 			r.advanceProgressTo(r.currentTier+1, window.MinTime)
 		}
-		if err := f.flushQuarantineMoveBuffer(); err != nil {
+		if err := f.writeMovedRows(); err != nil {
 			return err
 		}
 		f.fileState.pendingRemovals = f.fileState.pendingRemovals[1:]
@@ -51,7 +51,7 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 		}
 		r.advanceProgressTo(r.currentTier, row.Start+int64(w))
 		if f.quarantineMoveBuffer.rowCount >= moveBatchRows {
-			if err := f.flushQuarantineMoveBuffer(); err != nil {
+			if err := f.writeMovedRows(); err != nil {
 				return false, err
 			}
 		}
@@ -62,9 +62,9 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 	return true, nil
 }
 
-// applyRemovalToEdgeBuckets applies a delete or quarantine to the buckets that its span covers only
-// partly, finest tier first. The values that stay in such a bucket are rebuilt from finer rows.
-// This must happen during planRemoval, because the finer rows may expire afterwards.
+// applyRemovalToEdgeBuckets rewrites the buckets that a delete or quarantine covers only partly. It
+// rebuilds their remaining values from finer rows, so it goes from the finest tier to the coarsest.
+// It must run in planRemoval, because the finer rows may expire afterwards.
 func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 	for tier := range f.tiers {
 		w := f.tiers[tier].Width
@@ -83,10 +83,10 @@ func (f *flusher) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 }
 
 // applyRemovalsBeforeWrite applies pending deletes and quarantines to the buckets that are about to
-// be written, so that the new values are not removed too.
+// be written. Otherwise they would remove the new values too.
 //
-// It also does so before a write to a base bucket of a quarantine's destination metric. The moved
-// rows must arrive there before late values, because only the first write counts the bucket as new.
+// It also completes pending moves into the base buckets that are about to be written. Only the
+// first write to a bucket counts that bucket as new, so moved rows must arrive before late values.
 func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 	for i := range f.fileState.pendingRemovals {
 		r := &f.fileState.pendingRemovals[i]
@@ -101,7 +101,7 @@ func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 			}
 			r.markBucketDone(p.tier, p.start)
 		}
-		if err := f.flushQuarantineMoveBuffer(); err != nil {
+		if err := f.writeMovedRows(); err != nil {
 			return err
 		}
 	}
@@ -126,7 +126,7 @@ func (f *flusher) applyRemovalToBucket(r *removal, m *metric, tier int, start in
 	inside := r.span.From <= start && start+int64(w) <= r.span.To
 	if start < r.nodeRowCutoffs[tier] {
 		stored, err := f.metricRow(m)
-		if err == nil && (r.selectsAllNodes() && inside || finestTierInCoarsenedSpans(stored.Coarsened, start) > tier) {
+		if err == nil && (r.selectsAllNodes() && inside || finestTierAfterDeletes(stored.Coarsened, start) > tier) {
 			err = f.deleteFleetRow(tier, m, start)
 		}
 		return err
@@ -148,8 +148,9 @@ func (f *flusher) applyRemovalToBucket(r *removal, m *metric, tier int, start in
 	return f.putFleetRow(tier, m, start)
 }
 
-// deleteNodeRows deletes the rows of the selected nodes in one bucket, or only the part within the
-// deleted span. It returns the nodes that still have rows.
+// deleteNodeRows deletes the rows of the selected nodes in one bucket, and returns the nodes that
+// still have rows. If the deleted span covers the bucket only partly, the rows are rebuilt from the
+// values outside that span.
 func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
 	for _, n := range nodes {
 		selected := r.selectsAllNodes()
@@ -168,12 +169,12 @@ func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, i
 		if err != nil {
 			return nil, false, err
 		}
-		if err := f.bufferRowForQuarantineMove(r, tier, start, n, row); err != nil {
+		if err := f.bufferMovedRow(r, tier, start, n, row); err != nil {
 			return nil, false, f.rowError(tier, m, n, start, err)
 		}
 		var outside [][]byte
 		if !inside {
-			if outside, err = f.finerRowsSurvivingRemoval(r, m, tier, start, n); err != nil {
+			if outside, err = f.remainingFinerRows(r, m, tier, start, n); err != nil {
 				return nil, false, err
 			}
 		}
@@ -191,10 +192,10 @@ func (f *flusher) deleteNodeRows(r *removal, m *metric, tier int, start int64, i
 	return left, changed, f.writer.Err
 }
 
-// finerRowsSurvivingRemoval returns the sketches from which a node's row in a partly deleted bucket
-// is rebuilt. These are the node's rows in the next finer tier, except the rows entirely inside the
+// remainingFinerRows returns the sketches from which a node's row in a partly deleted bucket is
+// rebuilt. These are the node's rows in the next finer tier, except the rows entirely inside the
 // deleted span.
-func (f *flusher) finerRowsSurvivingRemoval(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
+func (f *flusher) remainingFinerRows(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
 	w, finer := f.tiers[tier].Width, f.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}
 	err = f.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {

@@ -196,8 +196,8 @@ type Outcome struct {
 // MaxTotal bounds the number of values that a cluster can ever ingest.
 const MaxTotal = rows.MaxTotal
 
-// Deletion selects the data that a KindDelete entry removes: all values of some nodes of a metric
-// in a span that earlier entries ingested.
+// Deletion selects the values that a KindDelete entry removes, by metric, nodes and span. Values
+// that later entries ingest are not affected.
 type Deletion struct {
 	Metric string
 	// Nodes holds patterns for window.CompileNodes. An empty list selects every node.
@@ -207,8 +207,8 @@ type Deletion struct {
 	Span window.Span
 }
 
-// Whole reports whether d deletes the entire metric, including its counters of expired values and
-// the fleet rows that are older than any node row.
+// Whole reports whether d deletes all nodes for all time. Such a delete also resets the metric's
+// counters, and removes the fleet rows that have outlived their node rows.
 func (d *Deletion) Whole() bool {
 	nodes, err := window.CompileNodes(d.Nodes)
 	return err == nil && nodes.All() && d.Span.IsAll()
@@ -237,8 +237,9 @@ const (
 
 // Quarantine selects the values that a KindQuarantine entry excludes from queries, or releases.
 type Quarantine struct {
-	// Deletion selects values as for a delete, and also matching values that arrive later.
-	// Selecting all nodes and all time covers only the time for which node rows are retained.
+	// Deletion selects the values by metric, nodes and span. A quarantine also applies to values
+	// that arrive later. It never reaches back beyond the retention of node rows, even if it
+	// selects all nodes and all time.
 	Deletion
 	// Release makes the selected values visible to queries again.
 	Release bool

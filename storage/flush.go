@@ -75,15 +75,15 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 	if err := db.checkUsable(); err != nil {
 		return nil, nil, err
 	}
-	groupings := db.planTotals()
-	if len(groupings) == 0 && db.appliedState.index == db.fileCache.state.index && db.raftConfig.index == db.fileCache.raftConfigIndex && !db.fileCache.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
+	changedSets := db.planTotals()
+	if len(changedSets) == 0 && db.appliedState.index == db.fileCache.state.index && db.raftConfig.index == db.fileCache.raftConfigIndex && !db.fileCache.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
 		return nil, nil, nil
 	}
 	if !db.file.Acquire() {
 		return nil, nil, ErrClosed
 	}
 	h := db.currentHead
-	h.stateAtFreeze, h.cluster, h.raftConfig, h.changedGroupings = db.appliedState, db.cluster, db.raftConfig, groupings
+	h.stateAtFreeze, h.cluster, h.raftConfig, h.changedTotalSets = db.appliedState, db.cluster, db.raftConfig, changedSets
 	db.currentHead, db.frozenHead, db.lastFlushIndex = newHead(), h, h.stateAtFreeze.index
 	db.currentHead.sequenceNumber = h.sequenceNumber + 1
 	return h, db.file, nil
@@ -109,8 +109,8 @@ type flusher struct {
 	newState      state // state that this transaction stores
 	metricRows    map[*metric]*rows.MetricRow
 	seriesChanges []seriesChange
-	// records of the sets of totals that this transaction changed, keyed by totalGrouping.number
-	changedGroupings map[uint32]*storedTotalGrouping
+	// records of the sets of totals that this transaction changed, keyed by totalSet.number
+	changedTotalSets map[uint32]*storedTotalSet
 
 	flushRowBudget int // rows that maintenance may process until the next flush
 	// number of rows that rollups, deletes and expiry may process in this transaction
@@ -135,13 +135,13 @@ type seriesChange struct {
 	rows.SeriesKey
 	bucketStart      int64
 	valueCount       uint64
-	isExistingBucket bool // true if the bucket must not be counted as new
+	isExistingBucket bool // true if the series' count of buckets must not increase
 }
 
 func newFlusher(db *DB, h *head) *flusher {
 	return &flusher{
 		db: db, frozenHead: h, fileState: db.fileCache.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
-		changedGroupings: make(map[uint32]*storedTotalGrouping),
+		changedTotalSets: make(map[uint32]*storedTotalSet),
 	}
 }
 
@@ -166,7 +166,7 @@ func (f *flusher) run(file *boltfile.File) error {
 	}
 	d := &f.db.fileCache
 	d.state, d.raftConfigIndex, d.cluster, d.hasMaintenanceBacklog = f.newState, f.frozenHead.raftConfig.index, f.frozenHead.cluster, f.hasMaintenanceBacklog
-	f.db.cacheCommittedGroupings(f.changedGroupings)
+	f.db.cacheCommittedTotalSets(f.changedTotalSets)
 	return nil
 }
 
@@ -180,7 +180,7 @@ func (f *flusher) write() error {
 		return err
 	}
 	f.writeNewCatalogueNames()
-	f.writeGroupings()
+	f.writeTotalSets()
 	f.writeProducers()
 	f.writeMarks()
 	f.writeMeta()
@@ -190,7 +190,8 @@ func (f *flusher) write() error {
 // flushLoop flushes periodically and on request, and builds totals in between.
 func (db *DB) flushLoop() {
 	var staggered, tick <-chan time.Time
-	// the totals builder pauses until the next tick once totalsBuilderTxCount reaches this value
+	// buildUntil limits the totals builder. Once totalsBuilderTxCount reaches it, the builder
+	// pauses until the next tick.
 	var buildUntil int64
 	if db.flushInterval > 0 {
 		staggered = time.After(cmp.Or(db.firstFlushDelay, db.flushInterval))
@@ -241,17 +242,18 @@ func (db *DB) hasDataToFlush() bool {
 		db.appliedState.index > db.lastFlushIndex && db.cluster.ID != "" && db.appliedState.clockMs/1000 >= db.nextRollupAt
 }
 
-// A flush is deferred while the head has many streams with few points each. A flush writes each
-// stream's checkpoint and counters once, and they are many times the size of a point. Waiting
-// spreads that cost over more points. The Raft log keeps the data durable meanwhile.
+// A flush is deferred while the head has many streams with few points each. Every flush writes the
+// checkpoint and the counters of each changed stream, and these are much larger than a point.
+// Flushing less often spreads that cost over more points. The Raft log keeps the data durable
+// meanwhile.
 const (
 	// minMarksToDefer is the number of changed marks below which a flush is never deferred. This
 	// many marks fill about one page of the file.
 	minMarksToDefer = 64
 
-	// pointsPerMarkToFlush is the average number of points per changed stream checkpoint that ends
-	// the deferral of a flush. A larger value writes less, but enlarges the head and the replay
-	// after a crash.
+	// pointsPerMarkToFlush ends the deferral: the flush runs once the changed streams average this
+	// many points each. A larger value writes less, but enlarges the head and the replay after a
+	// crash.
 	pointsPerMarkToFlush = 4
 
 	// maxDeferredFlushes is how many periodic flushes in a row may be skipped. With the default
@@ -264,8 +266,8 @@ func (db *DB) shouldDeferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	h := db.currentHead
-	// Estimate the points by the deltas too, because a request updates a stream's checkpoint only
-	// once for many points.
+	// Checkpoint updates alone would undercount the points, because one update can cover many
+	// points of a stream.
 	points := max(h.markUpdateCount, int(h.deltaCount))
 	if len(h.changedMarks) < minMarksToDefer || points >= pointsPerMarkToFlush*len(h.changedMarks) || h.skippedFlushCount >= maxDeferredFlushes || len(db.flushedState.pendingRemovals) > 0 {
 		return false

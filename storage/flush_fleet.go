@@ -38,9 +38,9 @@ func (f *flusher) putFleetRow(tier int, m *metric, start int64) error {
 	if err != nil {
 		return err
 	}
-	// Check that the previous last row exists, because its loss cannot be detected once a later row
-	// is added; see rows.Ends.CheckNoneSkipped. A read error is ignored here, because later reads
-	// will report it too.
+	// Before appending a row, check that the metric's current last row exists. Its loss could not
+	// be detected afterwards; see rows.Ends.CheckNoneSkipped. Ignore a read error, because later
+	// reads will report it.
 	ends := &record.Ends[tier]
 	if ends.Exists && ends.Last < start && ends.Last >= f.fileState.rowDropCutoff(tier, true) {
 		if last, err := f.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
@@ -115,10 +115,10 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	return nil
 }
 
-// checkNoRowSkipped detects a lost fleet row. The catalogue records each metric's first and last
-// row. If a scan of span should have returned one of them before row, checkNoRowSkipped sets
-// row.Start to the lost row's start and returns rows.ErrMissing. It ignores times at which expired
-// rows may have been dropped.
+// checkNoRowSkipped detects the loss of a metric's first or last fleet row, whose times the
+// catalogue records in ends. The row argument is the row that a scan has just returned. If the scan
+// skipped a lost row, checkNoRowSkipped returns rows.ErrMissing, and sets row.Start to the lost
+// row's start. Expired rows do not count as lost.
 func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, f.fileState.rowDropCutoff(tier, true))
 	if start, ok := ends.CheckNoneSkipped(span, *row); ok {
@@ -128,9 +128,8 @@ func (f *flusher) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, 
 	return nil
 }
 
-// mergeIntoFleetSketch sets f.fleetSketch to the merge of the stored sketch and the new data in p.
-// It also saves the merged new data, without the stored sketch, in p.pendingBuckets[0] for the next
-// tier to reuse.
+// mergeIntoFleetSketch merges the new data in p with the stored sketch, into f.fleetSketch. It also
+// keeps the merge of the new data alone in p.pendingBuckets[0], so that the next tier can reuse it.
 func (f *flusher) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
 	f.sketchesToMerge = f.sketchesToMerge[:0]
 	for i := range p.pendingBuckets {
@@ -159,9 +158,10 @@ func (f *flusher) fleetSketchOf(c *pendingBucket) ([]byte, error) {
 	return merged.sketch, err
 }
 
-// mergeWithStoredSketch returns two sketches. merged combines the new sketches, and the next tier
-// reuses it. row also includes the stored sketch, and is valid until the next call. A single sketch
-// is already canonical and is not re-encoded.
+// mergeWithStoredSketch merges new sketches into a stored sketch. The first result is the merge of
+// the new sketches alone, for the next tier to reuse. The second result is the sketch to store, and
+// is valid until the next call. A lone sketch is returned without re-encoding, because it is
+// already canonical.
 func (f *flusher) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
 		if err := f.mergeSketches(&f.mergedSketch, sketches...); err != nil {
@@ -195,8 +195,9 @@ func describeRow(metric, node string, b window.Bucket) string {
 	return fmt.Sprintf("metric %q, node %q, bucket %v", metric, node, b)
 }
 
-// writeNodeRows writes the node rows of one bucket, and leaves one merged delta per node for the
-// next tier. A single delta for a new row is stored without re-encoding.
+// writeNodeRows writes the node rows of one bucket. It replaces each node's deltas in p by their
+// merge, which the next tier reuses. If a new row has only one delta, that delta is stored without
+// re-encoding.
 func (f *flusher) writeNodeRows(p *bucketWrite) error {
 	deltas := p.pendingBuckets[0].deltas
 	merged := deltas[:0]

@@ -9,15 +9,16 @@ import (
 )
 
 const (
-	// defaultRowsPerTx is how many rows one transaction may roll up, delete or expire. Across all
-	// its transactions, a flush may process this many rows plus twice the number that it wrote.
-	// With a large backlog, a larger value means longer transactions and more memory, and a smaller
-	// value means more transactions.
+	// defaultRowsPerTx is how many rows one transaction may roll up, delete or expire. A larger
+	// value works off a backlog in fewer transactions, but each takes longer and needs more memory.
+	//
+	// It also sets the budget for all transactions of a flush: defaultRowsPerTx, plus twice the
+	// number of rows that the flush wrote.
 	defaultRowsPerTx = 1 << 16
 
-	// If a flush writes at most smallHeadRows rows, the same transaction also rolls up, deletes or
-	// expires up to that many rows. A small store thus needs only one transaction per flush. A
-	// larger head is committed first, which releases its memory sooner.
+	// smallHeadRows is the largest flush, in rows, that shares its transaction with maintenance.
+	// That maintenance is limited to smallHeadRows rows too. A small store thus needs only one
+	// transaction per flush. A larger flush commits first, which releases the head's memory sooner.
 	smallHeadRows = 1 << 12
 
 	// maxRollupLagSeconds is how far, in seconds, rollups may lag the log clock while the head is
@@ -109,16 +110,16 @@ const maxPackDelaySeconds = 2 * 3600
 // transaction's row budget, and stops at a corrupt block.
 func (f *flusher) packCompletedFleetRows() {
 	d := &f.db.fileCache
-	if !f.isMaintenance || d.oldestFlushedFleetRowByTier == nil {
-		d.oldestFlushedFleetRowByTier = make([]int64, len(f.tiers))
+	if !f.isMaintenance || d.oldestFlushedRowByTier == nil {
+		d.oldestFlushedRowByTier = make([]int64, len(f.tiers))
 		for tier := range f.tiers {
-			d.oldestFlushedFleetRowByTier[tier] = f.fleetTable(tier).OldestRecent
+			d.oldestFlushedRowByTier[tier] = f.fleetTable(tier).OldestRecent
 		}
 	}
 	for tier, t := range f.tiers {
-		closed := f.newState.closedToNewDataBefore(tier)
+		closed := f.newState.lateDataCutoff(tier)
 		abandoned := closed - maxPackDelaySeconds
-		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestFlushedFleetRowByTier[tier])), f.txRowBudget-f.rowsPacked)
+		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestFlushedRowByTier[tier])), f.txRowBudget-f.rowsPacked)
 		f.rowsPacked += moved
 		if err != nil {
 			f.db.logCorruptionOnce(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))
@@ -128,8 +129,8 @@ func (f *flusher) packCompletedFleetRows() {
 	}
 }
 
-// closedToNewDataBefore returns the time before which a tier receives only late values.
-func (s *state) closedToNewDataBefore(tier int) int64 {
+// lateDataCutoff returns the time before which a tier receives only late values.
+func (s *state) lateDataCutoff(tier int) int64 {
 	if tier > 0 {
 		return s.rolledUpUntil[tier]
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// rollUpDueBuckets rolls up every bucket that is due at the frozen head's log clock, building each
-// tier from the next finer one. Work beyond the row budget is left for the next transaction; the
-// watermark records only completed work.
+// rollUpDueBuckets rolls up the buckets that are due, building each tier from the next finer one.
+// It takes the time from the frozen head's log clock. Once the transaction's row budget is used up,
+// it leaves the rest to the next transaction. state.rolledUpUntil records only completed buckets.
 //
 // A corrupt row stays in place, and queries that read it report the error. Later buckets are
 // neither rolled up nor dropped until the file is replaced.
@@ -162,9 +162,9 @@ type finerBucket struct {
 	remainingNodes []uint32 // nodes that have not been rolled up yet
 }
 
-// rollUpMetric continues the rollup of one bucket of one metric, and stops after reading about
-// budget rows of the finer tier. It writes node rows first, and the fleet row once the last node is
-// done. All reads precede the first write.
+// rollUpMetric starts or resumes the rollup of one bucket of one metric. The budget argument is
+// roughly the most rows of the finer tier that it may read. It writes the fleet row only in the
+// call that finishes the last node. All reads precede the first write.
 func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) error {
 	progress := &f.fileState.rollupProgress[tier]
 	finer, fleets, err := f.finerBuckets(tier, start, m, progress.Node)
@@ -240,8 +240,8 @@ func (f *flusher) rollUpFleetRow(tier int, start int64, m *metric, finer [][]byt
 	return f.putFleetRow(tier, m, start)
 }
 
-// undoPartialRollups deletes the node rows of partly rolled-up buckets. A delete finds node rows
-// through the fleet row, which such a bucket lacks.
+// undoPartialRollups deletes the node rows of buckets whose rollup is unfinished. Such a bucket has
+// no fleet row yet. A delete would miss its node rows, because it finds them through the fleet row.
 func (f *flusher) undoPartialRollups() error {
 	for tier := range f.fileState.rollupProgress {
 		p := &f.fileState.rollupProgress[tier]

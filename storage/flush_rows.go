@@ -63,9 +63,9 @@ func (f *flusher) writeTiers() error {
 			f.txRowBudget = min(f.flushRowBudget, smallHeadRows)
 		}
 	}
-	// If this transaction wrote many rows, txRowBudget is 0, and deletes and expiry wait for a
-	// later transaction. bbolt splits pages only at commit, so the new rows are still in oversized
-	// pages. Deleting a row from such a page would move all later rows.
+	// After a large write, txRowBudget is 0, so deletes and expiry wait for a later transaction.
+	// They would be slow in this one: bbolt splits pages only at commit, and each delete from an
+	// oversized page shifts all later rows.
 	if err := f.executeRemovals(f.txRowBudget); err != nil {
 		return err
 	}
@@ -83,8 +83,8 @@ func (f *flusher) writeTiers() error {
 	return f.writeCounters()
 }
 
-// writeRows writes one segment of the head, tier by tier. Within a tier it writes fleet rows and
-// then node rows, each in key order.
+// writeRows merges head buckets into the stored rows, tier by tier. Within a tier it writes fleet
+// rows and then node rows, each in key order.
 func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 	pending := f.collectPendingBuckets(metrics)
 	parts := make([]bucketWrite, 0, len(pending))
@@ -132,9 +132,9 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 	return nil
 }
 
-// pendingBucket holds the head's data for one metric and bucket during a flush. The flush writes
-// the tiers from finest to coarsest, and passes each tier's merged result on to the next tier. Each
-// delta is therefore merged once, not once per tier.
+// pendingBucket holds the unwritten data of one metric and bucket during a flush. The flush writes
+// the finest tier first, and reuses each tier's merged sketches for the next tier. Each delta is
+// therefore merged only once.
 type pendingBucket struct {
 	metric *metric
 	start  int64 // start of the first base bucket that contributed data
@@ -184,8 +184,8 @@ type bucketWrite struct {
 	storedNodes    []uint32 // numbers of the nodes in the existing fleet row
 	isNewBucket    bool     // true if the file has no fleet row for the bucket
 
-	// firstNodeNotRolledUp, if not 0, marks a partly rolled-up bucket. It has rows only for nodes
-	// below firstNodeNotRolledUp, and no fleet row.
+	// firstNodeNotRolledUp is 0 unless the bucket's rollup is unfinished. In that case only the
+	// nodes with lower numbers have rows, and the bucket has no fleet row.
 	firstNodeNotRolledUp uint32
 }
 
@@ -209,8 +209,8 @@ func (p *bucketWrite) concatenatePendingDeltas() {
 }
 
 // planBucketWrites groups the pending data by the buckets of a tier. It skips buckets that have
-// been dropped. It also skips buckets that are not rolled up yet, because their rollup will read
-// the data from the finer tier.
+// expired and been dropped. It also skips buckets that are not rolled up yet, because the rollup
+// will bring in their data from the finer tier.
 func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := f.tiers[tier].Width
@@ -225,12 +225,13 @@ func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pend
 			}
 		}
 		rolledUp, upTo := f.isRolledUp(tier, start, c.metric.number)
-		if c.start < from || !rolledUp || finestTierInCoarsenedSpans(row.Coarsened, start) > tier {
+		if c.start < from || !rolledUp || finestTierAfterDeletes(row.Coarsened, start) > tier {
 			continue
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {
 			p := &parts[n-1]
-			// c directly follows p.pendingBuckets in pending, so extending the slice includes it.
+			// p.pendingBuckets is a subslice of pending that ends just before c. Grow it to include
+			// c.
 			p.pendingBuckets = p.pendingBuckets[:len(p.pendingBuckets)+1]
 			continue
 		}
@@ -239,8 +240,9 @@ func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pend
 	return parts, nil
 }
 
-// isRolledUp reports whether a bucket of a tier has been rolled up for a metric, which is always
-// true in the base tier. A non-zero upTo means that only the nodes below it have been.
+// isRolledUp reports whether a metric's bucket has been rolled up into a tier. For the base tier it
+// always returns true. If the rollup has done only some of the nodes, it returns true and the
+// number of the first node that is not done.
 func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upTo uint32) {
 	w, rolledUp, progress := f.tiers[tier].Width, f.fileState.rolledUpUntil[tier], f.fileState.rollupProgress[tier]
 	switch {
@@ -270,7 +272,7 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 			return err
 		}
 		var stored []uint32
-		isNew, inCoarsened := false, finestTierInCoarsenedSpans(row.Coarsened, c.start) > 0
+		isNew, inCoarsened := false, finestTierAfterDeletes(row.Coarsened, c.start) > 0
 		if len(parts) > 0 && parts[0].metric == c.metric && parts[0].start == c.start {
 			stored, isNew = parts[0].storedNodes, parts[0].isNewBucket
 			parts = parts[1:]

@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// ClusterFormat numbers the sets of log entries, encodings and state machine rules that
-// all members of a cluster must support. Each includes the earlier ones. It is
-// replicated state: a log entry raises it, and nothing lowers it.
+// ClusterFormat is the feature level of a cluster. It determines the log entries, encodings and
+// state machine rules that all members must support. Each format includes the earlier ones. A log
+// entry raises the format, and nothing lowers it.
 //
 // A cluster that was created without a format has format 0 until it is upgraded.
 type ClusterFormat uint32
@@ -73,7 +73,7 @@ func (db *DB) enableFormat(f ClusterFormat) {
 type tableLayout uint8
 
 const (
-	layoutUnpacked tableLayout = 1 // see package layout1
+	layoutUnpacked tableLayout = 1 // layout of earlier releases; package layout1 describes it
 	layoutPacked   tableLayout = 2
 )
 

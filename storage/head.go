@@ -10,14 +10,16 @@ import (
 
 // delta is an applied sketch in the head, in compact encoding.
 type delta struct {
-	sketch             []byte
-	valueCount         uint64
-	nodeNumber         uint32
-	indexInHead        uint32 // number of deltas that the head had before this one
-	arrivedAfterExpiry bool   // true if the base bucket's fleet row had expired when the delta arrived
+	sketch      []byte
+	valueCount  uint64
+	nodeNumber  uint32
+	indexInHead uint32 // number of deltas that the head had before this one
+	// true if the delta arrived after its bucket had expired from the base tier's fleet rows
+	arrivedAfterExpiry bool
 
-	// premergedBatch, if not nil, is a sketch that the leader has already merged. It combines this
-	// delta with the later deltas of the same batch, metric and bucket.
+	// premergedBatch is an optional sketch that saves merging work. The leader computed it from all
+	// deltas that one batch has for this metric and bucket. Only the first of those deltas holds
+	// it.
 	premergedBatch *mergedDeltas
 }
 
@@ -32,8 +34,9 @@ type headBucket struct {
 	start  int64
 	deltas []delta
 
-	// cachedMerges caches merges of prefixes of deltas, shortest first. The shorter ones serve
-	// queries that started before the longest was computed. metric.mergeCacheMu guards it.
+	// cachedMerges holds merges of the first n deltas, for a few values of n in ascending order. A
+	// query on an older snapshot sees fewer deltas, and so needs a smaller n. metric.mergeCacheMu
+	// guards it.
 	cachedMerges []mergedDeltas
 }
 
@@ -51,8 +54,9 @@ const (
 // head is immutable.
 type head struct {
 	bucketsByMetric map[uint32]map[int64]*headBucket
-	// segmentsBeforeRemovals holds the deltas that were applied before each pending delete or
-	// quarantine. bucketsByMetric holds the deltas after the last of those.
+	// Each pending delete or quarantine cuts the head, because it must not affect later deltas.
+	// segmentsBeforeRemovals holds the deltas before each cut. bucketsByMetric holds the deltas
+	// after the last cut.
 	segmentsBeforeRemovals []headSegment
 	lastBucket             *headBucket // bucket used by the last call of add; it belongs to lastMetricNumber
 	lastMetricNumber       uint32
@@ -74,9 +78,9 @@ type head struct {
 	stateAtFreeze state
 	cluster       Cluster
 	raftConfig    raftConfiguration
-	// changedGroupings lists the sets of totals that were switched on or off when this head was
+	// changedTotalSets lists the sets of totals that were switched on or off when this head was
 	// frozen for a flush.
-	changedGroupings []*totalGrouping
+	changedTotalSets []*totalSet
 }
 
 // largeBucket is a head bucket with enough deltas that its merge is cached.
@@ -131,7 +135,7 @@ func (h *head) copyAsCompactSketch(encoded []byte) []byte {
 }
 
 func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
-	b.deltas = appendWithDoubledCapacity(b.deltas, d)
+	b.deltas = appendDoubling(b.deltas, d)
 	h.sizeBytes += deltaOverheadBytes
 	if len(b.deltas) == maxUnmergedDeltas+1 {
 		h.largeBuckets = append(h.largeBuckets, largeBucket{metric, b})
@@ -146,18 +150,18 @@ func (h *head) addToTotals(totals []*total, start int64) {
 	}
 }
 
-// appendWithDoubledCapacity appends v, doubling the capacity of list if it is full. The built-in
-// append grows long slices by a quarter, which allocates five times the final size in all.
-func appendWithDoubledCapacity[T any](list []T, v T) []T {
+// appendDoubling appends v, doubling the capacity of list if it is full. The built-in append grows
+// long slices by a quarter, which allocates five times the final size in all.
+func appendDoubling[T any](list []T, v T) []T {
 	if len(list) == cap(list) {
 		list = slices.Grow(list, len(list)+1)
 	}
 	return append(list, v)
 }
 
-// attachPremergedBatch stores the sketch that the leader merged from a batch's deltas for one
-// bucket. It is attached to the first of those deltas, which must be the last ones added. Each
-// total that includes the metric shares the sketch too, unless other deltas are interleaved there.
+// attachPremergedBatch stores the leader's merge of the deltas that one batch has for a bucket.
+// These deltas must be the newest ones in the bucket. The first of them holds the merged sketch.
+// The metric's totals share the sketch, unless the deltas are not consecutive in the total.
 func (h *head) attachPremergedBatch(m *metric, start int64, s *Sum) {
 	b := h.ensureBucket(m.number, start)
 	from := len(b.deltas) - s.Deltas
@@ -197,8 +201,8 @@ type bucketView struct {
 	deltas []delta
 }
 
-// appendBucketViews appends, in no order, the buckets of a metric as they were when the head
-// contained the given number of deltas.
+// appendBucketViews appends a snapshot of each of a metric's buckets to dst, in no order. The
+// deltas argument is the head's deltaCount at the time of the snapshot; later deltas are left out.
 func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []bucketView {
 	add := func(buckets map[int64]*headBucket) {
 		for start, b := range buckets {
@@ -229,9 +233,10 @@ func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// mergeAndCacheDeltas returns a sketch that merges all of the deltas, or all but the last slack at
-// most. It returns a cached merge if that is complete enough, and may return an empty one.
-// Otherwise it merges all deltas and caches the result. metric.mergeCacheMu is held.
+// mergeAndCacheDeltas returns a merge of the deltas, from the cache if possible. The slack argument
+// is how many of the newest deltas the result may omit, so the result may even be empty. If no
+// cached merge is complete enough, it merges all deltas and caches that merge. metric.mergeCacheMu
+// is held.
 func (b *headBucket) mergeAndCacheDeltas(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.cachedMerges)
 	for at > 0 && b.cachedMerges[at-1].deltaCount > len(deltas) {

@@ -38,9 +38,9 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 	})
 }
 
-// FirstMetrics returns the alphabetically first metrics, limited to the number most. It also
-// returns the total number of metrics per name. It reads only the counters of the returned metrics,
-// so it is fast enough for search-as-you-type with 100,000 metrics.
+// FirstMetrics returns the first metrics in alphabetical order; the argument most limits their
+// number. It also returns the total number of metrics per name. It reads only the counters of the
+// returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	var metrics []*metric // metrics that have values
 	db.mu.RLock()
@@ -80,8 +80,8 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	return first, all, err
 }
 
-// listMetrics returns the counters of the metrics that choose returns, omitting metrics without
-// unexpired rows.
+// listMetrics returns a MetricInfo for each metric that the callback selects. It omits metrics that
+// have no unexpired rows.
 func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEvaluator) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
 	err = db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		index = l.index
@@ -131,7 +131,7 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		if err != nil {
 			return row, err
 		}
-		stored, inCoarsened := fleet.Sketch != nil, finestTierInCoarsenedSpans(row.Coarsened, headBuckets[0].start) > 0
+		stored, inCoarsened := fleet.Sketch != nil, finestTierAfterDeletes(row.Coarsened, headBuckets[0].start) > 0
 		for _, c := range headBuckets[:n] {
 			for _, d := range c.deltas {
 				row.Add(d.valueCount, c.start, stored || d.arrivedAfterExpiry || inCoarsened)
@@ -154,11 +154,11 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 }
 
 // Nodes returns the nodes that have unexpired rows of the metric, sorted by ID, and the applied
-// index of the list. It returns window.ErrUnknownMetric if Metrics lists no such metric.
+// index of the list. It returns window.ErrUnknownMetric if the metric has no unexpired rows.
 //
-// All metrics that add only resource labels to name are included, and a node's counters are summed
-// over them. A bucket may thus be counted several times, but the count never exceeds the number of
-// buckets in the node's span.
+// The result includes the metric's variants with additional resource labels, and sums each node's
+// counters over them. NodeInfo.Buckets may therefore count a bucket more than once. It is capped at
+// the number of buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
 	return db.listNodes(ctx, name, false)
 }
@@ -221,7 +221,7 @@ func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
 	return infos
 }
 
-// openMetricView opens a snapshot for a metric, with any resource labels.
+// openMetricView opens a snapshot for a metric and its variants with additional resource labels.
 func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, error) {
 	if _, err := window.ParseMetric(string(name)); err != nil {
 		return nil, err // name must be a single metric, not a selector with * or operators
@@ -323,7 +323,7 @@ func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow
 	}
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
-			series.countersOf(d.nodeNumber).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.nodeNumber) || finestTierInCoarsenedSpans(row.Coarsened, start) > 0)
+			series.countersOf(d.nodeNumber).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.nodeNumber) || finestTierAfterDeletes(row.Coarsened, start) > 0)
 		}
 	}
 	return nil

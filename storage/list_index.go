@@ -12,15 +12,15 @@ import (
 )
 
 // The listings in this file return a few strings, such as label values, about many metrics. Reading
-// the counters of every metric would be too slow, so the in-memory catalogue supplies candidate
-// metrics, newest first. The catalogue only grows: it has every metric of a snapshot, and also
-// deleted, expired and later ones.
+// the counters of every metric would be too slow. So the in-memory catalogue supplies candidate
+// metrics, newest first, and the snapshot confirms them. The catalogue has every metric of the
+// snapshot, but also deleted, expired and newer ones.
 //
-// A string is listed as soon as one candidate metric with that string has values in the snapshot.
-// If no candidate has values, the string is still listed if a candidate was live; see list_live.go.
+// For example, a label value is listed as soon as one metric that carries it has data in the
+// snapshot. Failing that, it is listed if such a metric was live; see list_live.go.
 
-// Filter selects the metrics and nodes of a listing. The zero Filter selects all that have
-// values or were live, have not expired and are visible in the context.
+// Filter selects the metrics and nodes of a listing. The zero Filter selects everything that has
+// unexpired values or live spans. Metrics that the context hides are never listed.
 type Filter struct {
 	// Names are the names of the metrics, without labels. Nil selects all.
 	Names []string
@@ -29,13 +29,13 @@ type Filter struct {
 	// Node selects nodes by id, and with them the metrics that have such a node. Nil
 	// selects all.
 	Node func(id string) bool
-	// Span restricts the listing in time. A metric or node is selected if Span overlaps the time
-	// from its first to its last bucket, or if it had a live series in Span (see LiveGroups). The
-	// zero Span is all time. Span must not be relative.
+	// Span restricts the listing in time. It must be absolute, and the zero Span means all time. A
+	// metric or node is listed if its time range, from first to last bucket, overlaps Span. It is
+	// also listed if one of its series was live in Span; see LiveGroups.
 	Span window.Span
-	// PendingSince, if not 0, gives recently active series a grace period, because their next data
-	// may still arrive. If a series has not ended and had a value or liveness report at or after
-	// this time, it counts as live for a further 150 s. Span must not begin after PendingSince.
+	// PendingSince, if not 0, extends the liveness of series whose next data may still be on its
+	// way. It applies to series that have not ended and have a value or liveness report from this
+	// time on. They count as live for a further 150 s. Span must not begin after PendingSince.
 	PendingSince int64
 }
 
@@ -59,7 +59,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 	names := make(map[string][]string)
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		units := make(map[string]bool)
-		err := l.collectSelectedLabelStrings(l.valuePostings(window.UnitLabel), units)
+		err := l.collectLabelNamesOrValues(l.valuePostings(window.UnitLabel), units)
 		listed := len(units) > 0
 		if err == nil && !listed {
 			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
@@ -158,11 +158,11 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 	return series, nil
 }
 
-// listLabelNamesOrValues returns, sorted, the label names or values that postings yields and that
-// at least one selected metric has.
+// listLabelNamesOrValues returns the sorted label names, or label values, of the metrics that the
+// filter selects. The postings callback supplies the candidates for each metric name.
 func (db *DB) listLabelNamesOrValues(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
-	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectSelectedLabelStrings(postings(l), found) }); err != nil {
+	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectLabelNamesOrValues(postings(l), found) }); err != nil {
 		return nil, err
 	}
 	return slices.Sorted(maps.Keys(found)), nil
@@ -247,8 +247,7 @@ func (l *listingEvaluator) hasValuesMatchingFilter(m *metric) (bool, error) {
 		return false, err
 	}
 	c := row.Counters
-	// Read the head only if the stored time range does not match, because the head can only widen
-	// that range.
+	// If the stored rows already match, skip the head: more data cannot undo a match.
 	if c.Count == 0 || !l.overlapsFilterSpan(c.First, c.Last, true) {
 		for _, bucket := range l.headBuckets(m.number) {
 			c.Add(1, bucket.start, true)
@@ -268,7 +267,7 @@ func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
 	l.candidateNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
-		// Allow for the widest bucket: a row that a quarantine moved keeps its bucket's start,
+		// Start one widest bucket early. A quarantined row is dated at the start of its bucket,
 		// which may precede the node's first value.
 		return l.overlapsFilterSpan(first-int64(widest), last, false)
 	})
@@ -291,8 +290,8 @@ func (l *listingEvaluator) acceptsNode(node uint32) bool {
 	return true
 }
 
-// activeNodesOf returns, in no order, the candidate nodes that had values of a metric in the
-// filter's span, or were live in it. The slice is valid until the next call.
+// activeNodesOf returns the candidate nodes that had values of a metric, or were live in it, during
+// the filter's span. The slice is unsorted, and valid until the next call.
 func (l *listingEvaluator) activeNodesOf(m *metric) ([]uint32, error) {
 	nodes, err := l.nodesWithValues(m)
 	if err != nil {
@@ -301,8 +300,9 @@ func (l *listingEvaluator) activeNodesOf(m *metric) ([]uint32, error) {
 	return l.appendLiveNodes(nodes, m)
 }
 
-// nodesWithValues returns, in no order, the candidate nodes whose counters show values of a metric
-// in the filter's span. The slice is valid until the next call.
+// nodesWithValues returns the candidate nodes whose time range in a metric overlaps the filter's
+// span. The range runs from the node's first to its last value. The slice is unsorted, and valid
+// until the next call.
 func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	counters, err := l.countersOf(m)
 	nodes := l.nodeBuf[:0]
@@ -380,9 +380,8 @@ type familyLister struct {
 	// matchingMetricBitmap has bit i set if metrics[i] meets the label conditions. It is nil if all
 	// metrics do.
 	matchingMetricBitmap []uint64
-	// isSelectedByMetricIndex caches the results of hasValuesMatchingFilter, keyed by index in
-	// metrics.
-	isSelectedByMetricIndex map[int]bool
+	// matchCache caches the results of hasValuesMatchingFilter, keyed by index in metrics.
+	matchCache map[int]bool
 	// nodeFilterApplied is true once applyNodeFilter has run.
 	nodeFilterApplied bool
 }
@@ -481,14 +480,14 @@ func (l *familyLister) matchingInFamily() []*metric {
 	var metrics []*metric
 	for p, m := range l.metrics {
 		if l.isSelectedAndVisible(p) {
-			metrics = appendWithDoubledCapacity(metrics, m)
+			metrics = appendDoubling(metrics, m)
 		}
 	}
 	return metrics
 }
 
-// posting is a label name or value, with the ascending positions in metricFamily.metrics of the
-// metrics that have it.
+// posting is an entry of an inverted index: a label name or value, and the metrics that have it.
+// The metrics are given as ascending indexes into metricFamily.metrics.
 type posting struct {
 	key           string
 	metricIndexes []uint32
@@ -514,7 +513,8 @@ func (l *familyLister) namePostings() (postings []posting) {
 	return postings
 }
 
-// valuePostings returns the postings of the values of a label. A key may repeat.
+// valuePostings returns each value of a label, with the metrics that have that value. A value may
+// appear more than once.
 func (l *familyLister) valuePostings(label string) (postings []posting) {
 	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
@@ -535,9 +535,9 @@ func (l *familyLister) valuePostings(label string) (postings []posting) {
 	return append(postings, posting{"", l.family.metricIndexesByEmptyLabel[label]})
 }
 
-// collectSelectedLabelStrings adds each posting's label name or value to found, if one of the
-// posting's metrics is selected.
-func (l *familyLister) collectSelectedLabelStrings(postings []posting, found map[string]bool) error {
+// collectLabelNamesOrValues adds label names or values to the found set. It adds the key of each
+// posting that has a metric which the filter selects.
+func (l *familyLister) collectLabelNamesOrValues(postings []posting, found map[string]bool) error {
 	for _, p := range postings {
 		if found[p.key] {
 			continue
@@ -553,8 +553,8 @@ func (l *familyLister) collectSelectedLabelStrings(postings []posting, found map
 	return nil
 }
 
-// anyMetricSelected reports whether the filter selects any of n metrics. position(i) returns the
-// index in l.metrics of the i-th one, and must ascend with i.
+// anyMetricSelected reports whether the filter selects any metric of a list. The list has n
+// elements, and position(i) gives element i as an index into l.metrics. These indexes must ascend.
 func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, error) {
 	mayBeLive := false
 	for i := n - 1; i >= 0; i-- {
@@ -573,16 +573,16 @@ func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, e
 			continue
 		}
 		p := position(i)
-		ok, known := l.isSelectedByMetricIndex[p]
+		ok, known := l.matchCache[p]
 		if !known {
 			var err error
 			if ok, err = l.hasValuesMatchingFilter(l.metrics[p]); err != nil {
 				return false, err
 			}
-			if l.isSelectedByMetricIndex == nil {
-				l.isSelectedByMetricIndex = make(map[int]bool)
+			if l.matchCache == nil {
+				l.matchCache = make(map[int]bool)
 			}
-			l.isSelectedByMetricIndex[p] = ok
+			l.matchCache[p] = ok
 		}
 		if ok {
 			return true, nil

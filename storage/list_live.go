@@ -16,9 +16,9 @@ import (
 // larger value seeks less often, but does more needless work before the first match.
 const liveScanBatchSize = 32
 
-// anyMetricLive reports whether any of n metrics has a series that matches the filter and was live
-// in the filter's span. position(i) returns the index in l.metrics of the i-th metric, and must
-// ascend with i.
+// anyMetricLive reports whether any metric of a list has a selected series that was live in the
+// filter's span. The list has n elements, and position(i) gives element i as an index into
+// l.metrics. These indexes must ascend.
 func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error) {
 	l.applyNodeFilter()
 	var buf [liveScanBatchSize]*metric

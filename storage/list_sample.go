@@ -20,9 +20,9 @@ func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, e
 	return ids, nil
 }
 
-// FirstValue returns a lower bound on the time of the unexpired values of the metrics that f.Names
-// and f.Labels select. Unless values were deleted, it is the start of their first bucket. It
-// returns window.MaxTime if the metrics never had a value.
+// FirstValue returns a lower bound on the time of the oldest unexpired value. It considers the
+// metrics that f.Names and f.Labels select. The bound is the start of their first bucket, unless
+// values were deleted. It is window.MaxTime if the metrics never had a value.
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {

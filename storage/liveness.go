@@ -9,10 +9,13 @@ import (
 )
 
 // Liveness records when each series was live. It is derived from three kinds of event, called
-// signals: a value, a liveness report, and the end of a series, each in one base bucket. Apply
-// appends an event to the head for every delta and report. The flush applies the events to the
-// stored rows, and readers apply them to copies of those rows. Both use livenessRowUpdater in log
-// order, so the result does not depend on when a member flushes. See "Liveness" in DESIGN.md.
+// signals: a value, a liveness report, and the end of a series. Each signal belongs to one base
+// bucket.
+//
+// Apply appends an event to the head for every delta and report. The flush applies the events to
+// the stored rows. Readers apply the unflushed events to copies of those rows. Both use
+// livenessRowUpdater and log order, so the result does not depend on when a member flushes. See
+// "Liveness" in DESIGN.md.
 //
 // The constants are part of ClusterFormat2. Changing one needs a new format.
 const (
@@ -27,12 +30,12 @@ const (
 	maxLiveGapSeconds = 120 + reportCoverSeconds
 )
 
-// SeriesReport states that a series was live at some time without new values, or that it has ended.
-// Reports may arrive repeatedly and in any order.
+// SeriesReport is a liveness report. It states that a series was live without new values, or that
+// the series has ended. Reports may arrive repeatedly and in any order.
 //
-// A report is normally ignored if its metric or node is not in the catalogue. From ClusterFormat6
-// on, a report that a series is live adds them instead. The leader must therefore have validated
-// the metric and node, and checked the limits.
+// From ClusterFormat6 on, reporting a live series adds its metric and node to the catalogue. The
+// leader must therefore validate both names and check the limits first. In all other cases, a
+// report for an unknown metric or node is ignored.
 type SeriesReport struct {
 	Metric, Node string
 	// At is the start of the base bucket that the report falls into, in Unix seconds.
@@ -48,8 +51,8 @@ type livenessLog struct {
 	logTimes []livenessLogTime
 }
 
-// livenessEvent records a value, report or end of one series, or the deletion of some series of a
-// liveness row.
+// livenessEvent is one change to a liveness row. It records a value, a liveness report or the end
+// of one series. If deletesSeries is set, it instead removes some series from the row.
 type livenessEvent struct {
 	key                   rows.LivenessKey
 	bucketStartOrNodeMask int64  // start of the base bucket; if deletesSeries is set, a bit mask of the deleted nodes
@@ -61,8 +64,8 @@ type livenessEvent struct {
 
 const livenessEventBytes = 24
 
-// livenessLogTime holds the log clock, in minutes, and the retention cutoff at the log entry of an
-// event.
+// livenessLogTime records when a liveness event was applied: the log clock in minutes, and the
+// retention cutoff at that moment.
 type livenessLogTime struct{ logClockMinute, retentionCutoff int64 }
 
 // currentLivenessLogTime returns the log clock and retention cutoff for liveness events that are
@@ -86,7 +89,7 @@ func (db *DB) appendLivenessEvent(e livenessEvent) {
 		l.logTimes = append(l.logTimes, clock)
 	}
 	e.logTimeIndex = uint32(len(l.logTimes) - 1)
-	l.events = appendWithDoubledCapacity(l.events, e)
+	l.events = appendDoubling(l.events, e)
 	h.sizeBytes += livenessEventBytes
 	h.needsFlush = true
 }
@@ -134,15 +137,15 @@ func (db *DB) applyLivenessReports(list []SeriesReport) {
 	}
 }
 
-// deleteLiveness removes the liveness of the series of m that d deletes for all time. A delete of a
-// shorter span leaves liveness unchanged. DB.mu is held.
+// deleteLiveness removes the live spans of the series that d deletes from m. It acts only if d
+// covers all time. DB.mu is held.
 func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	nodes, err := window.CompileNodes(d.Nodes)
 	if err != nil || !d.Span.IsAll() {
 		return
 	}
-	// The list of node groups may differ between members. That is harmless, because the groups that
-	// differ have no liveness rows to delete.
+	// Members may find different groups of nodes here. That is harmless, because every member finds
+	// all groups that have liveness rows.
 	var groups rows.NodeSet
 	m.addLivenessNodeGroups(&groups)
 	for _, group := range groups.AppendTo(nil) {
@@ -168,9 +171,9 @@ func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan
 	c.nodeTimeBounds.widenBounds(node, span.From, span.To-1)
 }
 
-// addLivenessNodeGroups adds to groups the value node number / 64 of every node that may have a
-// liveness row of the metric, in any snapshot. Nearly all of these nodes had values. The others
-// sent only liveness reports, or their values were quarantined or deleted. DB.mu is held.
+// addLivenessNodeGroups finds the liveness rows that the metric may have in any snapshot. 64 nodes
+// share a row, so it adds node number / 64 to groups. Besides the nodes with values, it covers the
+// few that sent only liveness reports or whose values were quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	for r := range m.nodesWithValues.runs() {
 		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
@@ -183,8 +186,8 @@ func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	}
 }
 
-// liveTimeOfSpan returns the interval in which a stored span makes its series live: its buckets,
-// plus reportCoverSeconds if it ends with a report.
+// liveTimeOfSpan converts a stored live span to a span of time. If its last event is a liveness
+// report, the time is extended by reportCoverSeconds.
 func liveTimeOfSpan(s rows.LiveSpan, base window.Width) window.Span {
 	span := window.Span{From: s.First, To: s.Last + int64(base)}
 	if s.Signal == rows.SignalReport {
@@ -224,8 +227,8 @@ func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base
 	if len(spans) <= rows.MaxLiveSpans {
 		return spans
 	}
-	// There are too many spans, so join the two with the shortest gap in the older half of the
-	// list. Recent gaps and long gaps are kept.
+	// There are too many spans, so close the shortest gap in the older half of the list. This
+	// preserves recent gaps and long gaps.
 	shortest := 0
 	for i := range rows.MaxLiveSpans / 2 {
 		if spans[i+1].First-spans[i].Last < spans[shortest+1].First-spans[shortest].Last {
@@ -248,8 +251,8 @@ type livenessRowUpdater struct {
 }
 
 // applyEvents applies consecutive events to the loaded liveness row. Before each event, it drops
-// the series' spans that had expired when the event was logged. The result thus does not depend on
-// which expired spans an earlier flush has dropped, because retention cutoffs only advance.
+// the series' spans that had expired when the event was logged. An earlier flush may or may not
+// have dropped them already. The result is the same, because retention cutoffs only advance.
 func (u *livenessRowUpdater) applyEvents(run livenessLog) {
 	for i := range run.events {
 		u.applyEvent(&run.events[i], run.logTimes)
@@ -315,7 +318,7 @@ func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []live
 			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].livenessLogIndex == n && runs[last].endEvent == i {
 				runs[last].endEvent++
 			} else {
-				runs = appendWithDoubledCapacity(runs, livenessEventRange{e.key, n, i, i + 1})
+				runs = appendDoubling(runs, livenessEventRange{e.key, n, i, i + 1})
 			}
 		}
 	}
@@ -332,9 +335,9 @@ func compareLivenessKeys(a, b rows.LivenessKey) int {
 	return cmp.Compare(uint64(a.Group)<<32|uint64(a.Metric), uint64(b.Group)<<32|uint64(b.Metric))
 }
 
-// NeededReports filters list in place, and returns the reports that the applied state does not
-// already cover. A series without values needs a report about every 40 s. Below ClusterFormat2 the
-// result is empty.
+// NeededReports removes the redundant liveness reports from list, in place, and returns the rest. A
+// report is redundant if the applied state already implies it. A series without values needs a
+// report about every 40 s. Below ClusterFormat2 the result is empty.
 func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -346,8 +349,8 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 		m := db.catalogue.metricsByName[r.Metric]
 		node, ok := db.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
-			// Keep the end of an unknown series, because the same request may contain the series'
-			// first values.
+			// Keep a report that an unknown series has ended. The same request may contain the
+			// series' first values.
 			return !r.Ended && db.cluster.Format < ClusterFormat6
 		}
 		s := m.recentSeries.find(node)

@@ -173,15 +173,15 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("table has %d records, want %d", n, l.state.livenessRowCount))
 	}
 	if l.cluster.Format < ClusterFormat2 || l.state.livenessEnabledAt != 0 {
-		l.restoreRecentSeriesFromCounters(tx)
+		l.restoreSeriesFromCounters(tx)
 	}
 	return nil
 }
 
-// restoreRecentSeriesFromCounters adds to the index the recently written series that have no
-// liveness row, because they were last written before ClusterFormat2. It uses the time of their
-// last value as the write time. Corrupt counters are skipped; readers of the metric report them.
-func (l *loadedFile) restoreRecentSeriesFromCounters(tx *bbolt.Tx) {
+// restoreSeriesFromCounters adds to the index the recently written series that have no liveness
+// row, because they were last written before ClusterFormat2. It uses the time of their last value
+// as the write time. Corrupt counters are skipped; readers of the metric report them.
+func (l *loadedFile) restoreSeriesFromCounters(tx *bbolt.Tx) {
 	active, now := &l.catalogue.recentSeries, l.state.clockMs/60_000
 	series := (&rows.Reader{Tx: tx}).Series(l.state.nodeCount)
 	for _, m := range l.catalogue.metrics {

@@ -47,7 +47,7 @@ type liveSeriesGrouper struct {
 
 	labelSets                 [][]window.Label  // distinct combinations of values of the groupBy labels
 	labelSetIndexByValues     map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
-	groups                    []LiveGroup       // unless byNode is set, groups[i] has the labels labelSets[i]
+	groups                    []LiveGroup       // the result; parallel to labelSets unless byNode is set
 	groupIndexByLabelsAndNode map[uint64]int    // used if byNode is set; the key is label set index << 32 | node number
 }
 
@@ -55,8 +55,8 @@ func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
 	l.applyNodeFilter()
 	classes, count := l.partitionByLabels(g.groupBy)
-	// Metrics with equal groupBy values form a class. labelSets caches 1 + each class's index in
-	// g.labelSets; 0 means not yet known.
+	// labelSets caches, for each class of metrics, the index of its labels in g.labelSets. It
+	// stores the index plus 1, so that 0 means not looked up yet.
 	labelSets := make([]uint32, count)
 	add := func(m *metric, node uint32, spans []window.Span) error {
 		set := &labelSets[classes[m.indexInFamily]]
@@ -68,7 +68,7 @@ func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
 	if err := l.eachLiveSeries(metrics, add); err != nil {
 		return err
 	}
-	return l.eachSeriesPredatingLivenessRows(metrics, add)
+	return l.eachSeriesBeforeFormat2(metrics, add)
 }
 
 // labelSetIndexOf returns the index in g.labelSets of the metric's values of the groupBy labels. It
@@ -79,7 +79,7 @@ func (g *liveSeriesGrouper) labelSetIndexOf(m *metric) uint32 {
 	set, ok := g.labelSetIndexByValues[key]
 	if !ok {
 		set = uint32(len(g.labelSets))
-		g.labelSetIndexByValues[key], g.labelSets = set, appendWithDoubledCapacity(g.labelSets, labels)
+		g.labelSetIndexByValues[key], g.labelSets = set, appendDoubling(g.labelSets, labels)
 	}
 	return set
 }
@@ -101,7 +101,7 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 				Message: fmt.Sprintf("more than %d groups of series were live: narrow the selector, group by fewer labels, or ask for a shorter span", g.maxGroups),
 			}
 		}
-		g.groups = appendWithDoubledCapacity(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
+		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
 	}
 	for _, s := range spans {
 		g.groups[at].Spans = addSpan(g.groups[at].Spans, s)
@@ -109,9 +109,9 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 	return nil
 }
 
-// partitionByLabels assigns a class number to each metric, such that metrics of one class have the
-// same values of the given labels. classes is parallel to l.metrics, and its numbers are below
-// count. Only one metric per class then needs its labels parsed.
+// partitionByLabels sorts the metrics into classes that share their values of the given labels. The
+// caller then needs to parse the labels of only one metric per class. classes[i] is the class of
+// l.metrics[i], and all class numbers are less than the second result.
 func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, count uint32) {
 	classes = make([]uint32, len(l.metrics))
 	if !l.hasLabelIndex {
@@ -122,9 +122,9 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 	}
 	count = 1
 	for _, label := range labels {
-		// Split the classes of metrics by their value of this label. For the current value,
-		// successor[c] is the new class of the metrics that were in class c. A number below first
-		// is stale, because it was assigned for an earlier value.
+		// Split each class by this label, one label value at a time. Metrics with the current value
+		// move from class c to class successor[c]. An entry less than the variable first is left
+		// over from an earlier value.
 		successor := make([]uint32, count)
 		l.db.mu.RLock()
 		if index := l.family.labelIndexes[label]; index != nil {
@@ -147,10 +147,10 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 	return classes, count
 }
 
-// eachSeriesPredatingLivenessRows calls fn for each selected series that was live before
-// ClusterFormat2 was enabled. There are no liveness rows for that time, so a series counts as live
-// from its first to its last bucket.
-func (l *listingEvaluator) eachSeriesPredatingLivenessRows(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
+// eachSeriesBeforeFormat2 calls fn for each selected series that was live before ClusterFormat2 was
+// enabled. There are no liveness rows for that time, so a series counts as live from its first to
+// its last bucket.
+func (l *listingEvaluator) eachSeriesBeforeFormat2(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	within := l.retainedLivenessSpan()
 	switch since := l.snapshotState.livenessEnabledAt; {
 	case since != 0:

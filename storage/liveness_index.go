@@ -4,18 +4,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// livenessIndexTTLMinutes is how long a node without values or reports stays in the livenessIndex.
-// A larger value keeps more replaced pods in memory. With a smaller one, queries of older windows
-// read all liveness rows of the node's group.
+// livenessIndexTTLMinutes is how long a silent node stays in the livenessIndex. A larger value
+// keeps more replaced pods in memory. A smaller one slows down queries of older windows, which must
+// then scan more liveness rows.
 const livenessIndexTTLMinutes = 24 * 60
 
 // livenessIndex lists the metrics of each recently active node, so that a query can find a missing
 // node's liveness rows. Each row covers one metric and 64 consecutive nodes. Without the index, the
-// query would read the rows of all metrics of those 64 nodes.
+// query would read the rows of all metrics of those 64 nodes. The index affects only speed, not
+// results.
 //
-// A node's list is created when the node first appears, or at Open, and then only grows. It
-// therefore has every metric of the node in any snapshot. A node that returns after its list was
-// evicted gets no list until the next Open. Results do not depend on the index. DB.mu guards it.
+// A node's list is created when the node first appears, or at Open. The list only grows, so it is
+// complete for every snapshot. An evicted list is not recreated until the next Open. DB.mu guards
+// the index.
 type livenessIndex map[uint32]*livenessIndexGroup
 
 // livenessIndexGroup holds the index entries of 64 consecutive nodes. Such nodes usually send
@@ -73,8 +74,9 @@ func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	}
 }
 
-// addMetrics adds the metric numbers of some nodes to metrics. The bit mask slots selects these
-// nodes among the 64 nodes of a group. It returns false if a selected node is not indexed.
+// addMetrics collects the metric numbers of some nodes into the metrics set. The nodes are given as
+// a group of 64 consecutive nodes and a bit mask within that group. It returns false if one of them
+// is not in the index.
 func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uint64) bool {
 	for slot := range rows.SetBits(slots) {
 		n := x.find(group*rows.GroupSize + uint32(slot))
@@ -116,8 +118,8 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 	}
 }
 
-// finishNodeGroup fills in the index entries of the current group of 64 nodes. It must wait for the
-// group's last row, because any row can show that a node needs an entry.
+// finishNodeGroup adds the metrics of the current 64 nodes to the index. It runs after the last
+// liveness row of these nodes, because only then is it known which nodes need an index entry.
 func (b *livenessIndexer) finishNodeGroup() {
 	for _, r := range b.groupRows {
 		for slot := range rows.SetBits(r.nodeMask & b.indexedNodeMask) {

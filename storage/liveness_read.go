@@ -11,10 +11,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// eachLivenessRow calls fn, in key order, for the snapshot's liveness rows of the given ascending
-// node groups and of the metrics for which want returns true. The row is valid until fn returns. If
-// nodes is not nil, only the series of those nodes are accurate, and rows without them may be
-// skipped.
+// eachLivenessRow calls fn for liveness rows of the snapshot, in key order. The row is valid until
+// fn returns.
+//
+// The groups argument lists the groups of 64 nodes to read, in ascending order. The want callback
+// selects the metrics. A non-nil nodes set narrows the read: other nodes' series may then be
+// inaccurate or skipped.
 func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	wanted := newNodeSet(groups)
@@ -156,9 +158,9 @@ func seekLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn f
 	return nil
 }
 
-// verifyNeighbourRows verifies the checksums of the rows on both sides of a key that a seek did not
-// find. The row may legitimately be absent, but a row with a corrupted key would be one of these
-// neighbours.
+// verifyNeighbourRows checks that a row which a seek did not find is really absent. A row with a
+// corrupt key would lie next to the seek position, so it verifies the checksums of the rows on both
+// sides.
 func verifyNeighbourRows(cursor *bbolt.Cursor, key, value []byte) error {
 	previous := cursor.Last
 	if key != nil {

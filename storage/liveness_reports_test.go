@@ -55,8 +55,8 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 		if got, want := db.Tracked(), (Tracked{Metrics: 33, Nodes: 2, Series: 34}); got != want {
 			t.Errorf("Tracked = %+v, want %+v", got, want)
 		}
-		if n := len(db.catalogue.totalGroupings); n != 0 {
-			t.Errorf("%d groupings of totals, want none", n)
+		if n := len(db.catalogue.totalSets); n != 0 {
+			t.Errorf("%d sets of totals, want none", n)
 		}
 	})
 	if db.wait(2 * aliveSeconds); db.Tracked() != (Tracked{}) {

@@ -9,19 +9,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A listing finds the live series of some metrics without reading the liveness rows of other
-// metrics or of replaced nodes. The in-memory catalogue selects candidate rows, using each metric's
-// liveSpan, its nodes, and the time bounds of those nodes. All of these only grow, so they cover
-// everything in the snapshot. The snapshot's rows then give the exact result.
+// A listing must find live series without reading the liveness rows of unrelated metrics or
+// replaced nodes. So it first picks candidate rows from the in-memory catalogue, by the time bounds
+// and node sets of the metrics and the time bounds of the nodes. These never shrink, so no row of
+// the snapshot is missed. Reading the candidate rows then gives the exact result.
 
 // retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
 func (l *listingEvaluator) retainedLivenessSpan() window.Span {
 	return window.Span{From: max(l.filter.Span.From, l.snapshotState.currentLivenessLogTime().retentionCutoff), To: l.filter.Span.To}
 }
 
-// livenessEventIndex links a snapshot's unflushed liveness events into one list per metric, in log
-// order. Events are numbered from 1, first in the frozen head and then in the current head. The
-// number 0 ends a list.
+// livenessEventIndex finds the unflushed liveness events of a metric. It chains each metric's
+// events into a linked list, in log order. Events are numbered from 1, through the frozen head and
+// then the current head. The number 0 ends a list.
 type livenessEventIndex struct {
 	logs               [2]livenessLog
 	firstEventByMetric []uint32 // indexed by metric number
@@ -83,7 +83,7 @@ func (p *livenessScanPlan) add(group, metric uint32) {
 		(*p)[group] = g
 	}
 	if n := len(g.metricNumbers); n == 0 || g.metricNumbers[n-1] != metric {
-		g.metricNumbers = appendWithDoubledCapacity(g.metricNumbers, metric)
+		g.metricNumbers = appendDoubling(g.metricNumbers, metric)
 	}
 }
 
@@ -93,15 +93,15 @@ func (l *listingEvaluator) mayBeLive(m *metric) bool {
 	return m.liveSpan.Overlaps(l.retainedLivenessSpan())
 }
 
-// planLivenessRows returns the liveness rows in which the metrics may have a live series of a
-// candidate node.
+// planLivenessRows chooses the liveness rows to read for the given metrics. It includes each row
+// that may have a live series of a candidate node.
 func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan {
 	var plan livenessScanPlan
 	candidates := l.candidateNodes()
 	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
 		l.db.mu.RLock()
-		// First test whether any candidate node ever had values under this metric name. Often no
-		// candidate did.
+		// Often no candidate node ever had values under this metric name. One test then replaces a
+		// test per metric.
 		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(candidates)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
@@ -117,8 +117,8 @@ func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan 
 	return plan
 }
 
-// planNodesWithValues adds a metric's liveness rows to the plan, for the candidate nodes that had
-// values. DB.mu is held.
+// planNodesWithValues adds liveness rows of a metric to the plan: the rows of the candidate nodes
+// that had values in that metric. DB.mu is held.
 func (l *listingEvaluator) planNodesWithValues(plan *livenessScanPlan, m *metric) {
 	last := ^uint32(0)
 	for node := range m.nodesWithValues.intersection(l.candidateNodeSet) {
@@ -162,16 +162,18 @@ func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metr
 				g, slots = plan[group], l.candidateNodeSet.Word(group)
 			}
 			if g != nil && (e.deletesSeries || slots&(1<<e.nodeIndexInGroup) != 0) {
-				g.eventNumbers = appendWithDoubledCapacity(g.eventNumbers, n)
+				g.eventNumbers = appendDoubling(g.eventNumbers, n)
 			}
 		}
 	}
 }
 
-// eachLiveSeries calls fn for each series of the given metrics and the candidate nodes that was
-// live in the filter's span, outside quarantines. The metrics must share a name and be sorted by
-// number. The spans are ascending, clipped to the filter's span, and valid until fn returns. fn may
-// remove nodes from the candidates.
+// eachLiveSeries calls fn for each series that was live in the filter's span. It considers only the
+// given metrics and the candidate nodes, and quarantined time does not count as live. The metrics
+// must share a name and be sorted by number.
+//
+// fn receives the series' live spans, ascending and clipped to the filter's span. They are valid
+// until fn returns. fn may remove nodes from the candidates.
 func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	plan := l.planLivenessRows(metrics)
 	if len(plan) == 0 {
@@ -212,9 +214,9 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 	return nil
 }
 
-// scanNodeGroup calls visit for the planned liveness rows of a node group, after applying their
-// unflushed events. Only the series of candidate nodes are accurate, and they may include expired
-// spans.
+// scanNodeGroup reads the planned liveness rows of a group of 64 nodes. It applies the unflushed
+// events to each row, and passes the row to visit. The row may still contain expired spans, and is
+// accurate only for the candidate nodes.
 func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, visit func(rows.LivenessKey, *rows.LivenessRow) error) error {
 	if l.livenessUpdater == nil {
 		l.livenessUpdater = &livenessRowUpdater{baseWidth: l.cluster.Tiers.Base()}

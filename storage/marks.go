@@ -53,12 +53,13 @@ type Marked struct {
 
 	// The fields below need ClusterFormat2.
 
-	// Sender is a compare-and-swap update of the record that describes the stream's sender. This
-	// update also succeeds if the record already has the new value. The record is removed together
-	// with the sender's last stream.
+	// Sender updates the record of the stream's sender, by compare-and-swap. The comparison also
+	// passes if the record already has the new value. The record is removed together with the
+	// sender's last stream.
 	Sender *Mark
-	// Family, if not 0, adds a precondition: exactly FamilySize streams must have this hash.
-	// Streams have the same hash if they differ only in their senders' attributes.
+	// Family, if not 0, is the hash of a family of streams: streams that differ only in their
+	// senders' attributes. The write is then applied only if that family has exactly FamilySize
+	// streams.
 	Family     uint64
 	FamilySize uint32
 	// Forget is true if this write deletes checkpoints to evict their streams, rather than to move
@@ -86,9 +87,8 @@ func MarkHash(value []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// markExpiryClockMs returns the clock against which the age of marks is measured for automatic
-// expiry. From ClusterFormat2 on it returns 0, so that nothing expires automatically, because only
-// log entries remove marks.
+// markExpiryClockMs returns the current time for the automatic expiry of marks. From ClusterFormat2
+// on, only log entries may remove marks. It then returns 0, a time at which no mark has expired.
 func (db *DB) markExpiryClockMs() int64 {
 	if db.cluster.Format >= ClusterFormat2 {
 		return 0
@@ -212,7 +212,7 @@ func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
 	return list, nil
 }
 
-// errMarkReplaced means that a flush replaced a mark while it was being read.
+// errMarkReplaced means that a concurrent flush overwrote a mark during a read.
 var errMarkReplaced = errors.New("a flush changed the mark while it was being read")
 
 // Marks returns the values of the keys as of one applied index. A missing mark gives nil.
@@ -248,8 +248,9 @@ type storedMark struct {
 	checksum uint32
 }
 
-// tryReadMarks reads the marks that are in the heads under the lock, and the others from the file
-// without it. A checksum mismatch reveals a flush in between, and gives errMarkReplaced.
+// tryReadMarks makes one attempt to read marks. It reads the heads under DB.mu, and then the file
+// without the lock. If a flush changes a mark in between, the mark's checksum does not match, and
+// tryReadMarks returns errMarkReplaced.
 func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
 	db.mu.RLock()

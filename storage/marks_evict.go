@@ -10,8 +10,8 @@ import (
 )
 
 // From ClusterFormat2 on, the leader chooses which streams to evict, and proposes a write with
-// Marked.Forget set. The state records the newest point time of all evicted streams, so that a
-// replay of their points can be recognised.
+// Marked.Forget set. The watermark records the time of the newest point of any evicted stream. It
+// is used to recognise points that are sent again after the eviction.
 
 // StreamSilence is how long a stream must be idle before it may be evicted to admit a new stream.
 // It must be at least the export interval of live senders plus stream.Refresh. With a longer time,
@@ -111,15 +111,16 @@ type IdleStream struct {
 	LastMs int64  // time of the stream's newest point, in Unix milliseconds
 }
 
-// EndedStreams returns up to limit streams that had ended, or had been idle for StreamSilence, at
-// the timestamp atMs. The oldest stream comes first. All their points precede atMs.
+// EndedStreams returns streams that were no longer active at the timestamp atMs, oldest first. Such
+// a stream had ended, or had been idle for StreamSilence. All its points precede atMs. The limit
+// argument caps the number of streams.
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
 	atMs = min(atMs, db.appliedState.clockMs)
 	slot := oldestActiveStreamMinute(atMs)
 	none := db.marks.countStreamsActiveSince(slot) == db.marks.streamCount
 	db.mu.RUnlock()
-	if none { // avoids a full scan on every request while the cluster is at its limit
+	if none { // Skip the scan of all streams. A cluster at its stream limit would run it for every request.
 		return nil
 	}
 	return db.oldestMatchingStreams(limit, func(m *markHeader) bool { return m.lastPointMinute() < slot || m.streamEnded && m.lastPointMs < atMs })

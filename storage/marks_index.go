@@ -27,8 +27,9 @@ type markHeader struct {
 	streamEnded                  bool
 
 	checksum uint32 // CRC of the value; see markChecksum
-	// this stream's positions in its lists in markIndex.streamsBySenderNameAndStart and
-	// markIndex.streamsByFamily
+	// indexInStreamGroup is this stream's position in its list in
+	// markIndex.streamsBySenderNameAndStart. indexInStreamFamily is its position in
+	// markIndex.streamsByFamily.
 	indexInStreamGroup, indexInStreamFamily uint32
 }
 

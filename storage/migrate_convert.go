@@ -96,9 +96,8 @@ func (c *layoutMigration) commitTx() error {
 	return nil
 }
 
-// countBytesAndCommitIfDue counts a value of the old file, and begins a new transaction when one is
-// due.
-func (c *layoutMigration) countBytesAndCommitIfDue(key, value []byte) error {
+// commitIfDue counts a value of the old file, and begins a new transaction when one is due.
+func (c *layoutMigration) commitIfDue(key, value []byte) error {
 	const elementBytes = 16 // bbolt's overhead per key
 	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committedBytes < c.bytesPerTx {
 		return c.writer.Err
@@ -117,7 +116,7 @@ func (c *layoutMigration) eachValue(table string, fn func(key, value []byte) err
 		return nil
 	}
 	return t.ForEach(func(key, value []byte) error {
-		return cmp.Or(c.countRecordAndReportError(key, fn(key, value)), c.countBytesAndCommitIfDue(key, value))
+		return cmp.Or(c.countRecordAndReportError(key, fn(key, value)), c.commitIfDue(key, value))
 	})
 }
 
@@ -202,12 +201,13 @@ func (c *layoutMigration) convertProducers() error {
 	byAge := func(a, b ProducerID) int {
 		return cmp.Or(cmp.Compare(t.producers[a].lastBatchClockMs, t.producers[b].lastBatchClockMs), bytes.Compare(a[:], b[:]))
 	}
-	// sort by age, so that live producers share rows
+	// The table stores several producers in one record. Sorting by last activity keeps active
+	// producers together, so that flushes rewrite fewer records.
 	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) {
 		t.markDirty(id)
 	}
 	t.write(c.writer)
-	return c.countBytesAndCommitIfDue(nil, b)
+	return c.commitIfDue(nil, b)
 }
 
 // eachRecordInBlocks calls fn for each record of a table whose values are blocks of records. It
@@ -299,9 +299,9 @@ type fleetRowMigration struct {
 
 func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 	c.currentTable = rows.FleetTable(w)
-	// Mark the completed spans as packed first, so that their rows go directly into the packed
-	// table instead of the recent table.
-	if _, _, err := c.writer.Fleet(w).Pack(c.state.closedToNewDataBefore(tier), c.state.closedToNewDataBefore(tier), 0); err != nil {
+	// Run packing while the tables are still empty. Rows of finished spans are then written in
+	// packed order at once, and need not be moved later.
+	if _, _, err := c.writer.Fleet(w).Pack(c.state.lateDataCutoff(tier), c.state.lateDataCutoff(tier), 0); err != nil {
 		return err
 	}
 	f := fleetRowMigration{layoutMigration: c, width: w, retentionCutoff: c.state.rowDropCutoffs(true)[tier]}
@@ -327,11 +327,12 @@ func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 			heap.Pop(&pending)
 		}
 	}
-	return f.checkLastRows(tier, all)
+	return f.checkNoFleetRowsLost(tier, all)
 }
 
-// advanceToKey makes key the next row of m. It returns false if the key is corrupt or belongs to
-// another metric; checkLastRows later detects any missing rows.
+// advanceToKey records key as the next row to convert for a metric. It returns false if the key is
+// corrupt or belongs to another metric. If rows are lost that way, checkNoFleetRowsLost reports it
+// later.
 func (f *fleetRowMigration) advanceToKey(m *fleetMigrationProgress, key []byte) bool {
 	metric, start, err := layout1.ParseFleetKey(key)
 	if err != nil || metric != m.metric || start < m.nextRowStart {
@@ -349,7 +350,7 @@ func (f *fleetRowMigration) convertChunk(m *fleetMigrationProgress) (more bool, 
 		if m.packedSpanStart > span {
 			return true, nil
 		}
-		if err := cmp.Or(f.countRecordAndReportError(key, f.convertRow(m, key, value)), f.countBytesAndCommitIfDue(key, value)); err != nil {
+		if err := cmp.Or(f.countRecordAndReportError(key, f.convertRow(m, key, value)), f.commitIfDue(key, value)); err != nil {
 			return false, err
 		}
 		m.nextRowStart++
@@ -379,9 +380,9 @@ func (f *fleetRowMigration) convertRow(m *fleetMigrationProgress, key, value []b
 	return nil
 }
 
-// checkLastRows checks that each metric's converted fleet rows end with the row that its catalogue
-// record names.
-func (f *fleetRowMigration) checkLastRows(tier int, all map[uint32]*fleetMigrationProgress) error {
+// checkNoFleetRowsLost checks that each metric's converted fleet rows end with the row that its
+// catalogue record names.
+func (f *fleetRowMigration) checkNoFleetRowsLost(tier int, all map[uint32]*fleetMigrationProgress) error {
 	for n := range f.state.metricNumbers {
 		record, err := readMetricRow(f.sourceTx, n)
 		if err != nil {

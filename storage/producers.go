@@ -22,10 +22,12 @@ const (
 	// in flight.
 	recentRecordsPerProducer = 8
 
-	// SeenHorizon limits the age of a batch from an unknown producer, measured from Batch.SeenMs.
-	// An older batch is rejected as too old to deduplicate. Producers are kept for producerTTL
-	// after their last batch, so a younger retry always finds its producer. producerTTL is an hour
-	// longer, to allow for a client that learned the log clock late.
+	// SeenHorizon is the maximum age of a batch from an unknown producer, measured from
+	// Batch.SeenMs. An older batch is rejected, because it could be a retry whose producer has
+	// expired.
+	//
+	// A producer expires producerTTL after its last batch. The extra hour allows for a client that
+	// learned the log clock late.
 	SeenHorizon = 7 * 24 * time.Hour
 	producerTTL = SeenHorizon + time.Hour
 )
@@ -135,9 +137,10 @@ func (p *producer) state() ProducerState {
 }
 
 // producers is the deduplication table. A DB has two copies. Apply updates the live copy. The flush
-// updates and stores a second copy, which includes only the batches of the flushed heads. If the
-// live copy were stored, a replay would treat the entries after the flushed index as duplicates and
-// lose them.
+// updates and stores the other copy, which has only the flushed batches.
+//
+// Storing the live copy would lose data: after a crash, the replay would skip the unflushed batches
+// as duplicates.
 type producers map[ProducerID]*producer
 
 // isExpired reports whether the producer counts as unknown at a log clock. It depends only on the
@@ -146,9 +149,9 @@ func (p *producer) isExpired(clockMs int64) bool {
 	return p.lastBatchClockMs <= clockMs-producerTTL.Milliseconds()
 }
 
-// classifyBatch returns the status of a batch and its number of rejected entries, without changing
-// the table. A batch of an unknown producer with SeenMs before cutoffMs may be a retry, and is
-// rejected.
+// classifyBatch decides whether a batch is new, a duplicate or to be rejected, without changing the
+// table. It also returns the number of the batch's rejected entries. If the producer is unknown, a
+// batch older than cutoffMs is rejected as a possible retry.
 func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uint32) {
 	if b.Seq == 0 { // sequence numbers start at 1
 		return TooOldToDeduplicate, 0
@@ -176,8 +179,8 @@ func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uin
 	return Applied, b.Refused
 }
 
-// appliedBatch records an applied batch, so that the flush can update the stored deduplication
-// table.
+// appliedBatch is a change to the deduplication table that waits in the head. The flush replays it
+// on the stored copy of the table.
 type appliedBatch struct {
 	producerID           ProducerID
 	seq                  uint64
@@ -186,9 +189,9 @@ type appliedBatch struct {
 	expiryClockMs int64
 	batchRecord
 
-	// isProducerExpiryMarker is true if this record is not a batch, but an instruction to remove
-	// the producers that have expired at expiryClockMs.
-	isProducerExpiryMarker bool
+	// isExpiryMarker is true if this record is not a batch, but an instruction to remove the
+	// producers that have expired at expiryClockMs.
+	isExpiryMarker bool
 }
 
 // recordApplied records a batch for which classifyBatch returned Applied.

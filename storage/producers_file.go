@@ -36,7 +36,7 @@ type storedProducers struct {
 	rowByProducer   map[ProducerID]uint32
 	firstNonFullRow int             // all rows before this one are full
 	dirtyRows       map[uint32]bool // numbers of the rows that the next write must store
-	storedRowCount  int             // number of rows recorded in the file, or -1 if not yet recorded
+	storedRowCount  int             // value of the file's row count record, or -1 if that record is not written yet
 }
 
 func newStoredProducers() *storedProducers {
@@ -95,7 +95,7 @@ func (f *flusher) writeProducers() {
 	}
 	t := f.db.fileCache.producers
 	for _, s := range f.frozenHead.appliedBatches {
-		if s.isProducerExpiryMarker {
+		if s.isExpiryMarker {
 			t.dropExpiredFromRows(s.expiryClockMs)
 			continue
 		}

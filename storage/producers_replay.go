@@ -46,7 +46,7 @@ func (b *Books) Follow(e *Entry) []Status {
 	s.advanceClock(e.ClockMs)
 	if e.Kind == KindAcceptClock {
 		s.expirySuspendedAtMs, s.expiryClockMs = 0, s.clockMs
-		s.clearReachedClockPeaks()
+		s.forgetRewindIfCaughtUp()
 	}
 	statuses := make([]Status, len(e.Batches))
 	for i := range e.Batches {

@@ -61,15 +61,15 @@ func (db *DB) Rulings() ([]Ruling, uint64) {
 	return slices.Clone(db.appliedState.quarantineRules), db.appliedState.index
 }
 
-// A quarantine deletes rows from a metric, and moves their values to a hidden destination metric.
-// Only the node rows of the finest retained tier are moved; the node's coarser rows are just
-// deleted. Each moved sketch becomes a delta of the destination, and is merged into every tier that
-// is already rolled up.
+// A quarantine moves values from a metric to its shadow metric, the destination. Only the node rows
+// of the finest retained tier are moved; coarser rows are just deleted. Each moved sketch is
+// written to the destination like a late delta, into every tier that is already rolled up.
 //
-// The move uses the retention cutoffs as of the quarantine's log entry, so the resulting rows and
-// counters are the same on every member. Until the move is done, nothing is rolled up or dropped,
-// and readers of both metrics wait. In each base bucket of the destination, the moved rows are
-// merged before any new values.
+// The move must give the same rows and counters on every member, so it follows these rules:
+//
+//   - It uses the retention cutoffs as of the quarantine's log entry.
+//   - Nothing is rolled up or dropped until it is done, and readers of both metrics wait.
+//   - Each base bucket of the destination receives the moved rows before any new values.
 
 // moveBatchRows is how many moved rows are buffered before they are merged into the destination
 // metric. A larger value rewrites coarse rows less often, and uses more memory.
@@ -83,9 +83,10 @@ type quarantineMoveBuffer struct {
 	rowCount int
 }
 
-// bufferRowForQuarantineMove buffers a node row that a quarantine or release is about to delete, if
-// its tier is the finest retained at that time.
-func (f *flusher) bufferRowForQuarantineMove(r *removal, tier int, start int64, node uint32, row []byte) error {
+// bufferMovedRow saves a node row before a quarantine or release deletes it, so that the row can be
+// added to the destination metric. It saves only rows of the finest retained tier, because coarser
+// rows repeat the same values.
+func (f *flusher) bufferMovedRow(r *removal, tier int, start int64, node uint32, row []byte) error {
 	if !r.isQuarantineOrRelease || f.tiers.Finest(start, r.cutoffs.nodeRows) != tier {
 		return nil
 	}
@@ -101,8 +102,8 @@ func (f *flusher) bufferRowForQuarantineMove(r *removal, tier int, start int64, 
 	return nil
 }
 
-// flushQuarantineMoveBuffer merges the buffered rows into the destination metric.
-func (f *flusher) flushQuarantineMoveBuffer() error {
+// writeMovedRows merges the buffered rows into the destination metric.
+func (f *flusher) writeMovedRows() error {
 	if f.quarantineMoveBuffer.rowCount == 0 {
 		return nil
 	}

@@ -36,8 +36,8 @@ func (r *Ruling) end(index uint64, clockMs int64) {
 	}
 }
 
-// covers reports whether q includes all nodes and the whole span of o, as far as the patterns can
-// be compared. It ignores the metrics.
+// covers reports whether q selects all nodes and all time that o selects. It ignores the metrics.
+// It may return false for wildcard patterns that it cannot compare.
 func (q *Quarantine) covers(o *Quarantine) bool {
 	if q.Span.From > o.Span.From || q.Span.To < o.Span.To {
 		return false
@@ -84,8 +84,8 @@ type quarantineRuleList []Ruling
 // errTooManyRules rejects a rule that would exceed MaxQuarantines.
 var errTooManyRules = errors.New("too many active quarantine rules")
 
-// withRule returns a copy of l with q added and the rules that q supersedes ended. known is true if
-// l already implies q.
+// withRule returns a copy of the list with the rule q added. It ends the rules that q supersedes.
+// If q would change nothing, it returns the list itself and true.
 func (l quarantineRuleList) withRule(q *Quarantine, s *ruleScopeResolver, index uint64, clockMs int64) (next quarantineRuleList, known bool, err error) {
 	if l.alreadyHasEffectOf(q, s) {
 		return l, true, nil
@@ -107,8 +107,8 @@ func (l quarantineRuleList) withRule(q *Quarantine, s *ruleScopeResolver, index 
 	return next, false, nil
 }
 
-// alreadyHasEffectOf reports whether the quarantine or release q is redundant, given the active
-// rules.
+// alreadyHasEffectOf reports whether adding the quarantine or release q to the active rules would
+// change nothing.
 func (l quarantineRuleList) alreadyHasEffectOf(q *Quarantine, s *ruleScopeResolver) bool {
 	for i := len(l) - 1; i >= 0; i-- {
 		switch r := &l[i]; {
@@ -122,9 +122,9 @@ func (l quarantineRuleList) alreadyHasEffectOf(q *Quarantine, s *ruleScopeResolv
 	return q.Release
 }
 
-// withoutMetric returns the rules that remain after a whole metric was deleted. It ends the
-// quarantines that select only that metric. A release stays active as long as it exempts values
-// from another active quarantine.
+// withoutMetric returns the rules that remain after a whole metric was deleted. It ends each
+// quarantine that selects no other metric. It keeps a release that still exempts values from an
+// active quarantine.
 func (l quarantineRuleList) withoutMetric(metric string, s *ruleScopeResolver, index uint64, clockMs int64) quarantineRuleList {
 	next := slices.Clone(l)
 	for i := range next {

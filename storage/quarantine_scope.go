@@ -8,29 +8,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// ruleScopeResolver compares the sets of metrics that quarantine rules select. It is valid for one
+// ruleScopeResolver compares quarantine rules by the metrics that they select. It is valid for one
 // log entry. It is nil before ClusterFormat2, where a rule selects exactly one metric.
 //
-// A label without the resource prefix is ambiguous. In lat{job="cart"}, job may be an ordinary
-// label or a resource label. A rule for plain lat includes such a metric only if job is a resource
-// label. The resolver therefore looks up how the selected metrics store the label, and assumes both
-// ways if no metric is stored. The catalogue depends only on the log, so all members agree.
+// The comparison needs the catalogue, because a rule's labels are ambiguous. In lat{job="cart"},
+// job may be an ordinary label or a resource label. A rule for plain lat includes that metric only
+// if job is a resource label. So the resolver looks up how the stored metrics use the label. If
+// there are none, it allows for both uses. The catalogue depends only on the log, so all members
+// agree.
 type ruleScopeResolver struct {
 	catalogue    *catalogue
 	scopesByText map[string]*ruleScope
 }
 
-// ruleScope holds the labels that a quarantine rule names, and whether the selected metrics store
-// each as an ordinary label or as a resource label.
+// ruleScope describes the metrics that a quarantine rule selects. It holds the rule's labels, and
+// records whether each is stored as an ordinary label or as a resource label.
 type ruleScope struct {
 	labels []window.Label
-	// ordinaryLabels holds the names of the unprefixed labels that some selected metric has as an
-	// ordinary label. resourceLabels holds the names that some selected metric has as a resource
-	// label.
+	// These two sets classify the rule's label names. A name is in ordinaryLabels if any selected
+	// metric has it as an ordinary label, and likewise for resourceLabels. A name can be in both.
 	ordinaryLabels, resourceLabels map[string]bool
 }
 
-// newScopeResolver returns a resolver for the current cluster format. DB.mu is held.
+// newScopeResolver returns a helper that compares quarantine rules by the metrics that they select.
+// It returns nil before ClusterFormat2. DB.mu is held.
 func (db *DB) newScopeResolver() *ruleScopeResolver {
 	if db.cluster.Format < ClusterFormat2 {
 		return nil
@@ -43,7 +44,7 @@ func (s *ruleScopeResolver) resolve(text string) *ruleScope {
 		return sc
 	}
 	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinaryLabels: make(map[string]bool), resourceLabels: make(map[string]bool)}
-	for _, m := range s.catalogue.selectedAndQuarantinedMetrics(window.Metric(text)) {
+	for _, m := range s.catalogue.metricsAndShadows(window.Metric(text)) {
 		stored := m.nameWithLabels().Labels()
 		for _, l := range sc.labels {
 			switch {
@@ -69,21 +70,21 @@ func (s *ruleScopeResolver) canShareMetrics(a, b string) bool {
 	return s != nil && window.Metric(a).Name() == window.Metric(b).Name()
 }
 
-// covers reports whether the selector a selects every metric that the selector b can ever select.
+// covers reports whether every metric that can match selector b also matches selector a.
 func (s *ruleScopeResolver) covers(a, b string) bool {
 	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
 	}
-	// A label with an empty value in selector a requires that label to be absent. Selector b
-	// guarantees the absence only if it lists the same empty label.
+	// An empty label value, such as job="", means that the label must be absent. If selector a has
+	// such a label, selector b must have it too.
 	inner := window.Metric(b).Labels()
 	unstated := func(l window.Label) bool { return l.Value == "" && !slices.Contains(inner, l) }
 	return parseSelector(window.Metric(a)).Match(window.Metric(b)) && !slices.ContainsFunc(window.Metric(a).Labels(), unstated)
 }
 
-// selectsAllStoredMetricsOf reports whether the selector a selects every stored metric that the
-// selector b selects. If one of b's labels is stored only as a resource label, it assumes that this
-// will remain so.
+// selectsAllStoredMetricsOf reports whether every stored metric that matches selector b also
+// matches selector a. A label that is so far stored only as a resource label is assumed to stay
+// one.
 func (s *ruleScopeResolver) selectsAllStoredMetricsOf(a, b string) bool {
 	if covers := s.covers(a, b); covers || !s.canShareMetrics(a, b) {
 		return covers
@@ -108,8 +109,8 @@ func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	agrees := func(sc, other *ruleScope) bool {
 		for _, l := range sc.labels {
 			if !l.IsResource() && !hasLabel(other.labels, l.Name) {
-				// The other selector does not name this label, so it selects no metric that has it
-				// as an ordinary label.
+				// Only one of the selectors names this label. Both can match a metric only if the
+				// label is a resource label.
 				if sc.ordinaryLabels[l.Name] && !sc.resourceLabels[l.Name] {
 					return false
 				}

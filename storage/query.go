@@ -69,7 +69,7 @@ func (s *queryExecution) openSnapshot(ctx context.Context, db *DB) error {
 func (s *queryExecution) resolveSpan() error {
 	err := s.checkMetricKnown()
 	if err == nil && s.readsFleetRows {
-		s.coarsenedSpans, err = s.unionOfCoarsenedSpans()
+		s.lowResolutionSpans, err = s.findLowResolutionSpans()
 	}
 	switch {
 	case err != nil:
@@ -149,8 +149,8 @@ func (s *queryExecution) evaluateGroup(g *resultGroup) error {
 	return s.evaluateAllNodesMerged()
 }
 
-// checkAlignment rejects a strictly aligned query whose span splits a bucket of the finest retained
-// tier, or has expired. Query validation could check only the base width.
+// checkAlignment enforces window.Strict: it rejects a span that splits a retained bucket or has
+// expired. Query validation cannot do this, because it knows only the base width.
 func (s *queryExecution) checkAlignment() error {
 	requested := s.query.Span
 	if s.query.Align != window.Strict || s.span == requested {

@@ -141,25 +141,25 @@ func (s *queryExecution) sendWindowResults() error {
 	return err
 }
 
-// acceptsAllNodes reports whether the node predicate accepts every node that may have selected
-// values in the query's span. Fleet rows then give the same result, so the "All" option of a
-// dashboard variable costs nothing extra.
+// acceptsAllNodes reports whether the query's node filter excludes no values in the query's span.
+// The query can then read fleet rows instead of node rows. This makes the "All" option of a
+// dashboard variable as fast as no filter.
 func (s *queryExecution) acceptsAllNodes() bool {
 	if s.explicitWindows == nil || s.explicitWindows.Node == nil {
 		return true
 	}
-	// Fleet rows can replace node rows only while the node rows are retained. Older fleet rows may
-	// include nodes that the predicate rejects.
+	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
+	// filter excludes.
 	span := (&finestTierFinder{tiers: s.cluster.Tiers, cutoffs: s.snapshotState.cutoffs.forRowKind(false), coarseSpans: s.coarseSpans}).alignOutward(s.query.Span)
 	if span.Empty() || span.From > s.query.Span.From {
 		return false
 	}
 	widest := int64(s.cluster.Tiers[len(s.cluster.Tiers)-1].Width)
 	s.db.mu.RLock()
-	// Allow for the widest bucket: a row that a quarantine moved keeps its bucket's start, which
+	// Start one widest bucket early. A quarantined row is dated at the start of its bucket, which
 	// may precede the node's first value.
 	nodes := s.catalogue.nodeTimeBounds.selectNodes(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
-	coarsened := len(s.selection.family.coarsenedMetrics) > 0
+	coarsened := len(s.selection.family.lowResolutionMetrics) > 0
 	s.db.mu.RUnlock()
 	var rejected rows.NodeSet
 	for _, n := range nodes.AppendTo(nil) {

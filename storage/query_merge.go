@@ -20,8 +20,8 @@ type queryBatching struct {
 	// intermediate merges, and more memory.
 	maxBufferedRows int
 
-	// maxRowsPerResult replaces maxBufferedRows for a query that merges all nodes into one result.
-	// It is large enough to give every core work.
+	// maxRowsPerResult is how many rows a query buffers if it merges all nodes together. It is
+	// large enough to give every core work.
 	maxRowsPerResult int
 
 	// bytesPerWorker is the minimum size of rows per merging goroutine. With less, moving the rows
@@ -101,10 +101,10 @@ type resultMerger struct {
 // mergeWorker holds the state of one merging goroutine.
 type mergeWorker struct {
 	acc *sketch.Accumulator
-	// merge of the newer subwindows of a slidingWindow; nil until needed
-	newerSubwindowsAccumulator *sketch.Accumulator
-	countOnlyScratchSketch     *sketch.Sketch // sketch of zeros that mergeValueCountOnly reuses; nil until needed
-	rowsMerged                 int            // number of rows merged so far, for periodic cancellation checks
+	// holds the merge of a slidingWindow's back stack; nil until needed
+	backStackAccumulator   *sketch.Accumulator
+	countOnlyScratchSketch *sketch.Sketch // sketch of zeros that mergeValueCountOnly reuses; nil until needed
+	rowsMerged             int            // number of rows merged so far, for periodic cancellation checks
 }
 
 func (s *queryExecution) newResultMerger() *resultMerger { return &resultMerger{queryExecution: s} }
@@ -113,7 +113,7 @@ func (s *queryExecution) newResultMerger() *resultMerger { return &resultMerger{
 func (m *resultMerger) close() {
 	for i := range m.workers {
 		m.db.accumulatorPool.Put(m.workers[i].acc)
-		if back := m.workers[i].newerSubwindowsAccumulator; back != nil {
+		if back := m.workers[i].backStackAccumulator; back != nil {
 			m.db.accumulatorPool.Put(back)
 		}
 	}
@@ -191,8 +191,8 @@ func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 	return nil
 }
 
-// finishSingleResult merges the ready result, of which there is at most one, and appends it to
-// m.results. It calls fn with the merged sketch, which is empty if no result is ready.
+// finishSingleResult completes a query that has at most one result, and appends that result to
+// m.results. It calls fn with the merged sketch, which is empty if there were no rows.
 func (m *resultMerger) finishSingleResult(fn func(*sketch.Accumulator) error) error {
 	m.onMerged = fn
 	if len(m.readyResults) == 0 {
@@ -247,9 +247,12 @@ func (m *resultMerger) dropEmptyResults(first int) {
 	m.results = m.results[:first+len(fresh)]
 }
 
-// mergeReadyResults merges the results in m.readyResults, which have size rows in all. For each
-// result i, it calls done with the worker that holds the merge. The results are divided among the
-// cores; if there are too few, the rows of each result are divided instead.
+// mergeReadyResults merges the rows of each result in m.readyResults. The size argument is their
+// total number of rows. The done callback receives each result's index and the worker that holds
+// its merged sketch.
+//
+// Normally each core takes whole results. If there are too few results for that, the cores share
+// the rows of each result.
 func (m *resultMerger) mergeReadyResults(size int, done func(t *mergeWorker, i int) error) error {
 	if len(m.readyResults) >= m.workersFor(size) {
 		return m.parallelFor(len(m.readyResults), size, func(t *mergeWorker, i int) error {
@@ -279,15 +282,15 @@ func (m *resultMerger) drainBuffer(pending []pendingResult) error {
 	if len(m.passedWindowBoundaries) > 0 {
 		return m.mergeWindows(pending)
 	}
-	return m.mergeRowsOfUnfinishedResults(pending)
+	return m.mergePartialResults(pending)
 }
 
-// mergeRowsOfUnfinishedResults empties the row buffer by merging each unfinished result's rows into
-// an intermediate sketch. The caller must have merged the finished results first.
-func (m *resultMerger) mergeRowsOfUnfinishedResults(pending []pendingResult) error {
+// mergePartialResults empties the row buffer by merging each unfinished result's rows into an
+// intermediate sketch. The caller must have merged the finished results first.
+func (m *resultMerger) mergePartialResults(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {
-		return m.mergeRowsOfUnfinishedResult(&pending[0])
+		return m.mergePartialResult(&pending[0])
 	}
 	size := 0
 	for i := range pending {
@@ -307,9 +310,8 @@ func (m *resultMerger) mergeRowsOfUnfinishedResults(pending []pendingResult) err
 	})
 }
 
-// mergeRowsOfUnfinishedResult merges the rows of one result, which may be many, into its partial
-// sketch.
-func (m *resultMerger) mergeRowsOfUnfinishedResult(p *pendingResult) error {
+// mergePartialResult merges the rows of one result, which may be many, into its partial sketch.
+func (m *resultMerger) mergePartialResult(p *pendingResult) error {
 	if p.rowCount == 0 {
 		return nil
 	}

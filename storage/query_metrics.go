@@ -26,8 +26,8 @@ type metricSelection struct {
 
 	family *metricFamily // nil for an unknown name
 	// candidates lists the metrics that can affect the result, sorted by number. If
-	// allowsExtraLabels is set, it lists all metrics of the name. Even a metric that does not match
-	// then decides whether an empty result is an "unknown metric" error.
+	// allowsExtraLabels is set, these are all metrics of the name. The metrics that do not match
+	// still matter then: if any of them has values, the query is not an "unknown metric" error.
 	candidates []*metric
 	// usesLabelIndex is true if the label index finds the matching metrics, instead of a test of
 	// each metric.
@@ -157,12 +157,12 @@ func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metri
 	})
 }
 
-// unionOfCoarsenedSpans returns the spans in which a delete or quarantine has reduced the
+// findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
 // resolution of any selected metric.
-func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err error) {
+func (s *queryExecution) findLowResolutionSpans() (spans []rows.Coarsened, err error) {
 	c := s.selection
 	s.db.mu.RLock()
-	metrics := slices.Clip(c.family.coarsenedMetrics)
+	metrics := slices.Clip(c.family.lowResolutionMetrics)
 	s.db.mu.RUnlock()
 	for _, m := range metrics {
 		if err := s.countRowAgainstLimit(); err != nil {
@@ -176,7 +176,7 @@ func (s *queryExecution) unionOfCoarsenedSpans() (spans []rows.Coarsened, err er
 			return nil, err
 		}
 		if t.hasValues() {
-			spans = unionCoarsenedSpans(spans, t.row.Coarsened)
+			spans = unionLowResolutionSpans(spans, t.row.Coarsened)
 		}
 	}
 	return spans, nil

@@ -20,7 +20,7 @@ const maxSampledMissingNodes = 256
 // subqueryForSpan returns a new execution that reads the same snapshot and group of metrics over
 // another span. If fleet is true it reads fleet rows, and otherwise node rows.
 func (s *queryExecution) subqueryForSpan(span window.Span, fleet bool) *queryExecution {
-	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentResultGroup: s.currentResultGroup, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
+	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentResultGroup: s.currentResultGroup, lowResolutionSpans: s.lowResolutionSpans, coarseSpans: s.coarseSpans}
 	o.span = o.newFinestTierFinder().alignOutward(span)
 	o.planCover()
 	return o
@@ -37,9 +37,9 @@ func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
 	return nil
 }
 
-// computeCompleteness finds the missing nodes: nodes that have values in span, the window before
-// the queried one, but none in the queried window. It then calls bound, which computes how far
-// their values could move the median from the query's merged sketch.
+// computeCompleteness finds the missing nodes, which have values in the previous window but none in
+// the queried window. The span argument is the previous window. The bound callback then computes
+// how far the missing values could move the median.
 //
 // It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
 // liveness and some sketch headers.
@@ -54,7 +54,7 @@ func (s *queryExecution) computeCompleteness(span window.Span, bound func(*windo
 	expected := before.nodeSet.AppendTo(nil)
 	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isNodeSelected(n) })
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing, err := s.filterUnexpectedlyAbsentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
+	missing, err := s.filterSilentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
 	if err != nil {
 		return err
 	}
@@ -87,9 +87,9 @@ func (s *queryExecution) collectNodesWithValues() error {
 	})
 }
 
-// estimateMissingValues estimates how many values the missing nodes would have sent, from their
-// rows in the previous window. The retained node rows may cover a wider or a shorter span than that
-// window.
+// estimateMissingValues estimates how many values the missing nodes would have sent. It counts
+// their values in the previous window. It scales the count by time, because the retained node rows
+// may not fit that window exactly.
 func (s *queryExecution) estimateMissingValues(c *window.Completeness, span window.Span, missing []uint32) error {
 	if len(missing) == 0 || s.needsOnlyMissingNodeIDs {
 		return nil
@@ -156,8 +156,8 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 	for _, node := range missing {
 		last[node] = window.MinTime
 	}
-	// Search from the window before the queried one, where every missing node has values. A node
-	// may also have resumed since.
+	// Find each node's last value. It lies in the previous window, or later if the node has
+	// resumed.
 	since := window.Span{From: c.Before.From, To: window.MaxTime}
 	for _, m := range s.matchingMetricsIn(since, newNodeSet(missing)) {
 		t, err := s.view.newMetricSnapshot(m)
@@ -193,14 +193,16 @@ type absentNodeLiveness struct {
 	stoppedServices []string // job labels of the series that have stopped
 }
 
-// filterUnexpectedlyAbsentNodes returns the absent nodes that stopped without ending their series.
-// absent lists, in ascending order, the nodes that have values in the span before but not in the
-// query's window. The slice is overwritten.
+// filterSilentNodes returns the absent nodes that went silent without ending their series. The
+// absent argument lists, in ascending order, the nodes that have values in the previous window but
+// none in the queried window. That slice is overwritten.
 //
-// A node is dropped if one of its selected series had a liveness report in the window. It is also
-// dropped if another label set of the same name and service was live. Liveness is not recorded
-// before ClusterFormat2, or for quarantined values, so in those cases no node is dropped.
-func (s *queryExecution) filterUnexpectedlyAbsentNodes(absent []uint32, before window.Span) ([]uint32, error) {
+// A node is not silent if one of its selected series sent a liveness report in the queried window.
+// Nor is it silent if another label set of the same name and service was live on it.
+//
+// Liveness is not recorded before ClusterFormat2, or for quarantined values. In those cases all
+// absent nodes are returned.
+func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
@@ -248,7 +250,7 @@ func (s *queryExecution) filterUnexpectedlyAbsentNodes(absent []uint32, before w
 		return nil, err
 	}
 	if absent, found = dropLiveOrEndedNodes(absent, found); all {
-		return absent, nil // the query selects every label set of the name, so there are no others to check
+		return absent, nil // the query selects every label set of the name, so no other label set can be live
 	}
 
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
@@ -262,8 +264,9 @@ func (s *queryExecution) filterUnexpectedlyAbsentNodes(absent []uint32, before w
 	return absent, err
 }
 
-// dropLiveOrEndedNodes removes the nodes that were live in the window, or whose series have all
-// ended, from the parallel slices nodes and found.
+// dropLiveOrEndedNodes removes the nodes that are not missing: those that were live in the window,
+// and those whose series have all ended. found[i] describes nodes[i], and both slices are filtered
+// in place.
 func dropLiveOrEndedNodes(nodes []uint32, found []absentNodeLiveness) ([]uint32, []absentNodeLiveness) {
 	n := 0
 	for i, a := range found {
@@ -285,8 +288,9 @@ func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
 	return rows.LiveSpan{}, false
 }
 
-// eachSeriesOf calls fn with the live spans of each series of the given nodes, in the metrics for
-// which want returns true. fn receives the node's index in nodes, which must be ascending.
+// eachSeriesOf calls fn with the live spans of each series of the given nodes, which must be
+// ascending. The want callback selects the metrics. The first argument of fn is an index into
+// nodes.
 func (s *queryExecution) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
 	if len(nodes) == 0 {
 		return nil

@@ -47,7 +47,7 @@ func (s *queryExecution) isNodeSelected(node uint32) bool {
 	if s.nodeMatcher.All() && !filtered {
 		return true
 	}
-	if s.nodesCheckedBySelector.Add(node) {
+	if s.nodesTestedForMatch.Add(node) {
 		if id := s.nodes.id(node); s.nodeMatcher.Match(id) && (!filtered || s.explicitWindows.Node(id)) {
 			s.matchedNodes.Add(node)
 		}
@@ -83,8 +83,8 @@ func (s *queryExecution) lookUpNodes(ids []string) []uint32 {
 	return slices.Compact(numbers)
 }
 
-// sumSelectedCounters adds a metric's value count and time range to all. For a query that reads
-// node rows, it includes only the selected nodes.
+// sumSelectedCounters adds a metric's value count and time range to the running total in its last
+// argument. If the query reads node rows, only the selected nodes are counted.
 func (s *queryExecution) sumSelectedCounters(t *metricSnapshot, all *rows.Counters) error {
 	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
@@ -132,8 +132,8 @@ type nodeRowReader struct {
 
 	storedNodes         []uint32
 	selectedNodeIndexes []int
-	// last bucket in which each node was counted, as a value of bucketsRead; prevents counting a
-	// row twice
+	// lastCountedBucketByNode prevents counting a node twice in one bucket. It holds the value that
+	// bucketsRead had when each node was last counted.
 	lastCountedBucketByNode []int64
 	bucketsRead             int64
 	slab                    rows.Slab
@@ -267,8 +267,8 @@ func (s *queryExecution) evaluateByNode() error {
 	return nil
 }
 
-// sortResults sorts results stably by node. Results are large, so it sorts the runs of equal nodes
-// and then moves each result once, in place.
+// sortResults sorts results stably by node. A Result is costly to copy, so it first computes the
+// order, and then moves each result only once.
 func sortResults(results []window.Result) {
 	type resultIndexRange struct{ from, to int }
 	var runs []resultIndexRange

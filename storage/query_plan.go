@@ -20,18 +20,18 @@ type queryExecution struct {
 	query                   window.Query
 	readsFleetRows          bool // the query merges all nodes, so it reads fleet rows
 	needsOnlyCounts         bool // if set, only the headers of sketches are read
-	needsOnlyMissingNodeIDs bool // if set, only the number and names of missing nodes are reported
+	needsOnlyMissingNodeIDs bool // if set, missing nodes are counted and named, but not examined further
 	maxRows                 int  // limit on the rows read; 0 means no limit
 	nodeMatcher             window.NodeMatcher
 	// numbers of the selected nodes, ascending, if the query lists nodes without wildcards
-	explicitNodes          []uint32
-	explicitNodeSet        *rows.NodeSet // explicitNodes as a set; nil if the query uses patterns
-	nodesCheckedBySelector rows.NodeSet  // nodes that isNodeSelected has evaluated
-	matchedNodes           rows.NodeSet  // the subset of nodesCheckedBySelector that the query selects
+	explicitNodes       []uint32
+	explicitNodeSet     *rows.NodeSet // explicitNodes as a set; nil if the query uses patterns
+	nodesTestedForMatch rows.NodeSet  // nodes for which isNodeSelected has cached its result
+	matchedNodes        rows.NodeSet  // the subset of nodesTestedForMatch that the query selects
 	// planned scans of the rows, if the query has sliding or explicitly listed windows
 	slidingWindowScans []slidingWindowScan
-	// spans in which a delete or quarantine reduced the resolution of a selected metric
-	coarsenedSpans      []rows.Coarsened
+	// spans in which a delete or quarantine reduced the time resolution of a queried metric
+	lowResolutionSpans  []rows.Coarsened
 	coarseSpans         coarseSpanList
 	outlierNodeSketches *encodedNodeSketches
 	streamer            *responseStreamer     // nil unless the results are streamed
@@ -84,7 +84,7 @@ func (t *metricSnapshot) endsBefore(at int64) bool {
 func (s *queryExecution) setCurrentMetric(m *metric) error {
 	var err error
 	if s.metricSnapshot, err = s.view.newMetricSnapshot(m); err == nil {
-		s.coarsenedSpans = s.row.Coarsened
+		s.lowResolutionSpans = s.row.Coarsened
 	}
 	return err
 }
@@ -109,8 +109,8 @@ func (s *queryExecution) narrowAllTimeToData() error {
 			return err
 		}
 		if t.endsBefore(retained.From) {
-			// Skip metrics whose values have all expired. Whether the catalogue still lists them
-			// for this span differs between members, and must not affect the result.
+			// Skip a metric whose values have all expired. Some members may still list it as a
+			// candidate, but all members must give the same result.
 			continue
 		}
 		if err := s.sumSelectedCounters(t, &all); err != nil {
@@ -127,22 +127,22 @@ func (s *queryExecution) narrowAllTimeToData() error {
 // planCover sets s.cover to the cover of s.span.
 func (s *queryExecution) planCover() { s.cover = s.appendCover(nil) }
 
-// appendCover appends the buckets that cover s.span to runs. The buckets already in runs must
-// precede the span. A tier whose buckets would cross a step boundary is used only where no finer
-// tier is retained.
+// appendCover appends the cover of s.span to the runs slice, whose buckets must all be earlier. It
+// avoids tiers whose buckets would cross a step boundary, except where all finer tiers have
+// expired.
 func (s *queryExecution) appendCover(runs []window.Run) []window.Run {
 	if s.span.Empty() {
 		return runs
 	}
 	tiers, steps := s.cluster.Tiers, s.query.Steps(nil)
-	for _, c := range s.newFinestTierFinder().splitAtCoarsenedSpans(s.span) {
+	for _, c := range s.newFinestTierFinder().splitByFinestTier(s.span) {
 		rolledUp := slices.Clone(s.fileState.rolledUpUntil)
 		for i := c.finestTier + 1; i < len(rolledUp); i++ {
 			if s.step != 0 && !steps.Fit(tiers[i].Width, s.span) {
 				rolledUp[i] = min(rolledUp[i], s.retentionCutoffs()[i-1])
 			}
 		}
-		for _, r := range tiers.CoverKept(c.span, rolledUp, c.cutoffsHidingFinerTiers(s.fileState.rowDropCutoffs(s.readsFleetRows))) {
+		for _, r := range tiers.CoverKept(c.span, rolledUp, c.effectiveCutoffs(s.fileState.rowDropCutoffs(s.readsFleetRows))) {
 			if n := len(runs); n > 0 && runs[n-1].Width == r.Width && runs[n-1].Span.To == r.Span.From {
 				runs[n-1].Span.To = r.Span.To
 			} else {
@@ -153,12 +153,12 @@ func (s *queryExecution) appendCover(runs []window.Run) []window.Run {
 	return runs
 }
 
-// newFinestTierFinder returns a finestTierFinder for the query. A loss of resolution after a delete
-// or quarantine matters only if the query reads fleet rows.
+// newFinestTierFinder returns a finestTierFinder for the kind of rows that the query reads. Deletes
+// and quarantines reduce the time resolution of fleet rows only.
 func (s *queryExecution) newFinestTierFinder() *finestTierFinder {
 	all := &finestTierFinder{tiers: s.cluster.Tiers, cutoffs: s.retentionCutoffs(), coarseSpans: s.coarseSpans}
 	if s.readsFleetRows {
-		all.coarsenedSpans = s.coarsenedSpans
+		all.lowResolutionSpans = s.lowResolutionSpans
 	}
 	return all
 }
@@ -174,9 +174,9 @@ func (s *queryExecution) countRowAgainstLimit() error {
 	return nil
 }
 
-// stepSpanContaining returns the span of the result whose step contains t. A step boundary cannot
-// split a bucket of the finest retained tier, or a bucket of coarse values. Steps on both sides of
-// such a boundary are joined.
+// stepSpanContaining returns the span of the result that includes time t. This is normally one
+// step. Adjacent steps are joined if their boundary would split a bucket, either of the finest
+// retained tier or of coarse values.
 func (s *queryExecution) stepSpanContaining(t int64) window.Span {
 	if s.step == 0 {
 		return s.span
@@ -203,9 +203,9 @@ func (s *queryExecution) buildResult(acc *sketch.Accumulator, p *pendingResult) 
 	return r
 }
 
-// countPointAgainstLimit enforces window.MaxPoints, which query validation cannot do for a query
-// over all time.
-func (s *queryExecution) countPointAgainstLimit() error {
+// enforcePointLimit enforces window.MaxPoints, which query validation cannot do for a query over
+// all time.
+func (s *queryExecution) enforcePointLimit() error {
 	if s.pointCount++; s.step > 0 && s.pointCount > window.MaxPoints {
 		return limitExceededError("step", window.MaxPoints, "points")
 	}
@@ -238,13 +238,14 @@ func (s *queryExecution) countQuarantines(span window.Span) (n int) {
 	return n
 }
 
-// quarantineApplies reports whether the rule r hides values from the query. The rule must select a
-// queried metric, and no later release may cover that metric for the requested nodes and time.
+// quarantineApplies reports whether the rule r hides values from the query. That requires a queried
+// metric that r selects. The metric does not count if a later rule has released it for the
+// requested nodes and time.
 func (s *queryExecution) quarantineApplies(r *Ruling, later quarantineRuleList, requested *Quarantine) bool {
 	texts := []window.Metric{window.Metric(r.Metric)}
 	if s.cluster.Format >= ClusterFormat2 {
 		s.db.mu.RLock()
-		for _, m := range s.catalogue.selectedAndQuarantinedMetrics(texts[0]) {
+		for _, m := range s.catalogue.metricsAndShadows(texts[0]) {
 			if m.number < s.snapshotState.metricCount {
 				texts = append(texts, m.nameWithLabels())
 			}
@@ -252,7 +253,7 @@ func (s *queryExecution) quarantineApplies(r *Ruling, later quarantineRuleList, 
 		s.db.mu.RUnlock()
 	}
 	if len(texts) > 1 {
-		texts = texts[1:] // the rule selects stored metrics, so test those instead of the rule's own selector
+		texts = texts[1:] // test the stored metrics; the rule's own selector is only a fallback
 	}
 	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !s.selection.selector.Match(m) })
 	for i := range later {

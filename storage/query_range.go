@@ -16,9 +16,9 @@ const (
 	// are read in several scans.
 	maxSubwindows = 1 << 11
 
-	// These two limits apply to sliding windows by node. maxNodesPerWindowScan limits the nodes
-	// that one scan evaluates, and maxSubwindowSketches limits the sketches that it holds for them.
-	// Larger values need fewer scans of the fleet rows.
+	// These two limits bound the memory of a sliding-window query that returns results by node.
+	// maxNodesPerWindowScan limits the nodes in one scan. maxSubwindowSketches limits the sketches
+	// held for those nodes. Larger values need fewer scans of the fleet rows.
 	maxSubwindowSketches  = 1 << 13
 	maxNodesPerWindowScan = 1 << 6
 )
@@ -30,14 +30,15 @@ const maxExaminedWindows = 10 * window.MaxPoints
 // resultCollector holds the callbacks that a scan calls when it reaches the end of a result, window
 // or subwindow.
 type resultCollector struct {
-	// onResultEnd completes a result from the rows since the last call. nodes is its number of
-	// nodes, and its span is queryExecution.resultSpan.
+	// onResultEnd completes a result from the rows read since the last call. Its argument is the
+	// number of nodes in the result. The result's span is in queryExecution.resultSpan.
 	onResultEnd func(nodes int) error
 
-	// These two callbacks serve overlapping windows, which are split into subwindows at every
-	// window bound. onSubwindowEnd is called after the last row of each subwindow. onWindowEnd
-	// completes a result from the given number of latest subwindows. If both are nil, each window
-	// is read separately and ends with onResultEnd.
+	// These two callbacks serve overlapping windows. Such windows are cut at every window's start
+	// and end, into pieces called subwindows. onSubwindowEnd is called after the last row of each
+	// subwindow. onWindowEnd completes a result, and receives the number of subwindows in it.
+	//
+	// If both are nil, each window is read separately and ends with onResultEnd.
 	onSubwindowEnd func() error
 	onWindowEnd    func(subwindows, nodes int) error
 }
@@ -56,7 +57,7 @@ type slidingWindowScan struct {
 	windows             []window.Span
 	subwindows          []window.Span // the spans between consecutive window bounds, without the gaps between windows
 	subwindowsPerWindow []int         // number of subwindows that make up each window
-	subwindowCovers     []window.Run  // the stored buckets that make up the subwindows
+	subwindowCovers     []window.Run  // the stored buckets to read for all subwindows, in order
 }
 
 // hasOverlappingWindows reports whether a subwindow belongs to several windows.
@@ -139,8 +140,7 @@ func (s *queryExecution) planWindows() error {
 		}
 		p := newSlidingWindowScan(windows[:n])
 		if most := s.db.queryBatching.maxSubwindowsPerWindow; slices.Max(p.subwindowsPerWindow) > most {
-			// limit the number of windows instead: the two bounds of a window add at most two
-			// subwindows
+			// Scan fewer windows at once. Each window adds at most two subwindows.
 			n = max(1, most/2)
 			p = newSlidingWindowScan(windows[:n])
 		}
@@ -220,8 +220,9 @@ func (s *queryExecution) nextNodeBatchSize() int {
 // slidingNodeCounter counts the distinct nodes in a sliding window. It records each node only under
 // the latest subwindow that contained it, so it needs no set per subwindow.
 type slidingNodeCounter struct {
-	// nodesLastSeenPages has one list for every 64 consecutive nodes, and 64 lists per page. A node
-	// appears at most once in its list.
+	// nodesLastSeenPages records the subwindow in which each node was last seen. Every 64
+	// consecutive nodes share a list, in which each node appears at most once. The lists are
+	// allocated in pages of 64.
 	nodesLastSeenPages []*[64][]nodesLastSeenInSubwindow
 	// for each subwindow, the number of nodes that appear in it but in no later subwindow
 	nodeCountByLastSubwindow []int
@@ -229,8 +230,8 @@ type slidingNodeCounter struct {
 	nodeCount                int // number of distinct nodes in the subwindows from oldestSubwindow on
 }
 
-// nodesLastSeenInSubwindow marks, among 64 consecutive nodes, the nodes whose latest values are in
-// one subwindow.
+// nodesLastSeenInSubwindow is a bit mask over 64 consecutive nodes. It marks the nodes that were
+// last seen in the given subwindow.
 type nodesLastSeenInSubwindow struct {
 	subwindow int
 	nodeMask  uint64
@@ -242,7 +243,7 @@ func (r *slidingNodeCounter) add(set *rows.NodeSet) {
 	r.nodeCountByLastSubwindow = append(r.nodeCountByLastSubwindow, set.Count)
 	r.nodeCount += set.Count
 	for i, word := range set.Words() {
-		entries := r.lastSeenListOfNodeGroup(i)
+		entries := r.lastSeenList(i)
 		remaining := (*entries)[:0]
 		for _, e := range *entries {
 			if e.subwindow < r.oldestSubwindow {
@@ -259,9 +260,9 @@ func (r *slidingNodeCounter) add(set *rows.NodeSet) {
 	}
 }
 
-// lastSeenListOfNodeGroup returns the list for the nodes 64*word to 64*word+63. It allocates the
-// list's page if needed.
-func (r *slidingNodeCounter) lastSeenListOfNodeGroup(word uint32) *[]nodesLastSeenInSubwindow {
+// lastSeenList returns the list that records where the nodes 64*word to 64*word+63 were last seen.
+// It allocates the list if needed.
+func (r *slidingNodeCounter) lastSeenList(word uint32) *[]nodesLastSeenInSubwindow {
 	if more := int(word/64) + 1 - len(r.nodesLastSeenPages); more > 0 {
 		r.nodesLastSeenPages = append(r.nodesLastSeenPages, make([]*[64][]nodesLastSeenInSubwindow, more)...)
 	}
@@ -280,9 +281,9 @@ func (r *slidingNodeCounter) countInLastSubwindows(n int) int {
 	return r.nodeCount
 }
 
-// maxBufferedBoundaries limits memory for overlapping windows. It bounds the number of buffered
-// window boundaries times the number of pending results. Each such pair may take as much memory as
-// a result.
+// maxBufferedBoundaries limits the memory of a query with overlapping windows. Each buffered window
+// boundary may cost one Result for every pending result. The buffer is drained when the product of
+// the two counts reaches this limit.
 const maxBufferedBoundaries = 1 << 13
 
 // windowBoundary records that the scan has passed the end of a sliding window, or the end of one of
@@ -293,21 +294,23 @@ type windowBoundary struct {
 	nodeCount      int
 }
 
-// slidingWindow holds one sketch per subwindow of a window that moves forward in time.
+// slidingWindow computes the merged sketch of a window that moves forward in time. It holds one
+// sketch per subwindow.
 //
-// A sketch cannot be subtracted from a merge, so this is a queue made of two stacks. The first
-// frontStackLen entries are the front stack: each holds the merge of its subwindow and all later
-// subwindows of that stack. The other entries are the back stack: each holds one subwindow, and
-// their merge is kept separately. The whole window is the merge of the first entry and the back
-// stack.
+// A sketch cannot be subtracted from a merge, so the subwindows form a queue made of two stacks:
 //
-// When a subwindow has to leave the back stack, all entries move to the front stack. Each subwindow
-// is thus merged three times, however many windows contain it.
+//   - The front stack is the oldest frontStackLen entries. Each holds the merge of its own
+//     subwindow and all newer subwindows of that stack.
+//   - The back stack is the other entries. Each holds one subwindow, and the merge of them all
+//     is kept separately.
+//
+// Merging the oldest entry with the back stack's merge gives the whole window. When an entry of the
+// back stack must be dropped, all entries first move to the front stack. Each subwindow is thus
+// merged three times, however many windows contain it.
 type slidingWindow struct {
 	queue         []subwindowSketch // non-empty subwindows, oldest first
 	frontStackLen int
-	// merge of the queue entries from frontStackLen on, kept between calls of
-	// resultMerger.slideWindow
+	// merge of all entries in the back stack, saved between calls of resultMerger.slideWindow
 	backStackMerge  sketch.Sketch
 	subwindowsAdded int // number of subwindows pushed so far, including empty ones
 	freeSketches    []*sketch.Sketch
@@ -318,8 +321,8 @@ type subwindowSketch struct {
 	sketch          *sketch.Sketch
 }
 
-// push appends a subwindow to the queue. acc holds the subwindow's values, and is emptied. The
-// values are also merged into back, the accumulator of the newer subwindows.
+// push appends a subwindow to the queue. It takes the subwindow's values from acc, and empties acc.
+// It also adds them to the second accumulator, which holds the merge of the back stack.
 func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
 	w.subwindowsAdded++
 	if acc.Count() == 0 {
@@ -372,8 +375,8 @@ func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollect
 	}
 	return resultCollector{
 		onResultEnd: func(nodes int) error {
-			// overlapping windows from an earlier scan are still buffered, and their results come
-			// first
+			// Results must stay in order, so first finish any overlapping windows of an earlier
+			// scan.
 			if len(m.passedWindowBoundaries) > 0 {
 				if err := m.drainBuffer(pending); err != nil {
 					return err
@@ -381,7 +384,8 @@ func (m *resultMerger) newResultCollector(pending []pendingResult) resultCollect
 			}
 			for i := range pending {
 				if p := &pending[i]; !p.empty() {
-					// A scan by node does not count nodes, so it passes 0 for a result of one node.
+					// A scan by node passes a node count of 0, although each of its results has one
+					// node.
 					p.span, p.nodeCount = m.resultSpan, max(1, nodes)
 					m.readyResults = append(m.readyResults, *p)
 					*p = newPendingResult(p.nodeID)
@@ -420,8 +424,8 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	clear(m.results[first:])
 	merge := m.mergePending
 	if len(pending) == 1 {
-		// With one pending result, parallelFor uses only the first worker. mergeInParallel leaves
-		// its result in that worker's accumulator.
+		// Spread the rows of the only result over all workers. The merge ends up in the first
+		// worker, which is also the one that parallelFor passes to slideWindow.
 		merge = func(_ *mergeWorker, p *pendingResult) error { return m.mergeInParallel(p) }
 	}
 	err := m.parallelFor(len(pending), len(m.rows), func(t *mergeWorker, i int) error {
@@ -435,20 +439,21 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 	return err
 }
 
-// slideWindow moves a pending result's window over m.passedWindowBoundaries, and stores one result
-// for each window that ends. Rows after the last boundary are merged into p.sketchOfEarlierRows.
+// slideWindow computes the results of the windows that have ended, for one node or for all nodes
+// merged. It advances p's sliding window through m.passedWindowBoundaries. Rows after the last
+// boundary are kept for the next call, in p.sketchOfEarlierRows.
 func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
 	precision := m.cluster.Precision
-	if t.newerSubwindowsAccumulator == nil {
-		t.newerSubwindowsAccumulator = m.db.getAccumulator(precision)
+	if t.backStackAccumulator == nil {
+		t.backStackAccumulator = m.db.getAccumulator(precision)
 	}
 	if p.slidingWindow == nil {
 		p.slidingWindow = new(slidingWindow)
 	}
 	w, parts := p.slidingWindow, p.rowsBySubwindow
-	t.newerSubwindowsAccumulator.Reset(precision)
+	t.backStackAccumulator.Reset(precision)
 	if w.frontStackLen < len(w.queue) {
-		t.newerSubwindowsAccumulator.Merge(&w.backStackMerge)
+		t.backStackAccumulator.Merge(&w.backStackMerge)
 	}
 	for _, e := range m.passedWindowBoundaries {
 		if e.subwindowCount == 0 {
@@ -457,10 +462,10 @@ func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pen
 			if err := merge(t, &part); err != nil {
 				return err
 			}
-			w.push(t.acc, t.newerSubwindowsAccumulator, precision)
+			w.push(t.acc, t.backStackAccumulator, precision)
 			continue
 		}
-		if w.mergeLastSubwindows(e.subwindowCount, t.acc, t.newerSubwindowsAccumulator, precision); t.acc.Count() > 0 {
+		if w.mergeLastSubwindows(e.subwindowCount, t.acc, t.backStackAccumulator, precision); t.acc.Count() > 0 {
 			if err := m.fillResult(&results[0], t.acc, &pendingResult{nodeID: p.nodeID, span: e.windowSpan, nodeCount: e.nodeCount}); err != nil {
 				return err
 			}
@@ -468,7 +473,7 @@ func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pen
 		}
 		results = results[1:]
 	}
-	t.newerSubwindowsAccumulator.CopyTo(&w.backStackMerge)
+	t.backStackAccumulator.CopyTo(&w.backStackMerge)
 	if p.rowsBySubwindow = p.rowsBySubwindow[:0]; p.rowCount == 0 {
 		return nil
 	}

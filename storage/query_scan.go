@@ -12,7 +12,7 @@ import (
 type bucketRows struct {
 	window.Bucket
 	tier        int
-	fleetRow    rows.FleetRow // empty if the bucket has no stored row
+	fleetRow    rows.FleetRow // empty if the file has no row for the bucket
 	headBuckets []bucketView
 }
 
@@ -172,7 +172,7 @@ func (s *queryExecution) eachStep(row func(bucketRows) error, done func(nodes in
 			return nil
 		}
 		s.resultSpan = s.stepSpanContaining(t)
-		if err := s.countPointAgainstLimit(); err != nil {
+		if err := s.enforcePointLimit(); err != nil {
 			return err
 		}
 		s.nodeSet.Reset()

@@ -8,9 +8,9 @@ import (
 )
 
 // totalsPlan lists totals that together contain exactly the metrics that a query selects. They all
-// belong to one totalGrouping.
+// belong to one totalSet.
 type totalsPlan struct {
-	grouping *totalGrouping
+	totalSet *totalSet
 	totals   []*total
 	// for each total, one of the metrics that it includes; the result takes that metric's labels
 	metricsForResultLabels []*metric
@@ -20,7 +20,7 @@ type totalsPlan struct {
 // individual metrics must be read.
 func (s *queryExecution) totalsForSpan(span window.Span) ([]*metricSnapshot, bool, error) {
 	for _, p := range s.candidateTotalsPlans(span) {
-		record, err := readTotalGrouping(s.tx, p.grouping.number)
+		record, err := readTotalSet(s.tx, p.totalSet.number)
 		if err != nil {
 			return nil, false, err
 		}
@@ -53,8 +53,8 @@ func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsP
 	if units := c.family.labelIndexes[window.UnitLabel]; units != nil && len(units.values) > 1 {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
-	for _, g := range c.family.totalGroupings {
-		if g.isRetired || g.number >= s.fileState.numTotalGroupings || !s.readsFleetRows && !g.hasNodeRows || !s.headsHaveAllDeltasOf(g) {
+	for _, g := range c.family.totalSets {
+		if g.isSwitchedOff || g.number >= s.fileState.numTotalSets || !s.readsFleetRows && !g.hasNodeRows || !s.headsHaveAllDeltasOf(g) {
 			continue
 		}
 		// Skip a plan with more than MaxGroups totals. The query may then exceed its limit on
@@ -70,15 +70,15 @@ func (s *queryExecution) candidateTotalsPlans(span window.Span) (plans []totalsP
 // headsHaveAllDeltasOf reports whether the snapshot's unflushed data is complete for the totals of
 // g. It is incomplete if a non-empty head was begun before these totals were switched on. DB.mu is
 // held.
-func (v *view) headsHaveAllDeltasOf(g *totalGrouping) bool {
-	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltaCount > 0 && h.head.sequenceNumber < g.firstHeadNumberWithDeltas })
+func (v *view) headsHaveAllDeltasOf(g *totalSet) bool {
+	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltaCount > 0 && h.head.sequenceNumber < g.firstHeadWithDeltas })
 }
 
-// planQuery returns the totals of g that match the label filters. It returns false if these totals
-// cannot serve the query. That is the case if a total mixes several values of a filtered label, or
-// of a label listed in distinct. DB.mu is held.
-func (g *totalGrouping) planQuery(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
-	p := totalsPlan{grouping: g}
+// planQuery returns the totals in g that match the label filters. The distinct argument lists
+// labels whose values the query must keep apart. planQuery returns false if a total mixes several
+// values of such a label, or of a filtered label. DB.mu is held.
+func (g *totalSet) planQuery(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
+	p := totalsPlan{totalSet: g}
 	for _, t := range g.totals {
 		rejects := func(f labelFilter) bool {
 			return !t.varyingLabels[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label()))

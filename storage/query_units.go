@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// findConflictingUnits sets s.conflictingUnits to the units that differ among the metrics merged
-// within a group. It considers only metrics with values of the selected nodes in the query's
-// window, so a change of unit is no longer reported once it has left the window.
+// findConflictingUnits detects groups that merge metrics of different units, and stores those units
+// in s.conflictingUnits. A metric counts only if the selected nodes have values of it in the
+// query's window. So an old unit is no longer reported once its values have left the window.
 func (s *queryExecution) findConflictingUnits(groups []resultGroup) error {
 	for i := range groups {
 		units, err := s.unitsOf(&groups[i])
@@ -40,7 +40,7 @@ func (s *queryExecution) unitsOf(g *resultGroup) (units []string, err error) {
 	if len(byUnit) < 2 {
 		return nil, nil
 	}
-	probe := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: s.readsFleetRows, currentResultGroup: g, coarsenedSpans: s.coarsenedSpans, coarseSpans: s.coarseSpans}
+	probe := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: s.readsFleetRows, currentResultGroup: g, lowResolutionSpans: s.lowResolutionSpans, coarseSpans: s.coarseSpans}
 	probe.span = window.Span{From: s.firstWindowStart(), To: s.alignedWindow.To}
 	probe.planCover()
 	for unit, targets := range byUnit {

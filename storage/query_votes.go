@@ -24,7 +24,7 @@ func (s *queryExecution) evaluateWeighted() error {
 		if len(m.rows) < s.db.queryBatching.maxBufferedRows {
 			return nil
 		}
-		err := m.mergeRowsOfUnfinishedResults(pending)
+		err := m.mergePartialResults(pending)
 		m.rows = m.rows[:0]
 		return err
 	})

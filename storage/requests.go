@@ -38,22 +38,22 @@ const (
 	MaxRequests = requestRingCount * (producersPerRing - 1) * slotsPerProducer
 
 	requestRingCount = 2048
-	// The producers for idempotency keys are reused in a cycle. One always stays empty, to separate
-	// the oldest from the newest.
+	// producersPerRing is the number of producers that take turns recording idempotency keys. One
+	// of them always stays empty, to separate the oldest from the newest.
 	producersPerRing = 32
 	slotsPerProducer = WindowSize - 1
 
-	// minFullProducersPerRing sets how many idempotency keys are kept regardless of their age. Each
-	// ring of producers keeps this many full producers, or about 250,000 keys over all rings. Keys
-	// from before an outage are thus still known after it.
+	// minFullProducersPerRing keeps the newest idempotency keys regardless of their age, so that
+	// they survive an outage. With this many full producers in each ring, about 250,000 keys are
+	// kept.
 	minFullProducersPerRing = 2
 )
 
-// RequestName is the hashed idempotency key of a request. Ring and ID together hold 59 bits of the
-// key's hash. Content holds 16 bits of the hash of the request body. Reusing a key with a different
-// body goes undetected once in 65,536 cases.
+// RequestName identifies a request by hashes of its idempotency key and its body. Ring and ID
+// together hold 59 bits of the key's hash. Content holds 16 bits of the body's hash. If a key is
+// reused with a different body, that goes undetected once in 65,536 cases.
 type RequestName struct {
-	Ring    uint16 // 11 bits of the key's hash, which select the producers that record the key
+	Ring    uint16 // 11 bits of the key's hash; they choose which group of producers records the key
 	ID      uint64 // a further 48 bits of the key's hash
 	Content uint16
 }
@@ -72,9 +72,10 @@ type RequestPlace struct {
 	// Status is Applied if the request may be proposed, Duplicate if it was already ingested,
 	// Conflict if its key was used with different content, and SeqWindow if no slot is free.
 	Status Status
-	// Settle lists the batches that record the idempotency key, to be proposed in one log entry.
-	// The caller adds the request's deltas to the last batch. If that batch gets a Conflict,
-	// another request took its sequence number first, and the caller must call PlaceRequest again.
+	// Settle lists the batches that record the idempotency key. The caller adds the request's
+	// deltas to the last batch, and proposes all batches in one log entry. A Conflict for the last
+	// batch means that another request took its sequence number first. The caller must then call
+	// PlaceRequest again.
 	Settle []Batch
 }
 
@@ -104,8 +105,8 @@ func (t producers) findIdempotencyKeySlot(r RequestName, clockMs, expiryMs int64
 		}
 		ring[i] = p
 		if len(p.outOfOrderBatches) == slotsPerProducer {
-			// Producers fill up in order, even if the clock was rewound. So the oldest producer was
-			// already full at the earliest lastBatchClockMs of any full producer.
+			// Find a time by which the oldest producer was full. Producers fill up in order, even
+			// across a clock rewind, so the time of any full producer will do. Take the earliest.
 			filledMs = min(filledMs, p.lastBatchClockMs)
 		}
 	}

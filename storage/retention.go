@@ -29,13 +29,13 @@ func (s *state) advanceClock(ms int64) {
 	if s.expirySuspendedAtMs == 0 {
 		s.expiryClockMs = s.clockMs
 	}
-	s.clearReachedClockPeaks()
+	s.forgetRewindIfCaughtUp()
 }
 
 // acceptClockJump resumes expiry after a jump of the log clock.
 func (db *DB) acceptClockJump() {
 	db.appliedState.expirySuspendedAtMs, db.appliedState.expiryClockMs = 0, db.appliedState.clockMs
-	db.appliedState.clearReachedClockPeaks()
+	db.appliedState.forgetRewindIfCaughtUp()
 	db.evictExpiredProducers()
 	db.advanceRetentionCutoffs()
 }
@@ -88,9 +88,9 @@ func (db *DB) ClockHeld() (expiryMs int64, held bool) {
 // cutoff is window.MinTime if nothing has ever expired.
 type Kept struct{ Node, Fleet int64 }
 
-// Retention returns the tiers, their current retention cutoffs (now), and the cutoffs that the
-// tiers in other would give (then). A nil other means the current tiers. Changing the retention
-// immediately hides the data between the two cutoffs.
+// Retention previews a change of retention. It returns the current tiers, their retention cutoffs,
+// and the cutoffs that the given tiers would have. A nil argument stands for the current tiers.
+// Making the change immediately hides the data between the old and the new cutoffs.
 func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

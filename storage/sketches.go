@@ -101,7 +101,7 @@ func (e *sketchExporter) exportMetric(t *metricSnapshot) error {
 			continue
 		}
 		rolledUp := e.fileState.rolledUpUntil[:min(r.tier+1, len(e.fileState.rolledUpUntil))]
-		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.cutoffsHidingFinerTiers(e.fileState.rowDropCutoffs(false)))
+		e.cover = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.effectiveCutoffs(e.fileState.rowDropCutoffs(false)))
 		if err := e.exportSpan(e.cluster.Tiers[r.tier].Width); err != nil {
 			return err
 		}

@@ -18,9 +18,9 @@ const FormatVersion = 3
 
 // Keys of the meta table. All values are checksummed.
 const (
-	metaKeyFormat        = "format"        // see appendFormat
-	metaKeyCluster       = "cluster"       // see Cluster.append; empty before init
-	metaKeyState         = "state"         // see state.append
+	metaKeyFormat        = "format"        // file and cluster format, encoded by appendFormat
+	metaKeyCluster       = "cluster"       // cluster settings, encoded by Cluster.append; empty before init
+	metaKeyState         = "state"         // state machine's counters and clocks, encoded by state.append
 	metaKeyConfiguration = "configuration" // uvarint index, then the Raft configuration; empty until one is set
 )
 
@@ -45,7 +45,7 @@ const (
 //	uvarint tokens . per token: see Token.AppendBinary
 //	uvarint rows in the marks table
 //	uvarint rows in the liveness table . zigzag start of liveness records (s)
-//	uvarint groupings . uvarint totals
+//	uvarint sets of totals . uvarint totals
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -60,9 +60,9 @@ type state struct {
 	// the file. It is window.MinTime before the first rollup, and unused for the base tier. It
 	// follows the log clock as fast as flushes allow, and query results do not depend on it.
 	rolledUpUntil []int64
-	// rollupProgress holds, per tier, the next series to roll up in the bucket that starts at
-	// rolledUpUntil. All earlier series are done. The metric of that next series has no fleet row
-	// in the bucket yet.
+	// rollupProgress records, per tier, where an unfinished rollup resumes. It names the next
+	// series to roll up in the bucket that starts at rolledUpUntil. All earlier series are done. A
+	// metric gets its fleet row only when all its series are done.
 	rollupProgress []rows.SeriesKey
 	// cutoffs holds the retention cutoff of each tier; older rows are hidden. The slices are
 	// replaced, never modified.
@@ -93,14 +93,14 @@ type state struct {
 	// ClusterFormat2 and began to record liveness. It is 0 before that upgrade, and in a cluster
 	// that never had an older format.
 	livenessEnabledAt int64
-	// numTotals is the number of totals that this member has created. numTotalGroupings is the
-	// number of sets of totals, one per metric name and label. Neither is replicated.
-	numTotalGroupings, numTotals uint32
+	// numTotals is the number of totals that this member has created. numTotalSets is the number of
+	// sets of totals, one per metric name and label. Neither is replicated.
+	numTotalSets, numTotals uint32
 }
 
 // hasLivenessFields reports whether the encoded state includes the liveness fields.
 func (s *state) hasLivenessFields() bool {
-	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalGroupings > 0
+	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0
 }
 
 // retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
@@ -212,8 +212,8 @@ func (s *state) appendOptionalFields(b []byte) []byte {
 	if s.hasLivenessFields() {
 		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRowCount), s.livenessEnabledAt)
 	}
-	if s.numTotalGroupings > 0 {
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.numTotalGroupings)), uint64(s.numTotals))
+	if s.numTotalSets > 0 {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.numTotalSets)), uint64(s.numTotals))
 	}
 	return b
 }
@@ -307,7 +307,7 @@ func readOptionalStateFields(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.numTotalGroupings, s.numTotals = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.numTotalGroupings == 0 {
+		if s.numTotalSets, s.numTotals = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.numTotalSets == 0 {
 			r.Fail("groupings: section is present but empty")
 		}
 	}

@@ -20,7 +20,7 @@ type loadedFile struct {
 	producers       producers
 	storedProducers *storedProducers // second copy of the deduplication table, which mirrors the file
 	marks           *markIndex
-	totalGroupings  []storedTotalGrouping
+	totalSets       []storedTotalSet
 }
 
 // loadFile loads a state file. It first creates the tables if the file is empty.
@@ -172,7 +172,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		}
 		m, isNew := c.ensureMetric(row.Name)
 		if len(row.Coarsened) > 0 {
-			m.markCoarsened()
+			m.markLowResolution()
 		}
 		if !isNew {
 			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))

@@ -35,16 +35,17 @@ type removal struct {
 	// affectedRowsEnd is the end of the metric's newest row at the time of the delete or
 	// quarantine. Rows that start at or after it were written later, and are kept.
 	affectedRowsEnd int64
-	// These fields track which rows have been rewritten. All tiers finer than currentTier are done,
-	// and currentTier is done up to the time rewrittenUntil. bucketsRewrittenOutOfOrder lists
-	// further buckets that were done early, because new values had to be merged into them.
-	currentTier                int
-	rewrittenUntil             int64
-	bucketsRewrittenOutOfOrder []tierBucket
+	// These fields track which rows have been rewritten. The work proceeds from the finest tier to
+	// the coarsest, and has reached the time rewrittenUntil in currentTier. bucketsRewrittenEarly
+	// lists buckets beyond that point that are done too, for example because new values had to be
+	// written to them.
+	currentTier           int
+	rewrittenUntil        int64
+	bucketsRewrittenEarly []tierBucket
 
-	// isQuarantineOrRelease is true if the removed values are added to destinationMetric. cutoffs
-	// holds the retention cutoffs as of the log entry. For a plain delete the cutoffs are not
-	// stored in the file, because only planRemoval needs them.
+	// A quarantine or release moves the values to destinationMetric instead of discarding them. It
+	// needs the retention cutoffs as of its log entry until it is done, so they are stored in the
+	// file. A delete needs the cutoffs only in planRemoval, and does not store them.
 	isQuarantineOrRelease bool
 	destinationMetric     uint32
 	cutoffs               retentionCutoffs
@@ -90,30 +91,30 @@ func (r *removal) hasRewrittenBucket(tier int, start int64, w window.Width) bool
 	case tier < r.currentTier, tier == r.currentTier && start < r.rewrittenUntil:
 		return true
 	}
-	_, ok := slices.BinarySearchFunc(r.bucketsRewrittenOutOfOrder, tierBucket{tier, start}, compareBuckets)
+	_, ok := slices.BinarySearchFunc(r.bucketsRewrittenEarly, tierBucket{tier, start}, compareBuckets)
 	return ok
 }
 
 // markBucketDone records that the removal has rewritten a bucket ahead of its normal order.
 func (r *removal) markBucketDone(tier int, start int64) {
 	b := tierBucket{tier, start}
-	if at, ok := slices.BinarySearchFunc(r.bucketsRewrittenOutOfOrder, b, compareBuckets); !ok {
-		r.bucketsRewrittenOutOfOrder = slices.Insert(r.bucketsRewrittenOutOfOrder, at, b)
+	if at, ok := slices.BinarySearchFunc(r.bucketsRewrittenEarly, b, compareBuckets); !ok {
+		r.bucketsRewrittenEarly = slices.Insert(r.bucketsRewrittenEarly, at, b)
 	}
 }
 
 // advanceProgressTo records that the removal is done up to the given tier and time. It drops the
-// earlier buckets from bucketsRewrittenOutOfOrder.
+// earlier buckets from bucketsRewrittenEarly.
 func (r *removal) advanceProgressTo(tier int, at int64) {
 	r.currentTier, r.rewrittenUntil = tier, at
-	n, _ := slices.BinarySearchFunc(r.bucketsRewrittenOutOfOrder, tierBucket{tier, at}, compareBuckets)
-	r.bucketsRewrittenOutOfOrder = r.bucketsRewrittenOutOfOrder[n:]
+	n, _ := slices.BinarySearchFunc(r.bucketsRewrittenEarly, tierBucket{tier, at}, compareBuckets)
+	r.bucketsRewrittenEarly = r.bucketsRewrittenEarly[n:]
 }
 
 func cloneRemovals(list []removal) []removal {
 	list = slices.Clone(list)
 	for i := range list {
-		list[i].bucketsRewrittenOutOfOrder = slices.Clone(list[i].bucketsRewrittenOutOfOrder)
+		list[i].bucketsRewrittenEarly = slices.Clone(list[i].bucketsRewrittenEarly)
 	}
 	return list
 }
@@ -135,8 +136,8 @@ func (r *removal) append(b []byte) []byte {
 	for _, t := range r.nodeRowCutoffs {
 		b = binary.AppendVarint(b, t)
 	}
-	b = binary.AppendUvarint(b, uint64(len(r.bucketsRewrittenOutOfOrder)))
-	for _, a := range r.bucketsRewrittenOutOfOrder {
+	b = binary.AppendUvarint(b, uint64(len(r.bucketsRewrittenEarly)))
+	for _, a := range r.bucketsRewrittenEarly {
 		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.tier)), a.start)
 	}
 	return b
@@ -182,10 +183,10 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	}
 	for range r.Number("buckets done early", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
-		if n := len(m.bucketsRewrittenOutOfOrder); n > 0 && compareBuckets(m.bucketsRewrittenOutOfOrder[n-1], b) >= 0 {
+		if n := len(m.bucketsRewrittenEarly); n > 0 && compareBuckets(m.bucketsRewrittenEarly[n-1], b) >= 0 {
 			r.Fail("buckets done early: out of order")
 		}
-		m.bucketsRewrittenOutOfOrder = append(m.bucketsRewrittenOutOfOrder, b)
+		m.bucketsRewrittenEarly = append(m.bucketsRewrittenEarly, b)
 	}
 	return m
 }

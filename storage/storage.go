@@ -117,9 +117,9 @@ type ProducerState struct {
 	LastMs int64
 	// Ahead lists the sequence numbers above Low that were applied out of order.
 	Ahead []uint64
-	// Hashes holds the content hash of each batch in Ahead. Requests with idempotency keys share
-	// producers, so in another cluster epoch the same sequence number can belong to a different
-	// request.
+	// Hashes[i] is the content hash of the batch with sequence number Ahead[i]. The number alone
+	// may not identify a batch: after a recovery, the cluster can assign it to a different request
+	// with an idempotency key.
 	Hashes []uint64
 }
 
@@ -144,7 +144,7 @@ type DB struct {
 	queryLimits          queryLimits
 
 	totalsPolicy         totalsPolicy
-	unbuiltGroupingCount atomic.Int64
+	unbuiltTotalSetCount atomic.Int64
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
 	flushCounters flushCounters
@@ -204,14 +204,14 @@ type flushedFileCache struct {
 	cluster               Cluster
 	hasMaintenanceBacklog bool // the last flush left maintenance work, such as rollups or expiry
 	corruptionLogged      bool // true once a corrupt row has been logged, so that it is logged only once
-	// oldestFlushedFleetRowByTier holds, per tier, the earliest fleet row that the last flush added
-	// to the recent table (rows.Fleet.OldestRecent). Spans from that time on still receive rows, so
-	// they should not be packed yet.
-	oldestFlushedFleetRowByTier []int64
-	producers                   *storedProducers
-	livenessExpiry              livenessExpiryProgress
-	// stored record of each set of totals, indexed by totalGrouping.number
-	totalGroupings []storedTotalGrouping
+	// oldestFlushedRowByTier holds, per tier, the time of the oldest unpacked fleet row that the
+	// last flush wrote; see rows.Fleet.OldestRecent. More rows may arrive from that time on, so
+	// packing should stop before it.
+	oldestFlushedRowByTier []int64
+	producers              *storedProducers
+	livenessExpiry         livenessExpiryProgress
+	// stored record of each set of totals, indexed by totalSet.number
+	totalSets []storedTotalSet
 }
 
 // Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
@@ -278,8 +278,8 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.marks = l.marks
 	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
 	db.flushedState, db.quarantineRuleIndex = l.state, l.state.quarantineRules.compile()
-	db.fileCache = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalGroupings: l.totalGroupings}
-	db.cacheCommittedGroupings(nil)
+	db.fileCache = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalSets: l.totalSets}
+	db.cacheCommittedTotalSets(nil)
 }
 
 const (

@@ -160,8 +160,8 @@ func (m *tierModel) selectDeltas(q window.Query) (groups map[string][]modelDelta
 	return groups, labels, known
 }
 
-// finestOf returns the finest tier that all metrics of a query retain. A coarsened span in one of
-// them applies to all.
+// finestOf returns the finest tier that all metrics of a query retain. A low-resolution span in one
+// of them applies to all.
 func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil {

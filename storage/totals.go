@@ -12,9 +12,11 @@ import (
 )
 
 // A query over thousands of label sets would merge thousands of rows for each bucket. A total is a
-// hidden metric that stores this merge, for all metrics of a name or for those with one value of a
-// label. A totalGrouping is the set of totals for one name and one label, or for the name alone.
-// Merging is exact, so totals change only the cost of a query, not its result.
+// hidden metric that stores this merge. Merging is exact, so totals change only the cost of a
+// query, not its result.
+//
+// Totals are created in sets; see totalSet. A set has either one total for all metrics of a name,
+// or one total for each value of a label.
 //
 // Totals are not replicated. Each member chooses and numbers its own totals, and content hashes
 // omit them. The invariants are:
@@ -23,17 +25,18 @@ import (
 //     flushed, rolled up and expired by the same code as a metric.
 //   - Totals are switched on or off only when a head is frozen. So a head has either all
 //     deltas of a total or none.
-//   - Any other change to a metric's rows marks that span of time as unbuilt in the name's
-//     totals, in the same transaction. Queries of an unbuilt span read the metrics instead.
+//   - A transaction that changes a metric's rows in any other way marks the totals as unbuilt
+//     for that span of time. Queries of an unbuilt span read the metrics instead.
 //   - The builder (totals_build.go) recomputes the unbuilt rows in the background.
 
-// totalsPolicy holds the thresholds at which a metric name gets totals. Existing totals are dropped
-// only below half of their threshold, so that they are not repeatedly built and dropped.
+// totalsPolicy holds the thresholds at which a metric name gets totals. The threshold for dropping
+// a total is half the threshold for creating it, so that totals are not repeatedly built and
+// dropped.
 type totalsPolicy struct {
-	// A label gets totals if it averages at least minLabelSetsPerValue label sets per value. A
-	// total gets node rows if the name averages at least minLabelSetsPerNode label sets per node.
-	// Below these thresholds, a total saves queries little, and takes nearly as many rows as its
-	// metrics.
+	// minLabelSetsPerValue is the average number of label sets per value that a label needs to get
+	// totals. minLabelSetsPerNode is the average number per node that a name's total needs to get
+	// node rows. With fewer label sets, a total saves queries little, and takes nearly as many rows
+	// as its metrics.
 	//
 	// Totals with node rows cost most, because they must decode every delta. Other totals can use
 	// the sketch that the leader has merged for a batch.
@@ -46,17 +49,17 @@ type totalsPolicy struct {
 
 var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabelsPerName: 6}
 
-// totalGrouping is a set of totals that partitions the metrics of one name by the value of one
-// label. DB.mu guards it.
-type totalGrouping struct {
+// totalSet is a set of totals that partitions the metrics of one name by the value of one label.
+// DB.mu guards it.
+type totalSet struct {
 	number      uint32
 	family      *metricFamily
 	label       string // label whose values each have a total; empty if one total covers all metrics of the name
 	hasNodeRows bool
 
-	isRetired bool
+	isSwitchedOff bool
 	// sequenceNumber of the first head to which Apply added deltas for these totals
-	firstHeadNumberWithDeltas uint64
+	firstHeadWithDeltas uint64
 
 	totals             []*total // append-only
 	totalsByLabelValue map[string]*total
@@ -66,14 +69,14 @@ type totalGrouping struct {
 // them, or those with one value of a label. DB.mu guards the fields after labelValue.
 type total struct {
 	metric
-	grouping   *totalGrouping
+	totalSet   *totalSet
 	labelValue string
 
-	// included metrics, sorted by number; append-only, and nil while the grouping is retired
+	// included metrics, sorted by number; append-only, and nil while the total is switched off
 	sourceMetrics []*metric
 	labels        []window.Label  // labels of the first included metric, as returned by selectableLabels
 	varyingLabels map[string]bool // labels whose value differs among the included metrics
-	// used only within activateGrouping: the number of included metrics that have the current label
+	// used only within switchOnTotals: the number of included metrics that have the current label
 	// value
 	scratchMetricCount int
 }
@@ -90,18 +93,18 @@ func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
 }
 
 // hasNodeRows is false for a total that has only fleet rows.
-func (m *metric) hasNodeRows() bool { return m.asTotal == nil || m.asTotal.grouping.hasNodeRows }
+func (m *metric) hasNodeRows() bool { return m.asTotal == nil || m.asTotal.totalSet.hasNodeRows }
 
-// newTotalGrouping adds an empty set of totals for one metric name and label. The set starts
-// switched off, with isRetired set.
-func (c *catalogue) newTotalGrouping(f *metricFamily, label string, byNode bool) *totalGrouping {
-	g := &totalGrouping{number: uint32(len(c.totalGroupings)), family: f, label: label, hasNodeRows: byNode, isRetired: true, totalsByLabelValue: make(map[string]*total)}
-	c.totalGroupings, f.totalGroupings = append(c.totalGroupings, g), append(f.totalGroupings, g)
+// newTotalSet adds an empty set of totals for one metric name and label. The set starts switched
+// off, with isSwitchedOff set.
+func (c *catalogue) newTotalSet(f *metricFamily, label string, byNode bool) *totalSet {
+	g := &totalSet{number: uint32(len(c.totalSets)), family: f, label: label, hasNodeRows: byNode, isSwitchedOff: true, totalsByLabelValue: make(map[string]*total)}
+	c.totalSets, f.totalSets = append(c.totalSets, g), append(f.totalSets, g)
 	return g
 }
 
-func (c *catalogue) newTotal(g *totalGrouping, value string) *total {
-	t := &total{grouping: g, labelValue: value}
+func (c *catalogue) newTotal(g *totalSet, value string) *total {
+	t := &total{totalSet: g, labelValue: value}
 	t.name = "total of " + g.family.name
 	if g.label != "" {
 		t.name += fmt.Sprintf("{%s=%q}", g.label, value)
@@ -112,7 +115,7 @@ func (c *catalogue) newTotal(g *totalGrouping, value string) *total {
 }
 
 // ensureTotal returns the total for a label value, creating it if needed.
-func (c *catalogue) ensureTotal(g *totalGrouping, value string) *total {
+func (c *catalogue) ensureTotal(g *totalSet, value string) *total {
 	if t := g.totalsByLabelValue[value]; t != nil {
 		return t
 	}
@@ -121,12 +124,12 @@ func (c *catalogue) ensureTotal(g *totalGrouping, value string) *total {
 
 // addToTotals includes a new metric in the totals of its name.
 func (c *catalogue) addToTotals(m *metric) {
-	if len(m.family.totalGroupings) == 0 {
+	if len(m.family.totalSets) == 0 {
 		return
 	}
 	labels := selectableLabels(m.nameWithLabels())
-	for _, g := range m.family.totalGroupings {
-		if g.isRetired {
+	for _, g := range m.family.totalSets {
+		if g.isSwitchedOff {
 			continue
 		}
 		t := c.ensureTotal(g, valueOrEmpty(labels, g.label))
@@ -148,12 +151,12 @@ func (t *total) addSourceMetric(m *metric) {
 	t.extendValueSpan(m.valueSpan)
 }
 
-// activateGrouping assigns the family's metrics to the totals of g, so that the totals receive
-// deltas from then on. DB.mu is held, so to be fast it uses the label index and parses only one
-// metric per total.
-func (c *catalogue) activateGrouping(g *totalGrouping) {
+// switchOnTotals assigns the family's metrics to the totals of g, so that the totals receive deltas
+// from then on. DB.mu is held, so to be fast it uses the label index and parses only one metric per
+// total.
+func (c *catalogue) switchOnTotals(g *totalSet) {
 	f := g.family
-	g.isRetired = false
+	g.isSwitchedOff = false
 	totals := make([]*total, len(f.metrics)) // total of each metric, by position in f.metrics
 	if index := f.labelIndexes[g.label]; index != nil {
 		for n, positions := range index.postings {
@@ -169,8 +172,8 @@ func (c *catalogue) activateGrouping(g *totalGrouping) {
 		}
 		totals[p].addSourceMetric(m)
 	}
-	// Find each total's varying labels. A label varies unless all metrics of the total have the
-	// same value, or all lack the label.
+	// Find the labels that vary within each total. A label varies if only some of the total's
+	// metrics have a given value of it.
 	var found []*total
 	for label, index := range f.labelIndexes {
 		for _, positions := range index.postings {
@@ -191,9 +194,9 @@ func (c *catalogue) activateGrouping(g *totalGrouping) {
 	}
 }
 
-// retire detaches the totals of g from their metrics, so that they receive no more deltas.
-func (g *totalGrouping) retire() {
-	g.isRetired = true
+// switchOff detaches the totals of g from their metrics, so that they receive no more deltas.
+func (g *totalSet) switchOff() {
+	g.isSwitchedOff = true
 	for _, t := range g.totals {
 		for _, m := range t.sourceMetrics {
 			m.containingTotals = slices.DeleteFunc(m.containingTotals, func(o *total) bool { return o == t })
@@ -215,27 +218,26 @@ func (db *DB) hasTotalsToPlan() bool {
 	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesAwaitingTotalsPlan) > 0
 }
 
-// planTotals decides which totals to keep for the metric names that have grown. It returns the sets
-// of totals that it has switched on or off. If it returns any, the caller must begin the next head
-// before it releases DB.mu.
-func (db *DB) planTotals() (changed []*totalGrouping) {
+// planTotals switches sets of totals on or off for the metric names that have grown, and returns
+// the changed sets. After a change, the caller must begin the next head before it releases DB.mu.
+func (db *DB) planTotals() (changed []*totalSet) {
 	if !db.hasTotalsToPlan() {
 		return nil
 	}
 	c := db.catalogue
 	for _, f := range c.familiesAwaitingTotalsPlan {
 		p := totalsPlanner{totalsPolicy: db.totalsPolicy, catalogue: c, family: f}
-		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalGroupings) > 0 {
+		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalSets) > 0 {
 			p.planWholeNameTotal()
 			p.planLabelTotals()
 		}
-		changed, f.needsTotalsPlan = append(changed, p.changedGroupings...), false
+		changed, f.needsTotalsPlan = append(changed, p.changedTotalSets...), false
 	}
 	for _, g := range changed {
-		g.firstHeadNumberWithDeltas = db.currentHead.sequenceNumber + 1
+		g.firstHeadWithDeltas = db.currentHead.sequenceNumber + 1
 	}
 	c.familiesAwaitingTotalsPlan = nil
-	db.appliedState.numTotalGroupings, db.appliedState.numTotals = uint32(len(c.totalGroupings)), uint32(len(c.totals))
+	db.appliedState.numTotalSets, db.appliedState.numTotals = uint32(len(c.totalSets)), uint32(len(c.totals))
 	return changed
 }
 
@@ -244,7 +246,7 @@ type totalsPlanner struct {
 	totalsPolicy
 	catalogue        *catalogue
 	family           *metricFamily
-	changedGroupings []*totalGrouping
+	changedTotalSets []*totalSet
 
 	// Label sets with only liveness reports have no rows to merge, so the planner does not count
 	// them.
@@ -282,10 +284,10 @@ func (p *totalsPlanner) countLabelValues(index *labelIndex) (values int) {
 	return values
 }
 
-// findGrouping returns this metric name's set of totals for a label, or nil if the set never
+// findTotalSet returns this metric name's set of totals for a label, or nil if the set never
 // existed.
-func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
-	for _, g := range p.family.totalGroupings {
+func (p *totalsPlanner) findTotalSet(label string, byNode bool) *totalSet {
+	for _, g := range p.family.totalSets {
 		if g.label == label && g.hasNodeRows == byNode {
 			return g
 		}
@@ -293,34 +295,33 @@ func (p *totalsPlanner) findGrouping(label string, byNode bool) *totalGrouping {
 	return nil
 }
 
-// setGroupingActive switches the totals for a label on or off, unless they already are in that
-// state.
-func (p *totalsPlanner) setGroupingActive(label string, byNode, active bool) {
-	g := p.findGrouping(label, byNode)
+// switchTotals switches the totals for a label on or off, unless they already are in that state.
+func (p *totalsPlanner) switchTotals(label string, byNode, active bool) {
+	g := p.findTotalSet(label, byNode)
 	switch {
-	case active == (g != nil && !g.isRetired):
+	case active == (g != nil && !g.isSwitchedOff):
 		return
 	case !active:
-		g.retire()
+		g.switchOff()
 	case g == nil:
-		g = p.catalogue.newTotalGrouping(p.family, label, byNode)
+		g = p.catalogue.newTotalSet(p.family, label, byNode)
 		fallthrough
 	default:
-		p.catalogue.activateGrouping(g)
+		p.catalogue.switchOnTotals(g)
 	}
-	p.changedGroupings = append(p.changedGroupings, g)
+	p.changedTotalSets = append(p.changedTotalSets, g)
 }
 
 // planWholeNameTotal gives the metric name one total that includes all its metrics. That total also
 // gets node rows if each node has many of the metrics.
 func (p *totalsPlanner) planWholeNameTotal() {
 	series := p.family.seriesCount
-	if g := p.findGrouping("", true); g != nil && !g.isRetired {
+	if g := p.findTotalSet("", true); g != nil && !g.isSwitchedOff {
 		series *= 2
 	}
 	byNode := series >= p.minLabelSetsPerNode*p.family.nodeCount
-	p.setGroupingActive("", true, byNode)
-	p.setGroupingActive("", false, !byNode)
+	p.switchTotals("", true, byNode)
+	p.switchTotals("", false, !byNode)
 }
 
 // planLabelTotals chooses which labels get totals. Only labels with few values qualify. Among those
@@ -332,12 +333,12 @@ func (p *totalsPlanner) planLabelTotals() {
 	for label, index := range f.labelIndexes {
 		values[label] = p.countLabelValues(index)
 	}
-	var active []*totalGrouping
-	for _, g := range f.totalGroupings {
+	var active []*totalSet
+	for _, g := range f.totalSets {
 		switch {
-		case g.isRetired || g.label == "":
+		case g.isSwitchedOff || g.label == "":
 		case values[g.label]*p.minLabelSetsPerValue > 2*p.labelSetCount:
-			p.setGroupingActive(g.label, false, false)
+			p.switchTotals(g.label, false, false)
 		default:
 			active = append(active, g)
 		}
@@ -347,14 +348,15 @@ func (p *totalsPlanner) planLabelTotals() {
 	})
 	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
 	for _, label := range labels {
-		if len(active) < p.maxLabelsPerName && !slices.ContainsFunc(active, func(g *totalGrouping) bool { return g.determinesLabel(label) }) {
-			p.setGroupingActive(label, false, true)
-			active = append(active, p.findGrouping(label, false))
+		if len(active) < p.maxLabelsPerName && !slices.ContainsFunc(active, func(g *totalSet) bool { return g.separatesLabelValues(label) }) {
+			p.switchTotals(label, false, true)
+			active = append(active, p.findTotalSet(label, false))
 		}
 	}
 }
 
-// determinesLabel reports whether a label has one value within each total.
-func (g *totalGrouping) determinesLabel(label string) bool {
+// separatesLabelValues reports whether the totals in g keep the values of a label apart, so that no
+// total mixes two of them.
+func (g *totalSet) separatesLabelValues(label string) bool {
 	return label == g.label || !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varyingLabels[label] })
 }

@@ -13,13 +13,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Each set of totals records the span of time in which its rows are missing or stale. The builder
-// recomputes those rows from the rows of the included metrics in the same tier. It works from the
-// newest time to the oldest, because dashboards mostly query recent data.
+// Each set of totals records its unbuilt span: the time in which its rows are missing or stale. The
+// builder recomputes each such row from the source metrics' rows of the same tier. It works from
+// the newest time to the oldest, because dashboards mostly query recent data.
 //
-// One transaction replaces all rows that begin in the newest stretch of that span, and stores the
-// shortened span. Replacing rows is idempotent. So deltas that a row received meanwhile do no harm,
-// and a crash loses only the current transaction.
+// Each transaction rebuilds the newest part of the unbuilt span, and stores the shortened span. It
+// replaces rows instead of adding to them, so deltas that a row received meanwhile are not counted
+// twice. A crash loses only the current transaction.
 
 // totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic
 // flushes. Each reads about DB.maintenanceRowsPerTx rows, in some 0.15 s. A larger value builds
@@ -27,8 +27,8 @@ import (
 const totalsBuilderTxPerTick = 8
 
 // buildTotals computes missing rows of totals, in up to the given number of transactions. It stops
-// when there is nothing to build, or when the head fills up. It always runs one transaction,
-// because otherwise a busy member would never finish building.
+// early when there is nothing to build or the head fills up. It checks the head only after the
+// first transaction, so that even a busy member makes progress.
 func (db *DB) buildTotals(transactions int) error {
 	for range transactions {
 		if more, err := db.runTotalsBuilderTx(); err != nil || !more {
@@ -59,7 +59,7 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	s := &db.fileCache.state
 	busy := len(s.pendingRemovals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
 	b := &totalsBuilder{flusher: newFlusher(db, db.newMaintenanceHead()), sourceMetricSnapshots: make(map[*metric]*metricSnapshot)}
-	if busy || len(b.pendingGroupings()) == 0 || db.isDiskLow() {
+	if busy || len(b.pendingTotalSets()) == 0 || db.isDiskLow() {
 		return false, nil
 	}
 	db.mu.Lock()
@@ -75,8 +75,8 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
 	// a corrupt row stopped the builder before the commit, so the DB can keep running
-	case damaged && b.currentGrouping != nil:
-		db.fileCache.totalGroupings[b.currentGrouping.number].blockedByCorruption = true
+	case damaged && b.currentTotalSet != nil:
+		db.fileCache.totalSets[b.currentTotalSet.number].blockedByCorruption = true
 		db.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "path", db.path, "error", err)
 	case err != nil:
 		return false, db.fail(err)
@@ -89,20 +89,20 @@ type totalsBuilder struct {
 	*flusher
 	rowReaderQuery        *queryExecution // reads rows with the query code, which detects missing rows
 	sourceMetricSnapshots map[*metric]*metricSnapshot
-	groupingQueue         []uint32 // numbers of the sets of totals that are waiting for their turn to be built
+	totalSetQueue         []uint32 // numbers of the sets of totals that are waiting for their turn to be built
 	// the set of totals being built; nil once the transaction has finished building
-	currentGrouping *totalGrouping
+	currentTotalSet *totalSet
 }
 
-// pendingGroupings returns the numbers of the sets of totals that have missing or stale rows. The
-// set with the newest such rows comes first. Sets that are switched off only need their rows
-// deleted, and are returned only if no other set is pending.
-func (b *totalsBuilder) pendingGroupings() []uint32 {
-	record := func(n uint32) *storedTotalGrouping {
-		return cmp.Or(b.changedGroupings[n], &b.db.fileCache.totalGroupings[n])
+// pendingTotalSets returns the sets of totals that have missing or stale rows, by number. The set
+// with the newest such rows comes first. Sets that are switched off are returned only if no active
+// set is pending, because their rows merely need deleting.
+func (b *totalsBuilder) pendingTotalSets() []uint32 {
+	record := func(n uint32) *storedTotalSet {
+		return cmp.Or(b.changedTotalSets[n], &b.db.fileCache.totalSets[n])
 	}
 	var active, retired []uint32
-	for n := range b.fileState.numTotalGroupings {
+	for n := range b.fileState.numTotalSets {
 		switch g := record(n); {
 		case g.blockedByCorruption || g.Unbuilt.Empty():
 		case g.Retired:
@@ -118,19 +118,19 @@ func (b *totalsBuilder) pendingGroupings() []uint32 {
 	return active
 }
 
-// nextGrouping returns the next set of totals to build, in round-robin order, or nil if all are
+// nextTotalSet returns the next set of totals to build, in round-robin order, or nil if all are
 // built.
-func (b *totalsBuilder) nextGrouping() *totalGrouping {
-	if len(b.groupingQueue) == 0 {
-		if b.groupingQueue = b.pendingGroupings(); len(b.groupingQueue) == 0 {
+func (b *totalsBuilder) nextTotalSet() *totalSet {
+	if len(b.totalSetQueue) == 0 {
+		if b.totalSetQueue = b.pendingTotalSets(); len(b.totalSetQueue) == 0 {
 			return nil
 		}
 	}
-	number := b.groupingQueue[0]
-	b.groupingQueue = b.groupingQueue[1:]
+	number := b.totalSetQueue[0]
+	b.totalSetQueue = b.totalSetQueue[1:]
 	b.db.mu.RLock()
 	defer b.db.mu.RUnlock()
-	return b.db.catalogue.totalGroupings[number]
+	return b.db.catalogue.totalSets[number]
 }
 
 func (b *totalsBuilder) run(file *boltfile.File) error {
@@ -146,7 +146,7 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	v := &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
 	b.rowReaderQuery = &queryExecution{view: v, ctx: context.Background()}
-	for b.currentGrouping = b.nextGrouping(); b.currentGrouping != nil; b.currentGrouping = b.nextGrouping() {
+	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
 		}
@@ -154,40 +154,40 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 			break
 		}
 	}
-	b.currentGrouping = nil
+	b.currentTotalSet = nil
 	if err := b.writeCounters(); err != nil {
 		return err
 	}
-	b.writeGroupings()
+	b.writeTotalSets()
 	if err := b.writer.Flush(); err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	b.db.cacheCommittedGroupings(b.changedGroupings)
+	b.db.cacheCommittedTotalSets(b.changedTotalSets)
 	return nil
 }
 
-// unbuiltTotal is a total to rebuild, with those of its source metrics that may have rows in the
-// span to rebuild.
+// unbuiltTotal is a total that needs rebuilding, with snapshots of the metrics to rebuild it from.
+// Metrics without rows in that time are left out.
 type unbuiltTotal struct {
 	*total
 	sourceSnapshots []*metricSnapshot
 }
 
 // rebuildNewestStaleSpan rebuilds the newest missing or stale rows of the current set of totals. It
-// adapts the length of time that it rebuilds to the row budget of a transaction.
+// picks a span of time whose rows fit into one transaction.
 func (b *totalsBuilder) rebuildNewestStaleSpan() error {
-	record := b.groupingRecord(b.currentGrouping)
+	record := b.totalSetRecord(b.currentTotalSet)
 	totals, err := b.unbuiltTotals(record)
 	if err != nil {
 		return err
 	}
 	limit := b.db.maintenanceRowsPerTx
 	for _, t := range totals {
-		// Raise the row limit for each included metric. Otherwise most of the work would be seeking
-		// to each metric.
+		// Allow more rows if there are many source metrics. Otherwise the transaction would spend
+		// most of its time seeking to each metric.
 		limit += 8 * len(t.sourceSnapshots)
 	}
 	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
@@ -215,16 +215,15 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 	}
 }
 
-// unbuiltTotals returns the totals to rebuild: the stored totals of b.currentGrouping. It also
-// narrows record.Unbuilt, the span to rebuild, to the time in which these totals or their metrics
-// have rows.
-func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTotal, error) {
+// unbuiltTotals returns the totals to rebuild, which are the stored totals of the current set. As a
+// side effect, it trims record.Unbuilt to exclude time without any data.
+func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, error) {
 	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
 	var members [][]*metric
 	var used window.Span
 	b.db.mu.RLock()
-	for _, t := range b.currentGrouping.totals {
+	for _, t := range b.currentTotalSet.totals {
 		if b.fileState.hasMetricRecord(t.number) {
 			totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, t.valueSpan)
 			members = append(members, slices.DeleteFunc(slices.Clone(t.sourceMetrics), func(m *metric) bool { return !m.valueSpan.Overlaps(wide) }))
@@ -251,16 +250,17 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalGrouping) ([]unbuiltTot
 		}
 		b.rowReaderQuery.rowsRead += 1 + len(members[i])
 	}
-	// Never narrow the span to nothing: a wide bucket that starts earlier may overlap it, and must
-	// be rebuilt.
+	// Trim the unbuilt span, but keep at least one second of it. A wide bucket that starts earlier
+	// may overlap that second, and must be rebuilt.
 	u := &record.Unbuilt
 	u.To = max(min(u.To, used.To), u.From+1)
 	u.From = min(max(u.From, used.From), u.To-1)
 	return totals, nil
 }
 
-// bucketsStartingIn returns, for each tier, the buckets that start in span, which may be none. If
-// span begins at the time oldest, the earlier bucket that overlaps span is included too.
+// bucketsStartingIn returns, for each tier, the buckets that start within a span. A tier may have
+// none. The oldest argument is the start of all unbuilt time. A span that begins there also gets
+// the bucket that contains its start.
 func (b *totalsBuilder) bucketsStartingIn(span window.Span, oldest int64) []window.Run {
 	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(true)
 	for tier, t := range b.tiers {
@@ -296,7 +296,7 @@ func (b *totalsBuilder) metricSnapshotOfTotal(t *total) (*metricSnapshot, error)
 // buckets. It stops counting once the number exceeds limit.
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
 	count := func(src bucketRows) (err error) {
-		if n++; b.currentGrouping.hasNodeRows {
+		if n++; b.currentTotalSet.hasNodeRows {
 			b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src)
 			n += len(b.nodeNumberBuf)
 		}
@@ -345,7 +345,7 @@ func (b *totalsBuilder) rebuildTotalInBuckets(t unbuiltTotal, tier int, run wind
 		return nil
 	}
 	nodesFrom := window.MaxTime
-	if t.grouping.hasNodeRows {
+	if t.totalSet.hasNodeRows {
 		nodesFrom = b.fileState.rowDropCutoffs(false)[tier]
 	}
 	buckets, err := b.readSourceRows(t, run, nodesFrom)
@@ -369,8 +369,8 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 	buckets := make(map[int64]*totalSourceRows)
 	add := func(src bucketRows) (err error) {
 		m := b.rowReaderQuery.metricSnapshot
-		if finestTierInCoarsenedSpans(m.row.Coarsened, src.Start) > src.tier {
-			return nil // a delete reduced the resolution here, so this fine row is obsolete
+		if finestTierAfterDeletes(m.row.Coarsened, src.Start) > src.tier {
+			return nil // a delete has made this tier's fleet rows unusable at this time
 		}
 		into := buckets[src.Start]
 		if into == nil {

@@ -31,7 +31,7 @@ func TestTotals_DamagedPageDoesNotStopTheMember(t *testing.T) {
 	}
 	db := mustOpen(t, path, Options{FlushEvery: -1, OnFatal: func(error) {}})
 	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals == 0 {
-		t.Errorf("buildTotals: %v, %d groupings left, want no error and some left", err, db.Stats().UnbuiltTotals)
+		t.Errorf("buildTotals: %v, %d sets of totals left, want no error and some left", err, db.Stats().UnbuiltTotals)
 	}
 	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: `lat{env="prod",job="s0",route="/0",status="0"}`, Span: spanOf(0, 10)})); err != nil {
 		t.Errorf("Query of undamaged rows: %v", err)
@@ -114,7 +114,7 @@ func TestTotals_SkipLabelWithoutShortName(t *testing.T) {
 	add(16)
 	mustFlush(t, db.DB)
 	if s := db.Stats(); s.UnbuiltTotals > 0 {
-		t.Errorf("a new label set leaves %d groupings unbuilt", s.UnbuiltTotals)
+		t.Errorf("a new label set leaves %d sets of totals unbuilt", s.UnbuiltTotals)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestTotals_AreBuiltUnderLoadButNotOnAFullDisk(t *testing.T) {
 	db.headLimitBytes = db.currentHead.sizeBytes // the head now counts as filling up
 	db.mu.Unlock()
 	if err := db.buildTotals(totalsBuilderTxPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
-		t.Errorf("buildTotals on a full disk: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)
+		t.Errorf("buildTotals on a full disk: %v, %d sets of totals left, want all 4", err, db.Stats().UnbuiltTotals)
 	}
 	low = false
 	mustBuild(t, db.DB)

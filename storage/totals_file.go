@@ -12,15 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// storedTotalGrouping is the file's record of the totals for one metric name and label. It also
-// holds the in-memory progress of building them.
-type storedTotalGrouping struct {
+// storedTotalSet is the file's record of the totals for one metric name and label. It also holds
+// the in-memory progress of building them.
+type storedTotalSet struct {
 	rows.Grouping
 	nextRebuildSpanSeconds int64 // length of time that the builder's next step rebuilds; 0 before its first step
 	blockedByCorruption    bool  // true if the builder stopped at a corrupt row
 }
 
-func readTotalGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
+func readTotalSet(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
 	b, err := readChecksummedValue(tx, rows.TableGroupings, rows.NumberKey(nil, number))
 	if err != nil {
 		return rows.Grouping{}, err
@@ -44,7 +44,8 @@ func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
 	return t, nil
 }
 
-// hasMetricRecord reports whether a file with this state has the record of a metric or total.
+// hasMetricRecord reports whether the metric or total with this number has a catalogue record, in a
+// file whose state is s.
 func (s *state) hasMetricRecord(number uint32) bool {
 	return number < s.metricCount || number >= rows.FirstTotal && number-rows.FirstTotal < s.numTotals
 }
@@ -67,8 +68,8 @@ func (s *state) metricNumbers(yield func(uint32) bool) {
 // metrics.
 func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	c := l.catalogue
-	for n := range l.state.numTotalGroupings {
-		record, err := readTotalGrouping(tx, n)
+	for n := range l.state.numTotalSets {
+		record, err := readTotalSet(tx, n)
 		if err != nil {
 			return err
 		}
@@ -76,22 +77,22 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 		if f == nil || f.labelIndexes == nil || record.Label != "" && f.labelIndexes[record.Label] == nil {
 			return newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
 		}
-		c.newTotalGrouping(f, record.Label, record.ByNode)
-		l.totalGroupings = append(l.totalGroupings, storedTotalGrouping{Grouping: record})
+		c.newTotalSet(f, record.Label, record.ByNode)
+		l.totalSets = append(l.totalSets, storedTotalSet{Grouping: record})
 	}
 	for n := range l.state.numTotals {
 		row, err := readTotalRow(tx, rows.FirstTotal+n)
 		if err != nil {
 			return err
 		}
-		if row.Grouping >= l.state.numTotalGroupings || c.totalGroupings[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
+		if row.Grouping >= l.state.numTotalSets || c.totalSets[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
 			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("invalid record of a total: it is a duplicate, refers to an unknown set of totals, or has the wrong number of tiers"))
 		}
-		c.newTotal(c.totalGroupings[row.Grouping], row.Value)
+		c.newTotal(c.totalSets[row.Grouping], row.Value)
 	}
-	for n, g := range c.totalGroupings {
-		if !l.totalGroupings[n].Retired {
-			c.activateGrouping(g)
+	for n, g := range c.totalSets {
+		if !l.totalSets[n].Retired {
+			c.switchOnTotals(g)
 		}
 	}
 	if len(c.totals) > int(l.state.numTotals) {
@@ -109,25 +110,25 @@ func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
 	return &row, err
 }
 
-// groupingRecord returns the record that this transaction will store for the set of totals g.
-func (f *flusher) groupingRecord(g *totalGrouping) *storedTotalGrouping {
-	if f.changedGroupings[g.number] == nil {
-		record := storedTotalGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
-		if stored := f.db.fileCache.totalGroupings; int(g.number) < len(stored) {
+// totalSetRecord returns the record that this transaction will store for the set of totals g.
+func (f *flusher) totalSetRecord(g *totalSet) *storedTotalSet {
+	if f.changedTotalSets[g.number] == nil {
+		record := storedTotalSet{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
+		if stored := f.db.fileCache.totalSets; int(g.number) < len(stored) {
 			record = stored[g.number]
 		}
-		f.changedGroupings[g.number] = &record
+		f.changedTotalSets[g.number] = &record
 	}
-	return f.changedGroupings[g.number]
+	return f.changedTotalSets[g.number]
 }
 
 // prepareTotalRecords prepares the catalogue records for totals that are new, or that were switched
 // on or off, in the frozen head.
 func (f *flusher) prepareTotalRecords() error {
-	for _, g := range f.frozenHead.changedGroupings {
-		record := f.groupingRecord(g)
-		// reading g.isRetired is safe without DB.mu, because only freezeHead changes it
-		record.Retired, record.Unbuilt = g.isRetired, allTime
+	for _, g := range f.frozenHead.changedTotalSets {
+		record := f.totalSetRecord(g)
+		// reading g.isSwitchedOff is safe without DB.mu, because only freezeHead changes it
+		record.Retired, record.Unbuilt = g.isSwitchedOff, allTime
 	}
 	for n := f.fileState.numTotals; n < f.newState.numTotals; n++ {
 		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
@@ -137,10 +138,11 @@ func (f *flusher) prepareTotalRecords() error {
 	return nil
 }
 
-// invalidateTotals marks the totals of a metric's name for rebuilding in the span of a delete or
-// quarantine. It also marks the spans in which earlier deletes reduced the metric's time
-// resolution. Queries ignore that reduction once the metric has no values left, so they may then
-// need finer rows of the totals.
+// invalidateTotals schedules a rebuild of a metric's totals for the span of a delete or quarantine.
+//
+// The rebuild includes the spans in which earlier deletes reduced the metric's time resolution. If
+// the metric now loses all its values, it no longer limits the resolution of queries. They then
+// need fine rows of the totals in those spans too.
 func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	m := f.db.metricByNumber(number)
 	row, err := f.metricRow(m)
@@ -148,13 +150,13 @@ func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 		return err
 	}
 	f.db.mu.RLock()
-	span, groupings := r.span.Intersect(m.valueSpan), m.family.totalGroupings
+	span, sets := r.span.Intersect(m.valueSpan), m.family.totalSets
 	f.db.mu.RUnlock()
 	for _, c := range row.Coarsened {
 		span = enclosingSpan(span, c.Span)
 	}
-	for _, g := range groupings {
-		if record := f.groupingRecord(g); !record.Retired {
+	for _, g := range sets {
+		if record := f.totalSetRecord(g); !record.Retired {
 			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
 		}
 	}
@@ -172,25 +174,25 @@ func enclosingSpan(a, b window.Span) window.Span {
 	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
 }
 
-func (f *flusher) writeGroupings() {
-	for _, number := range slices.Sorted(maps.Keys(f.changedGroupings)) {
-		f.writer.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.changedGroupings[number].Append(nil))
+func (f *flusher) writeTotalSets() {
+	for _, number := range slices.Sorted(maps.Keys(f.changedTotalSets)) {
+		f.writer.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.changedTotalSets[number].Append(nil))
 	}
 }
 
-// cacheCommittedGroupings copies the records of totals that a transaction has committed into
+// cacheCommittedTotalSets copies the records of totals that a transaction has committed into
 // db.fileCache. writeLock is held.
-func (db *DB) cacheCommittedGroupings(changed map[uint32]*storedTotalGrouping) {
+func (db *DB) cacheCommittedTotalSets(changed map[uint32]*storedTotalSet) {
 	d := &db.fileCache
-	d.totalGroupings = append(d.totalGroupings, make([]storedTotalGrouping, int(d.state.numTotalGroupings)-len(d.totalGroupings))...)
+	d.totalSets = append(d.totalSets, make([]storedTotalSet, int(d.state.numTotalSets)-len(d.totalSets))...)
 	for number, record := range changed {
-		d.totalGroupings[number] = *record
+		d.totalSets[number] = *record
 	}
 	unbuilt := 0
-	for i := range d.totalGroupings {
-		if g := &d.totalGroupings[i]; !g.Retired && !g.Unbuilt.Empty() {
+	for i := range d.totalSets {
+		if g := &d.totalSets[i]; !g.Retired && !g.Unbuilt.Empty() {
 			unbuilt++
 		}
 	}
-	db.unbuiltGroupingCount.Store(int64(unbuilt))
+	db.unbuiltTotalSetCount.Store(int64(unbuilt))
 }

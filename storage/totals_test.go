@@ -49,7 +49,7 @@ func newFleetDB(t testing.TB, o Options, format ClusterFormat, buckets int64) va
 func mustBuild(t testing.TB, db *DB) {
 	t.Helper()
 	if err := db.buildTotals(1000); err != nil || db.Stats().UnbuiltTotals > 0 {
-		t.Fatalf("buildTotals: %v, %d groupings left", err, db.Stats().UnbuiltTotals)
+		t.Fatalf("buildTotals: %v, %d sets of totals left", err, db.Stats().UnbuiltTotals)
 	}
 }
 
@@ -190,7 +190,7 @@ func TestTotals_AreRetiredForALabelWithManyValues(t *testing.T) {
 	defer v.close()
 	for _, total := range db.catalogue.totals {
 		row, err := v.storedMetricRow(&total.metric)
-		if got, want := row.EndsOf(0).Exists, total.grouping.label != "route"; err != nil || got != want {
+		if got, want := row.EndsOf(0).Exists, total.totalSet.label != "route"; err != nil || got != want {
 			t.Errorf("%s has rows: %v, %v, want %v", total.name, got, err, want)
 		}
 	}
@@ -220,7 +220,7 @@ func TestTotals_AreNotBuiltFromDamagedRows(t *testing.T) {
 	edit(t, path, rows.RecentTable(window.TenSeconds), rows.Key{Start: 10, Metric: 5}.Append(nil), removeValue)
 	db := mustOpen(t, path, manualFlush(t))
 	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals != 4 {
-		t.Errorf("buildTotals: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)
+		t.Errorf("buildTotals: %v, %d sets of totals left, want all 4", err, db.Stats().UnbuiltTotals)
 	}
 	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "lat{*}"})); !errors.As(err, new(*DamagedError)) {
 		t.Errorf("Query = %v, want a DamagedError", err)
@@ -275,12 +275,12 @@ func TestTotals_AreConsistentUnderLoad(t *testing.T) {
 }
 
 func TestState_WithTotalsIsPinned(t *testing.T) {
-	s := state{numTotalGroupings: 2, numTotals: 300}
+	s := state{numTotalSets: 2, numTotals: 300}
 	s.initTiers(1)
-	// The record has empty optional sections, followed by the numbers of groupings and totals.
+	// The record has empty optional sections, followed by the numbers of sets and of totals.
 	const end = "0000" + "00" + "00" + "00" + "00" + "0000" + "02" + "ac02"
 	got, err := parseState(s.append(nil))
-	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.numTotalGroupings != 2 || got.numTotals != 300 {
+	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.numTotalSets != 2 || got.numTotals != 300 {
 		t.Errorf("state %s is read as %+v, %v, want it to end in %s", text, got, err, end)
 	}
 }

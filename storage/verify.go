@@ -106,8 +106,9 @@ func (v *verifier) migrateOldLayoutToCopy(path string) (converted string, err er
 	return "", nil
 }
 
-// Check flushes and then runs CheckFile on the open file. Queries, Apply and flushes continue
-// meanwhile, so it does not check that every unused page is on the free list.
+// Check flushes, and then checks the open file as CheckFile does. Queries, Apply and flushes
+// continue meanwhile. Flushes change the free list, so Check skips the test that every unused page
+// is on it.
 func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report, error) {
 	if err := db.Flush(ctx); err != nil {
 		return Report{}, err
@@ -151,7 +152,7 @@ type verifier struct {
 	rowReader                *rows.Reader
 	fleetDropCutoffs         []int64                   // per tier, the time from which fleet rows must exist
 	rollupChecks             []map[uint32]*rollupCheck // indexed by tier, then keyed by metric number
-	coarsenedSpansByMetric   map[uint32][]rows.Coarsened
+	lowResolutionByMetric    map[uint32][]rows.Coarsened
 
 	// The fields below describe the tier being checked.
 	tier                    int
@@ -160,8 +161,8 @@ type verifier struct {
 	firstAndLastRowByMetric map[uint32]rows.Ends // first and last fleet row found per metric
 	// fleetCursorsByMetric finds the fleet row that belongs to each bucket of node rows.
 	fleetCursorsByMetric map[uint32]*rows.FleetCursor
-	// number of values in this tier's fleet rows and in its node rows, over the time for which node
-	// rows are retained
+	// These two sums must match. They count the values in this tier's fleet rows and in its node
+	// rows. Both exclude time whose node rows have expired.
 	fleetRowValueCount, nodeRowValueCount uint64
 	nodesExpectedInBucket                 []uint32 // nodes still expected in the current bucket
 	bucketValueCount                      uint64   // values in the current bucket's node rows so far
@@ -201,9 +202,9 @@ func (v *verifier) checkAborted() error {
 	return v.abortErr
 }
 
-// metaRecordCount counts the four fixed records of the meta table, and the record that holds the
-// number of producer rows. They are verified when the file is loaded, as are producer rows, node
-// IDs and marks.
+// metaRecordCount is the number of bookkeeping records: four in the meta table, and the row count
+// of the deduplication table. Loading the file verifies them, along with producers, node IDs and
+// marks.
 const metaRecordCount = 5
 
 // check fills in the report. It returns an error only if the file cannot be checked.
@@ -222,7 +223,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.numTotalGroupings) + uint64(v.state.numTotals) +
+		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.numTotalSets) + uint64(v.state.numTotals) +
 			uint64(v.storedProducers.storedRowCount) + uint64(len(v.cluster.Tiers)) + metaRecordCount
 		v.checkTables()
 	} else {
@@ -336,9 +337,9 @@ func (v *verifier) finishTierChecks() error {
 
 var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are missing")
 
-// firstAndLastRowsMatch compares a metric's first and last row according to its catalogue record
-// (named) with the rows in the file (found). Rows before the time from have expired, and may be
-// absent.
+// firstAndLastRowsMatch reports whether a metric's first and last row are where its catalogue
+// record says. The arguments are the bounds in the record, the bounds found in the file, and the
+// retention cutoff. Rows before the cutoff may be absent.
 func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	if found.Exists {
 		return named.Exists && named.Last == found.Last && (named.First == found.First || named.First < from)
@@ -346,29 +347,31 @@ func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	return !named.Exists || named.Last < from
 }
 
-// prepareRollupChecks allocates v.rollupChecks, and loads the spans in which a delete or quarantine
-// removed finer fleet rows. The comparison of tiers must skip these spans.
+// prepareRollupChecks prepares to compare each tier with the next finer one. It loads the spans
+// that the comparison must skip, because a delete or quarantine made their finer fleet rows
+// unusable.
 func (v *verifier) prepareRollupChecks() error {
 	for range v.cluster.Tiers {
 		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollupCheck))
 	}
-	v.coarsenedSpansByMetric = make(map[uint32][]rows.Coarsened)
+	v.lowResolutionByMetric = make(map[uint32][]rows.Coarsened)
 	for _, m := range v.catalogue.metrics {
-		if m.hasCoarsenedSpans {
+		if m.hasLowResolutionSpans {
 			row, err := readMetricRow(v.tx, m.number)
 			if err != nil {
 				return err
 			}
-			v.coarsenedSpansByMetric[m.number] = row.Coarsened
+			v.lowResolutionByMetric[m.number] = row.Coarsened
 		}
 	}
 	return nil
 }
 
 // rollupCheckOf returns the counters that compare a metric's values in a tier and in the next finer
-// one. It returns nil unless both tiers should have rows at the time start.
+// one. It returns nil if the two tiers cannot be compared at the given time, because one of them
+// need not have rows there.
 func (v *verifier) rollupCheckOf(tier int, metric uint32, start int64) *rollupCheck {
-	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] || finestTierInCoarsenedSpans(v.coarsenedSpansByMetric[metric], start) >= tier {
+	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] || finestTierAfterDeletes(v.lowResolutionByMetric[metric], start) >= tier {
 		return nil
 	}
 	c := v.rollupChecks[tier][metric]
@@ -385,9 +388,9 @@ func (v *verifier) hasPendingRemoval(metric uint32) bool {
 	return anyRemovalAffects(v.state.pendingRemovals, func(n uint32) bool { return n == metric })
 }
 
-// checkRecord checks one record. checkInContext compares the record with the other records, and
-// runs only until the first inconsistency. checkAlone examines the record by itself, and runs from
-// then on. wrapErr adds the record's key to their errors.
+// checkRecord checks one record. It normally uses checkInContext, which compares the record with
+// other records. From the first inconsistency on, it uses checkAlone, which examines only the
+// record itself. wrapErr adds the record's key to an error.
 func (v *verifier) checkRecord(wrapErr func(error) *DamagedError, checkInContext, checkAlone func() error) error {
 	if err := v.countRecord(); err != nil {
 		return err
@@ -430,8 +433,8 @@ func (v *verifier) checkValues(table string, fn func(table string, key, value []
 	})
 }
 
-// checkBlocks checks every block of a table, and passes each record to checkRecord with the two
-// given checks. checkAlone may be nil.
+// checkBlocks checks every block of a table and every record in it. checkRecord describes the two
+// callbacks. checkAlone may be nil.
 func (v *verifier) checkBlocks(table string, checkInContext, checkAlone func(rows.Record) error) {
 	if checkAlone == nil {
 		checkAlone = func(rows.Record) error { return nil }

@@ -227,8 +227,8 @@ func (v *verifier) checkTableNamesAndCounts() error {
 			known[name] = true
 		}
 	}
-	if v.state.numTotalGroupings > 0 {
-		want[rows.TableGroupings], want[rows.TableTotals] = v.state.numTotalGroupings, v.state.numTotals
+	if v.state.numTotalSets > 0 {
+		want[rows.TableGroupings], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
 	}
 	known[rows.TableLiveness] = v.state.livenessRowCount > 0
 	if v.state.markCount > 0 {

@@ -15,7 +15,7 @@ import (
 // never otherwise. The sketches' checksums cover their bins.
 type totalCheck struct {
 	unbuiltSpan        window.Span
-	coarsenedSpans     []rows.Coarsened // spans in which a source metric has lost its finer fleet rows
+	lowResolutionSpans []rows.Coarsened // spans in which a source metric has lost its finer fleet rows
 	valueCountChecksum uint64
 }
 
@@ -25,10 +25,10 @@ var totalCheckSeed = maphash.MakeSeed()
 func (v *verifier) prepareTotalChecks() {
 	v.totalChecks = make([]totalCheck, len(v.catalogue.totals))
 	for i, t := range v.catalogue.totals {
-		v.totalChecks[i].unbuiltSpan = v.totalGroupings[t.grouping.number].Unbuilt
+		v.totalChecks[i].unbuiltSpan = v.totalSets[t.totalSet.number].Unbuilt
 		for _, m := range t.sourceMetrics {
-			if m.hasCoarsenedSpans {
-				v.totalChecks[i].coarsenedSpans = unionCoarsenedSpans(v.totalChecks[i].coarsenedSpans, v.coarsenedSpansByMetric[m.number])
+			if m.hasLowResolutionSpans {
+				v.totalChecks[i].lowResolutionSpans = unionLowResolutionSpans(v.totalChecks[i].lowResolutionSpans, v.lowResolutionByMetric[m.number])
 			}
 		}
 	}
@@ -50,7 +50,7 @@ func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 	}
 	for _, t := range totals {
 		c := &v.totalChecks[t.number-rows.FirstTotal]
-		if (k.Node == fleetRowNodeNumber || t.grouping.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierInCoarsenedSpans(c.coarsenedSpans, k.Start) <= v.tier {
+		if (k.Node == fleetRowNodeNumber || t.totalSet.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierAfterDeletes(c.lowResolutionSpans, k.Start) <= v.tier {
 			c.valueCountChecksum += weight
 		}
 	}

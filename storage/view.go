@@ -24,7 +24,7 @@ type view struct {
 	fileState     state  // state stored in the read transaction
 	appliedState  state  // in-memory state when the heads were captured
 	index         uint64 // log index of the snapshot
-	snapshotState *state // the newer of fileState and appliedState
+	snapshotState *state // points to fileState or appliedState, whichever has the higher log index
 	cluster       Cluster
 	catalogue     *catalogue
 	selection     *metricSelection // metrics for which the snapshot was opened; nil means all metrics
@@ -51,13 +51,13 @@ type headView struct {
 }
 
 // openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
-// cost does not depend on the number of metrics.
+// cost does not depend on the number of metrics. If a delete of a selected metric is pending,
+// openView flushes until it is done.
 //
-// The order of the steps makes it consistent without holding a lock throughout: capture the heads,
-// begin the transaction, then drop each head that the transaction already contains. A flush that
-// commits in between is seen entirely in the file.
+// Three steps make the snapshot consistent without holding a lock throughout:
 //
-// If a delete of a selected metric is pending, openView flushes until it is done.
+// 1. Capture the heads. 2. Begin the read transaction. 3. Drop each head that a flush has committed
+// in between, because the transaction has its data.
 func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 	for {
 		v := &view{db: db, selection: c}

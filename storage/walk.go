@@ -52,13 +52,13 @@ type rowWalker struct {
 	encodeBuf []byte
 }
 
-// eachTier calls fn for each tier, coarsest and thus oldest first. Before each call it sets w.span
-// and w.cover to the time for which that tier is the finest retained.
+// eachTier calls fn once for each span of time that has a different finest retained tier, oldest
+// first. fn receives that tier, and finds the span in w.span and its buckets in w.cover.
 func (w *rowWalker) eachTier(fn func(tier int) error) error {
 	for _, r := range w.newFinestTierFinder().tierSpans() {
 		w.span = r.span
 		rolledUp := w.fileState.rolledUpUntil[:min(r.tier+1, len(w.fileState.rolledUpUntil))]
-		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.cutoffsHidingFinerTiers(w.fileState.rowDropCutoffs(w.readsFleetRows)))
+		w.cover = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.effectiveCutoffs(w.fileState.rowDropCutoffs(w.readsFleetRows)))
 		if err := fn(r.tier); err != nil {
 			return err
 		}
