@@ -186,7 +186,7 @@ func (m *metric) extendValueSpan(s window.Span) {
 }
 
 // markLowResolution records that a delete or quarantine has reduced the time resolution of some of
-// the metric's fleet rows; see rows.Coarsened. DB.mu is held.
+// the metric's fleet rows; see rows.LowResolutionSpan. DB.mu is held.
 func (m *metric) markLowResolution() {
 	if !m.hasLowResolutionSpans {
 		m.hasLowResolutionSpans, m.family.lowResolutionMetrics = true, append(m.family.lowResolutionMetrics, m)
@@ -208,7 +208,7 @@ func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
 		if row.Count > 0 {
 			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
 		}
-		for _, h := range row.Coarsened {
+		for _, h := range row.LowResolutionSpans {
 			m.extendValueSpan(h.Span)
 		}
 	}

@@ -173,7 +173,7 @@ func (p *removalPlanner) planWholeMetric() error {
 		}
 	}
 	p.markAllNodesAffected()
-	p.metricRecord.Counters, p.metricRecord.Nodes, p.metricRecord.Coarsened = rows.Counters{}, 0, nil
+	p.metricRecord.Counters, p.metricRecord.Nodes, p.metricRecord.LowResolutionSpans = rows.Counters{}, 0, nil
 	p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Drop(p.removal.metric)
 	return p.writer.Err
 }
@@ -275,11 +275,11 @@ func (p *removalPlanner) countRemovedValues(tier int) error {
 		return err
 	}
 	if !p.removal.selectsAllNodes() {
-		p.addLowResolutionSpan(p.metric, p.metricRecord, rows.Coarsened{Span: hull, Tier: tier})
+		p.addLowResolutionSpan(p.metric, p.metricRecord, rows.LowResolutionSpan{Span: hull, Tier: tier})
 	}
 	// The moved rows have no finer tier, so the destination metric loses time resolution too.
 	if p.destinationMetric != nil {
-		p.addLowResolutionSpan(p.destinationMetric, p.destinationRecord, rows.Coarsened{Span: hull, Tier: tier})
+		p.addLowResolutionSpan(p.destinationMetric, p.destinationRecord, rows.LowResolutionSpan{Span: hull, Tier: tier})
 	}
 	return nil
 }
@@ -295,8 +295,8 @@ func (p *removalPlanner) decrementOf(node uint32) *counterDecrement {
 
 // addLowResolutionSpan records that a metric loses its finer fleet rows in a span. It also reports
 // the loss in the result, unless the metric holds quarantined values.
-func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h rows.Coarsened) {
-	before := finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: row.Coarsened}
+func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h rows.LowResolutionSpan) {
+	before := finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: row.LowResolutionSpans}
 	for _, c := range before.tierSpans() {
 		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
 		if m.holdsQuarantinedValues || c.tier >= h.Tier || span.From >= span.To {
@@ -309,7 +309,7 @@ func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h 
 		}
 		*lost = append(*lost, LostResolution{span, p.tiers[h.Tier].Width})
 	}
-	row.Coarsened = addLowResolutionSpan(unexpiredLowResolutionSpans(row.Coarsened, p.removal.cutoffs.fleetRows), h)
+	row.LowResolutionSpans = addLowResolutionSpan(unexpiredLowResolutionSpans(row.LowResolutionSpans, p.removal.cutoffs.fleetRows), h)
 	p.db.mu.Lock()
 	// Flag the metric before the commit, so that every snapshot with the reduced resolution also
 	// sees the flag.
@@ -321,7 +321,7 @@ func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h 
 // each series, and returns the count for the whole metric. It misses buckets whose fleet row has
 // expired from the base tier.
 func (p *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
-	for _, c := range (&finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.Coarsened}).splitByFinestTier(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
+	for _, c := range (&finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.LowResolutionSpans}).splitByFinestTier(window.Span{From: p.removal.cutoffs.fleetRows[0], To: window.MaxTime}) {
 		if c.finestTier > 0 {
 			continue
 		}
@@ -421,7 +421,7 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.Coarsened}
+	shown := &finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.LowResolutionSpans}
 	spans := shown.tierSpans()
 	err := p.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)

@@ -126,7 +126,7 @@ func (f *flusher) applyRemovalToBucket(r *removal, m *metric, tier int, start in
 	inside := r.span.From <= start && start+int64(w) <= r.span.To
 	if start < r.nodeRowCutoffs[tier] {
 		stored, err := f.metricRow(m)
-		if err == nil && (r.selectsAllNodes() && inside || finestTierAfterDeletes(stored.Coarsened, start) > tier) {
+		if err == nil && (r.selectsAllNodes() && inside || finestTierAfterDeletes(stored.LowResolutionSpans, start) > tier) {
 			err = f.deleteFleetRow(tier, m, start)
 		}
 		return err

@@ -286,7 +286,7 @@ func TestDelete_ReadsOlderFiles(t *testing.T) {
 		t.Errorf("a state from before is read as %+v, %v", got, err)
 	}
 	m := rows.MetricRow{Name: "m", Nodes: 1, Counters: rows.Counters{Count: 1, Buckets: 1}, Ends: []rows.Ends{{Exists: true}}}
-	if got, err := rows.ParseMetricRow(m.Append(nil)); err != nil || got.Coarsened != nil {
+	if got, err := rows.ParseMetricRow(m.Append(nil)); err != nil || got.LowResolutionSpans != nil {
 		t.Errorf("a metric from before is read as %+v, %v", got, err)
 	}
 }

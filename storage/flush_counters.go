@@ -53,7 +53,7 @@ func (f *flusher) writeCounters() error {
 	for _, m := range metrics {
 		row := f.metricRows[m]
 		if t := m.asTotal; t != nil {
-			record := rows.TotalRow{Grouping: t.totalSet.number, Value: t.labelValue, Ends: row.Ends}
+			record := rows.TotalRow{TotalSet: t.totalSet.number, Value: t.labelValue, Ends: row.Ends}
 			f.writer.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
 			continue
 		}

@@ -225,7 +225,7 @@ func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pend
 			}
 		}
 		rolledUp, upTo := f.isRolledUp(tier, start, c.metric.number)
-		if c.start < from || !rolledUp || finestTierAfterDeletes(row.Coarsened, start) > tier {
+		if c.start < from || !rolledUp || finestTierAfterDeletes(row.LowResolutionSpans, start) > tier {
 			continue
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {
@@ -272,7 +272,7 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 			return err
 		}
 		var stored []uint32
-		isNew, inCoarsened := false, finestTierAfterDeletes(row.Coarsened, c.start) > 0
+		isNew, isLowResolution := false, finestTierAfterDeletes(row.LowResolutionSpans, c.start) > 0
 		if len(parts) > 0 && parts[0].metric == c.metric && parts[0].start == c.start {
 			stored, isNew = parts[0].storedNodes, parts[0].isNewBucket
 			parts = parts[1:]
@@ -289,7 +289,7 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 			}
 			var had bool
 			stored, had = seekInSortedSet(stored, change.Node)
-			change.isExistingBucket = had || late || inCoarsened
+			change.isExistingBucket = had || late || isLowResolution
 			inTime = inTime || !late
 			count += change.valueCount
 			f.seriesChanges = append(f.seriesChanges, change)

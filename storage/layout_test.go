@@ -92,7 +92,7 @@ func FuzzMeta(f *testing.F) {
 	f.Add(s.append(nil))
 	m.Ends = []rows.Ends{{Exists: true, First: -10, Last: 10}, {}}
 	f.Add(m.Append(nil))
-	m.Coarsened = []rows.Coarsened{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
+	m.LowResolutionSpans = []rows.LowResolutionSpan{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))
 	s.metricCount, s.nodeCount = 1, 2
 	s.pendingRemovals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodeRowCutoffs: []int64{60}, bucketsRewrittenEarly: []tierBucket{{0, 120}}}}

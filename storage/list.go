@@ -131,10 +131,10 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		if err != nil {
 			return row, err
 		}
-		stored, inCoarsened := fleet.Sketch != nil, finestTierAfterDeletes(row.Coarsened, headBuckets[0].start) > 0
+		stored, isLowResolution := fleet.Sketch != nil, finestTierAfterDeletes(row.LowResolutionSpans, headBuckets[0].start) > 0
 		for _, c := range headBuckets[:n] {
 			for _, d := range c.deltas {
-				row.Add(d.valueCount, c.start, stored || d.arrivedAfterExpiry || inCoarsened)
+				row.Add(d.valueCount, c.start, stored || d.arrivedAfterExpiry || isLowResolution)
 				stored = stored || !d.arrivedAfterExpiry
 				headNodes.Add(d.nodeNumber)
 			}
@@ -323,7 +323,7 @@ func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow
 	}
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
-			series.countersOf(d.nodeNumber).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.nodeNumber) || finestTierAfterDeletes(row.Coarsened, start) > 0)
+			series.countersOf(d.nodeNumber).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.nodeNumber) || finestTierAfterDeletes(row.LowResolutionSpans, start) > 0)
 		}
 	}
 	return nil

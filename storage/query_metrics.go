@@ -159,7 +159,7 @@ func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metri
 
 // findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
 // resolution of any selected metric.
-func (s *queryExecution) findLowResolutionSpans() (spans []rows.Coarsened, err error) {
+func (s *queryExecution) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err error) {
 	c := s.selection
 	s.db.mu.RLock()
 	metrics := slices.Clip(c.family.lowResolutionMetrics)
@@ -176,7 +176,7 @@ func (s *queryExecution) findLowResolutionSpans() (spans []rows.Coarsened, err e
 			return nil, err
 		}
 		if t.hasValues() {
-			spans = unionLowResolutionSpans(spans, t.row.Coarsened)
+			spans = unionLowResolutionSpans(spans, t.row.LowResolutionSpans)
 		}
 	}
 	return spans, nil

@@ -31,7 +31,7 @@ type queryExecution struct {
 	// planned scans of the rows, if the query has sliding or explicitly listed windows
 	slidingWindowScans []slidingWindowScan
 	// spans in which a delete or quarantine reduced the time resolution of a queried metric
-	lowResolutionSpans  []rows.Coarsened
+	lowResolutionSpans  []rows.LowResolutionSpan
 	coarseSpans         coarseSpanList
 	outlierNodeSketches *encodedNodeSketches
 	streamer            *responseStreamer     // nil unless the results are streamed
@@ -84,7 +84,7 @@ func (t *metricSnapshot) endsBefore(at int64) bool {
 func (s *queryExecution) setCurrentMetric(m *metric) error {
 	var err error
 	if s.metricSnapshot, err = s.view.newMetricSnapshot(m); err == nil {
-		s.lowResolutionSpans = s.row.Coarsened
+		s.lowResolutionSpans = s.row.LowResolutionSpans
 	}
 	return err
 }

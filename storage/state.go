@@ -307,8 +307,8 @@ func readOptionalStateFields(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.numTotalSets, s.numTotals = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.numTotalSets == 0 {
-			r.Fail("groupings: section is present but empty")
+		if s.numTotalSets, s.numTotals = uint32(r.Number("total sets", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.numTotalSets == 0 {
+			r.Fail("total sets: section is present but empty")
 		}
 	}
 	if r.Err == nil && n == 0 && !some && len(s.coarseSpans) == 0 && len(s.tokens) == 0 && s.markCount == 0 && !s.hasLivenessFields() {

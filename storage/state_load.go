@@ -171,7 +171,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, err
 		}
 		m, isNew := c.ensureMetric(row.Name)
-		if len(row.Coarsened) > 0 {
+		if len(row.LowResolutionSpans) > 0 {
 			m.markLowResolution()
 		}
 		if !isNew {

@@ -369,7 +369,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 	buckets := make(map[int64]*totalSourceRows)
 	add := func(src bucketRows) (err error) {
 		m := b.rowReaderQuery.metricSnapshot
-		if finestTierAfterDeletes(m.row.Coarsened, src.Start) > src.tier {
+		if finestTierAfterDeletes(m.row.LowResolutionSpans, src.Start) > src.tier {
 			return nil // a delete has made this tier's fleet rows unusable at this time
 		}
 		into := buckets[src.Start]

@@ -15,19 +15,19 @@ import (
 // storedTotalSet is the file's record of the totals for one metric name and label. It also holds
 // the in-memory progress of building them.
 type storedTotalSet struct {
-	rows.Grouping
+	rows.TotalSet
 	nextRebuildSpanSeconds int64 // length of time that the builder's next step rebuilds; 0 before its first step
 	blockedByCorruption    bool  // true if the builder stopped at a corrupt row
 }
 
-func readTotalSet(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
-	b, err := readChecksummedValue(tx, rows.TableGroupings, rows.NumberKey(nil, number))
+func readTotalSet(tx *bbolt.Tx, number uint32) (rows.TotalSet, error) {
+	b, err := readChecksummedValue(tx, rows.TableTotalSets, rows.NumberKey(nil, number))
 	if err != nil {
-		return rows.Grouping{}, err
+		return rows.TotalSet{}, err
 	}
-	g, err := rows.ParseGrouping(b)
+	g, err := rows.ParseTotalSet(b)
 	if err != nil {
-		return rows.Grouping{}, newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", number), err)
+		return rows.TotalSet{}, newDamagedError(rows.TableTotalSets, fmt.Sprint("total set ", number), err)
 	}
 	return g, nil
 }
@@ -75,20 +75,20 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 		}
 		f := c.familiesByName[record.Name]
 		if f == nil || f.labelIndexes == nil || record.Label != "" && f.labelIndexes[record.Label] == nil {
-			return newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
+			return newDamagedError(rows.TableTotalSets, fmt.Sprint("total set ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
 		}
 		c.newTotalSet(f, record.Label, record.ByNode)
-		l.totalSets = append(l.totalSets, storedTotalSet{Grouping: record})
+		l.totalSets = append(l.totalSets, storedTotalSet{TotalSet: record})
 	}
 	for n := range l.state.numTotals {
 		row, err := readTotalRow(tx, rows.FirstTotal+n)
 		if err != nil {
 			return err
 		}
-		if row.Grouping >= l.state.numTotalSets || c.totalSets[row.Grouping].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
+		if row.TotalSet >= l.state.numTotalSets || c.totalSets[row.TotalSet].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
 			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("invalid record of a total: it is a duplicate, refers to an unknown set of totals, or has the wrong number of tiers"))
 		}
-		c.newTotal(c.totalSets[row.Grouping], row.Value)
+		c.newTotal(c.totalSets[row.TotalSet], row.Value)
 	}
 	for n, g := range c.totalSets {
 		if !l.totalSets[n].Retired {
@@ -113,7 +113,7 @@ func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
 // totalSetRecord returns the record that this transaction will store for the set of totals g.
 func (f *flusher) totalSetRecord(g *totalSet) *storedTotalSet {
 	if f.changedTotalSets[g.number] == nil {
-		record := storedTotalSet{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
+		record := storedTotalSet{TotalSet: rows.TotalSet{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
 		if stored := f.db.fileCache.totalSets; int(g.number) < len(stored) {
 			record = stored[g.number]
 		}
@@ -152,7 +152,7 @@ func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	f.db.mu.RLock()
 	span, sets := r.span.Intersect(m.valueSpan), m.family.totalSets
 	f.db.mu.RUnlock()
-	for _, c := range row.Coarsened {
+	for _, c := range row.LowResolutionSpans {
 		span = enclosingSpan(span, c.Span)
 	}
 	for _, g := range sets {
@@ -176,7 +176,7 @@ func enclosingSpan(a, b window.Span) window.Span {
 
 func (f *flusher) writeTotalSets() {
 	for _, number := range slices.Sorted(maps.Keys(f.changedTotalSets)) {
-		f.writer.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.changedTotalSets[number].Append(nil))
+		f.writer.Put(rows.TableTotalSets, rows.NumberKey(nil, number), f.changedTotalSets[number].Append(nil))
 	}
 }
 

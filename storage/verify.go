@@ -152,7 +152,7 @@ type verifier struct {
 	rowReader                *rows.Reader
 	fleetDropCutoffs         []int64                   // per tier, the time from which fleet rows must exist
 	rollupChecks             []map[uint32]*rollupCheck // indexed by tier, then keyed by metric number
-	lowResolutionByMetric    map[uint32][]rows.Coarsened
+	lowResolutionByMetric    map[uint32][]rows.LowResolutionSpan
 
 	// The fields below describe the tier being checked.
 	tier                    int
@@ -354,14 +354,14 @@ func (v *verifier) prepareRollupChecks() error {
 	for range v.cluster.Tiers {
 		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollupCheck))
 	}
-	v.lowResolutionByMetric = make(map[uint32][]rows.Coarsened)
+	v.lowResolutionByMetric = make(map[uint32][]rows.LowResolutionSpan)
 	for _, m := range v.catalogue.metrics {
 		if m.hasLowResolutionSpans {
 			row, err := readMetricRow(v.tx, m.number)
 			if err != nil {
 				return err
 			}
-			v.lowResolutionByMetric[m.number] = row.Coarsened
+			v.lowResolutionByMetric[m.number] = row.LowResolutionSpans
 		}
 	}
 	return nil

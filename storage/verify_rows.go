@@ -228,7 +228,7 @@ func (v *verifier) checkTableNamesAndCounts() error {
 		}
 	}
 	if v.state.numTotalSets > 0 {
-		want[rows.TableGroupings], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
+		want[rows.TableTotalSets], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
 	}
 	known[rows.TableLiveness] = v.state.livenessRowCount > 0
 	if v.state.markCount > 0 {

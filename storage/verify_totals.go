@@ -15,7 +15,7 @@ import (
 // never otherwise. The sketches' checksums cover their bins.
 type totalCheck struct {
 	unbuiltSpan        window.Span
-	lowResolutionSpans []rows.Coarsened // spans in which a source metric has lost its finer fleet rows
+	lowResolutionSpans []rows.LowResolutionSpan // spans in which a source metric has lost its finer fleet rows
 	valueCountChecksum uint64
 }
 

@@ -35,13 +35,13 @@ func TestRows_ArePinned(t *testing.T) {
 	f("metric", m.Append(nil), "016d"+"02"+"ac02021314")
 	m.Ends = []Ends{{true, -10, 10}, {}}
 	f("metric with tiers", m.Append(nil), "016d"+"02"+"ac02021314"+"02"+"01"+"13"+"14"+"00")
-	m.Coarsened = []Coarsened{{window.Span{From: -600, To: 600}, 1}}
-	f("metric with a coarsened span", m.Append(nil), "016d"+"02"+"ac02021314"+"02"+"01"+"13"+"14"+"00"+"01"+"01"+"af09"+"b009")
-	g := Grouping{Name: "m", ByNode: true}
+	m.LowResolutionSpans = []LowResolutionSpan{{window.Span{From: -600, To: 600}, 1}}
+	f("metric with a low-resolution span", m.Append(nil), "016d"+"02"+"ac02021314"+"02"+"01"+"13"+"14"+"00"+"01"+"01"+"af09"+"b009")
+	g := TotalSet{Name: "m", ByNode: true}
 	f("grouping", g.Append(nil), "016d"+"00"+"01")
-	g = Grouping{Name: "m", Label: "a", Retired: true, Unbuilt: window.Span{From: -600, To: 600}}
+	g = TotalSet{Name: "m", Label: "a", Retired: true, Unbuilt: window.Span{From: -600, To: 600}}
 	f("unbuilt grouping", g.Append(nil), "016d"+"0161"+"02"+"af09"+"b009")
-	total := TotalRow{Grouping: 300, Value: "x", Ends: m.Ends}
+	total := TotalRow{TotalSet: 300, Value: "x", Ends: m.Ends}
 	f("total", total.Append(nil), "ac02"+"0178"+"02"+"01"+"13"+"14"+"00")
 	f("seal", AppendChecksum("meta", []byte("k"), []byte("v")), "76"+"aba44706")
 
@@ -84,10 +84,10 @@ func FuzzRows(f *testing.F) {
 	key := Key{1, 0, 2}.Append(nil)
 	f.Add(key, FleetRow{AppendNodeSet(nil, []uint32{1, 2}), []byte("a sketch")}.Append(nil))
 	f.Add(key, (&Counters{1, 1, 0, 0}).Append(nil))
-	f.Add(key, (&Grouping{Name: "m", Label: "a", Unbuilt: window.Span{From: -600, To: 600}}).Append(nil))
-	f.Add(key, (&TotalRow{Grouping: 1, Value: "x", Ends: []Ends{{true, -10, 10}, {}}}).Append(nil))
+	f.Add(key, (&TotalSet{Name: "m", Label: "a", Unbuilt: window.Span{From: -600, To: 600}}).Append(nil))
+	f.Add(key, (&TotalRow{TotalSet: 1, Value: "x", Ends: []Ends{{true, -10, 10}, {}}}).Append(nil))
 	f.Fuzz(func(t *testing.T, key, value []byte) {
-		if g, err := ParseGrouping(value); err == nil && string(g.Append(nil)) != string(value) {
+		if g, err := ParseTotalSet(value); err == nil && string(g.Append(nil)) != string(value) {
 			t.Errorf("grouping %x is accepted as %v", value, g)
 		}
 		if total, err := ParseTotalRow(value); err == nil && string(total.Append(nil)) != string(value) {

@@ -62,17 +62,17 @@ func (e Ends) CheckNoneSkipped(span window.Span, row FleetRowAt) (start int64, o
 //
 //	uvarint length . name . uvarint nodes . counters
 //	uvarint tiers . per tier: 0, or 1 . zigzag first . uvarint (last - first)
-//	uvarint coarsened spans . per span: uvarint tier . zigzag from . uvarint (to - from)
+//	uvarint low-resolution spans . per span: uvarint tier . zigzag from . uvarint (to - from)
 //
-// The second section holds the field Ends, and the third the field Coarsened. The oldest files lack
-// Ends; EndsOf then uses the counters' First and Last for the base tier. A metric whose values were
-// all deleted keeps its number, but has no nodes and no Coarsened spans.
+// The second section holds the field Ends, and the third the field LowResolutionSpans. The oldest
+// files lack Ends; EndsOf then uses the counters' First and Last for the base tier. A metric whose
+// values were all deleted keeps its number, but has no nodes and no low-resolution spans.
 type MetricRow struct {
 	Name  string
 	Nodes uint32 // number of nodes that ever sent a value of the metric
 	Counters
-	Ends      []Ends
-	Coarsened []Coarsened
+	Ends               []Ends
+	LowResolutionSpans []LowResolutionSpan
 }
 
 // EndsOf returns the time range of the metric's fleet rows in a tier.
@@ -95,8 +95,8 @@ func (m *MetricRow) Append(b []byte) []byte {
 		return b
 	}
 	b = appendRowTimeRanges(b, m.Ends)
-	if len(m.Coarsened) > 0 {
-		b = appendCoarsenedSpans(b, m.Coarsened)
+	if len(m.LowResolutionSpans) > 0 {
+		b = appendLowResolutionSpans(b, m.LowResolutionSpans)
 	}
 	return b
 }
@@ -114,18 +114,18 @@ func appendRowTimeRanges(b []byte, ends []Ends) []byte {
 	return b
 }
 
-// Coarsened is a span in which a metric has lost its finer tiers. That happens when a node is
-// deleted or quarantined after its node rows in those tiers have expired. The node's values can
+// LowResolutionSpan is a span in which a metric has lost its finer tiers. That happens when a node
+// is deleted or quarantined after its node rows in those tiers have expired. The node's values can
 // then no longer be removed from the fleet rows of those tiers, so queries ignore these rows.
 //
 // The span is aligned to the buckets of Tier. A metric's spans are disjoint and ascending, and
 // depend only on the Raft log.
-type Coarsened struct {
+type LowResolutionSpan struct {
 	Span window.Span
 	Tier int // index of the finest tier that queries may still read in Span
 }
 
-func appendCoarsenedSpans(b []byte, spans []Coarsened) []byte {
+func appendLowResolutionSpans(b []byte, spans []LowResolutionSpan) []byte {
 	b = binary.AppendUvarint(b, uint64(len(spans)))
 	for _, h := range spans {
 		b = binary.AppendUvarint(b, uint64(h.Tier))
@@ -135,20 +135,20 @@ func appendCoarsenedSpans(b []byte, spans []Coarsened) []byte {
 	return b
 }
 
-func readCoarsenedSpans(r *binread.Reader) (spans []Coarsened) {
+func readLowResolutionSpans(r *binread.Reader) (spans []LowResolutionSpan) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
-	n := r.Number("coarsened spans", uint64(len(r.Rest)))
+	n := r.Number("low-resolution spans", uint64(len(r.Rest)))
 	if r.Err == nil && n == 0 {
-		r.Fail("coarsened spans: section is present but empty")
+		r.Fail("low-resolution spans: section is present but empty")
 	}
 	for range n {
-		h := Coarsened{Tier: int(r.Number("tier of a coarsened span", MaxTiers-1))}
-		h.Span.From = r.Varint("coarsened from")
-		h.Span.To = h.Span.From + int64(r.Number("coarsened to", MaxSeconds))
+		h := LowResolutionSpan{Tier: int(r.Number("tier of a low-resolution span", MaxTiers-1))}
+		h.Span.From = r.Varint("start of a low-resolution span")
+		h.Span.To = h.Span.From + int64(r.Number("length of a low-resolution span", MaxSeconds))
 		if r.Err == nil && (h.Tier == 0 || h.Span.From >= h.Span.To || len(spans) > 0 && spans[len(spans)-1].Span.To > h.Span.From) {
-			r.Fail("coarsened spans: out of order")
+			r.Fail("low-resolution spans: out of order")
 		}
 		spans = append(spans, h)
 	}
@@ -181,7 +181,7 @@ func ParseMetricRow(b []byte) (MetricRow, error) {
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
 	m.Counters = readCounters(&r)
 	m.Ends = readRowTimeRanges(&r)
-	m.Coarsened = readCoarsenedSpans(&r)
+	m.LowResolutionSpans = readLowResolutionSpans(&r)
 	if r.Err == nil && m.Count == 0 && m.Nodes > 0 {
 		r.Fail("metric has %d nodes but no values", m.Nodes)
 	}

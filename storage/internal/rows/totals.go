@@ -11,19 +11,19 @@ import (
 // These tables describe the totals, and exist only if the file has totals. The sketches of a total
 // are stored like a metric's, with the total's number as the metric number.
 const (
-	TableGroupings = "catalogue/groupings" // number of a set of totals -> its description, a Grouping
+	TableTotalSets = "catalogue/groupings" // number of a set of totals -> its description, a TotalSet
 	TableTotals    = "catalogue/totals"    // number of the total -> TotalRow
 )
 
 // FirstTotal is the number of the first total. Metric numbers are lower.
 const FirstTotal = 1 << 31
 
-// Grouping describes a set of totals for one metric name. The set has either one total for the
+// TotalSet describes a set of totals for one metric name. The set has either one total for the
 // whole name, or one total per value of a label. The encoding is:
 //
 //	uvarint length . name . uvarint length . label . uvarint flags
 //	zigzag from . uvarint (to - from)            the span Unbuilt; omitted if it is empty
-type Grouping struct {
+type TotalSet struct {
 	Name  string
 	Label string // each value of this label has its own total; if empty, the name has a single total
 	// ByNode is true if the totals have node rows as well as fleet rows.
@@ -41,7 +41,7 @@ const (
 )
 
 // Append appends the encoding of g to b.
-func (g *Grouping) Append(b []byte) []byte {
+func (g *TotalSet) Append(b []byte) []byte {
 	flags := byte(0)
 	if g.ByNode {
 		flags |= flagByNode
@@ -56,10 +56,10 @@ func (g *Grouping) Append(b []byte) []byte {
 	return binary.AppendUvarint(binary.AppendVarint(b, g.Unbuilt.From), uint64(g.Unbuilt.Seconds()))
 }
 
-// ParseGrouping is the inverse of Grouping.Append.
-func ParseGrouping(b []byte) (Grouping, error) {
+// ParseTotalSet is the inverse of TotalSet.Append.
+func ParseTotalSet(b []byte) (TotalSet, error) {
 	r := binread.Reader{Rest: b}
-	g := Grouping{Name: string(r.Bytes("name", window.MaxMetricBytes)), Label: string(r.Bytes("label", window.MaxMetricBytes))}
+	g := TotalSet{Name: string(r.Bytes("name", window.MaxMetricBytes)), Label: string(r.Bytes("label", window.MaxMetricBytes))}
 	flags := r.Number("flags", flagByNode|flagRetired)
 	g.ByNode, g.Retired = flags&flagByNode != 0, flags&flagRetired != 0
 	if r.Err == nil && len(r.Rest) > 0 {
@@ -75,26 +75,26 @@ func ParseGrouping(b []byte) (Grouping, error) {
 	return g, r.Done()
 }
 
-// TotalRow is the catalogue record of a total. It holds the number of the total's Grouping, its
+// TotalRow is the catalogue record of a total. It holds the number of the total's TotalSet, its
 // label value, and the time range of its rows in each tier.
 //
-//	uvarint Grouping . uvarint length . Value . Ends, encoded as in MetricRow
+//	uvarint TotalSet . uvarint length . Value . Ends, encoded as in MetricRow
 type TotalRow struct {
-	Grouping uint32
+	TotalSet uint32
 	Value    string
 	Ends     []Ends
 }
 
 // Append appends the encoding of t to b.
 func (t *TotalRow) Append(b []byte) []byte {
-	b = AppendBytes(binary.AppendUvarint(b, uint64(t.Grouping)), t.Value)
+	b = AppendBytes(binary.AppendUvarint(b, uint64(t.TotalSet)), t.Value)
 	return appendRowTimeRanges(b, t.Ends)
 }
 
 // ParseTotalRow is the inverse of TotalRow.Append.
 func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
-	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
+	t := TotalRow{TotalSet: uint32(r.Number("total set", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
 	if t.Ends = readRowTimeRanges(&r); r.Err == nil && len(t.Ends) == 0 {
 		r.Fail("total record has no tiers")
 	}

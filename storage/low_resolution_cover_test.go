@@ -39,7 +39,7 @@ func (h retentionCutoffs) forward(tiers window.Tiers, now int64) retentionCutoff
 // metrics.
 type coarsenedCase struct {
 	tiers     window.Tiers
-	coarsened [][]rows.Coarsened // stored low-resolution spans, per metric
+	coarsened [][]rows.LowResolutionSpan // stored low-resolution spans, per metric
 	file      state
 	shown     state
 	now       int64 // log clock of the visible state
@@ -48,7 +48,7 @@ type coarsenedCase struct {
 // genCoarsenedCase draws deletes, each in the finest node tier at its time, and then how far the
 // file and the clock have advanced.
 func genCoarsenedCase(t *rapid.T) *coarsenedCase {
-	c := &coarsenedCase{tiers: genCoarsenedTiers(t), coarsened: make([][]rows.Coarsened, rapid.IntRange(1, 3).Draw(t, "metrics")), now: 1_000_000}
+	c := &coarsenedCase{tiers: genCoarsenedTiers(t), coarsened: make([][]rows.LowResolutionSpan, rapid.IntRange(1, 3).Draw(t, "metrics")), now: 1_000_000}
 	c.file.initTiers(len(c.tiers))
 	cutoffs := c.file.cutoffs
 	for range rapid.IntRange(1, 5).Draw(t, "deletes") {
@@ -69,7 +69,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 			continue
 		}
 		m := rapid.IntRange(0, len(c.coarsened)-1).Draw(t, "metric")
-		c.coarsened[m] = addLowResolutionSpan(unexpiredLowResolutionSpans(c.coarsened[m], cutoffs.fleetRows), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
+		c.coarsened[m] = addLowResolutionSpan(unexpiredLowResolutionSpans(c.coarsened[m], cutoffs.fleetRows), rows.LowResolutionSpan{Span: window.Span{From: from, To: to}, Tier: tier})
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "flushed after")
 	c.file.cutoffs = cutoffs.forward(c.tiers, c.now)
@@ -92,7 +92,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 
 // check verifies that a cover tiles the span using only rows that the file has for a metric with
 // these low-resolution spans.
-func (c *coarsenedCase) check(t *rapid.T, description string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
+func (c *coarsenedCase) check(t *rapid.T, description string, span window.Span, runs []window.Run, coarsened []rows.LowResolutionSpan) {
 	dropped, at := c.file.rowDropCutoffs(true), span.From
 	for _, r := range runs {
 		tier := slices.IndexFunc(c.tiers, func(o window.Tier) bool { return o.Width == r.Width })

@@ -10,12 +10,12 @@ import (
 // Deleting or quarantining a node rebuilds the fleet rows from the remaining node rows. Fleet rows
 // can outlive the node rows of their tier, and then cannot be rebuilt. Such rows are deleted, and
 // queries use a coarser tier. The affected time is a low-resolution span of the metric, and is
-// stored as a rows.Coarsened.
+// stored as a rows.LowResolutionSpan.
 
 // finestTierAfterDeletes returns the finest tier of fleet rows that deletes and quarantines have
 // left usable at time t. It returns 0, the base tier, if none of the given spans contains t.
-func finestTierAfterDeletes(coarsened []rows.Coarsened, t int64) int {
-	for _, h := range coarsened {
+func finestTierAfterDeletes(spans []rows.LowResolutionSpan, t int64) int {
+	for _, h := range spans {
 		if h.Span.Contains(t) {
 			return h.Tier
 		}
@@ -26,18 +26,18 @@ func finestTierAfterDeletes(coarsened []rows.Coarsened, t int64) int {
 // addLowResolutionSpan adds h to a list of spans whose time resolution was reduced by deletes or
 // quarantines. h overwrites any overlapping part of an older span. This cannot bring back a finer
 // tier, because retention only ever removes fine node rows.
-func addLowResolutionSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
-	var out []rows.Coarsened
-	for _, o := range coarsened {
+func addLowResolutionSpan(spans []rows.LowResolutionSpan, h rows.LowResolutionSpan) []rows.LowResolutionSpan {
+	var out []rows.LowResolutionSpan
+	for _, o := range spans {
 		if left := (window.Span{From: o.Span.From, To: min(o.Span.To, h.Span.From)}); left.From < left.To {
-			out = append(out, rows.Coarsened{Span: left, Tier: o.Tier})
+			out = append(out, rows.LowResolutionSpan{Span: left, Tier: o.Tier})
 		}
 		if right := (window.Span{From: max(o.Span.From, h.Span.To), To: o.Span.To}); right.From < right.To {
-			out = append(out, rows.Coarsened{Span: right, Tier: o.Tier})
+			out = append(out, rows.LowResolutionSpan{Span: right, Tier: o.Tier})
 		}
 	}
 	out = append(out, h)
-	slices.SortFunc(out, func(a, b rows.Coarsened) int {
+	slices.SortFunc(out, func(a, b rows.LowResolutionSpan) int {
 		if a.Span.From < b.Span.From {
 			return -1
 		}
@@ -49,13 +49,13 @@ func addLowResolutionSpan(coarsened []rows.Coarsened, h rows.Coarsened) []rows.C
 // unexpiredLowResolutionSpans returns the spans in which a delete or quarantine still affects the
 // time resolution. It omits a span once the fine rows that were lost there would have expired
 // anyway.
-func unexpiredLowResolutionSpans(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
-	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= cutoffs[h.Tier-1] })
+func unexpiredLowResolutionSpans(spans []rows.LowResolutionSpan, cutoffs []int64) []rows.LowResolutionSpan {
+	return slices.DeleteFunc(slices.Clone(spans), func(h rows.LowResolutionSpan) bool { return h.Span.To <= cutoffs[h.Tier-1] })
 }
 
 // unionLowResolutionSpans returns the union of two lists of spans of reduced resolution. Where they
 // overlap, the coarser tier wins.
-func unionLowResolutionSpans(a, b []rows.Coarsened) []rows.Coarsened {
+func unionLowResolutionSpans(a, b []rows.LowResolutionSpan) []rows.LowResolutionSpan {
 	if len(a) == 0 || len(b) == 0 {
 		return append(slices.Clone(a), b...)
 	}
@@ -65,7 +65,7 @@ func unionLowResolutionSpans(a, b []rows.Coarsened) []rows.Coarsened {
 	}
 	slices.Sort(ends)
 	ends = slices.Compact(ends)
-	var both []rows.Coarsened
+	var both []rows.LowResolutionSpan
 	for i := 0; i+1 < len(ends); i++ {
 		tier := max(finestTierAfterDeletes(a, ends[i]), finestTierAfterDeletes(b, ends[i]))
 		// Join adjacent spans with the same tier. Otherwise the boundary between them could split a
@@ -73,7 +73,7 @@ func unionLowResolutionSpans(a, b []rows.Coarsened) []rows.Coarsened {
 		if n := len(both); n > 0 && both[n-1].Tier == tier && both[n-1].Span.To == ends[i] {
 			both[n-1].Span.To = ends[i+1]
 		} else if tier > 0 {
-			both = append(both, rows.Coarsened{Span: window.Span{From: ends[i], To: ends[i+1]}, Tier: tier})
+			both = append(both, rows.LowResolutionSpan{Span: window.Span{From: ends[i], To: ends[i+1]}, Tier: tier})
 		}
 	}
 	return both
@@ -84,7 +84,7 @@ func unionLowResolutionSpans(a, b []rows.Coarsened) []rows.Coarsened {
 type finestTierFinder struct {
 	tiers              window.Tiers
 	cutoffs            []int64
-	lowResolutionSpans []rows.Coarsened
+	lowResolutionSpans []rows.LowResolutionSpan
 	coarseSpans        coarseSpanList // buckets of coarse values, which a window must not split in any tier
 }
 
