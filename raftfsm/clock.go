@@ -19,15 +19,15 @@ const maxHealthSampleAge = 5 * healthCheckInterval
 type quorumClock struct {
 	now func() time.Time // wall clock of this member
 
-	mu                     sync.Mutex // guards the fields below
-	samplesByMember        map[string]clockSample
-	skewFromLeaderReportMs int64     // skew of this member's clock, as reported by the leader
-	skewReportedAt         time.Time // time at which skewFromLeaderReportMs was received
-	lastLogClockMs         int64     // last computed log clock; lastLogClockAt is the local time of that computation
-	lastLogClockAt         time.Time
+	mu              sync.Mutex // guards the fields below
+	samplesByMember map[string]clockSample
+	reportedSkewMs  int64     // skew of this member's clock, as reported by the leader
+	skewReportedAt  time.Time // time at which reportedSkewMs was received
+	lastLogClockMs  int64     // last computed log clock; lastLogClockAt is the local time of that computation
+	lastLogClockAt  time.Time
 	// median wall clock of a quorum, as first computed in this term; 0 until a quorum has reported
 	// its clocks
-	firstMedianClockInTermMs int64
+	firstMedianMs int64
 }
 
 type clockSample struct {
@@ -39,21 +39,20 @@ func newQuorumClock(now func() time.Time) *quorumClock {
 	return &quorumClock{now: now, samplesByMember: make(map[string]clockSample)}
 }
 
-// reset restarts the log clock at the time ms, as at the start of a term. It keeps the wall clocks
-// that other members have reported, because a new leader may receive these reports before it writes
-// its first entry.
+// reset restarts the log clock at the time ms. It keeps the samples of the other members' clocks. A
+// new leader calls reset for its first entry, and may have received samples before that.
 func (c *quorumClock) reset(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lastLogClockMs, c.lastLogClockAt, c.firstMedianClockInTermMs = ms, time.Now(), 0
+	c.lastLogClockMs, c.lastLogClockAt, c.firstMedianMs = ms, time.Now(), 0
 }
 
-// hasCaughtUpWithQuorum reports whether the log clock logMs has reached the median wall clock of a
-// quorum. It compares with the first such median that this leader computed in its term.
+// hasCaughtUpWithQuorum reports whether the log clock logMs has reached firstMedianMs, the median
+// wall clock of a quorum as first measured in this term.
 func (c *quorumClock) hasCaughtUpWithQuorum(logMs int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.firstMedianClockInTermMs != 0 && logMs >= c.firstMedianClockInTermMs
+	return c.firstMedianMs != 0 && logMs >= c.firstMedianMs
 }
 
 // ClockSettled reports, on the leader, whether the log clock has caught up with the wall clocks of
@@ -95,13 +94,14 @@ func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClo
 	slices.SortFunc(clocks, func(a, b memberWallClock) int {
 		return cmp.Or(cmp.Compare(a.unixMs, b.unixMs), cmp.Compare(a.id, b.id))
 	})
-	// With an even number of clocks, use the lower of the two middle values. A single fast clock
-	// then cannot advance the log clock, and a leader whose clock is the median stays leader.
+	// With an even number of clocks, use the lower of the two middle values, so that one fast clock
+	// cannot advance the log clock. The median is also always a real member's clock, so that member
+	// has no skew and can stay leader.
 	return clocks[(len(clocks)-1)/2], true
 }
 
-// nowMs returns the time for the next log entry, which is never before the current log clock logMs.
-// others holds the server IDs of the other voters.
+// nowMs returns the time to write into the next log entry. The result is at least logMs, the
+// current log clock. The argument others lists the server IDs of the other voters.
 func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	own := c.now().UnixMilli()
 	now := time.Now()
@@ -110,8 +110,8 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	ms := c.lastLogClockMs + now.Sub(c.lastLogClockAt).Milliseconds()
 	if median, ok := c.medianWallClock(own, others); ok {
 		ms = median.unixMs
-		if c.firstMedianClockInTermMs == 0 {
-			c.firstMedianClockInTermMs = ms
+		if c.firstMedianMs == 0 {
+			c.firstMedianMs = ms
 		}
 	}
 	ms = max(ms, logMs)

@@ -37,7 +37,7 @@ func IsRepeated(ctx context.Context) bool { return ctx.Value(retryAgeContextKey{
 
 // appliedCommand is an admin command in the command cache.
 type appliedCommand struct {
-	cacheKey                 string // text of the command's kind and arguments, which is equal for all attempts of a command
+	cacheKey                 string // the command's kind and arguments as text; a retry has the same key
 	index                    uint64
 	clockMs                  int64            // log clock when the command was applied
 	deleteOrQuarantineResult *storage.Removal // result of a delete or quarantine; nil for other commands
@@ -58,17 +58,16 @@ func removeMemberCacheKey(id string) string { return fmt.Sprintf("remove %q", id
 const (
 	maxCachedCommands = 32 // capacity of the command cache
 
-	// retrySearchMargin widens the search for earlier attempts of a retried admin command. The
-	// search starts this long before the reported time of the first attempt, to allow for a lagging
-	// log clock and for network latency.
+	// retrySearchMargin is how far before a command's first attempt a retry searches the cache. The
+	// margin allows for network latency and for a log clock that lags.
 	retrySearchMargin = tickInterval + time.Second
 )
 
 // commandCache holds the admin commands that this member applied most recently, with their results.
 type commandCache struct {
-	mu                sync.Mutex // guards the fields below
-	commands          []appliedCommand
-	completeSinceTime time.Time // commands applied before this time may be missing from the cache
+	mu                 sync.Mutex // guards the fields below
+	commands           []appliedCommand
+	recordingStartedAt time.Time // commands applied before this time may be missing from the cache
 }
 
 // markEarlierCommandsUnknown records that the cache may lack commands that were applied up to now,
@@ -76,7 +75,7 @@ type commandCache struct {
 func (c *commandCache) markEarlierCommandsUnknown() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.completeSinceTime = time.Now()
+	c.recordingStartedAt = time.Now()
 }
 
 func (c *commandCache) add(o appliedCommand) {
@@ -130,9 +129,9 @@ func memberIDs(conf []byte) []string {
 	return ids
 }
 
-// earlierAttemptsOfCommand returns the cached attempts of a retried command that were applied
-// before the log index. It returns nil if ctx is not marked as a retry. incomplete is true if the
-// cache may lack some attempts.
+// earlierAttemptsOfCommand looks up the earlier attempts of a retried command in the cache. It
+// considers only log entries before the given index. The result incomplete is true if the cache may
+// lack some attempts. If ctx is not marked as a retry, it returns nil.
 func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
 	since, ok := ctx.Value(retryAgeContextKey{}).(time.Duration)
 	if !ok {
@@ -144,7 +143,7 @@ func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index u
 	done = slices.DeleteFunc(slices.Clone(n.commandCache.commands), func(o appliedCommand) bool {
 		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(n.commandCache.completeSinceTime) <= since
+	return done, time.Since(n.commandCache.recordingStartedAt) <= since
 }
 
 // isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is

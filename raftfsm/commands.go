@@ -64,9 +64,11 @@ func (n *Node) Clock() Clock {
 // members' wall clocks, which the log clock follows afterwards.
 const maxClockSetOffset = 10 * time.Minute
 
-// SetClock sets back a log clock that has run ahead of the members' clocks and would otherwise
-// stand still until they catch up. No data is lost. It returns a *ClockError if the time is not
-// acceptable, and otherwise the same errors as SetRetention.
+// SetClock sets the log clock back to toMs. It is needed if the log clock is ahead of the members'
+// clocks, because the log clock then stands still until they catch up. No data is lost.
+//
+// SetClock returns a *ClockError if toMs is not acceptable. Its other errors are the same as for
+// SetRetention.
 func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 	if !n.isActiveLeader() || !n.isInitialised() {
 		return n.notLeaderError()
@@ -86,8 +88,8 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		return clockErrorf("the log clock is at %s and cannot be set back to %s: %v", at(c.LogMs), at(toMs), err)
 	}
 	if _, err := n.submitCommand(ctx, codec.KindSetClock, &proposal{
-		encodeCommand:     func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
-		afterRunningAlone: func() { n.clock.reset(n.db.ClockMs()) },
+		encodeCommand:   func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
+		onExclusiveDone: func() { n.clock.reset(n.db.ClockMs()) },
 	}); err != nil {
 		return err
 	}

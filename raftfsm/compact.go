@@ -72,10 +72,13 @@ func compactLog(group string) (c Compaction, err error) {
 	return c, nil
 }
 
-// Compact rewrites the state file of this member without its free pages. Queries and writes
-// continue, but flushes wait, so a leader returns ErrOverloaded once more than twice the head limit
-// has accumulated. Compact returns ErrNoSpace if the copy would leave less than Options.MinFreeDisk
-// free. ctx cancels the wait for a running flush, but not the copy.
+// Compact rewrites the state file of this member without its free pages. It returns ErrNoSpace if
+// the copy would leave less than Options.MinFreeDisk free.
+//
+// Queries and writes continue meanwhile, but flushes wait. If the head grows to more than twice its
+// size limit, a leader rejects writes with ErrOverloaded.
+//
+// Cancelling ctx ends the wait for a running flush, but does not stop the copy.
 func (n *Node) Compact(ctx context.Context) (Compaction, error) {
 	if n.closing.Load() {
 		return Compaction{}, ErrClosed

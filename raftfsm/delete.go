@@ -22,8 +22,8 @@ type Delete struct {
 	// Span may be absolute or relative to the current time. Selecting all time and all nodes
 	// deletes the whole metric.
 	Span window.Span
-	// Align selects whether Span is rejected or widened if it starts or ends inside a bucket. The
-	// bucket width is taken from the finest tier that still has node rows for the span.
+	// Align selects how to treat a Span that starts or ends inside a bucket: reject it, or widen
+	// it. The finest tier that still has node rows in Span determines the bucket width.
 	Align window.Align
 }
 
@@ -40,8 +40,8 @@ type Deleted struct {
 	// Known is set if the same quarantine or release was already in effect, so the command changed
 	// nothing.
 	Known bool
-	// Matches reports which nodes the names and patterns in Delete.Nodes selected. It omits a plain
-	// name that matches a node.
+	// Matches lists the nodes that each pattern in Delete.Nodes selected, and the names that
+	// selected no node.
 	Matches []window.NodeMatch
 }
 
@@ -49,14 +49,16 @@ type Deleted struct {
 // enough for a few million rows. The delete takes effect regardless.
 const removalCountTimeout = 3 * time.Second
 
-// Delete permanently removes values from all members. Their batches stay in the deduplication
-// table, so a retry does not ingest them again. Within the span, fleet rows that are finer than the
-// retained node rows are lost, which the result reports. Deleting values that do not exist is not
-// an error.
+// Delete permanently removes values from all members. Deleting values that do not exist is not an
+// error. A client's retry of a deleted batch is still deduplicated, and does not bring the values
+// back.
 //
-// A *window.InputError explains why the span cannot be deleted, and its Limit names a span that
-// can. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not be
-// committed. It can be retried, and then also removes values ingested in between.
+// The fleet rows in the span are rebuilt from the node rows. If the node rows of a fine tier have
+// expired, the fleet rows of that tier are lost. The result reports this loss.
+//
+// If the span cannot be deleted, Delete returns a *window.InputError whose Limit field suggests
+// another span. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not
+// be committed. It can be retried, and then also removes values ingested in between.
 func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	deletion := &storage.Deletion{Metric: string(d.Metric), Nodes: d.Nodes}
 	var err error
@@ -81,8 +83,8 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 // patterns.
 func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
 	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-		// A text such as worker[1] counts as a name only if that node exists. A new leader may not
-		// have applied the node's first values yet, so wait until its state is up to date.
+		// "worker[1]" may be a node name or a pattern. It is read as a name only if that node
+		// exists. So wait for an up-to-date state: a new leader may not know the node yet.
 		if !n.IsLeader() {
 			return nil, n.notLeaderError()
 		}
@@ -93,8 +95,8 @@ func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syn
 	return n.db.ResolveDeletion(ctx, d, syntax)
 }
 
-// MatchNodes returns the nodes that each name or pattern in texts would select in a delete or
-// quarantine of the metrics that match sel. It works on any member and performs a linearizable
+// MatchNodes previews which nodes a delete or quarantine would select. sel selects the metrics, and
+// texts holds node names or patterns. MatchNodes works on any member and performs a linearizable
 // read.
 func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
@@ -142,7 +144,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		case res.Full:
 			return Deleted{}, tooManyQuarantinesError()
 		case res.Refused && tries < 3:
-			continue // applying the entry advanced the retention cutoffs, so align the span again
+			continue // older rows expired since the span was aligned, so align it again
 		case res.Refused:
 			return Deleted{}, o.notAlignedError(requested, res.Aligned)
 		}

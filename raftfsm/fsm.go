@@ -142,8 +142,8 @@ func (stateFileFSMSnapshot) Persist(sink raft.SnapshotSink) error {
 
 func (stateFileFSMSnapshot) Release() {}
 
-// Restore installs a received snapshot. If it fails, Raft continues with the old state, so the old
-// state stays intact until the snapshot is verified.
+// Restore installs a received snapshot. It leaves the old state intact until the snapshot is
+// verified, because Raft continues with the old state if Restore fails.
 func (f *fsm) Restore(rc io.ReadCloser) error {
 	for {
 		w, ok := rc.(raft.ReadCloserWrapper)
@@ -167,8 +167,8 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.logStore.snapshotInstallSeqlock.Add(1)
-	defer f.logStore.snapshotInstallSeqlock.Add(1)
+	f.logStore.snapshotInstallCounter.Add(1)
+	defer f.logStore.snapshotInstallCounter.Add(1)
 	f.lock()
 	err = f.db.Replace(r.path)
 	f.unlock()

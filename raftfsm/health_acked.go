@@ -28,15 +28,16 @@ type acknowledgedSeqReport struct {
 	reportedAtMs    int64 // log clock when the producer reported highestAckedSeq
 }
 
-// Acknowledged checks a producer's claim that all its batches up to sequence number upTo were
-// acknowledged. If the state lacks any of these batches, an alarm is raised until they arrive.
+// Acknowledged detects lost batches. A producer has received acknowledgements for all its batches
+// up to the sequence number upTo, so the state must contain them. If any are missing, an alarm is
+// raised until they arrive.
 //
-// Call Acknowledged on the leader, after the batch that carried the claim has been applied. The
-// state then includes every write that was acknowledged before the claim.
+// Producers send upTo with each batch. Call Acknowledged on the leader, after that batch has been
+// applied. The state then includes every write that was acknowledged earlier.
 func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
 	missing := n.db.Unsettled(id, upTo)
 	if missing == 0 {
-		return // if this producer had missing batches before, describeMissingBatches will forget them
+		return // describeMissingBatches removes any outdated record of this producer
 	}
 	f := &n.missingBatches
 	f.mu.Lock()
@@ -60,8 +61,8 @@ func (n *Node) describeMissingBatches() string {
 	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// The deduplication table expires idle producers, whose batches would then seem to be missing.
-	// So forget a producer that has not reported since this time.
+	// Forget producers whose last report is older than this cutoff. The deduplication table drops
+	// idle producers, so all their batches would seem to be missing.
 	old := n.db.ClockMs() - storage.SeenHorizon.Milliseconds()
 	var all, most uint64
 	var worst storage.ProducerID

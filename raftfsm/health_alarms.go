@@ -53,9 +53,8 @@ func AlarmNames() []string {
 // before the alarm clock_skew is raised.
 const clockSkewAlarmThreshold = time.Minute
 
-// alarmsExceptVoterHealth returns the alarms that this member raises, except the alarms about
-// single voters, which checkVoterHealth returns. An alarm name may appear several times with
-// different texts.
+// alarmsExceptVoterHealth returns this member's alarms, without the per-voter alarms of
+// checkVoterHealth. An alarm name may appear several times with different texts.
 func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 	var alarms []Alarm
 	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }

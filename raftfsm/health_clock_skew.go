@@ -46,7 +46,7 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 		if quorum {
 			return own.Milliseconds(), true
 		}
-		return n.clock.skewFromLeaderReportMs, time.Since(n.clock.skewReportedAt) < maxHealthSampleAge
+		return n.clock.reportedSkewMs, time.Since(n.clock.skewReportedAt) < maxHealthSampleAge
 	}
 	sample := n.clock.samplesByMember[string(server)]
 	since := time.Since(sample.sampledAt)
@@ -71,7 +71,7 @@ func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 func (n *Node) HearClockSkew(ms int64) {
 	n.clock.mu.Lock()
 	defer n.clock.mu.Unlock()
-	n.clock.skewFromLeaderReportMs, n.clock.skewReportedAt = ms, time.Now()
+	n.clock.reportedSkewMs, n.clock.skewReportedAt = ms, time.Now()
 }
 
 // checkClockSkew runs on the leader. If the leader's wall clock is more than maxLeaderClockSkew off the

@@ -29,10 +29,11 @@ var errSuspended = errors.New("raftfsm: replication suspended: the member is low
 // lowDiskAdvice is the next step given in messages about low disk space.
 const lowDiskAdvice = "free disk space there, or start the member with a lower --min-free-disk"
 
-// checkDiskSpace suspends replication to voters with less than Options.MinFreeDisk free, so that
-// they can still store their term and vote and flush their head. If the voters with enough space
-// are not a quorum, the leader rejects ingestion instead and keeps replicating, because commands
-// that free space must go through the log.
+// checkDiskSpace suspends replication to each voter that has less than Options.MinFreeDisk free.
+// The voter needs its remaining space to store its term and vote, and to flush its head.
+//
+// If too few voters have enough space to form a quorum, replication continues and the leader
+// rejects new values instead. Commands that free disk space must still pass through the log.
 func (n *Node) checkDiskSpace(servers []raft.Server) {
 	first, err := n.logStore.FirstIndex()
 	if err != nil {
@@ -78,8 +79,9 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 	}
 }
 
-// setLowDisk records the voters that are low on disk space, and the error for rejected writes,
-// which may be nil. It reports whether the set of voters or the presence of the error has changed.
+// setLowDisk stores the result of checkDiskSpace, and reports whether it has changed. Changes of
+// wording alone do not count. The map short lists the voters that are low on disk space. The error
+// full is nil unless writes must be rejected.
 func (t *memberHealthTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -125,10 +127,9 @@ func (n *Node) isDiskTooFullToBuildTotals() bool {
 	return free >= 0 && free/2 < n.o.MinFreeDisk
 }
 
-// minFreeDiskDivisor limits the default of Options.MinFreeDisk to a quarter of the volume. On a
-// volume of 1 GiB, a quarter still covers three times the head's size limit plus the log. A larger
-// divisor leaves more space for data, but a burst of writes may then fill the disk before the
-// leader notices.
+// minFreeDiskDivisor caps the default of Options.MinFreeDisk at a quarter of the volume. With a
+// larger divisor, more space is left for data, but a burst of writes may fill the disk before the
+// leader notices. On a volume of 1 GiB, a quarter still has room for the log and three full heads.
 const minFreeDiskDivisor = 4
 
 // defaultMinFreeDisk returns the default of MinFreeDisk for a volume of volumeBytes. A volumeBytes
@@ -165,8 +166,9 @@ const (
 	minSpeedup          = 5
 )
 
-// appendLatency tracks the minimum duration of a log append over periods of two seconds. The
-// minimum ignores appends that were delayed by a flush. Raft appends from a single goroutine.
+// appendLatency measures the speed of the disk as the shortest log append in each period of two
+// seconds. Using the shortest append hides the delays that flushes cause. Raft appends from a
+// single goroutine.
 type appendLatency struct {
 	periodStart              time.Duration // start of the current period, as the time since the log was opened
 	minOfCurrentPeriod       time.Duration // shortest append of the current period; 0 before its first append
@@ -176,7 +178,7 @@ type appendLatency struct {
 func (l *appendLatency) observe(began, ended time.Duration) {
 	if l.minOfCurrentPeriod == 0 {
 		l.periodStart, l.minOfCurrentPeriod = began, ended-began
-		return // this append starts a new measurement period; alone it may be an outlier, so do not publish it
+		return // a new period starts; do not publish its first append alone, which may be an outlier
 	}
 	l.minOfCurrentPeriod = min(l.minOfCurrentPeriod, ended-began)
 	if ended-l.periodStart >= 2*time.Second {

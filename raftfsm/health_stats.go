@@ -41,9 +41,9 @@ type EntryInfo struct {
 
 // eventCounters holds the event counts for Stats.
 type eventCounters struct {
-	elections, electionsWon, leaderChanges                               atomic.Uint64
-	proposedEntriesApplied, proposedBatchesApplied, proposedBytesApplied atomic.Uint64
-	snapshotsTaken, snapshotsInstalled                                   atomic.Uint64
+	elections, electionsWon, leaderChanges                   atomic.Uint64
+	committedEntryCount, committedBatchCount, committedBytes atomic.Uint64
+	snapshotsTaken, snapshotsInstalled                       atomic.Uint64
 
 	mu             sync.Mutex
 	lastSeenLeader raft.ServerID
@@ -72,9 +72,9 @@ func (c *eventCounters) observe(data any) {
 // recordAppliedEntry updates the counters and calls Options.OnEntry, after an entry that this
 // member proposed has been applied.
 func (n *Node) recordAppliedEntry(i EntryInfo) {
-	n.counters.proposedEntriesApplied.Add(1)
-	n.counters.proposedBatchesApplied.Add(uint64(i.Batches))
-	n.counters.proposedBytesApplied.Add(uint64(i.Bytes))
+	n.counters.committedEntryCount.Add(1)
+	n.counters.committedBatchCount.Add(uint64(i.Batches))
+	n.counters.committedBytes.Add(uint64(i.Bytes))
 	if n.o.OnEntry != nil {
 		n.o.OnEntry(i)
 	}
@@ -86,7 +86,7 @@ func (n *Node) Stats() Stats {
 	s := Stats{
 		SinceLeader: -1, EntriesFlying: len(n.proposer.inFlightSlots), BytesQueued: n.proposer.queuedBytes.Load(),
 		Elections: t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
-		Entries: t.proposedEntriesApplied.Load(), Batches: t.proposedBatchesApplied.Load(), EntryBytes: t.proposedBytesApplied.Load(),
+		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
 		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.sentCount.Load(),
 		Storage: n.db.Stats(),
 	}

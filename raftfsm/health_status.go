@@ -30,7 +30,7 @@ type Status struct {
 	Tiers         window.Tiers
 	ClusterFormat storage.ClusterFormat // cluster format that is enabled in the local state
 	Members       []Member
-	Quarantines   int      // number of active quarantine rules, including rules that release part of a quarantine
+	Quarantines   int      // number of active rules that quarantine or release values
 	Alarms        []string // names of the active alarms; see AlarmNames
 	AlarmDetails  []Alarm  // active alarms that have a text for the operator
 	HeldBack      []HeldBack
@@ -61,7 +61,7 @@ func (n *Node) Status() Status {
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
-		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.listLogRetainedPerPeer(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.listLogHolds(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
 		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format
@@ -106,8 +106,8 @@ func (n *Node) Leader() (id, address string) {
 	return id, string(addr)
 }
 
-// Changed returns a channel that is closed when the leader, the membership or this member's role
-// may have changed.
+// Changed returns a channel that is closed at the next change of the leader, the membership or this
+// member's role. The channel may also be closed without such a change.
 func (n *Node) Changed() <-chan struct{} { return n.stateChanged.wait() }
 
 func (n *Node) hasLeader() bool {

@@ -68,8 +68,8 @@ type MemberVerification struct {
 	// member's applied index instead.
 	Index uint64
 	Hash  string // hash of the logical content in hex; empty until computed
-	// Differs is set if this member's Hash is not the most common hash among the members, or if
-	// several hashes are tied for most common.
+	// Differs is set if Hash differs from the most common hash among the members. If there is a tie
+	// for the most common hash, Differs is set for every member that has a hash.
 	Differs     bool
 	Rows        uint64        // rows hashed so far
 	Records     uint64        // records of the state file checked so far
@@ -165,7 +165,7 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 		err = fmt.Errorf("raftfsm: cannot verify the state as of the Verify entry: the state is at index %d instead", pin.Index())
 	}
 	if err != nil {
-		n.verifications.updateResult(v, newFailedResultSetter(err))
+		n.verifications.updateResult(v, markFailedWith(err))
 		cancel()
 		return
 	}
@@ -180,12 +180,12 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 	}
 }
 
-func newFailedResultSetter(err error) func(*MemberVerification) {
+func markFailedWith(err error) func(*MemberVerification) {
 	return func(m *MemberVerification) { m.Phase, m.Error = PhaseFailed, err.Error() }
 }
 
-// runVerification hashes the view of the state that pin holds open, then checks the state file for
-// corruption.
+// runVerification performs this member's part of a verification. It hashes the state as of the
+// Verify entry, which it reads through pin. Then it checks the state file for corruption.
 func (n *Node) runVerification(ctx context.Context, v *verification, pin *storage.Pin) {
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
 		n.verifications.updateResult(v, func(m *MemberVerification) { m.Rows = rows })
@@ -193,7 +193,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 	pin.Close()
 	var damaged *storage.DamagedError
 	if err != nil && !errors.As(err, &damaged) {
-		n.verifications.updateResult(v, newFailedResultSetter(err))
+		n.verifications.updateResult(v, markFailedWith(err))
 		return
 	}
 	n.verifications.updateResult(v, func(m *MemberVerification) {
@@ -208,7 +208,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 		n.verifications.updateResult(v, func(m *MemberVerification) { m.Records = records })
 	})
 	if err != nil {
-		n.verifications.updateResult(v, newFailedResultSetter(err))
+		n.verifications.updateResult(v, markFailedWith(err))
 		return
 	}
 	if damaged != nil && len(report.Damaged) == 0 {
@@ -249,12 +249,12 @@ func (t *verificationTracker) latestResult() (id VerificationID, found MemberVer
 	return v.id, found, true
 }
 
-// HandleVerification returns this member's result of a verification to a peer. For an unknown ID it
-// returns PhaseWaiting with the log index that this member has applied.
+// HandleVerification responds to a peer that requests this member's result of a verification. If
+// the ID is unknown, the response has PhaseWaiting and this member's applied index.
 func (n *Node) HandleVerification(id VerificationID) MemberVerification {
-	// The caller concludes that this member skipped the verification if the returned index is past
-	// the Verify entry and there is no result. So read the index first, and the result second. Do
-	// not use the applied index of storage, which advances before the verification is registered.
+	// Read the index before the result. If the caller sees an index after the Verify entry but no
+	// result, it concludes that this member skipped the verification. Storage's applied index would
+	// be wrong here, because it advances before the verification is registered.
 	index := n.logStore.Committed()
 	last, found, ok := n.verifications.latestResult()
 	if !ok || last != id {

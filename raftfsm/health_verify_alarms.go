@@ -19,15 +19,15 @@ const (
 type verificationFaults struct {
 	mu             sync.Mutex
 	faultsByMember map[string]memberFaults // keyed by member ID
-	// ID of the latest verification whose results are complete and need no further polling
-	lastFinishedVerificationID VerificationID
+	// ID of the latest verification that all members have finished; it is no longer polled
+	lastFinishedID VerificationID
 }
 
 type memberFaults struct{ fileCorrupt, hashDiffers bool }
 
-// watchVerifications polls the latest verification until its result is final, so that
-// alarms are raised even if no client waits for it. Followers poll too: the faulty member
-// may be gone by the time one of them becomes the leader.
+// watchVerifications fetches the members' results of the latest verification, unless they are
+// already final. Alarms are thus raised even if no client waits for the results. Followers fetch
+// the results too, because a faulty member may be down by the time a follower becomes the leader.
 func (n *Node) watchVerifications() {
 	id, _, ok := n.verifications.latestResult()
 	if !ok || n.verifications.faults.isVerificationFinished(id) {
@@ -48,7 +48,7 @@ func (n *Node) watchVerifications() {
 func (f *verificationFaults) isVerificationFinished(id VerificationID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.lastFinishedVerificationID == id
+	return f.lastFinishedID == id
 }
 
 // recordResults updates the faults of all members from the current results of a verification.
@@ -67,8 +67,8 @@ func (f *verificationFaults) recordResults(v *Verification) {
 	next := make(map[string]memberFaults, len(v.Members))
 	for _, m := range v.Members {
 		faults := f.faultsByMember[m.ID]
-		// Clear a member's faults only when all members have finished. Until then, a hash that
-		// differs from this member's may still arrive.
+		// Clear a member's faults only when all members have finished. Until then, another member
+		// may still report a different hash.
 		if m.Phase == PhaseDone && !running {
 			faults = memberFaults{hashDiffers: faults.hashDiffers && !compared}
 		}
@@ -79,7 +79,7 @@ func (f *verificationFaults) recordResults(v *Verification) {
 	}
 	f.faultsByMember = next
 	if final {
-		f.lastFinishedVerificationID = v.ID
+		f.lastFinishedID = v.ID
 	}
 }
 
@@ -99,8 +99,8 @@ func (f *verificationFaults) alarmNames() []string {
 	return slices.Sorted(maps.Keys(raised))
 }
 
-// activeAlarms returns the verification alarms that this member reports. The leader reports the
-// faults of all members, a follower only its own corrupt records.
+// activeAlarms returns the names of the alarms that verifications have raised. A leader returns the
+// alarms for all members. A follower returns an alarm only if its own state file is corrupt.
 func (t *verificationTracker) activeAlarms(leads bool) []string {
 	if leads {
 		return t.faults.alarmNames()

@@ -28,7 +28,7 @@ func (t *memberHealthTable) recordCommitIndex(index uint64) {
 	defer t.mu.Unlock()
 	now := time.Now()
 	if k := len(t.commitIndexHistory); k > 0 && now.Sub(t.commitIndexHistory[k-1].sampledAt) < healthCheckInterval/2 {
-		return // skip the sample: health checks run more often than needed while a member catches up
+		return // the previous sample is recent enough; health checks are frequent while a member catches up
 	}
 	t.commitIndexHistory = append(t.commitIndexHistory, commitIndexSample{index, now})
 	for len(t.commitIndexHistory) > 1 && now.Sub(t.commitIndexHistory[1].sampledAt) >= maxApplyLag {
@@ -47,10 +47,12 @@ func (t *memberHealthTable) minHealthyAppliedIndex() uint64 {
 	return t.commitIndexHistory[0].index
 }
 
-// checkVoterHealth returns alarms for unhealthy or distant voters, along with the alarms that
-// members report about themselves. tolerated is the number of further voters that may fail without
-// loss of quorum. tolerated is -1 on followers, and on the leader until every voter has responded
-// or is considered unreachable.
+// checkVoterHealth returns alarms for voters that are unhealthy or too far away. It includes the
+// alarms that members report about themselves.
+//
+// The second result is the number of further voters that may fail without loss of quorum, or -1 if
+// unknown. Only the leader knows that number, once it has found each voter either reachable or
+// unreachable.
 func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 	polls := s.State == "leader" || s.LeaderID == "" // a follower with a leader does not poll its peers
 	voters, healthy, known := 0, 0, s.State == "leader"
@@ -80,7 +82,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		case responding && n.memberHealth.lowDiskMessage(server.ID) != "":
 			raise("disk_full", n.memberHealth.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
 		case !voter:
-		case h.hasUnexpectedDataDirUUID && h.missedCheckCount <= maxMissedChecks:
+		case h.hasWrongDataDir && h.missedCheckCount <= maxMissedChecks:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
 		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
@@ -94,7 +96,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		}
 		if voter {
 			voters++
-			known = known && (responding || h.hasUnexpectedDataDirUUID || h.isUnreachable())
+			known = known && (responding || h.hasWrongDataDir || h.isUnreachable())
 		}
 		if voter && useful {
 			healthy++

@@ -19,7 +19,7 @@ import (
 // stopProcess logs the first fatal error and passes it to Options.OnFatal.
 func (n *Node) stopProcess(err error) {
 	if n.killed.Load() {
-		return // Kill caused the error by closing the state file
+		return // Kill has closed the state file, so errors are expected
 	}
 	err = n.addOperatorAdvice(err)
 	n.reportFatalErrorOnce.Do(func() {
@@ -71,9 +71,9 @@ func (n *Node) Kill() {
 	})
 }
 
-// stop ends all goroutines and closes all files. Raft completes futures only while it is running,
-// so goroutines that wait on a future must end before Raft is shut down. They may wait until Raft
-// notices the loss of its quorum, which takes 300 ms by default.
+// stop ends all goroutines and closes all files. It shuts Raft down only after the goroutines that
+// wait on a Raft future have ended, because a stopped Raft never completes a future. These
+// goroutines may block until Raft notices that it has lost its quorum, 300 ms by default.
 func (n *Node) stop(kill bool) error {
 	var err error
 	if kill {

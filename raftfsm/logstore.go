@@ -17,9 +17,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
-// logStore is Raft's log and stable store, in group-0/raft.db. It wraps raftlog.Store to track the
-// size of each entry, and to stop the process after a failed write. It also returns a placeholder
-// for the last entry of an installed snapshot, if the log lacks that entry.
+// logStore is Raft's log and stable store, in group-0/raft.db. It adds three things to
+// raftlog.Store:
+//
+//   - It tracks the size of each entry.
+//   - It stops the process after a failed write.
+//   - It supplies the last entry of an installed snapshot, if the log lacks that entry; see GetLog.
 type logStore struct {
 	*raftlog.Store
 	onFatal      func(error)
@@ -27,7 +30,8 @@ type logStore struct {
 
 	beforeAppend func() // test hook; see Options.beforeAppend
 
-	raftRunning atomic.Bool // set once Raft is running, so that reportFatalAndGoexit may end the calling goroutine
+	// set once Raft has started; from then on, a fatal error also ends the calling goroutine
+	raftRunning atomic.Bool
 
 	node *Node // member that owns the log; nil in tests of the log alone
 	// member.json records that the log may be shorter than the state file, as after a snapshot
@@ -40,9 +44,9 @@ type logStore struct {
 	appendStartNanos atomic.Int64 // start of the current append, as the time since openedAt; 0 while no append runs
 	appendLatency    appendLatency
 
-	// snapshotInstallSeqlock is incremented once before and once after a snapshot replaces the
+	// snapshotInstallCounter is incremented once before and once after a snapshot replaces the
 	// state. An odd value means that an install is in progress.
-	snapshotInstallSeqlock atomic.Uint64
+	snapshotInstallCounter atomic.Uint64
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
@@ -50,8 +54,8 @@ type logStore struct {
 	firstIndex uint64     // log index of entrySizes[0]
 	entrySizes []int64    // size in bytes of each log entry, in index order
 	totalBytes int64      // sum of entrySizes
-	// index and term of the last entry that the latest installed snapshot covers; initially taken
-	// from the state file
+	// index and term at which the last installed snapshot ends; after a start, at which the state
+	// file ends
 	snapshotLastEntry raft.Log
 }
 
@@ -190,8 +194,8 @@ func (l *logStore) isLogPrefixInStateFile(lo, hi uint64) bool {
 	return lo <= l.cachedFirstIndex() && hi <= state.Index
 }
 
-// A long prefix of the log is deleted in steps of at most this many entries and bytes, because
-// appends wait for each step. An ordinary truncation takes one step.
+// These limits split the deletion of many log entries into chunks, because appends must wait for
+// each chunk. An ordinary truncation fits in one chunk.
 const (
 	deleteChunkEntries = 16 << 10
 	deleteChunkBytes   = 128 << 20
@@ -293,10 +297,12 @@ func (l *logStore) reportFatal(op string, err error) error {
 	return err
 }
 
-// GetLog reads an entry. If the last entry of an installed snapshot is missing from the log, GetLog
-// returns a no-op with the snapshot's index and term, which are the only fields that Raft compares.
-// Without this stand-in, a member with uncommitted entries of an old leader would be sent the same
-// snapshot for ever (hashicorp/raft#697).
+// GetLog reads an entry.
+//
+// After a snapshot install, the log may lack the snapshot's last entry. GetLog then returns a no-op
+// entry with the same index and term, which is all that Raft compares. Otherwise a member that has
+// uncommitted entries from an old leader would be sent the same snapshot for ever
+// (hashicorp/raft#697).
 func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	err := l.Store.GetLog(index, entry)
 	if err == nil {
@@ -315,9 +321,9 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	return nil
 }
 
-// reconcileLogWithSnapshot is called for a snapshot whose last entry has the given index and term.
-// If the log lacks that entry, its entries up to index may never have been committed, so they are
-// deleted.
+// reconcileLogWithSnapshot deletes log entries that may conflict with a snapshot. The snapshot ends
+// at the given index and term. If the log has no entry with that index and term, all entries up to
+// that index are deleted, because they may never have been committed.
 func (l *logStore) reconcileLogWithSnapshot(index, term uint64) error {
 	var entry raft.Log
 	err := l.Store.GetLog(index, &entry)
@@ -370,10 +376,10 @@ func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	return uint64(len(sizes)), bytes
 }
 
-// applyTargetForByteLimit returns the index up to which the state machine must apply entries, so
-// that at most limit bytes of committed entries stay unapplied. It returns 0 if the unapplied
-// entries are already within the limit.
-func (l *logStore) applyTargetForByteLimit(applied, commit uint64, limit int64) uint64 {
+// backpressureIndex returns the index that the state machine must apply before the member accepts
+// more entries. The goal is a backlog of at most limit bytes of committed but unapplied entries. It
+// returns 0 if the backlog is already that small.
+func (l *logStore) backpressureIndex(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	end := l.firstIndex + uint64(len(l.entrySizes))

@@ -28,10 +28,9 @@ const (
 	// address.
 	discoveryInterval = 500 * time.Millisecond
 
-	// roundsToConfirmAddress is the number of consecutive discovery rounds in which a peer must
-	// respond at a new address before that address is used. With fewer rounds, a few lost messages
-	// could let a clone of a member take the place of the running original. More rounds prolong the
-	// outage.
+	// roundsToConfirmAddress is how many times in a row a peer must respond at a new address before
+	// that address is used. With a smaller value, a few lost messages could let a clone replace a
+	// member that is still running. A larger value prolongs the outage after a move.
 	roundsToConfirmAddress = 4
 )
 
@@ -116,14 +115,15 @@ func (n *Node) recordPeerAddress(h Hello) {
 	}
 }
 
-// discoveredPeerAddress records that one run of a member's process (an incarnation) responded at
-// the address that it advertises.
+// discoveredPeerAddress is an address at which a peer has responded. The field incarnation is the
+// random ID of the peer's current process.
 type discoveredPeerAddress struct {
 	id                   raft.ServerID
 	address, incarnation string
 }
 
-// discoverAddresses looks for peers that have moved, until the node stops.
+// discoverAddresses periodically looks for peers that have moved to a new address. It runs until
+// this member stops.
 func (n *Node) discoverAddresses() {
 	if n.o.Peers == nil {
 		return
@@ -135,7 +135,9 @@ func (n *Node) discoverAddresses() {
 		switch {
 		case n.raft.State() == raft.Leader:
 			if slices.ContainsFunc(n.currentServers(), n.isUnreachable) {
-				n.sendHelloToPeers() // an unreachable member may have moved and not know the leader's address
+				// tell the peers the leader's address, so that a member that has moved can report
+				// its own
+				n.sendHelloToPeers()
 			}
 		case n.hasLeader():
 			n.addresses.reset()
@@ -166,9 +168,11 @@ func (n *Node) sendHelloToPeers() map[string]Hello {
 	return replies
 }
 
-// peersWithConfirmedAddress returns the peers that replied at the address that they advertise. It
-// omits a peer if two processes replied with its ID. It returns nil if a reply names a leader or a
-// later epoch, or if a second process runs with this member's ID.
+// peersWithConfirmedAddress returns the peers that replied at their own advertised address. It
+// omits a peer whose ID appears in the replies of two different processes.
+//
+// It returns no peers at all in three cases: a reply names a leader, a reply has a later epoch, or
+// another process uses this member's ID.
 func (n *Node) peersWithConfirmedAddress(replies map[string]Hello) []discoveredPeerAddress {
 	epoch := n.Identity().History
 	incarnationByID := map[raft.ServerID]string{n.localID: n.incarnation}
@@ -204,10 +208,12 @@ func (n *Node) adoptPeerAddress(found discoveredPeerAddress, seen []discoveredPe
 	}
 }
 
-// stopDialingUnresponsiveMembers stops dialing members that neither respond nor are in the join
-// list. It is called after peers were found at new addresses. Those peers may be clones of the real
-// members, and a cloned leader must not replicate to an original that restarts later. A member is
-// dialed again once it sends a join request.
+// stopDialingUnresponsiveMembers keeps a cloned cluster away from the original members. Peers found
+// at new addresses may be clones, and a cloned leader must not replicate to an original member that
+// restarts later.
+//
+// It affects each member that is neither in seen nor in the join list. Such a member is dialed
+// again once it sends a join request.
 func (n *Node) stopDialingUnresponsiveMembers(seen []discoveredPeerAddress) {
 	for _, s := range n.currentServers() {
 		answers := slices.ContainsFunc(seen, func(found discoveredPeerAddress) bool { return found.id == s.ID })
@@ -281,10 +287,10 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 	return nil
 }
 
-// oneVotePerTermStore wraps Raft's stable store so that Raft grants at most one vote request in a
-// term. Raft identifies the candidate by address, and would grant the vote again to another member
-// that has since taken over that address. Rejecting repeated requests loses no vote, because a
-// candidate requests a vote only once in a term.
+// oneVotePerTermStore wraps Raft's stable store to prevent a second vote in the same term. Raft
+// remembers only the address that it voted for. It would vote again for a different member that has
+// taken over that address. No valid vote is lost, because a candidate requests each vote only once
+// per term.
 type oneVotePerTermStore struct{ raft.StableStore }
 
 func (s oneVotePerTermStore) Get(key []byte) ([]byte, error) {

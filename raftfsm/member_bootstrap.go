@@ -17,16 +17,14 @@ import (
 // joinRetryInterval is the time between attempts to bootstrap or join.
 const joinRetryInterval = 200 * time.Millisecond
 
-// bootstrapOrJoin runs until this member is in a cluster's configuration with its current address.
+// bootstrapOrJoin runs until a cluster's configuration lists this member with its current address.
+// The steps depend on the member's situation:
 //
-// A directory without a log bootstraps a single-member cluster if the join list is empty. Otherwise
-// it sends a Hello to every listed address. If any server already belongs to a cluster, this member
-// joins that cluster. If all BootstrapExpect servers are empty and have the same join list and
-// precision, the server with the lowest ID bootstraps the cluster alone, and the others then join
-// it.
-//
-// A directory with a log only ensures that its address is up to date, so restarting with the same
-// flags changes nothing.
+//   - It has a log: it only updates its address, so a restart with the same flags changes nothing.
+//   - It has no log and no join list: it bootstraps a single-member cluster.
+//   - A server in its join list belongs to a cluster: it joins that cluster.
+//   - All BootstrapExpect servers are empty: the server with the lowest ID bootstraps the cluster,
+//     and the others join it. The servers must agree on the join list and the precision.
 func (n *Node) bootstrapOrJoin() {
 	var logged string
 	for {
@@ -146,8 +144,8 @@ func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	return replies
 }
 
-// reasonNotToBootstrap returns a description of the condition that must be met before this member may
-// bootstrap the cluster, or "" if it may.
+// reasonNotToBootstrap returns "" if this member may bootstrap the cluster now. Otherwise it
+// describes the condition to wait for.
 func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 	ours, replies := sortedCopy(n.o.Join), n.repliesFromOthers(byAddress)
 	for _, r := range replies {
@@ -162,7 +160,7 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 			return fmt.Sprintf("the same join list and bootstrap-expect everywhere: the member at %s has %d of %s", r.Address, r.BootstrapExpect, strings.Join(r.JoinList, ","))
 		}
 	}
-	if missing := n.reasonJoinListIsIncomplete(byAddress); missing != "" {
+	if missing := n.checkJoinList(byAddress); missing != "" {
 		return missing
 	}
 	for _, r := range replies {
@@ -173,10 +171,10 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 	return ""
 }
 
-// reasonJoinListIsIncomplete returns "" if every address in the join list leads to a different
-// server, and one address leads to this member. Otherwise it describes the unmet condition. The
-// list may spell an address differently from the server itself.
-func (n *Node) reasonJoinListIsIncomplete(replies map[string]Hello) string {
+// checkJoinList checks that the join list names this member and names no server twice. It
+// identifies servers by their replies, because one server may have several addresses. It returns ""
+// on success, and otherwise describes the condition to wait for.
+func (n *Node) checkJoinList(replies map[string]Hello) string {
 	var silent []string
 	listed := make(map[string]string) // maps the UUID of each server that replied to its address in the join list
 	self := false
@@ -209,8 +207,8 @@ func sortedCopy(list []string) []string {
 	return c
 }
 
-// bootstrapCluster creates a single-member cluster and returns a description of the next condition
-// to wait for.
+// bootstrapCluster creates a single-member cluster. It returns a text for the status that names the
+// condition for which the member waits next.
 func (n *Node) bootstrapCluster() string {
 	if err := n.writeFirstConfiguration(n.ctx); err != nil {
 		return "the cluster to be founded: " + err.Error()

@@ -14,17 +14,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member that has lost part of its directory must not start, because it would vote and count
-// towards quorums without the entries that it has acknowledged. At startup the files are therefore
-// checked against each other:
+// A member that has lost part of its directory must not start. It would vote and count towards
+// quorums although it lacks entries that it has acknowledged. So a starting member checks that its
+// files fit together:
 //
-//   - The term in raft.db is not lower than the term of the state file, unless that
-//     file is an installed snapshot.
-//   - There is no gap between the state file and the first log entry.
-//   - The log reaches the applied index of the state file, except after a snapshot install or
-//     before the first entry. member.json lists the applied indexes at which such a short
-//     log is allowed. An index is added to the list before the log is emptied. The next
-//     append clears the list before the append is acknowledged.
+//  - The term in raft.db is at least the term of the state file, unless the state file is an
+//    installed snapshot.
+//  - There is no gap between the state file and the first log entry.
+//  - The log reaches the applied index of the state file.
+//
+// The last rule does not hold in a new member or after a snapshot install. member.json records
+// these exceptions (memberFile.LogEnds). An exception is recorded before the log is emptied. The
+// next append removes it before that append is acknowledged.
 //
 // Package raftlog checks the write-ahead journals of the log.
 
@@ -46,19 +47,20 @@ func checkMemberFileExists(dir string, state storage.FlushedState) error {
 	return nil
 }
 
-// logExtent holds the first and last index of a log, and the current term in Raft's stable store.
-type logExtent struct{ firstIndex, lastIndex, term uint64 }
+// logBoundsAndTerm holds the first and last index of a log, and the current term in Raft's stable
+// store.
+type logBoundsAndTerm struct{ firstIndex, lastIndex, term uint64 }
 
-// isHalfBootstrapped reports whether the process died during a bootstrap, after storing the Raft
-// term but before storing the first entry. No peer connects to a member without a cluster ID, so
-// only a bootstrap can have stored that member's term.
-func (e logExtent) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
+// isHalfBootstrapped reports whether the process died during a bootstrap. The member then has a
+// Raft term, but no log entry and no cluster ID. The term cannot come from a peer, because peers
+// connect only to a member that has a cluster ID.
+func (e logBoundsAndTerm) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
 	return e.lastIndex == 0 && state.Index == 0 && e.term > 0 && m.ClusterID == ""
 }
 
 // checkDataDirConsistent returns ErrIncomplete if the log, member.json and the state do not fit
 // together. It writes nothing, so that Open and CheckDir can share it.
-func checkDataDirConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logExtent, err error) {
+func checkDataDirConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logBoundsAndTerm, err error) {
 	if p.firstIndex, p.lastIndex, err = logBounds(log); err != nil {
 		return p, err
 	}
@@ -103,7 +105,7 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 // checkAndRepairLog rejects a log that is inconsistent with the state, and repairs the effects of an
 // interrupted bootstrap or snapshot install.
 func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
-	member := memberFile{n.memberIdentity, n.stateIndexesAllowingShorterLog}
+	member := memberFile{n.memberIdentity, n.shortLogAllowedAtIndexes}
 	p, err := checkDataDirConsistent(n.logStore.Store, member, state)
 	switch {
 	case err != nil:
@@ -111,14 +113,14 @@ func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
 	case p.isHalfBootstrapped(member, state):
 		return n.logStore.SetUint64(currentTermKey, 0)
 	case p.term < state.Term:
-		// The state file is a snapshot from a deposed leader that already had entries of the next
-		// term. Raise the stored term to match.
+		// Raise the stored term to the term of the state file. The two differ if a deposed leader
+		// sent a snapshot that included entries of its successor.
 		if err := n.logStore.SetUint64(currentTermKey, state.Term); err != nil {
 			return err
 		}
 	}
 	switch {
-	case n.stateIndexesAllowingShorterLog != nil && len(n.stateIndexesAllowingShorterLog) == 0:
+	case n.shortLogAllowedAtIndexes != nil && len(n.shortLogAllowedAtIndexes) == 0:
 		return nil
 	case p.lastIndex > 0 && p.lastIndex >= state.Index:
 		return n.forbidLogShorterThanState()
@@ -134,9 +136,10 @@ func logBounds(log raftlog.Reader) (first, last uint64, err error) {
 	return first, last, err
 }
 
-// allowLogShorterThanState records in member.json that the log may be shorter than a state file
-// whose applied index is index. An existing record for the current state file is kept, in case the
-// member stops before a snapshot replaces that file.
+// allowLogShorterThanState records in member.json that the log need not reach the given index. The
+// next start then accepts a state file with that applied index and a shorter log. If the current
+// state file has such a record, that record stays, because the member may stop before a snapshot
+// replaces the file.
 func (n *Node) allowLogShorterThanState(index uint64) error {
 	n.logStore.mayBeShorterThanStateFile.Store(true)
 	state, _ := n.db.FlushedState()
@@ -160,25 +163,25 @@ func (n *Node) forbidLogShorterThanState() error {
 func (n *Node) updateMemberFile(change func(*memberFile)) error {
 	n.saveMu.Lock()
 	defer n.saveMu.Unlock()
-	m := memberFile{n.Identity(), n.stateIndexesAllowingShorterLog}
+	m := memberFile{n.Identity(), n.shortLogAllowedAtIndexes}
 	change(&m)
-	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.stateIndexesAllowingShorterLog == nil) && slices.Equal(m.LogEnds, n.stateIndexesAllowingShorterLog) {
+	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.shortLogAllowedAtIndexes == nil) && slices.Equal(m.LogEnds, n.shortLogAllowedAtIndexes) {
 		return nil
 	}
 	if err := m.save(n.o.Dir); err != nil {
 		return err
 	}
-	n.stateIndexesAllowingShorterLog = m.LogEnds
+	n.shortLogAllowedAtIndexes = m.LogEnds
 	n.identityMu.Lock()
 	defer n.identityMu.Unlock()
-	// assign only these fields, because the others are read without the lock
+	// assign only ClusterID and History, because the other fields are read without the lock
 	n.memberIdentity.ClusterID, n.memberIdentity.History = m.ClusterID, m.History
 	return nil
 }
 
-// checkDeleteRange is called before the entries lo to hi are deleted from the log. A prefix that is
-// in the state file may always be deleted. Deleting any other committed entry is rejected, because
-// it means that the leader has lost that entry.
+// checkDeleteRange checks that the log entries lo to hi may be deleted. A committed entry may be
+// deleted only as part of a prefix that the state file contains. Any other attempt to delete a
+// committed entry means that the leader has lost it.
 func (n *Node) checkDeleteRange(lo, hi uint64) error {
 	first, last, err := logBounds(n.logStore)
 	if err != nil {
@@ -187,7 +190,7 @@ func (n *Node) checkDeleteRange(lo, hi uint64) error {
 	state, _ := n.db.FlushedState()
 	switch {
 	case lo <= n.logStore.Committed() && (lo > first || hi > state.Index):
-		return n.rejectOverwriteOfCommittedEntries(lo)
+		return n.rejectCommittedOverwrite(lo)
 	case lo <= first && hi >= last:
 		return n.allowLogShorterThanState(state.Index)
 	}

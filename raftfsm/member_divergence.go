@@ -51,13 +51,15 @@ func fingerprintOf(e *raft.Log) EntryMark {
 	return m
 }
 
-// fingerprintAt returns the index, term and checksum of the log entry at index, or of the last
-// applied entry if that is earlier. The result is zero if the entry is unavailable.
+// fingerprintAt returns the index, term and checksum of the log entry at the given index. If that
+// entry is not applied yet, it describes the last applied entry instead. The result is zero if the
+// entry is unavailable.
 func (n *Node) fingerprintAt(index uint64) EntryMark {
-	swaps := n.logStore.snapshotInstallSeqlock.Load() // during a snapshot install the log still holds the old entries
+	// detects a concurrent snapshot install, during which the log holds outdated entries
+	swaps := n.logStore.snapshotInstallCounter.Load()
 	applied, _ := n.db.Applied()
 	var e raft.Log
-	if n.logStore.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logStore.snapshotInstallSeqlock.Load() {
+	if n.logStore.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logStore.snapshotInstallCounter.Load() {
 		return EntryMark{}
 	}
 	return fingerprintOf(&e)
@@ -66,7 +68,7 @@ func (n *Node) fingerprintAt(index uint64) EntryMark {
 // unappliedEntryFingerprints returns the fingerprints of up to transport.MaxTail entries after the
 // last applied entry.
 func (n *Node) unappliedEntryFingerprints() (marks []transport.Fingerprint) {
-	swaps := n.logStore.snapshotInstallSeqlock.Load()
+	swaps := n.logStore.snapshotInstallCounter.Load()
 	applied, _ := n.db.Applied()
 	for i := applied + 1; len(marks) < transport.MaxTail; i++ {
 		var e raft.Log
@@ -75,15 +77,15 @@ func (n *Node) unappliedEntryFingerprints() (marks []transport.Fingerprint) {
 		}
 		marks = append(marks, transport.Fingerprint(fingerprintOf(&e)))
 	}
-	if swaps%2 == 1 || swaps != n.logStore.snapshotInstallSeqlock.Load() {
+	if swaps%2 == 1 || swaps != n.logStore.snapshotInstallCounter.Load() {
 		return nil
 	}
 	return marks
 }
 
-// checkPeerDiverged reports whether a peer's log is known to have diverged from the local log. It
-// compares the term and checksum of the peer's committed entry, theirs, with the local entry at the
-// same index. A mismatch is remembered, because it lasts as long as both members keep their logs.
+// checkPeerDiverged reports whether a peer's log is known to have diverged from the local log. The
+// argument theirs describes an entry that the peer has committed. If the local entry at that index
+// has another term or checksum, the peer is marked as diverged, and stays marked for later calls.
 func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 	ours := n.fingerprintAt(theirs.Index)
 	if theirs.Index > 0 && ours.Index == theirs.Index && ours != theirs {
@@ -95,14 +97,14 @@ func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 	return n.divergedPeers.has(server)
 }
 
-// checkUncommittedEntriesDiverged compares the fingerprints of a peer's uncommitted entries with
+// checkLogTailDiverged compares the fingerprints of a peer's uncommitted entries with
 // the local log, and reports whether the two logs are known to have diverged. Entries with
 // different terms are normal, and Raft resolves them. Different entries of the same term mean that
 // two leaders have used that term.
-func (n *Node) checkUncommittedEntriesDiverged(server raft.ServerID, tail []transport.Fingerprint) bool {
+func (n *Node) checkLogTailDiverged(server raft.ServerID, tail []transport.Fingerprint) bool {
 	for _, theirs := range tail {
 		var e raft.Log
-		if n.logStore.Store.GetLog(theirs.Index, &e) != nil || n.logStore.snapshotInstallSeqlock.Load()%2 == 1 {
+		if n.logStore.Store.GetLog(theirs.Index, &e) != nil || n.logStore.snapshotInstallCounter.Load()%2 == 1 {
 			break
 		}
 		if ours := fingerprintOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
@@ -125,10 +127,10 @@ func (n *Node) markDiverged(server raft.ServerID, text string) {
 	}
 }
 
-// checkPeerAppliedBeyondLeaderLog reports whether a member has applied entries beyond the end of
-// this leader's log, and if so marks it as diverged. It confirms leadership first, because a
-// deposed leader may legitimately lack committed entries.
-func (n *Node) checkPeerAppliedBeyondLeaderLog(ctx context.Context, server raft.ServerID, applied uint64) bool {
+// checkPeerAheadOfLeader reports whether a peer has applied more entries than this leader has in
+// its log. Such a peer is marked as diverged. Before that, the leader confirms that it still leads,
+// because it is normal for a deposed leader to lack entries.
+func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID, applied uint64) bool {
 	term, last := n.raft.CurrentTerm(), n.raft.LastIndex()
 	if applied <= last {
 		return false
@@ -149,9 +151,9 @@ func (n *Node) onLeaderSnapshotLacksBatches(err error) {
 	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.memberIdentity.ID, err))
 }
 
-// rejectOverwriteOfCommittedEntries marks the leader as diverged because it tried to overwrite
+// rejectCommittedOverwrite marks the leader as diverged because it tried to overwrite
 // committed entries from index lo on. The returned error prevents their deletion.
-func (n *Node) rejectOverwriteOfCommittedEntries(lo uint64) error {
+func (n *Node) rejectCommittedOverwrite(lo uint64) error {
 	_, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
 	err := fmt.Errorf("%w: the leader %s has different entries from index %d on", ErrForgotten, id, lo)

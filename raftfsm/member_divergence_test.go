@@ -316,7 +316,7 @@ func TestDataLoss_StartsWithEmptyLogAfterInstall(t *testing.T) {
 func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		index := c.ingest(testBatch(t, 1, 1, "n", 1)).Index
-		m := nodeAsTransportMember{c.members[0].running()}
+		m := transportAdapter{c.members[0].running()}
 		f := func(theirs EntryMark, want error) {
 			t.Helper()
 			hs := transport.Handshake{Tail: []transport.Fingerprint{transport.Fingerprint(theirs)}}

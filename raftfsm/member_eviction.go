@@ -60,9 +60,10 @@ func (n *Node) stopWhenEvicted() {
 	}
 }
 
-// checkStillInCluster contacts the leader, which it finds through the given addresses. It returns
-// an error if the cluster has continued without this member, which must then stop. It returns nil
-// if no leader can confirm that.
+// checkStillInCluster returns an error if the leader confirms that the cluster has continued
+// without this member. The member must then stop. It looks for the leader through addrs, and
+// returns nil if it finds no leader. The argument silent is true if no leader has contacted this
+// member recently.
 func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 	if n.o.Peers == nil {
 		return nil

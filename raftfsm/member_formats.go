@@ -15,16 +15,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member stops at a log entry that it cannot read, so a new kind of entry must wait until all
-// members are upgraded. The cluster format (storage.ClusterFormat) records that point in the
-// replicated state. Invariants:
+// A member stops if it cannot read a log entry. So a new kind of entry may be written only after
+// all members are upgraded. The leader then enables a new cluster format (storage.ClusterFormat) in
+// the replicated state. Invariants:
 //
-//   - The leader enables a format only if every member, voter or not, has just reported
-//     that it supports it. An earlier report does not count: the member may have been
-//     rolled back since.
-//   - A server joins only if it supports the enabled format. Joining and enabling
-//     exclude each other.
-//   - Once a format is enabled, its use does not depend on which members are reachable.
+//  - The leader enables a format only if every member, voter or not, has just reported support for
+//    it. An earlier report does not count: the member may have been downgraded since.
+//  - A server joins only if it supports the enabled format.
+//  - No server joins while a format is being enabled.
+//  - An enabled format may be used even while members are unreachable.
 //
 // member_formats_legacy.go handles clusters of format 0. DESIGN.md explains how to add a format.
 
@@ -34,8 +33,8 @@ type formatGatedEntryKind struct {
 	minFormat storage.ClusterFormat
 }
 
-// gatedKinds lists the minimum cluster format of each kind of log entry that was added after
-// version 0.1.0. The two kinds that set the cluster format are not listed.
+// gatedKinds maps kinds of log entry to the cluster format that they require. The kinds of version
+// 0.1.0, KindFormat and KindInitFormat require no format and are not listed.
 var gatedKinds = map[byte]formatGatedEntryKind{
 	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
 	codec.KindToken:  {"token", storage.ClusterFormat1},
@@ -126,9 +125,8 @@ func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, kno
 	return r, known
 }
 
-// membersLackingFormat returns an error for each member that has not reported at least the given
-// version under key in Heartbeat.Formats. The errors name entry as the kind of log entry that
-// cannot be written.
+// membersLackingFormat returns an error for each member whose reported Heartbeat.Formats[key] is
+// missing or below version. The argument entry is copied to FormatError.Entry.
 func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
 	for _, s := range n.currentServers() {
 		if r, known := n.supportedFormatsOf(s.ID); r.maxVersionByFormatName[key] < version {
@@ -141,8 +139,8 @@ func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*
 
 func isMemberTooOld(e *FormatError) bool { return !e.Silent }
 
-// membersBlockingEntryKind returns an error for each member that is too old or unreachable, and so
-// prevents a kind of log entry from being written. It returns nil if the kind may be written.
+// membersBlockingEntryKind returns nil if log entries of the kind g may be written. Otherwise it
+// returns an error for each member that is too old or unreachable.
 func (n *Node) membersBlockingEntryKind(g formatGatedEntryKind) []*FormatError {
 	if n.FormatEnabled(g.minFormat) {
 		return nil
@@ -164,12 +162,12 @@ func (n *Node) checkEntryKindAllowed(kind byte) error {
 	return nil
 }
 
-// CheckStreams returns a *FormatError until the cluster can store the stream checkpoints
-// of storage.ClusterFormat2.
+// CheckStreams returns a *FormatError until storage.ClusterFormat2 is enabled. Stream updates need
+// that format for their optional fields, such as the sender's record.
 func (n *Node) CheckStreams() error { return n.checkEntryKindAllowed(codec.KindStreams) }
 
-// checkMembersSupportEntryKind returns a *FormatError if a member may be too old to read log
-// entries of the kind g.
+// checkMembersSupportEntryKind returns a *FormatError unless all members are known to support the
+// given kind of log entry.
 func (n *Node) checkMembersSupportEntryKind(g formatGatedEntryKind) error {
 	if list := n.membersBlockingEntryKind(g); len(list) > 0 {
 		return list[0]
@@ -189,24 +187,24 @@ func (n *Node) checkJoinerFormats(j Join, r supportedFormats) error {
 	return &FormatError{Entry: entry, Member: j.ID, Address: j.Address, Version: r.programVersion}
 }
 
-// HeldBack names a kind of log entry that cannot be written yet, because some members are too old
-// or unreachable.
+// HeldBack describes a feature that must wait for an upgrade. Its kind of log entry cannot be
+// written while some members are too old or unreachable.
 type HeldBack struct {
 	Entry   string   // name of the kind; "cluster_format" is the entry that completes an upgrade
 	Members []string // sorted IDs of the members that are too old or do not respond
 }
 
-// entryKindThatRaisesFormat returns the name and cluster format of the log entry that completes an
-// upgrade to this program version.
-func (n *Node) entryKindThatRaisesFormat() formatGatedEntryKind {
+// formatUpgradeEntryKind describes the log entry that enables the highest cluster format of this
+// program.
+func (n *Node) formatUpgradeEntryKind() formatGatedEntryKind {
 	return formatGatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
 }
 
-// entryKindsAwaitingUpgrade lists the kinds of entry that are blocked by old or unreachable
-// members, sorted by name.
+// entryKindsAwaitingUpgrade returns the kinds of log entry that cannot be written yet because
+// members are too old or unreachable. The result is sorted by name.
 func (n *Node) entryKindsAwaitingUpgrade() []HeldBack {
 	var list []HeldBack
-	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.entryKindThatRaisesFormat()) {
+	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.formatUpgradeEntryKind()) {
 		held := HeldBack{Entry: g.name}
 		for _, e := range n.membersBlockingEntryKind(g) {
 			if e.Member != "" {
@@ -225,7 +223,7 @@ func (n *Node) entryKindsAwaitingUpgrade() []HeldBack {
 // hasMemberOnOlderVersion reports whether a member is known not to support the cluster format of
 // this program version.
 func (n *Node) hasMemberOnOlderVersion() bool {
-	return slices.ContainsFunc(n.membersBlockingEntryKind(n.entryKindThatRaisesFormat()), isMemberTooOld)
+	return slices.ContainsFunc(n.membersBlockingEntryKind(n.formatUpgradeEntryKind()), isMemberTooOld)
 }
 
 // upgradeFormatLoop polls the members for the cluster formats that they support. On the leader, it
@@ -248,8 +246,8 @@ func (n *Node) upgradeFormatLoop() {
 	}
 }
 
-// raiseClusterFormat polls the members again while changes of membership are locked out, and
-// commits the highest cluster format that all members support.
+// raiseClusterFormat enables the highest cluster format that all members support. It polls the
+// members under the membership lock, so that no older server can join meanwhile.
 func (n *Node) raiseClusterFormat() error {
 	term := n.raft.CurrentTerm()
 	unlock, err := n.lockMembershipChanges(n.ctx)
@@ -262,7 +260,8 @@ func (n *Node) raiseClusterFormat() error {
 	if format <= c.Format {
 		return nil
 	}
-	if err := n.checkSameTerm(term); err != nil { // another leader may have added a member
+	// if the term has changed, another leader may have added a member that was not polled
+	if err := n.checkSameTerm(term); err != nil {
 		return err
 	}
 	// The commit has no deadline, because the membership lock must be held until the entry is
@@ -281,7 +280,7 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
 	var wg sync.WaitGroup
-	var mu sync.Mutex // guards reports and common
+	var mu sync.Mutex // guards the variables reports and common
 	reports, common := make(supportedFormatsByMember), n.highestSupportedClusterFormat()
 	for _, s := range n.currentServers() {
 		if s.ID == n.localID {
@@ -290,8 +289,8 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 		wg.Go(func() {
 			r, known := n.fetchSupportedFormats(ctx, s)
 			if !known {
-				// The member did not respond. Reuse its previous response only if that would not
-				// raise the cluster format, because the member may be down for a downgrade.
+				// The member did not respond, and may be down for a downgrade. So reuse its
+				// previous response only if that response cannot raise the cluster format.
 				r, known = n.supportedFormatsOf(s.ID)
 				known = known && r.clusterFormat() <= enabled
 			}

@@ -13,13 +13,13 @@ const (
 	format1Labels      = 16
 )
 
-// extendedMetric is the cluster format requirement of any log entry that contains a metric with
-// many labels, a long name or a resource label; see metricNeedsClusterFormat2.
+// extendedMetric requires cluster format 2 for log entries with certain metrics: those with many
+// labels, a long name or a resource label.
 var extendedMetric = formatGatedEntryKind{"extended_metric", storage.ClusterFormat2}
 
-// metricNeedsClusterFormat2 reports whether a metric needs storage.ClusterFormat2: older members
-// cannot read it, or would treat its resource labels as ordinary ones. It is false for
-// text that no release accepts.
+// metricNeedsClusterFormat2 reports whether a metric is too long, has too many labels, or has a
+// resource label. Members older than storage.ClusterFormat2 would reject or misread such a metric.
+// The result is false for an invalid metric.
 func metricNeedsClusterFormat2(text string) bool {
 	m, err := window.ParseMetric(text)
 	if err != nil {

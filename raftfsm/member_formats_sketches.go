@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// layeredSketch states that cluster format 3 must be enabled before a log entry may contain a
-// layered sketch. The same applies to a stream checkpoint for which stream.NeedsFormat3 is true.
+// layeredSketch requires cluster format 3 for log entries that contain a layered sketch. Some
+// stream checkpoints have the same requirement; see stream.NeedsFormat3.
 var layeredSketch = formatGatedEntryKind{"layered_sketch", storage.ClusterFormat3}
 
 // CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
@@ -22,8 +22,9 @@ func (n *Node) CheckSketch(encoded []byte) error {
 	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
-// CheckCheckpoint returns a *FormatError if an encoded stream checkpoint may not enter the log
-// until all members are upgraded, because it needs cluster format 3. It works on followers too.
+// CheckCheckpoint checks that an encoded stream checkpoint may enter the log. It returns a
+// *FormatError if the checkpoint needs cluster format 3 and that format is not enabled yet. It
+// works on followers too.
 func (n *Node) CheckCheckpoint(checkpoint []byte) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {
 		return nil
@@ -31,9 +32,9 @@ func (n *Node) CheckCheckpoint(checkpoint []byte) error {
 	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
-// checkBatchSketchFormats returns a *FormatError if the batches contain a layered sketch and some
-// member is too old to read it. The sketches that the leader merged from the deltas (Batch.Sums)
-// need no check: they are layered only if a delta is.
+// checkBatchSketchFormats returns a *FormatError if a delta is a layered sketch and some member is
+// too old to read it. Batch.Sums needs no check, because its sketches are merged from the same
+// deltas.
 func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayeredSketch(b.Deltas) }) {
 		return nil

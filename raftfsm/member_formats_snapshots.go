@@ -13,21 +13,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member converts its state file to the current file layout at startup, regardless of the cluster
-// format. That file is also the snapshot that it sends. A member that does not support
-// snapshotFormat would download the snapshot, reject it, and be sent it again. Invariants:
+// During an upgrade, an old member may be unable to read a new leader's snapshot. The snapshot is
+// the leader's state file, which was converted to the new file layout at startup. The old member
+// would download and reject it again and again. Invariants:
 //
-//   - Until snapshotFormat is enabled, a snapshot is sent only to a member that has just
-//     reported support for that format.
-//   - Heartbeats continue, so the old member keeps its data, its leader and its vote in elections.
-//   - A member that waits for its upgrade stores no entries. The leader excludes it from write
-//     quorums and leadership transfers, and raises alarmNeedsUpgrade.
+//  - Until snapshotFormat is enabled, a snapshot is sent only to a member that has just
+//    reported support for that format.
+//  - Heartbeats continue, so the old member keeps its data, its leader and its vote in elections.
+//  - The old member stores no entries until it is upgraded. The leader excludes it from write
+//    quorums and leadership transfers, and raises alarmNeedsUpgrade.
 //
-// Raft retries a failed snapshot for ever, and each attempt flushes the state before the receiver
-// is known. So the transport does not fail at once: it blocks the replication goroutine until the
-// member can read a snapshot. Raft then opens a new snapshot.
+// Returning an error to Raft would be expensive: Raft retries a failed snapshot for ever, and each
+// attempt flushes the state. So the transport blocks Raft's replication goroutine until the member
+// can read a snapshot. Raft then opens a new snapshot.
 
-// snapshotFormat is the lowest cluster format whose members read the state file of this build.
+// snapshotFormat is the cluster format that a member must support to read this program's snapshots.
 const snapshotFormat = storage.ClusterFormat5
 
 const alarmNeedsUpgrade = "needs_upgrade"
@@ -37,15 +37,15 @@ var (
 	errSnapshotOutdated = errors.New("raftfsm: snapshot is outdated after waiting for the member's upgrade; retrying with a new snapshot")
 )
 
-// peersAwaitingUpgradeSet records the members that need a snapshot and are too old to read it.
-type peersAwaitingUpgradeSet struct {
+// outdatedPeerSet records the members that need a snapshot and are too old to read it.
+type outdatedPeerSet struct {
 	mu           sync.Mutex               // guards termByMember
 	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
 }
 
 // add records that a member was found too old in the given term, and reports whether the record is
 // new.
-func (w *peersAwaitingUpgradeSet) add(id raft.ServerID, term uint64) bool {
+func (w *outdatedPeerSet) add(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.termByMember[id] >= term {
@@ -58,20 +58,21 @@ func (w *peersAwaitingUpgradeSet) add(id raft.ServerID, term uint64) bool {
 	return true
 }
 
-func (w *peersAwaitingUpgradeSet) remove(id raft.ServerID) {
+func (w *outdatedPeerSet) remove(id raft.ServerID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.termByMember, id)
 }
 
-func (w *peersAwaitingUpgradeSet) has(id raft.ServerID, term uint64) bool {
+func (w *outdatedPeerSet) has(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	found, ok := w.termByMember[id]
 	return ok && found == term
 }
 
-// needsUpgrade reports whether this leader withholds a snapshot from a member that is too old.
+// needsUpgrade reports whether a member needs a snapshot from this leader but is too old to read
+// it.
 func (n *Node) needsUpgrade(id raft.ServerID) bool {
 	return n.peersTooOldForSnapshot.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
 }
@@ -89,8 +90,8 @@ func (n *Node) allCanInstallOurSnapshots() bool {
 	return n.FormatEnabled(snapshotFormat) || n.highestSupportedClusterFormat() < snapshotFormat || n.o.Peers == nil
 }
 
-// checkSnapshotReceiver requests the formats of a member that needs a snapshot, and reports whether
-// the member can read the snapshot. It records the result in peersTooOldForSnapshot.
+// checkSnapshotReceiver reports whether the member s can read this leader's snapshot. It fetches
+// the member's supported formats if necessary, and updates peersTooOldForSnapshot.
 func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	if n.allCanInstallOurSnapshots() {
 		return true
@@ -136,9 +137,9 @@ func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error 
 	return nil
 }
 
-// InstallSnapshot sends a snapshot to a member that can read it. For a member that is too old, it
-// blocks and then returns an error. It blocks until the member is upgraded or removed, the term
-// ends, or a leadership transfer begins.
+// InstallSnapshot sends a snapshot, unless the member is too old to read it. In that case
+// InstallSnapshot blocks, and returns an error at the first of these events: the member is upgraded
+// or removed, the term ends, or a leadership transfer begins.
 func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	n := t.node
 	receives := func() bool {

@@ -30,8 +30,8 @@ type Identity struct {
 	UUID    string `json:"uuid"`
 	Address string `json:"-"`
 
-	// ClusterID is the cluster that the directory is bound to, which prevents it from joining
-	// another. Once the state machine is initialised, it holds the cluster ID too.
+	// ClusterID is the ID of the cluster to which the directory belongs. Once it is set, the
+	// directory cannot join another cluster. An initialised state file has the same ID.
 	ClusterID string `json:"cluster_id,omitempty"`
 
 	// History is the cluster epoch, empty for the first. Recover and Restore start a new epoch; see
@@ -43,10 +43,9 @@ type Identity struct {
 type memberFile struct {
 	Identity
 
-	// LogEnds lists exceptions to the startup check that the log reaches the state file's applied
-	// index. A shorter log is accepted if that index is in the list, as after a snapshot install;
-	// see member_datadir.go. In a member.json from before this field existed, LogEnds is nil, which
-	// disables the check.
+	// LogEnds lists applied indexes of the state file that the log need not reach, as after a
+	// snapshot install. For any other applied index, a shorter log counts as data loss at startup.
+	// LogEnds is nil in the file of an older version, which disables that check.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
 }
 
@@ -115,8 +114,8 @@ func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 	return m, nil
 }
 
-// save writes the identity to member.json. It omits memberFile.LogEnds, which the next start
-// derives from the log.
+// save writes the identity to member.json. It leaves memberFile.LogEnds unset; the next start fills
+// in that field.
 func (i Identity) save(dir string) error { return memberFile{Identity: i}.save(dir) }
 
 // save replaces member.json atomically and durably.

@@ -56,7 +56,7 @@ func TestServerID_Splits(t *testing.T) {
 
 func TestTransportMember_ValidID(t *testing.T) {
 	for id, want := range map[raft.ServerID]bool{"a@" + uuidA: true, "a": false, "a@00": false, "@" + uuidA: false} {
-		if got := (nodeAsTransportMember{}).ValidID(id); got != want {
+		if got := (transportAdapter{}).ValidID(id); got != want {
 			t.Errorf("ValidID(%q) = %v, want %v", id, got, want)
 		}
 	}

@@ -36,9 +36,9 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	case !validAddress(j.Address):
 		return JoinReply{}, &window.InputError{Field: "address", Reason: "bad_address", Message: "want host:port"}
 	}
-	// Persist the cluster ID in member.json before adding a second member. After a restart, this
-	// member needs the ID to accept Raft connections. It cannot rely on the log entry with the ID,
-	// which may not be applied until a peer has connected.
+	// Store the cluster ID in member.json before adding a second member. After a restart, this
+	// member needs the ID to accept Raft connections. The log has the ID too, but applying that
+	// entry may need a quorum, and thus a connection.
 	if err := n.bindToCluster(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
@@ -55,9 +55,9 @@ func validAddress(address string) bool {
 	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
-// errInvitationPending means that a server that "dmt join" is adding has not yet stored the cluster
-// ID that the leader sent it. Until then the server responds to no health check, so the leader
-// cannot check its supported formats.
+// errInvitationPending means that "dmt join" cannot add a server yet. The server must first store
+// the cluster ID that the leader sent it. Only then can the leader query the server's supported
+// formats.
 var errInvitationPending = errors.New("the server to be added has not requested to join yet; see its log")
 
 // maxAdmitAttempts limits the attempts to add a server that has not yet stored the cluster ID. The
@@ -82,9 +82,9 @@ func (n *Node) admitMemberWithRetries(ctx context.Context, j Join) error {
 	}
 }
 
-// lockMembershipChanges serialises joins, member removals, and changes of address and cluster
-// format. It succeeds only on a leader that has applied all entries of earlier terms, because those
-// entries may have raised the cluster format.
+// lockMembershipChanges takes the lock for joins, removals, address changes and changes of the
+// cluster format. It fails on a follower. On a new leader, it waits until the entries of earlier
+// terms are applied, because they may have raised the cluster format.
 func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err error) {
 	select {
 	case n.membershipChangeSem <- struct{}{}:
@@ -99,7 +99,8 @@ func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err er
 }
 
 // admitMember adds the joining server to the configuration, or updates its address. A new server
-// must be empty, because any data would be from another epoch or from before its removal.
+// must have no data. Its data could only be left over from an earlier epoch or an earlier
+// membership.
 func (n *Node) admitMember(ctx context.Context, j Join) error {
 	unlock, err := n.lockMembershipChanges(ctx)
 	if err != nil {
@@ -164,8 +165,8 @@ func (n *Node) checkAdvertisedAddress(ctx context.Context, j Join) (Hello, error
 	return h, nil
 }
 
-// checkNoDuplicateProcess rejects a join request if another process of the same member is running
-// at its known address. One of the two then runs on a copy of the directory or machine.
+// checkNoDuplicateProcess rejects a join request if the member is already running as another
+// process at the given address. That happens if the member's directory or machine was copied.
 func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address string) error {
 	if n.o.Peers == nil || j.Life == "" {
 		return nil
@@ -177,8 +178,8 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
-	// The member did not respond now, but a different process with its ID responded recently. That
-	// process may have stopped, or may just be slow.
+	// The known address does not respond now, but another process with this ID responded there
+	// recently. That process may have stopped, or may just be slow.
 	case err != nil && lately && lastContact.Life != j.Life:
 		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
@@ -197,7 +198,8 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	if err != nil {
 		return err
 	}
-	if h.Empty && h.Life == "" { // version 0.1.0 reports its formats only to its own cluster
+	// an empty server of version 0.1.0 does not report its formats, so assume the oldest
+	if h.Empty && h.Life == "" {
 		return n.checkJoinerFormats(j, supportedFormats{})
 	}
 	if h.Empty {
@@ -212,8 +214,8 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	}
 	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // version 0.1.0 does not report HoldsData
 	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.fingerprintAt(h.Committed.Index)
-	// A joining server may already hold entries that match the local log. An earlier leader then
-	// added the server, but failed before committing that change.
+	// Accept a server with data if its entries match the local log. This happens if an earlier
+	// leader began to add the server, but failed before the change was committed.
 	if h.HoldsData && !same {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}

@@ -47,7 +47,7 @@ func (n *Node) observeRaft() {
 
 // onApplied is called by the state machine after it has applied entries.
 func (n *Node) onApplied(configuration bool) {
-	n.pacingTransport.sendCommitIndexBeforeHeartbeat()
+	n.pacingTransport.pushCommitIndex()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
 	if term != n.lastSeenAppliedTerm || initialised != n.wasClusterInitialised || configuration {
@@ -59,8 +59,8 @@ func (n *Node) onApplied(configuration bool) {
 // nextEntryClockMs returns the log clock for the next entry. Only the proposer calls it.
 func (n *Node) nextEntryClockMs() int64 {
 	logMs := n.db.ClockMs()
-	if term := n.raft.CurrentTerm(); term != n.termOfLastLogClockReset {
-		n.termOfLastLogClockReset = term
+	if term := n.raft.CurrentTerm(); term != n.lastClockResetTerm {
+		n.lastClockResetTerm = term
 		n.clock.reset(logMs)
 	}
 	return n.clock.nowMs(n.otherVoterIDs(), logMs)
@@ -76,9 +76,9 @@ func (n *Node) newClusterSettings() *storage.Cluster {
 	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.highestSupportedClusterFormat()}
 }
 
-// monitorMembers runs the periodic health checks. On the leader it polls the members' clocks, disks
-// and lag, and acts on the results; see runLeaderChecks. Without a leader it only polls, for the
-// status.
+// monitorMembers runs the periodic health checks. The leader polls the members' clocks, disks and
+// lag, and acts on the results; see runLeaderChecks. A member that has no leader polls too, but
+// only to report the results in its status.
 func (n *Node) monitorMembers() {
 	type raftRole struct {
 		isLeader, hasNoLeader bool
@@ -103,7 +103,7 @@ func (n *Node) monitorMembers() {
 			wait = catchUpCheckInterval
 		}
 		if now.hasNoLeader {
-			n.pollMembers(n.currentServers()) // the status uses the results to explain why there is no leader
+			n.pollMembers(n.currentServers()) // lets Status explain why there is no leader
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -167,8 +167,8 @@ func (n *Node) tryMembershipChange(kind string, start func() raft.Future) {
 	}
 }
 
-// pollMembers sends a heartbeat RPC to all other members concurrently, updates the member table,
-// and returns the responses.
+// pollMembers sends a health check to all other members concurrently. It records the responses in
+// n.memberHealth and also returns them.
 func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 	responses := make(map[raft.ServerID]Heartbeat)
 	if n.o.Peers == nil {
@@ -192,12 +192,12 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 				return
 			}
 			if h.UUID != "" && h.UUID != uuid {
-				n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasUnexpectedDataDirUUID: true})
+				n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDataDir: true})
 				return
 			}
 			n.memberHealth.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
 			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
-			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkPeerAppliedBeyondLeaderLog(ctx, s.ID, h.AppliedIndex)) {
+			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkPeerAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
 				// The member's log has diverged. Send it a Hello, which makes it compare its log
 				// with the leader's and stop.
 				me := n.newHello()

@@ -10,8 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Earlier releases cannot open a migrated state file (storage.Migrate). So the options and the
-// identity are validated before the migration, and a rejected start leaves the file unchanged.
+// Migrating a state file (storage.Migrate) cannot be undone: earlier releases can no longer open
+// the file. So the options and the identity are validated first. If they are invalid, the file
+// stays unchanged.
 
 func statePath(dir string) string { return filepath.Join(dir, "group-0", "state.db") }
 
@@ -82,16 +83,16 @@ type migrationDiskRequirement struct {
 
 // migrateSnapshot converts a received snapshot if it has the file layout of an earlier release.
 //
-// The conversion needs disk space for a second copy. A leader of an earlier release does not know
-// that, and would resend its snapshot for ever to a member that lacks the space. Such a member
-// therefore reports a larger MinFreeDisk for the rest of the term. The leader then suspends
-// replication until the member has that much free space plus the size of the snapshot.
+// The conversion needs disk space for a second copy. If the space is lacking, the leader would
+// resend the snapshot for ever. To prevent that, this member reports a larger MinFreeDisk for the
+// rest of the term. The leader then suspends replication until the member has room for that amount
+// and the snapshot.
 func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	need := storage.MigrationBytes(path)
 	if free := n.o.freeDiskBytes(n.dir); need > 0 && free >= 0 && free < need {
 		if n.raftStarted.Load() {
-			// The failed snapshot file is about to be removed, which frees sizeBytes. Add that to
-			// the reported requirement, so that the leader keeps replication suspended.
+			// Require at least sizeBytes more than the conversion needs. Removing the rejected
+			// snapshot frees that much, which alone must not make the leader resume replication.
 			n.migrationDiskRequirement.Store(&migrationDiskRequirement{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
 		}
 		return fmt.Errorf("%w: migrating the received snapshot needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
@@ -103,9 +104,9 @@ func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	return storage.Migrate(n.ctx, path, n.log)
 }
 
-// requiredFreeDiskBytes returns the free disk space that this member needs, for
-// Heartbeat.MinFreeDisk. That is Options.MinFreeDisk, or more if the member lacked the space to
-// convert the current leader's snapshot.
+// requiredFreeDiskBytes returns the value that this member reports as Heartbeat.MinFreeDisk. The
+// value is normally Options.MinFreeDisk. It is larger after a snapshot from the current leader
+// could not be converted for lack of space.
 func (n *Node) requiredFreeDiskBytes() int64 {
 	if r := n.migrationDiskRequirement.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
 		return r.neededBytes

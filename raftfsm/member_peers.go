@@ -30,12 +30,13 @@ type Hello struct {
 	LeaderAddress string
 
 	// History is the cluster epoch, empty for the first. Life is a random ID that changes with
-	// every start of the process. Committed is the index, term and checksum of the sender's last
-	// committed entry. A reply that is further ahead than the request describes its entry at the
-	// request's index instead, so that the two can be compared. Version 0.1.0 sets none of these
-	// fields.
+	// every start of the process. Version 0.1.0 sets neither field.
 	History, Life string
-	Committed     EntryMark
+
+	// Committed is the index, term and checksum of the sender's last committed entry. In a reply it
+	// is at most at the requester's index, so that the requester can compare the two entries.
+	// Version 0.1.0 does not set it.
+	Committed EntryMark
 
 	// HoldsData is set if the server's log or state is not empty.
 	HoldsData bool
@@ -74,8 +75,9 @@ type Heartbeat struct {
 	// certificate.
 	Alarms []Alarm
 
-	// These fields have the same meaning as the fields of Hello. UUID is empty if the member is too
-	// old to report it.
+	// UUID identifies the data directory; it is empty if the member is too old to report it.
+	// History is the cluster epoch, Life identifies the running process, and Committed describes
+	// the last committed entry, as in Hello.
 	UUID, History, Life string
 	Committed           EntryMark
 }
@@ -103,8 +105,8 @@ type Join struct {
 	// empty.
 	Life string
 
-	// WasMember is set if the sender's state lists it as a member. The request is then rejected if
-	// the sender has been removed.
+	// WasMember is set if the sender's own state lists the sender as a member. The leader uses it
+	// to keep a removed member from joining again.
 	WasMember bool
 }
 
@@ -116,9 +118,9 @@ type JoinReply struct {
 	Members   []Member
 }
 
-// Member describes a member of the cluster. The fields from AppliedIndex on come from health
-// checks, which only the leader and members without a leader send. These fields are zero for an
-// unreachable member.
+// Member describes a member of the cluster. AppliedIndex and the later fields come from health
+// checks, and are zero for an unreachable member. A follower that has a leader sends no health
+// checks.
 type Member struct {
 	ID, UUID, Address string
 	Voter, Leader     bool
@@ -129,5 +131,5 @@ type Member struct {
 	ClockSkewMs   int64 // the member's wall clock minus the median of a quorum
 	ClockKnown    bool  // the member's clock skew was measured, so ClockSkewMs is valid
 	Version       string
-	Formats       map[string]uint32 // see Heartbeat.Formats
+	Formats       map[string]uint32 // version of each kind of entry or file that the member supports
 }

@@ -24,14 +24,15 @@ type memberHealthTable struct {
 	clockSkewed        bool                     // this leader's wall clock is more than maxLeaderClockSkew off the median
 }
 
-// peerHealth holds a member's last heartbeat and the health checks that have failed since.
+// peerHealth holds a member's last response to a health check, and counts the checks that have
+// failed since.
 type peerHealth struct {
 	Heartbeat
-	lastResponseAt           time.Time     // local time halfway through the last successful health check; zero before the first
-	roundTrip                time.Duration // smoothed round-trip time; see memberHealthTable.recordHealthCheck
-	missedCheckCount         int           // number of consecutive failed health checks
-	firstMissAt              time.Time     // time of the first of the consecutive failed checks
-	hasUnexpectedDataDirUUID bool          // the server that responds with the member's ID has a different data directory
+	lastResponseAt   time.Time     // local time halfway through the last successful health check; zero before the first
+	roundTrip        time.Duration // smoothed round-trip time; see memberHealthTable.recordHealthCheck
+	missedCheckCount int           // number of consecutive failed health checks
+	firstMissAt      time.Time     // time of the first of the consecutive failed checks
+	hasWrongDataDir  bool          // the member responds, but not from the data directory with which it joined
 }
 
 // maxMissedChecks is the number of consecutive health checks that a member may miss, since a single
@@ -41,7 +42,7 @@ const maxMissedChecks = 1
 // isResponding reports whether the member has responded recently, with the expected data directory.
 func (h *peerHealth) isResponding() bool {
 	age := time.Since(h.lastResponseAt)
-	return !h.hasUnexpectedDataDirUUID && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
+	return !h.hasWrongDataDir && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
 }
 
 // isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
@@ -155,8 +156,8 @@ func (n *Node) HandleHello(h Hello) Hello {
 		return me
 	}
 	n.recordPeerAddress(h)
-	// A leader sends a Hello to a member whose log has diverged. Remember it, so that this member
-	// compares the logs.
+	// A Hello from the leader may mean that this member's log has diverged. Remember the leader's
+	// address, so that the next eviction check compares the two logs.
 	if h.LeaderAddress == h.Address {
 		n.possiblyDivergedLeader.Store(&h.Address)
 	}
@@ -240,7 +241,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	case reachable < voters/2+1 || voters == 0:
 		return fmt.Errorf("%w: %d of the %d remaining voters respond and can store log entries", ErrQuorum, reachable, voters)
 	}
-	// without the lock, a concurrent change of address would add the member again
+	// Take the lock, or a concurrent change of the member's address could undo the removal.
 	unlock, err := n.lockMembershipChanges(ctx)
 	if err != nil {
 		return err
@@ -251,9 +252,8 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 }
 
 // checkAlreadyRemoved handles a request to remove a member that is not in the configuration. It
-// returns nil if an earlier attempt of the same request removed the member, and otherwise
-// ErrUnknownMember. If the member's removal is in the log but not yet applied, it first waits for
-// that entry.
+// returns nil if an earlier attempt of the same request removed the member. Otherwise it returns
+// ErrUnknownMember. Before deciding, it waits until any pending removal of the member is applied.
 func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 	for {
 		changed := n.stateChanged.wait()

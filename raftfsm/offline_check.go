@@ -31,13 +31,13 @@ type DirReport struct {
 
 	clusterID          string // cluster ID from member.json or the Init entry
 	configuration      []byte // latest encoded configuration in the log; nil if it has none
-	configurationIndex uint64 // log index of the entry that holds the field configuration
+	configurationIndex uint64 // log index of the latest configuration entry
 	// the log entry at the state file's applied index has a different term than the state file
 	logDivergedFromState  bool
 	lastTerm              uint64 // term of the last log entry
 	termOfLastIntactEntry uint64 // term of the last entry before the first corrupt entry
 
-	// token changes in the log that the state file lacks, up to the first corrupt entry
+	// token changes from the log entries that the state file lacks; ends at the first corrupt entry
 	tokenChanges []storage.Token
 }
 
@@ -83,8 +83,8 @@ func readMemberFile(dir string) (memberFile, error) {
 	return loadOrCreateMemberFile(dir, "")
 }
 
-// checkLogFile decodes every entry of the log in the directory group, and runs the same consistency
-// checks as Open. It adds its findings to r.
+// checkLogFile checks the Raft log and adds its findings to r. It decodes every entry, and runs the
+// same consistency checks as Open. The argument group is the path of the log's directory.
 func checkLogFile(ctx context.Context, group string, member memberFile, r *DirReport, progress func(uint64)) error {
 	check := func(log raftlog.Reader, damage error) error {
 		if err := checkLogEntries(ctx, log, r, progress); err != nil {

@@ -99,8 +99,8 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
 		return r, err
 	}
-	// If the process crashes before this save, the log has the new UUID and member.json the old
-	// one. The member then cannot become the leader, and waits until the recovery is repeated.
+	// A crash before this save is safe. The log then has the new UUID, but member.json has the old
+	// one. So the member cannot become the leader until the recovery is repeated.
 	return r, ident.save(dir)
 }
 
@@ -178,7 +178,7 @@ func (r *DirReport) firstProblem() string {
 	return r.LogDamaged[0].Error()
 }
 
-// currentTermKey is the key under which Raft keeps its term.
+// currentTermKey is the key of the current term in Raft's stable store.
 var currentTermKey = []byte("CurrentTerm")
 
 // appendConfiguration truncates the log after r.LogLast and appends a configuration entry.

@@ -17,18 +17,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A restore turns a backup into a single-member cluster in the same way as Recover: the new log
-// starts after the backup's last index, with a configuration of this member alone. Other members
-// then join with empty directories.
+// A restore turns a backup into a single-member cluster. The new log starts after the backup's last
+// index, with a configuration that lists only this member. Other members then join with empty
+// directories.
 //
-// The files are staged in the subdirectory "restoring", and member.json is written last. A crash
-// therefore leaves one of these states:
+// The restore writes its files to the subdirectory "restoring", with member.json last. It then
+// renames that subdirectory to "group-0", and moves member.json up to the data directory. After a
+// crash, the next start calls resumeRestore, which acts on the location of the new member.json:
 //
-//	restoring without member.json     incomplete; only a previous member can start
-//	restoring with member.json        complete; becomes group-0 if that is absent
-//	group-0 with member.json          member.json must move to the data directory
-//
-// Every start first calls resumeRestore, which completes or discards the restore.
+//  - Not written yet: the restore is incomplete. Only a previous member can start.
+//  - In "restoring": the subdirectory is renamed, unless a previous member's files are still there.
+//  - In "group-0": member.json is moved up.
 
 // RestoreOptions configure Restore.
 type RestoreOptions struct {
@@ -57,8 +56,8 @@ type Restored struct {
 // ErrNotEmpty means that the directory already holds a member. Nothing was changed.
 var ErrNotEmpty = errors.New("raftfsm: the target directory already holds a member")
 
-// ErrHalfRestored means that a restore into the directory was interrupted or is still running, and
-// there is no previous member to start.
+// ErrHalfRestored means that the directory holds only an incomplete restore, so no member can start
+// in it. The restore was interrupted or is still running.
 var ErrHalfRestored = errors.New("raftfsm: the restore into this directory was interrupted, or is still running")
 
 // Names of the temporary directories and files of a restore.
@@ -112,9 +111,9 @@ type restoreJob struct {
 func (r *restoreJob) raftDir() string    { return filepath.Join(r.dir, "group-0") }
 func (r *restoreJob) stagingDir() string { return filepath.Join(r.dir, stagingDirName) }
 
-// lockExistingMember locks the directory's existing member, if there is one, until release is
-// called. An existing member makes it return ErrNotEmpty, unless Force is set. Force is not needed
-// for the files of an unfinished restore, because their data is also in a backup.
+// lockExistingMember keeps a member that already exists in the directory from starting, until
+// release is called. It returns ErrNotEmpty if such a member exists and Force is not set. The files
+// of an unfinished restore may be replaced without Force, because a backup has their data.
 func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
@@ -168,8 +167,8 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 	}
 	unlock, err := storage.Hold(lock)
 	if errors.Is(err, storage.ErrLocked) {
-		// makes restoreJob.undo leave the staging directory alone, which belongs to the other
-		// restore
+		// The staging directory belongs to the other restore. Setting Again keeps undo from
+		// removing it.
 		r.Again = true
 		return fmt.Errorf("raftfsm: another restore into %s is running", r.dir)
 	}
@@ -270,7 +269,8 @@ func (r *restoreJob) clearStagingDir() error {
 	return err
 }
 
-// moveOldFilesAway renames the group directory of an existing member, to make way for the new one.
+// moveOldFilesAway renames the directory with an existing member's log and state file, to make way
+// for the restored files.
 func (r *restoreJob) moveOldFilesAway(context.Context) error {
 	if !r.dirHasMember {
 		return nil
@@ -305,7 +305,8 @@ func resumeRestore(dir string) error {
 	state := filepath.Join(group, "state.db")
 	switch {
 	case !pathExists(staging):
-	case pathExists(state): // The old member's state file is still in place, so discard the unfinished restore.
+	// the restore had not replaced the old member yet, so keep that member and discard the restore
+	case pathExists(state):
 		release, err := storage.Hold(state)
 		if err != nil {
 			return fmt.Errorf("raftfsm: %w", err) // a member or a restore is running

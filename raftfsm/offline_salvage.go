@@ -50,8 +50,9 @@ type SettledBatches struct {
 	Producers map[storage.ProducerID]storage.ProducerState // omits producers that the cluster has no record of
 }
 
-// Salvage reads lost writes from the data directory of a stopped member. It never changes the
-// directory, and the member cannot start until Close.
+// Salvage reads the data directory of a stopped member, to recover writes that the cluster has
+// lost. It never changes the directory. It holds a lock that keeps the member from starting until
+// Close is called.
 type Salvage struct {
 	ID, ClusterID string
 
@@ -66,8 +67,8 @@ type Salvage struct {
 	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
 	Missing int
 	Values  []SalvageValues
-	// Doubtful is the number of missing batches that may in fact have been ingested: their
-	// producers have expired from the cluster's deduplication table. The cluster rejects them.
+	// Doubtful is the number of missing batches whose producers have expired from the cluster's
+	// deduplication table. The cluster may have ingested these batches earlier, so it rejects them.
 	Doubtful int
 	// Merged is the number of batches that the cluster lacks but that cannot be resubmitted,
 	// because they were truncated from the log and exist only merged into the member's state file.
@@ -75,8 +76,8 @@ type Salvage struct {
 	// Unclear lists values of metric streams that the cluster may or may not have ingested. They
 	// are not resubmitted. HandIn updates the list.
 	Unclear []SalvageValues
-	// MergedStreams is the number of metric streams with values that the cluster may lack and that
-	// remain only in the member's state file.
+	// MergedStreams is the number of streams whose lost values cannot be resubmitted, because the
+	// member's log no longer has them. The values remain only in the member's state file.
 	MergedStreams int
 	// Commands are the deletes, quarantines, and changes of retention and clock that the cluster
 	// may have lost. They are only listed, not resubmitted.
@@ -163,9 +164,8 @@ func (s *Salvage) recordUnreadable(err error) {
 	s.Unreadable = append(s.Unreadable, err.Error())
 }
 
-// Width returns the bucket width into which a metric's values at the time start were merged, if
-// they are coarse values. It returns 0 if the directory records no coarse values for that metric
-// and time.
+// Width returns the bucket width of a metric's coarse values in the bucket that begins at the given
+// time. It returns 0 if the values in that bucket are not coarse.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
 	for _, c := range s.coarseValueSpans {
@@ -176,9 +176,8 @@ func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	return w
 }
 
-// indexLoggedBatches records the position of each ingested batch in the stopped member's log. That
-// includes the batches that the member had not applied yet, unless applying them would have
-// rejected them.
+// indexLoggedBatches records where each ingested batch is in the stopped member's log. A batch that
+// the member had not applied yet is included if it would have been accepted.
 func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64)) error {
 	state := uint64(0)
 	if s.dedupTable != nil {
@@ -205,8 +204,8 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 		for i := range e.Batches {
 			b := &e.Batches[i]
 			if b.Producer.SharedByRequests() && len(b.Deltas) == 0 {
-				// This empty batch only marked old idempotency keys as expired. The cluster does
-				// that by itself, so the batch need not be resubmitted.
+				// Skip an empty batch that only expired old idempotency keys. The cluster expires
+				// its keys itself.
 				continue
 			}
 			s.lastSeqByProducer[b.Producer] = max(s.lastSeqByProducer[b.Producer], b.Seq)
@@ -238,15 +237,14 @@ func (s *Salvage) wasIngested(b *storage.Batch, statuses []storage.Status, i int
 	case statuses == nil:
 		return s.dedupTable.Has(b)
 	}
-	// If the log has gaps, the deduplication table that was rebuilt from it lacks some sequence
-	// numbers. The table then wrongly rejects later batches with SeqWindow, so count those batches
-	// as ingested.
+	// If the log has gaps, the rebuilt deduplication table lacks some sequence numbers. It may then
+	// wrongly reject a later batch as too far ahead (SeqWindow). Count such a batch as ingested.
 	return statuses[i] == storage.Applied || s.logHasGaps && statuses[i] == storage.SeqWindow
 }
 
-// forEachEntry calls fn for each readable command in the log, in order, and onUnreadable for each
-// unreadable entry. If raft.db cannot be read, it reads the entries in the log's write-ahead
-// journals instead.
+// forEachEntry reads the log in order. It calls fn for each command, and onUnreadable for each
+// entry that cannot be read. If raft.db is unreadable, it still reads the entries in the journal
+// files.
 func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) error, onUnreadable func(index uint64, err error)) error {
 	var ended error // error from ctx or fn that ended the iteration
 	last := uint64(0)

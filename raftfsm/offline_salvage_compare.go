@@ -76,8 +76,8 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 	return s.countUnsalvageableStreams(ctx, streams)
 }
 
-// producerExpiryCutoffMs returns a time of the log clock. The cluster's deduplication table may
-// have dropped a producer whose last batch is older than that time.
+// producerExpiryCutoffMs returns the log clock time before which producers expire. A producer that
+// has been idle since then may be gone from the cluster's deduplication table.
 func (s *Salvage) producerExpiryCutoffMs() int64 {
 	return s.clusterDedupState.ClockMs - storage.SeenHorizon.Milliseconds()
 }
@@ -135,16 +135,17 @@ func isSeqProcessed(p storage.ProducerState, number uint64) bool {
 	return number <= p.Low || slices.Contains(p.Ahead, number)
 }
 
-// isSeqUsedByOtherRequest reports whether the cluster has given the batch's sequence number to a
-// different request. This can happen only to requests with idempotency keys. They share a producer
-// and take its next free number, so a lost batch leaves its number free for another request.
+// isSeqUsedByOtherRequest reports whether the cluster has reused a lost batch's sequence number for
+// a different request. That is possible only for requests with idempotency keys. The cluster
+// assigns their sequence numbers itself, and considers the number of a lost batch free.
 func isSeqUsedByOtherRequest(p storage.ProducerState, name batchID, hash uint64) bool {
 	i := slices.Index(p.Ahead, name.seq)
 	return name.producer.SharedByRequests() && i >= 0 && i < len(p.Hashes) && p.Hashes[i] != hash
 }
 
-// countSeqsMissingInCluster returns how many sequence numbers of a producer are recorded in the
-// stopped member's deduplication state, own, but not in the cluster's, p.
+// countSeqsMissingInCluster counts a producer's sequence numbers that the stopped member has
+// processed but the cluster has not. The first argument is the member's record of the producer, and
+// the second is the cluster's.
 func countSeqsMissingInCluster(own, p storage.ProducerState) (n uint64) {
 	if own.Low > p.Low {
 		n = own.Low - p.Low
@@ -162,9 +163,9 @@ func countSeqsMissingInCluster(own, p storage.ProducerState) (n uint64) {
 	return n
 }
 
-// seqsProducerMayHaveResent returns the processed sequence numbers of the batches that the producer
-// may have sent again, because it missed their acknowledgement. These are all processed numbers
-// above p.Low, and the last maxClientInFlight numbers up to p.Low.
+// seqsProducerMayHaveResent returns the sequence numbers whose acknowledgement the producer may
+// have missed. The producer may have sent these batches again. They are the batches processed out
+// of order (p.Ahead), and the last maxClientInFlight batches processed in order.
 func seqsProducerMayHaveResent(p storage.ProducerState) []uint64 {
 	numbers := slices.Clone(p.Ahead)
 	for back := range min(p.Low, maxClientInFlight) {
@@ -173,12 +174,12 @@ func seqsProducerMayHaveResent(p storage.ProducerState) []uint64 {
 	return numbers
 }
 
-// excludeAlreadyResentBatches checks whether the batches in list were already resent under their
-// derived producer ID (window.SecondName). A batch whose derived ID the cluster knows no longer
-// counts as missing.
+// excludeAlreadyResentBatches stops counting a batch as missing if the cluster has it under its
+// derived producer ID (window.SecondName). It checks the given batches only.
 //
-// salvageResubmitter.submitOnce also registers derived IDs with empty batches. It never does so for
-// the batches in list, because the cluster would reject their original sequence numbers.
+// For these batches, a known derived ID proves that the values were ingested. A salvage also
+// reserves derived IDs with empty batches, but only if the cluster would accept the original
+// sequence number. That is not the case here.
 func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c SalvageCluster, list []batchID) error {
 	if len(list) == 0 {
 		return nil
@@ -220,7 +221,8 @@ func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 	}
 }
 
-// sortedList returns the sums ordered by metric and node, with spans widened to whole buckets.
+// sortedList returns the value counts, sorted by metric and node. It widens their time spans to
+// whole buckets of the width base.
 func (sums valueCountsBySeries) sortedList(base window.Width) []SalvageValues {
 	list := make([]SalvageValues, 0, len(sums))
 	for _, sum := range sums {
@@ -242,9 +244,9 @@ func (s *Salvage) baseWidth() window.Width {
 	return window.TenSeconds
 }
 
-// summariseMissingBatches totals the values of the missing batches, and lists the admin commands
-// that the cluster may have lost. The cluster is assumed to have a command if it has a later entry
-// of the log, and no batch before that entry is missing.
+// summariseMissingBatches counts the values in the missing batches. It also lists the admin
+// commands that the cluster may have lost. A command is omitted if the cluster has all batches of
+// the log up to some later entry.
 func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvagedStreams) error {
 	missing, unclear := make(valueCountsBySeries), make(valueCountsBySeries)
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
@@ -277,8 +279,9 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 				change.stream.clusterCheckpoint = next
 			case stream.Conflict:
 				unclear.add(e.Marked[i].Deltas)
-			// Only stream.Repeated proves that the cluster has this log entry. With stream.Late,
-			// the cluster may have received the values through a later point of the stream.
+			// The cluster has exactly this update, so it has this log entry. The verdict
+			// stream.Late would not prove that, because the values may have arrived with a later
+			// point.
 			case stream.Repeated:
 				known = true
 			}

@@ -10,24 +10,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A batch is normally resubmitted under its original producer ID and sequence number, in log order.
-// But the cluster accepts only a window of storage.WindowSize sequence numbers from the first
-// missing number. If earlier batches are lost for good, a batch may lie above that window. It is
-// then submitted under a derived producer ID, which window.SecondName computes from its original ID
-// and number.
+// A salvage normally resubmits each batch under its original producer ID and sequence number, in
+// log order. But the cluster accepts only a window of storage.WindowSize sequence numbers, which
+// starts at the first missing number. If earlier batches are lost for good, a batch may lie above
+// that window. The salvage then uses the batch's derived producer ID (window.SecondName).
 //
-// A client uses the same derived ID if its batch is rejected as above the window, and it does not
-// know whether an earlier attempt succeeded. So a batch has two IDs and two possible senders, and
-// must still be ingested once:
+// The client may be retrying the same batch, and it too switches to the derived ID above the
+// window. So a batch has two IDs and two possible senders. Three rules ensure that it is ingested
+// once:
 //
-//   - Above the window, the salvage and the client both use the derived ID.
-//   - Within the window, the client may be about to use the derived ID, because it was
-//     rejected before the salvage filled the gap. So the salvage first reserves the
-//     derived ID with an empty batch that has a different hash. The first sender to use
-//     the derived ID wins. The other sender gets a conflict and uses the original ID.
-//   - The cluster may have given the sequence number of a request with an idempotency key
-//     to another request (storage.PlaceRequest). The salvage then uses the derived ID.
-//     No client knows the IDs of such a batch.
+//  1. Above the window, both senders use the derived ID, so the cluster deduplicates the batch.
+//  2. Within the window, the salvage first reserves the derived ID with an empty batch. The client
+//     may be about to use that ID, if it was rejected before the salvage filled the gap. The
+//     sender that comes second gets a conflict, and uses the original ID.
+//  3. If the cluster has reused the sequence number for another request, the salvage uses the
+//     derived ID. This affects only requests with idempotency keys (storage.PlaceRequest), whose
+//     producer IDs no client knows.
 
 // maxClientInFlight is the number of unacknowledged batches that a client may have. It must equal
 // the limit in package client.
@@ -59,7 +57,7 @@ const maxResubmitAttempts = 4
 
 // HandedIn is the result of Salvage.HandIn.
 type HandedIn struct {
-	Batches uint64 // missing batches that the cluster now has
+	Batches uint64 // number of missing batches that are now in the cluster
 	Values  uint64 // number of values accepted
 	// Refused is the number of rejected values for each reason. They are saved in the file
 	// HandInOptions.Keep.
@@ -139,8 +137,8 @@ type salvageResubmitter struct {
 
 // runWorker resubmits the batches from queue in order.
 func (r *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
-	// states caches the deduplication state of the producers that this worker has fetched again
-	// since Salvage.Compare.
+	// Producer states that this worker has fetched from the cluster. They are newer than the states
+	// from Salvage.Compare.
 	states := make(map[storage.ProducerID]storage.ProducerState)
 	for b := range queue {
 		if ctx.Err() != nil {
@@ -181,9 +179,10 @@ func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 			state = now.Producers[b.Producer]
 			states[b.Producer] = state
 		}
-		// Stop if the cluster has ingested the batch meanwhile, from the client or from an earlier
-		// attempt whose response was lost. The response to a resubmission would not always show
-		// that: the cluster rejects a very old sequence number instead of reporting a duplicate.
+		// Stop if the cluster has the batch by now. The client may have sent it, or an earlier
+		// attempt may have succeeded without a response. Sending it again would not always reveal
+		// that, because the cluster rejects a very old sequence number instead of reporting a
+		// duplicate.
 		if isSeqProcessed(state, b.Seq) && !isSeqUsedByOtherRequest(state, batchID{b.Producer, b.Seq}, b.Hash) {
 			return nil, nil
 		}
@@ -199,9 +198,8 @@ func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 	return nil, refused
 }
 
-// submitOnce makes one attempt to resubmit a batch. If the cluster cannot accept the batch's
-// sequence number, it uses a producer ID that is derived from the original ID and number
-// (window.SecondName).
+// submitOnce makes one attempt to resubmit a batch. If the cluster cannot accept the original
+// sequence number, submitOnce sends the batch under its derived producer ID (window.SecondName).
 func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	derived := *b
 	derived.Producer, derived.Seq = window.SecondName(b.Producer, b.Seq), 1
@@ -214,8 +212,8 @@ func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 		var refused *BatchRefusedError
 		switch {
 		case errors.As(err, &refused) && refused.Reason == reasonConflict:
-			// The batch was already ingested under its derived producer ID (window.SecondName).
-			// Send an empty batch under the original ID, so that its sequence numbers have no gap.
+			// The cluster already has the values, under the derived producer ID. Send an empty
+			// batch under the original ID, to fill the gap in that producer's sequence numbers.
 			settle := *b
 			settle.Deltas = nil
 			_, err = r.cluster.HandIn(ctx, &settle)
@@ -223,8 +221,8 @@ func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 		case err != nil && refused == nil:
 			return nil, err
 		}
-		// Ignore any other rejection of the empty batch, such as for age. The cluster would reject
-		// the client's batch for the same reason, so the client cannot cause a duplicate.
+		// Continue if the derived ID could not be reserved for another reason, such as the batch's
+		// age. The cluster would reject the client's attempt too, so no duplicate can arise.
 	}
 	return r.cluster.HandIn(ctx, b)
 }

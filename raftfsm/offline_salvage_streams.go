@@ -12,20 +12,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Values from OpenTelemetry and Prometheus streams have no sequence numbers. Instead, their log
-// entry holds the stream's new checkpoint and the hash of the previous one. stream.Salvage compares
-// both with the cluster's checkpoint to decide whether the cluster has the values. Missing values
-// are submitted with a compare-and-swap on that checkpoint, so they are ingested once even if the
-// sender or another salvage submits them too.
+// Values from OpenTelemetry and Prometheus streams have no sequence numbers, so a salvage compares
+// checkpoints instead. Each log entry holds the stream's new checkpoint and the hash of the
+// previous one. From these and the cluster's checkpoint, the function stream.Salvage decides
+// whether the cluster has the values.
+//
+// Missing values are submitted with a compare-and-swap on the cluster's checkpoint. They are thus
+// ingested once, even if the sender or another salvage submits them too.
 
 // StreamCluster is a SalvageCluster that also accepts values of metric streams. A salvage resubmits
 // such values only to a StreamCluster.
 type StreamCluster interface {
 	SalvageCluster
 
-	// HandInMarked submits the values of up to SalvageStreams streams, each with a compare-and-swap
-	// on its checkpoint. Every element has exactly one mark, with a distinct key. A mark without a
-	// new value only reads the checkpoint.
+	// HandInMarked submits up to SalvageStreams stream updates, each for a different stream. An
+	// update has exactly one mark, which is a compare-and-swap on the stream's checkpoint. If the
+	// mark has no new value, the checkpoint is only read.
 	HandInMarked(ctx context.Context, list []storage.Marked) (MarkedAnswers, error)
 }
 
@@ -43,7 +45,7 @@ const (
 	streamExpiryMargin = time.Hour
 )
 
-// MarkedAnswers is the result of HandInMarked.
+// MarkedAnswers is the cluster's response to the stream updates of one call to HandInMarked.
 type MarkedAnswers struct {
 	// KnownFromMs is a time of the log clock. The cluster still has every stream checkpoint that
 	// was written after this time; older checkpoints may have expired.
@@ -66,9 +68,8 @@ type salvagedStreams struct {
 
 type salvagedStream struct {
 	clusterCheckpoint []byte
-	// lastTwoLoggedCheckpoints holds the last two checkpoints of the stream that were read from the
-	// log. The next update starts from the older of the two if the compare-and-swap of the newer
-	// one failed.
+	// The stream's two most recent checkpoints in the log, newest first. Two are needed because the
+	// newest may have lost its compare-and-swap. The next update then builds on the other.
 	lastTwoLoggedCheckpoints [2][]byte
 }
 
@@ -92,9 +93,9 @@ func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.
 	return t, nil
 }
 
-// countUnsalvageableStreams sets Salvage.MergedStreams, the number of streams with lost values that
-// are no longer in the log. For such a stream, the stopped member's checkpoint stays newer than the
-// cluster's even after the whole log is resubmitted. This requires that the log was truncated.
+// countUnsalvageableStreams sets Salvage.MergedStreams. It counts the streams whose lost values
+// were truncated from the log. Such a stream is recognised by its checkpoint: the stopped member's
+// is newer than anything that the log can give the cluster.
 func (s *Salvage) countUnsalvageableStreams(ctx context.Context, t *salvagedStreams) error {
 	if s.db == nil || !s.logTruncated {
 		return nil
@@ -146,15 +147,18 @@ func (ss *salvagedStreams) nextCheckpointChange(m *storage.Marked, clockMs int64
 type checkpointChange struct {
 	stream                       *salvagedStream // state of the stream; nil if the cluster's checkpoint was not fetched
 	oldCheckpoint, newCheckpoint []byte
-	// the checkpoint that this update replaced is neither in the log nor in the cluster
+	// the stream's previous checkpoint was found neither in the log nor in the cluster
 	oldCheckpointUnknown bool
 	// the update is so old that the cluster may have dropped the stream's checkpoint since
 	checkpointMayHaveExpired bool
 }
 
-// compareWithCluster decides from the cluster's checkpoint whether the cluster has the values of
-// this stream update. If they must be resubmitted, it returns the checkpoint to store and
-// stream.Counted. If the answer is unknown, it returns stream.Conflict.
+// compareWithCluster decides whether this stream update must be resubmitted, by comparing it with
+// the cluster's checkpoint. The verdict is one of:
+//
+//   - stream.Counted: resubmit the values, with next as the new checkpoint.
+//   - stream.Conflict: the cluster may or may not have the values.
+//   - stream.Repeated or stream.Late: the cluster has the values.
 func (c *checkpointChange) compareWithCluster() (next []byte, verdict stream.Verdict) {
 	if c.stream == nil {
 		return nil, stream.Conflict
@@ -211,8 +215,9 @@ func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 	return err
 }
 
-// submitStreams submits those values in list that the cluster lacks. Each element must belong to a
-// different stream. An element is retried if the compare-and-swap on its checkpoint fails.
+// submitStreams resubmits the given stream updates, except the updates that the cluster already
+// has. Each update must belong to a different stream. An update is retried if the compare-and-swap
+// on its checkpoint fails.
 func (r *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
 	for len(list) > 0 {
 		var marked []storage.Marked

@@ -8,8 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// readTokens returns the tokens of a closed state file with the given changes applied, sorted by
-// name. A change without secrets is a revocation.
+// readTokens reads the tokens from the state file at path, which must not be open. It applies the
+// given changes to them, and sorts the result by name. A change that has no secrets revokes its
+// token.
 func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
 	db, err := storage.OpenReadOnly(path)
 	if err != nil {

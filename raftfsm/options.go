@@ -21,8 +21,8 @@ const (
 	DefaultTimeoutScale = 0.3
 
 	// RoundTrip is the longest round-trip time between members that a TimeoutScale of 1 tolerates.
-	// The leader lease, then one second, must outlast a round trip plus the heartbeat interval of
-	// up to 250 ms, even if one heartbeat is late.
+	// At that scale the leader lease is one second, and heartbeats are up to 250 ms apart. The
+	// lease must outlast a round trip and a heartbeat interval, even if one heartbeat is late.
 	RoundTrip = 200 * time.Millisecond
 
 	// MaxRoundTrip is the longest supported round-trip time between members. Opening a Raft
@@ -42,8 +42,8 @@ const (
 	// DefaultSnapshotInterval is how often the size of the log is checked.
 	DefaultSnapshotInterval = 5 * time.Second
 
-	// DefaultHoldLog is how long log entries are retained for an absent member. Under load, the
-	// size limit is reached first.
+	// DefaultHoldLog is how long log entries are kept for an absent member. Under load they are
+	// dropped earlier, because their total size is limited too.
 	DefaultHoldLog = 24 * time.Hour
 
 	// DefaultMinFreeDisk is the disk space kept free on a volume of 4 GiB or more.
@@ -62,7 +62,7 @@ const (
 	healthCheckInterval  = 2 * time.Second        // interval of the leader's health checks of clocks, disks and lag
 	catchUpCheckInterval = 100 * time.Millisecond // interval of the health checks while a member is catching up
 	peerTimeout          = time.Second            // timeout of one RPC to another member
-	// timeout of a read whose context has no deadline, and of a change of membership or leader
+	// timeout for changes of membership or leader, and the default timeout for reads
 	readDeadline = 5 * time.Second
 )
 
@@ -84,8 +84,9 @@ type Options struct {
 	// address. If both Join and Dir are empty, the member bootstraps a single-member cluster.
 	Join []string
 
-	// BootstrapExpect is the number of members that bootstrap the cluster together, and must equal
-	// the length of Join. With 0 or 1 and a join list, the member only joins an existing cluster.
+	// BootstrapExpect is the number of members that bootstrap a new cluster together. A value of 2
+	// or more must equal the length of Join. With a smaller value, a member that has a join list
+	// never bootstraps, and only joins an existing cluster.
 	BootstrapExpect int
 
 	// Precision and Tiers are fixed at bootstrap and have no effect afterwards. They default to 7
@@ -104,29 +105,31 @@ type Options struct {
 	// Dial replaces the TCP dialer for Raft connections. Nil selects net.Dialer.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
-	// TimeoutScale multiplies Raft's default timeouts. 0 means DefaultTimeoutScale. Distant members
-	// need a larger value; see RoundTrip.
+	// TimeoutScale multiplies Raft's default timeouts. The value 0 selects DefaultTimeoutScale.
+	// Members with a long round-trip time between them need a larger value; see RoundTrip.
 	TimeoutScale float64
 
 	// Storage configures the state machine. Open fills in its Logger, DiskLow and OnFatal.
 	Storage storage.Options
 
-	// SnapshotEntries, SnapshotBytes, TrailingLogs and SnapshotInterval control log truncation.
-	// Zero values select the defaults.
+	// These fields control log truncation; zero values select the defaults. The log is truncated
+	// when it exceeds SnapshotEntries or SnapshotBytes, which is checked every SnapshotInterval. A
+	// truncation keeps up to TrailingLogs entries.
 	SnapshotEntries  uint64
 	SnapshotBytes    int64
 	TrailingLogs     uint64
 	SnapshotInterval time.Duration
 
-	// HoldLog is how long the log is kept from being truncated for a member that is absent or low
-	// on disk space, so that the member can catch up without a snapshot. 0 means DefaultHoldLog; a
-	// negative value keeps no entries for such members.
+	// HoldLog is how long log entries are kept for a member that is absent or low on disk space.
+	// Within that time, the member can catch up without a snapshot. The value 0 selects
+	// DefaultHoldLog, and a negative value keeps no such entries.
 	HoldLog time.Duration
 
-	// MinFreeDisk is the free disk space in bytes below which this member receives no log entries;
-	// see checkDiskSpace. The default, selected by 0, is three times the head's size limit plus
-	// SnapshotBytes, but at least 1 GiB and at most a quarter of the volume. A negative value
-	// disables the check.
+	// MinFreeDisk is the free disk space, in bytes, that this member needs to receive log entries.
+	// A negative value disables the check.
+	//
+	// The value 0 selects the default: SnapshotBytes plus three times the size limit of the head.
+	// That default is raised to at least 1 GiB, and then capped at a quarter of the volume.
 	MinFreeDisk int64
 
 	// Version is the program version, reported to the leader in every heartbeat.
@@ -147,7 +150,7 @@ type Options struct {
 	// Node. The default panics.
 	OnFatal func(error)
 
-	acceptsAnyPrecision bool              // Precision was unset, so a cluster of any precision may be joined
+	acceptsAnyPrecision bool              // the caller left Precision at 0, so the member may join a cluster of any precision
 	reportedFormats     map[string]uint32 // test hook: the formats to report; nil reports all supported formats
 	onOpened            func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 

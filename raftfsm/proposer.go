@@ -32,9 +32,11 @@ const (
 	enqueueTimeout = 5 * time.Second
 )
 
-// proposer is the only caller of raft.Apply. It packs the batches of concurrent calls into shared
-// log entries. It also starts each term with a Tick, an entry that only carries the log clock; in a
-// new cluster, an Init entry with the cluster's settings comes first.
+// proposer submits entries to Raft, and is the only caller of raft.Apply. It packs the batches of
+// concurrent calls into shared log entries.
+//
+// It starts each term with a Tick entry, which only carries the log clock. In a new cluster, it
+// first proposes an Init entry with the cluster's settings.
 type proposer struct {
 	raft        *raft.Raft
 	log         *slog.Logger
@@ -55,15 +57,16 @@ type proposer struct {
 	// benchmark sets 0 to give each write its own entry.
 	maxCoalescedEntryBytes int
 
-	// mustRetryInitOrTick is set if the Init or Tick entry that starts a term failed to commit. The
-	// entry is then proposed again, because Raft may accept later entries after rejecting one.
+	// mustRetryInitOrTick is set if one of the first entries of a term (Init or Tick) failed to
+	// commit, and must be proposed again. Raft can reject one entry and still accept later ones in
+	// the same term.
 	mustRetryInitOrTick atomic.Bool
 
 	injectProposalError func(entry []byte) error // test hook: a non-nil error fails the proposal as if Raft had rejected it
 
 	// These fields are owned by the run goroutine.
-	lastTermWithTickProposed uint64 // latest term whose first entries have been proposed
-	lastProposalAt           time.Time
+	lastTickTerm   uint64 // latest term for which the initial Tick entry has been proposed
+	lastProposalAt time.Time
 }
 
 // proposal is one call to Ingest or IngestMarked, or one command.
@@ -71,14 +74,14 @@ type proposal struct {
 	payload      codec.Payload // encoded batches or stream values; empty for an admin command
 	outcomeCount int           // number of batches or stream updates in payload, each of which gets one outcome
 
-	// encodeCommand, if set, encodes an admin command as a separate log entry, and payload is
-	// unused.
+	// encodeCommand is set only for an admin command. It returns the command's log entry, which no
+	// other proposal shares.
 	encodeCommand func(clockMs int64) []byte
 
-	// If afterRunningAlone is set, the command is proposed while no other entry of this leader is
-	// in flight. The function is called once the command is applied or has failed, before the next
-	// entry is proposed.
-	afterRunningAlone func()
+	// onExclusiveDone, if set, makes the command exclusive: no other entry is in flight at the same
+	// time. It is called once the command is applied or has failed, before the next entry is
+	// proposed.
+	onExclusiveDone func()
 
 	done chan proposalResult // receives exactly one result; buffered, so that the sender never blocks
 }
@@ -183,8 +186,8 @@ func (p *proposer) run(ctx context.Context) {
 			case first = <-p.queue:
 			}
 		}
-		if first.encodeCommand != nil && first.afterRunningAlone != nil {
-			p.proposeWithNothingInFlight(ctx, first)
+		if first.encodeCommand != nil && first.onExclusiveDone != nil {
+			p.proposeExclusive(ctx, first)
 			continue
 		}
 		if first.encodeCommand != nil {
@@ -198,14 +201,14 @@ func (p *proposer) run(ctx context.Context) {
 	}
 }
 
-// proposeWithNothingInFlight waits for all entries in flight, proposes the command, and waits for
-// it before any other entry is encoded.
-func (p *proposer) proposeWithNothingInFlight(ctx context.Context, r *proposal) {
+// proposeExclusive proposes a command while no other entry is in flight. It first waits for all
+// earlier entries, and returns only when the command is applied or has failed.
+func (p *proposer) proposeExclusive(ctx context.Context, r *proposal) {
 	p.proposeFirstEntriesOfTerm(ctx)
 	p.inFlightEntries.Wait()
 	p.propose(ctx, r.encodeCommand(p.nextClockMs()), []*proposal{r})
 	p.inFlightEntries.Wait()
-	r.afterRunningAlone()
+	r.onExclusiveDone()
 }
 
 // proposeFirstEntriesOfTerm proposes the first entries of a new term if necessary, and reports
@@ -215,13 +218,13 @@ func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 	if p.raft.State() != raft.Leader {
 		return false
 	}
-	if term == p.lastTermWithTickProposed && !p.mustRetryInitOrTick.Swap(false) {
+	if term == p.lastTickTerm && !p.mustRetryInitOrTick.Swap(false) {
 		return true
 	}
-	// Do not wait for the Init and Tick entries below. If Raft rejects one, a later entry may
-	// become the first of the term, which is safe. Batches are accepted only once Init is applied,
-	// and a linearizable read can wait for any entry of the term.
-	p.lastTermWithTickProposed = term
+	// There is no need to wait until the Init and Tick entries commit. If Raft rejects one, a later
+	// entry safely becomes the first of the term: batches are not accepted until Init is applied,
+	// and linearizable reads only need some entry of the term.
+	p.lastTickTerm = term
 	p.mustRetryInitOrTick.Store(false)
 	if c := p.newClusterSettings(); c != nil {
 		p.propose(ctx, codec.EncodeInit(p.nextClockMs(), *c), nil)
@@ -230,9 +233,9 @@ func (p *proposer) proposeFirstEntriesOfTerm(ctx context.Context) bool {
 	return true
 }
 
-// collectProposalGroup returns the proposals for one log entry: first, and the queued proposals
-// that fit in with it. If it dequeues a proposal that does not fit, it returns that proposal as
-// carry, to start the next entry.
+// collectProposalGroup returns the proposals that will share one log entry. It starts with the
+// given proposal, and adds queued proposals while they fit. The second result, if not nil, was
+// dequeued but did not fit, and must start the next entry.
 func (p *proposer) collectProposalGroup(first *proposal) (group []*proposal, carry *proposal) {
 	group = []*proposal{first}
 	size, count := first.payload.Size(), first.outcomeCount

@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Quarantine is a request to exclude from queries the past and future values of some nodes of a
-// metric within a span, or to release them.
+// Quarantine is a request to hide values from queries, or to release hidden values. It selects the
+// values by metric, nodes and time span, and also applies to values that arrive later.
 type Quarantine struct {
 	// The embedded Delete selects the values to quarantine or release. A quarantine whose span has
 	// no end applies until it is released. Values whose node rows have expired cannot be
@@ -22,12 +22,12 @@ type Quarantine struct {
 	Reason, By string
 }
 
-// Quarantine excludes values from queries on all members, or releases them again. Only queries with
+// Quarantine hides values from queries on all members, or releases them again. Only queries with
 // window.Query.Quarantined see quarantined values.
 //
-// Both operations rebuild the fleet rows from the node rows. Fleet rows of a finer tier than the
-// remaining node rows are therefore discarded, which the result reports. A release cannot restore
-// values whose node rows have expired.
+// Both operations rebuild the fleet rows from the node rows. If the node rows of a fine tier have
+// expired, the fleet rows of that tier are lost. The result reports this loss. A release cannot
+// restore values whose node rows have expired.
 //
 // Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
 // Delete, and a *window.InputError if too many quarantines are in effect.

@@ -91,14 +91,13 @@ type Node struct {
 	missingBatches missingBatchTable
 	counters       eventCounters
 
-	// term of the last applied entry, as last seen by onApplied; owned by the state machine's
-	// goroutine
+	// applied term at the last call of onApplied; only the state machine's goroutine uses it
 	lastSeenAppliedTerm uint64
-	// whether the state had the cluster's settings at the last call of onApplied; only the state
-	// machine's goroutine uses it
+	// the cluster was initialised at the last call of onApplied; only the state machine's goroutine
+	// uses this field
 	wasClusterInitialised bool
-	// last term at whose start Node.clock was reset; only the proposer's goroutine uses it
-	termOfLastLogClockReset uint64
+	// term in which the log clock was last reset; only the proposer's goroutine uses it
+	lastClockResetTerm uint64
 
 	tickRequests chan struct{} // makes the proposer commit an entry that only advances the log clock
 	stateChanged broadcast     // fires when the leader, the configuration or the applied term changes
@@ -110,10 +109,9 @@ type identity struct {
 	localID     raft.ServerID // Raft server ID of this member, constant after Open
 	incarnation string        // random ID of this run of the process, constant after Open
 
-	saveMu sync.Mutex // serialises writes of member.json and guards stateIndexesAllowingShorterLog
-	// copy of memberFile.LogEnds: the log may be shorter than a state file with one of these
-	// applied indexes
-	stateIndexesAllowingShorterLog []uint64
+	saveMu sync.Mutex // serialises writes of member.json and guards shortLogAllowedAtIndexes
+	// applied indexes of the state file that the log need not reach; a copy of memberFile.LogEnds
+	shortLogAllowedAtIndexes []uint64
 
 	identityMu     sync.Mutex // guards the fields of memberIdentity that are set on joining
 	memberIdentity Identity
@@ -127,13 +125,13 @@ type membership struct {
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	addresses              addressBook
 	divergedPeers          divergedPeers
-	peersTooOldForSnapshot peersAwaitingUpgradeSet
+	peersTooOldForSnapshot outdatedPeerSet
 	// migrationDiskRequirement is nil unless this member lacked the disk space to convert the
 	// leader's last snapshot to the current file layout; see migrateSnapshot.
 	migrationDiskRequirement atomic.Pointer[migrationDiskRequirement]
 
-	// address of a leader that has sent a Hello, which may mean that its log and ours have
-	// diverged; the next eviction check contacts it
+	// address of a leader whose log may have diverged from this member's; the next eviction check
+	// compares the logs
 	possiblyDivergedLeader atomic.Pointer[string]
 	// address of a leader that an operator has instructed to add this server
 	leaderAddressToJoin atomic.Pointer[string]
@@ -227,7 +225,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.memberIdentity, n.stateIndexesAllowingShorterLog = member.Identity, member.LogEnds
+	n.memberIdentity, n.shortLogAllowedAtIndexes = member.Identity, member.LogEnds
 	n.memberIdentity.Address = n.o.Address
 	n.localID = n.memberIdentity.ServerID()
 	n.log = n.o.Logger.With("member", n.memberIdentity.ID)
@@ -250,7 +248,7 @@ func (n *Node) open() error {
 	}
 	n.logStore.AdvanceCommitted(state.Index)
 	n.logStore.node = n
-	n.logStore.mayBeShorterThanStateFile.Store(len(n.stateIndexesAllowingShorterLog) > 0)
+	n.logStore.mayBeShorterThanStateFile.Store(len(n.shortLogAllowedAtIndexes) > 0)
 	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
@@ -394,14 +392,17 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 	return n.proposer.submit(ctx, n.ctx.Done(), batches)
 }
 
-// IngestMarked commits stream updates. Each element of list holds values, which are ingested only
-// if the compare-and-swap on its marks (stream checkpoints) succeeds. The outcome of an element is
-// storage.Applied, storage.Moved if the compare-and-swap failed, or storage.TotalOverflow.
-// IngestMarked returns the same errors as Ingest, and a *FormatError while a member does not
-// support marks.
+// IngestMarked commits stream updates. The values of an update are ingested only if the
+// compare-and-swap on its stream checkpoints (marks) succeeds. Each update has one of three
+// outcomes:
 //
-// The same list may be retried after ErrIndeterminate. If an element was already applied and
-// changed a mark, its retry returns Moved.
+//   - storage.Applied: the values were ingested.
+//   - storage.Moved: the compare-and-swap failed.
+//   - storage.TotalOverflow: the number of values ever ingested would exceed storage.MaxTotal.
+//
+// IngestMarked returns the same errors as Ingest, and a *FormatError while a member does not
+// support marks. The same list may be retried after ErrIndeterminate. An update that has already
+// changed its checkpoint then has the outcome Moved.
 func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]storage.Outcome, error) {
 	if err := n.Admits(); err != nil || len(list) == 0 {
 		return nil, err

@@ -22,9 +22,9 @@ import (
 //  3. The member that serves the read waits until it has applied that index
 //     (readBarrier), and queries its local state.
 
-// readIndexBatcher lets concurrent readers share one confirmation of leadership, called a round. A
-// reader joins a round that has not started yet, so the confirmation always follows the reader's
-// request.
+// readIndexBatcher lets concurrent readers share one check that this member is still the leader.
+// Each such check is a round. A reader always joins the next round, because a check that began
+// before its request could be outdated.
 type readIndexBatcher struct {
 	mu              sync.Mutex      // guards the fields below
 	nextRound       *readIndexRound // round that new readers join; not started yet
@@ -37,11 +37,11 @@ type readIndexRound struct {
 	err   error
 }
 
-// ReadIndex returns an index for a linearizable read: a member that has applied it sees every write
-// acknowledged before the call. Followers return a NotLeaderError.
+// ReadIndex returns the log index for a linearizable read. A member that has applied this index
+// sees every write acknowledged before the call. Followers return a NotLeaderError.
 //
-// It waits until the first entry of the leader's term is applied. Before that, the commit index may
-// miss writes of an earlier leader, or refer to an entry that never reaches the state machine.
+// A new leader first waits until it has applied an entry of its own term. Until then its commit
+// index may be too low, or may point to a no-op entry that is never applied.
 func (n *Node) ReadIndex(ctx context.Context) (ReadIndex, error) {
 	round, err := n.joinReadIndexRound()
 	if err != nil {
@@ -284,8 +284,9 @@ func (n *Node) QueryStream(ctx context.Context, q window.Query, yield func(windo
 	return n.db.QueryStream(ctx, q, yield)
 }
 
-// Sketches passes the stored sketches for q to yield; see storage.DB.Sketches. The default deadline
-// covers only the wait for a fresh state.
+// Sketches passes the stored sketches that match q to yield; see storage.DB.Sketches. It first
+// waits until the local state is as fresh as q.Read requires. If ctx has no deadline, only that
+// wait is limited.
 func (n *Node) Sketches(ctx context.Context, q window.Query, yield func([]storage.Row) error) (index uint64, err error) {
 	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return 0, err
@@ -336,17 +337,17 @@ func (n *Node) Settled(ctx context.Context, read window.Read, ids []storage.Prod
 	return known, index, nil
 }
 
-// confirmLeader verifies that no later leader was elected before the call, by checking that a
-// majority of the voters, including this member, is still in the given term. This member must have
-// been elected in that term.
+// confirmLeader checks that this member is still the leader of the given term, in which it must
+// have been elected. It succeeds if a majority of the voters, including this member, is still in
+// that term.
 //
-// confirmLeader sends its own heartbeats, called probes. raft.VerifyLeader also counts responses to
-// requests sent before the call, so a response delayed for longer than an election, or a paused
-// process, could confirm a deposed leader.
+// confirmLeader sends its own heartbeats, called probes. It cannot use raft.VerifyLeader, which
+// also counts responses to requests from before the call. After a network delay or a process pause,
+// such a response could confirm a deposed leader.
 //
-// At most one probe per peer is outstanding, so that probes do not pile up for a peer that does not
-// respond. After a successful call, a quorum of peers has no outstanding probe. After a failed call
-// too few peers may be free; the next call then fails too, and the read is retried.
+// A peer gets no new probe until its previous probe has returned, so that probes do not pile up.
+// After a successful call, a quorum of peers is ready for the next probe. After a failed call too
+// few may be ready; the next call then fails too, and the read is retried.
 func (n *Node) confirmLeader(term uint64) error {
 	var others []raft.Server
 	voters := 1

@@ -300,9 +300,9 @@ func (n *simNet) handshake(from, to string) bool {
 	if met {
 		return true
 	}
-	g := nodeAsTransportMember{a}.Handshake(math.MaxUint64)
-	answer := nodeAsTransportMember{b}.Handshake(g.Committed.Index)
-	if errors.Join(nodeAsTransportMember{b}.CheckHandshake(a.localID, g), nodeAsTransportMember{a}.CheckHandshake(b.localID, answer)) != nil {
+	g := transportAdapter{a}.Handshake(math.MaxUint64)
+	answer := transportAdapter{b}.Handshake(g.Committed.Index)
+	if errors.Join(transportAdapter{b}.CheckHandshake(a.localID, g), transportAdapter{a}.CheckHandshake(b.localID, answer)) != nil {
 		return false
 	}
 	n.mu.Lock()

@@ -74,8 +74,9 @@ func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
 	return &snapshotStore{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), requestLogClockTick: func() {}}, nil
 }
 
-// Create starts a snapshot at the index given by Raft, which truncates the log there. That index
-// may exceed the applied index, because no-ops and barriers never reach the state machine.
+// Create starts a snapshot at the given index, up to which Raft may then truncate the log. The
+// index may exceed the applied index, because Raft's no-op and barrier entries never reach the
+// state machine.
 func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	conf raft.Configuration, confIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	s.mu.Lock()
@@ -87,16 +88,17 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	}}, nil
 }
 
-// unavailablePause delays the return of List and Open when no snapshot is available. During a
-// leadership transfer Raft retries without back-off, and would otherwise spin. A longer pause would
-// delay the shutdown of a leader.
+// unavailablePause is how long List and Open sleep when they have no snapshot to return. The pause
+// prevents a busy loop, because Raft retries without back-off during a leadership transfer. A
+// longer pause would delay the shutdown of a leader.
 const unavailablePause = 10 * time.Millisecond
 
 // List returns the state file as the only snapshot, or nothing while it is empty or closed.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	state, ok := s.db.FlushedState()
 	if !ok {
-		// do not pause for an empty state: Raft calls List at startup
+		// Pause only if the state is not empty. Otherwise every start of a new member would be
+		// delayed.
 		if applied, _ := s.db.Applied(); applied > 0 {
 			time.Sleep(unavailablePause)
 		}
@@ -122,18 +124,9 @@ func stateFileSnapshotMeta(state storage.FlushedState, size int64) (*raft.Snapsh
 	}, nil
 }
 
-// Open returns a snapshot to send or to install. For stateFileSnapshotID it returns a reader of the
-// state file, from one read transaction. For any other ID it returns a received snapshot, for
-// Restore.
-//
-// A snapshot to send is freshly flushed. It also has a higher index than the previous one, if the
-// log can advance. That matters if the receiver's log ends in an uncommitted entry at exactly the
-// snapshot's index. After the install, Raft on the receiver still compares that entry's term, so
-// the leader would send the same snapshot for ever.
-//
-// Open rejects a received snapshot that is older than the state, because another snapshot or the
-// log has overtaken it. Raft would roll back to its index, and crash if the following entries are
-// already truncated. Raft calls Open between applies, so this check cannot race with an apply.
+// Open returns a snapshot to send or to install. For stateFileSnapshotID, it flushes and returns a
+// reader of the state file, from one read transaction. For any other ID, it returns a snapshot
+// received from the leader.
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id != stateFileSnapshotID {
 		s.mu.Lock()
@@ -143,6 +136,9 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 			return nil, nil, fmt.Errorf("raftfsm: no snapshot has the ID %q", id)
 		}
 		reader := &receivedSnapshotReader{receivedSnapshot: r, store: s}
+		// Reject a snapshot that is older than the state. Raft would roll back to its index, and
+		// crash if the following entries are already truncated. Raft calls Open between applies, so
+		// this check cannot race with an apply.
 		if applied, _ := s.db.Applied(); r.meta.Index < applied {
 			reader.discard()
 			return nil, nil, fmt.Errorf("raftfsm: received snapshot at %d is stale: the state is at %d already", r.meta.Index, applied)
@@ -175,13 +171,18 @@ func (s *snapshotStore) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadClos
 	return meta, rc, nil
 }
 
-// newEntryTimeout limits the wait for a new log entry before a snapshot is sent. An entry commits
-// within milliseconds, unless its quorum needs the receiver of the snapshot.
+// newEntryTimeout limits the wait for a new log entry before a snapshot is sent. An entry normally
+// commits within milliseconds. It cannot commit if the member that awaits the snapshot is needed
+// for the quorum.
 const newEntryTimeout = time.Second
 
 // ensureNewSnapshotIndex avoids sending two snapshots with the same index. If no entry was applied
-// since the last snapshot was sent, it asks for a new log entry. It waits up to newEntryTimeout for
-// that entry to be applied.
+// since the last snapshot was sent, it requests a new log entry and waits up to newEntryTimeout for
+// it.
+//
+// Repeating an index could cause an endless loop. The receiver's log may end in an uncommitted
+// entry at exactly that index. After the install, Raft still finds that entry's term in conflict,
+// and the leader sends the snapshot again.
 func (s *snapshotStore) ensureNewSnapshotIndex() {
 	applied, _ := s.db.Applied()
 	if applied == 0 || applied != s.lastSentIndex.Load() {
@@ -190,8 +191,8 @@ func (s *snapshotStore) ensureNewSnapshotIndex() {
 	s.requestLogClockTick()
 	ctx, cancel := context.WithTimeout(context.Background(), newEntryTimeout)
 	defer cancel()
-	// A timeout is acceptable. The next snapshot then repeats the previous index, but the log now
-	// has an entry after that index to send to the receiver.
+	// Ignore a timeout. The snapshot then has the previous index again, but the leader can follow
+	// it with the new log entry.
 	_ = s.db.WaitApplied(ctx, applied+1)
 }
 

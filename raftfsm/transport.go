@@ -28,7 +28,7 @@ func (n *Node) newTransport() (raft.Transport, error) {
 		}
 		return trans, nil
 	}
-	n.streamLayer = transport.NewLayer(n.o.Address, nodeAsTransportMember{n}, n.o.Dial)
+	n.streamLayer = transport.NewLayer(n.o.Address, transportAdapter{n}, n.o.Dial)
 	return transport.NewRaftTransport(n.streamLayer, n.log), nil
 }
 
@@ -42,34 +42,34 @@ func (n *Node) UpgradeHandler() http.Handler {
 	return n.streamLayer
 }
 
-// nodeAsTransportMember implements transport.Member without adding to the API of Node.
-type nodeAsTransportMember struct{ *Node }
+// transportAdapter implements transport.Member without adding to the API of Node.
+type transportAdapter struct{ *Node }
 
-func (m nodeAsTransportMember) LocalID() raft.ServerID { return m.localID }
+func (m transportAdapter) LocalID() raft.ServerID { return m.localID }
 
-func (m nodeAsTransportMember) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
+func (m transportAdapter) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
 	return m.addresses.resolve(id, configured)
 }
 
-func (nodeAsTransportMember) ValidID(server raft.ServerID) bool {
+func (transportAdapter) ValidID(server raft.ServerID) bool {
 	id, uuid := splitServerID(server)
 	return validID(id) && validUUID(uuid)
 }
 
-func (m nodeAsTransportMember) Handshake(upTo uint64) transport.Handshake {
+func (m transportAdapter) Handshake(upTo uint64) transport.Handshake {
 	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.fingerprintAt(upTo)), Tail: m.unappliedEntryFingerprints()}
 }
 
-func (m nodeAsTransportMember) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {
+func (m transportAdapter) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {
 	if ours := m.Identity().History; h.Epoch != ours {
 		return &HistoryError{Ours: ours, Theirs: h.Epoch}
 	}
-	if m.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.checkUncommittedEntriesDiverged(peer, h.Tail) {
+	if m.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.checkLogTailDiverged(peer, h.Tail) {
 		return fmt.Errorf("%w: see the alarms of both members", ErrForgotten)
 	}
 	return nil
 }
 
-func (nodeAsTransportMember) RejectionError(address string, status int, reason string) error {
+func (transportAdapter) RejectionError(address string, status int, reason string) error {
 	return &RefusedError{Address: address, Status: status, Reason: reason}
 }

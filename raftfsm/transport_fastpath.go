@@ -8,18 +8,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// hashicorp/raft handles heartbeats on the transport's goroutine, so that a follower can
-// answer them while its main loop waits for the disk. That handler may also change the term
-// and the role, without synchronising with the main loop. A deposed leader can then append
-// an entry under its successor's term, and concurrent heartbeats can set the term back.
-// Either lets the logs diverge (hashicorp/raft#695).
+// hashicorp/raft has a fast path for heartbeats: it handles them on the transport's goroutine. A
+// follower can thus respond while its main loop waits for the disk.
 //
-// So only the main loop may raise the term. A heartbeat takes the fast path if it reaches a
-// follower in its current term. All others are queued like any other request.
+// But the fast path may change the term and the role without synchronising with the main loop. A
+// deposed leader can then append an entry under its successor's term. Concurrent heartbeats can
+// also set the term back. Both faults let the logs diverge (hashicorp/raft#695).
+//
+// This file therefore lets only the main loop raise the term. A heartbeat takes the fast path only
+// if the receiver is a follower and the term is unchanged. All other heartbeats are queued for the
+// main loop.
 
-// termLockingStableStore is Raft's stable store. It keeps the term from rising while Raft handles a
-// heartbeat outside its main loop (the fast path), because that handler could otherwise write the
-// previous term back.
+// termLockingStableStore wraps Raft's stable store so that the term cannot rise while a heartbeat
+// is being handled. Raft handles heartbeats outside its main loop, and that handler could overwrite
+// a new term with the old one.
 type termLockingStableStore struct {
 	raft.StableStore
 
@@ -29,8 +31,8 @@ type termLockingStableStore struct {
 
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
 func (s *termLockingStableStore) SetUint64(key []byte, value uint64) error {
-	// Lock only if the term rises. Raft's heartbeat handler runs with mu held and may store the
-	// unchanged term, when it ends a pre-vote. Locking in that case would deadlock.
+	// Lock only if the term rises. Raft's heartbeat handler already holds mu, and may store the
+	// same term again when it ends a pre-vote. Locking for that call would deadlock.
 	if bytes.Equal(key, currentTermKey) && value > s.highestTerm.Load() {
 		s.mu.Lock()
 		s.highestTerm.Store(value)
@@ -39,8 +41,8 @@ func (s *termLockingStableStore) SetUint64(key []byte, value uint64) error {
 	return s.StableStore.SetUint64(key, value)
 }
 
-// runIfTermCurrent calls f, unless Raft has begun to store a later term than the given one. The
-// term does not rise before f returns. runIfTermCurrent reports whether it called f.
+// runIfTermCurrent calls f only if the given term is Raft's current term, and reports whether it
+// did. The term cannot rise while f runs.
 func (s *termLockingStableStore) runIfTermCurrent(term uint64, f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -8,12 +8,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// heartbeatPacingTransport is the outermost Raft transport. It reduces the traffic of an idle leader.
+// heartbeatPacingTransport reduces the traffic of an idle leader. It is the transport that Raft
+// calls directly.
 //
-// Raft alone would send each follower 35 requests a second, each waking two processes: 20
-// heartbeats, and 15 updates of the commit index (Config.CommitTimeout). heartbeatPacingTransport
-// allows four heartbeats per timeout, aligned across followers. It sends the commit index only when
-// it has changed: after the next heartbeat, or immediately after a write that ends an idle period.
+// Without it, Raft would send each follower 20 heartbeats and 15 commit index updates a second.
+// Each of these requests wakes two processes. This transport sends only four heartbeats per
+// heartbeat timeout, to all followers at the same time. It sends the commit index only after a
+// change, normally following the next heartbeat.
 type heartbeatPacingTransport struct {
 	diskHealthCheckingTransport
 	heartbeatInterval time.Duration // time between heartbeats, a quarter of the heartbeat timeout
@@ -35,9 +36,9 @@ type followerState struct {
 	// commit index
 	lastHeartbeatRequest raft.AppendEntriesRequest
 	lastAppendAt         time.Time // time at which the follower last accepted entries
-	// the follower's latest entries came after an idle period, so it gets their commit index
-	// without waiting for a heartbeat
-	needsCommitIndexBeforeHeartbeat bool
+	// send the next commit index at once instead of after a heartbeat; set by the first write after
+	// an idle period
+	needsCommitIndexPush bool
 }
 
 // Consumer implements raft.Transport.
@@ -50,11 +51,11 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 		if err != nil {
 			t.waitForFollowerHeartbeat(id, req.Term)
 		} else if resp.Success {
-			t.sendEntriesOverSizeLimit(id, to, req, entries)
+			t.sendRemainingEntries(id, to, req, entries)
 			t.recordAcceptedRequest(id, req)
 			// The entries may already be committed, if another follower stored them first. This
 			// follower can then get the commit index now.
-			t.sendCommitIndexBeforeHeartbeat()
+			t.pushCommitIndex()
 		}
 		return err
 	}
@@ -85,15 +86,13 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 	return err
 }
 
-// sendEntriesOverSizeLimit sends the entries that did not fit in req, in further requests. It adds
-// the entries that the follower accepts to req, so that Raft counts them as sent. Otherwise Raft,
-// which reads 64 entries from the log for each request, would read large entries many times.
-//
-// It stops if Raft may be waiting for the response in order to commit an entry. It also stops at
-// the first failure, which Raft's next request will encounter.
-func (t *heartbeatPacingTransport) sendEntriesOverSizeLimit(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
+// sendRemainingEntries sends the entries that did not fit in req, in further requests. This saves
+// work: Raft reads 64 entries from the log for each request, and would read the unsent ones again.
+// The entries that the follower accepts are added to req, so that Raft counts them as sent.
+func (t *heartbeatPacingTransport) sendRemainingEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
 	for sent := len(req.Entries); sent < len(entries); sent = len(req.Entries) {
 		previous := entries[sent-1]
+		// Stop once an uncommitted entry was sent, because Raft may need the response to commit it.
 		if previous.Index > req.LeaderCommitIndex || !t.isSafeToBlockReplication(id, req.Term) {
 			return
 		}
@@ -101,16 +100,15 @@ func (t *heartbeatPacingTransport) sendEntriesOverSizeLimit(id raft.ServerID, to
 		next.PrevLogEntry, next.PrevLogTerm, next.Entries = previous.Index, previous.Term, entries[sent:]
 		var resp raft.AppendEntriesResponse
 		if t.diskHealthCheckingTransport.AppendEntries(id, to, &next, &resp) != nil || !resp.Success {
-			return
+			return // Raft's next request will encounter the same failure
 		}
 		req.Entries = entries[:sent+len(next.Entries)]
 	}
 }
 
-// waitForFollowerHeartbeat blocks until a follower responds to heartbeats again. It delays the
-// error of a failed request, so that Raft sees few failures during an outage. Raft doubles its
-// back-off after each failure, up to 10 s, and would otherwise be slow to resume when the follower
-// returns.
+// waitForFollowerHeartbeat blocks until a follower responds to heartbeats again. It is called after
+// a failed request, to keep Raft from retrying during an outage. Raft doubles its back-off after
+// each failure, up to 10 s, and would be slow to resume when the follower returns.
 func (t *heartbeatPacingTransport) waitForFollowerHeartbeat(id raft.ServerID, term uint64) {
 	for t.hasMissedHeartbeat(id) && t.isSafeToBlockReplication(id, term) {
 		select {
@@ -128,21 +126,24 @@ func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 }
 
 // isSafeToBlockReplication reports whether the transport may block Raft's replication goroutine for
-// a follower. This member must still lead in the given term, and the follower must still be a
-// member. No leadership transfer may have been attempted in the term, because a transfer waits for
-// that goroutine and blocks all writes meanwhile.
+// a follower. All of these must hold:
+//
+//   - This member still leads in the given term.
+//   - The follower is still a member.
+//   - No leadership transfer was attempted in this term. A transfer would wait for the blocked
+//     goroutine, and stop all writes meanwhile.
 func (t *heartbeatPacingTransport) isSafeToBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
 	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.lastTransferTerm.Load() < term &&
 		slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool { return s.ID == id })
 }
 
-// sendCommitIndexBeforeHeartbeat sends the commit index to the followers that have the committed
-// entry, without waiting for the next heartbeat. An isolated write then shows at once in those
-// followers' watches, access tokens and stale reads. This happens only for a write that follows an
-// idle heartbeat interval. With more frequent writes the next append carries the index, and another
-// request would only cost CPU.
-func (t *heartbeatPacingTransport) sendCommitIndexBeforeHeartbeat() {
+// pushCommitIndex sends the commit index to followers without waiting for the next heartbeat. Their
+// watches, access tokens and stale reads then reflect a write at once.
+//
+// It does so only for the first write after an idle heartbeat interval. While writes are frequent,
+// the next append carries the commit index anyway.
+func (t *heartbeatPacingTransport) pushCommitIndex() {
 	n := t.node
 	if !n.raftStarted.Load() || n.raft.State() != raft.Leader {
 		return
@@ -151,16 +152,16 @@ func (t *heartbeatPacingTransport) sendCommitIndexBeforeHeartbeat() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, p := range t.followerByID {
-		if p.lastHeartbeatRequest.Term == term && p.needsCommitIndexBeforeHeartbeat && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
-			p.needsCommitIndexBeforeHeartbeat = false
+		if p.lastHeartbeatRequest.Term == term && p.needsCommitIndexPush && !p.lastHeartbeatFailed && !p.commitIndexInFlight && p.commitIndex < applied && applied <= p.matchIndex {
+			p.needsCommitIndexPush = false
 			t.sendCommitIndexLocked(id, p.address, &p.lastHeartbeatRequest, n.db.Applied)
 		}
 	}
 }
 
-// sendCommitIndex sends the commit index to a follower that may lack it. It sends in the
-// background, so that the next heartbeat waits neither for the follower's disk nor for storage,
-// which is locked while entries are applied.
+// sendCommitIndex sends the commit index to a follower that may lack it. It works in the
+// background, so that it cannot delay the next heartbeat. The request may have to wait for the
+// follower's disk, or for the local storage lock.
 func (t *heartbeatPacingTransport) sendCommitIndex(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,7 +195,7 @@ func (t *heartbeatPacingTransport) recordAcceptedRequest(id raft.ServerID, req *
 	p := t.followerStateLocked(id)
 	p.matchIndex = req.PrevLogEntry + uint64(len(req.Entries))
 	if len(req.Entries) > 0 {
-		p.needsCommitIndexBeforeHeartbeat, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
+		p.needsCommitIndexPush, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
 	}
 	p.commitIndex = min(req.LeaderCommitIndex, p.matchIndex)
 }

@@ -34,14 +34,14 @@ type rpcInbox struct {
 	toRaft chan raft.RPC
 	// heartbeats that Raft's main loop must handle, because they may change the term or the role
 	slowPathHeartbeats chan raft.RPC
-	// signalled when the local log may contain the committed entry that pendingReadIndex names
-	retryCommitIndexSignal chan struct{}
-	cancel                 context.CancelFunc
-	goroutines             goroutineGroup
+	// wakes the inbox to check again whether it can advance the commit index to pendingReadIndex
+	commitIndexWakeup chan struct{}
+	cancel            context.CancelFunc
+	goroutines        goroutineGroup
 
 	mu sync.Mutex // guards pendingReadIndex
-	// latest ReadIndex response from the leader whose commit index the local Raft has yet to learn;
-	// zero if there is none
+	// the leader's latest ReadIndex response, kept until the local commit index has been advanced
+	// to it; zero otherwise
 	pendingReadIndex ReadIndex
 }
 
@@ -52,7 +52,7 @@ const maxQueuedHeartbeats = 16
 var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
 
 func newRPCInbox(n *Node) *rpcInbox {
-	return &rpcInbox{node: n, toRaft: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), retryCommitIndexSignal: make(chan struct{}, 1), cancel: func() {}}
+	return &rpcInbox{node: n, toRaft: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitIndexWakeup: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start forwards requests to Raft until the inbox is closed. It does not use Node.ctx, because Raft
@@ -67,7 +67,7 @@ func (in *rpcInbox) start(requests <-chan raft.RPC) {
 				in.deliverWithBackpressure(ctx, rpc)
 			case rpc := <-in.slowPathHeartbeats:
 				in.deliver(ctx, rpc)
-			case <-in.retryCommitIndexSignal:
+			case <-in.commitIndexWakeup:
 				if req := in.takeSyntheticAppendRequest(); req != nil {
 					in.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
 				}
@@ -83,7 +83,8 @@ func (in *rpcInbox) close() {
 	in.goroutines.close()
 }
 
-// queueHeartbeat passes a heartbeat to Raft's main loop, or fails it. It does not block.
+// queueHeartbeat queues a heartbeat for Raft's main loop. If the queue is full, it responds with an
+// error instead of blocking.
 func (in *rpcInbox) queueHeartbeat(rpc raft.RPC) {
 	select {
 	case in.slowPathHeartbeats <- rpc:
@@ -92,10 +93,9 @@ func (in *rpcInbox) queueHeartbeat(rpc raft.RPC) {
 	}
 }
 
-// capCommitIndexAtLastEntry returns a copy of req whose commit index is at most the index of its
-// last entry, as the Raft paper requires. hashicorp/raft would commit up to the end of the
-// follower's log. The follower's later entries may conflict with the leader's, so they must not be
-// committed.
+// capCommitIndexAtLastEntry returns a copy of req with the commit index capped at the last entry in
+// req, as the Raft paper requires. Without the cap, hashicorp/raft would also commit later entries
+// in the follower's log, which may conflict with the leader's.
 func capCommitIndexAtLastEntry(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	limited := *req
 	limited.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
@@ -112,7 +112,7 @@ func (in *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
 		rpc.Command = capCommitIndexAtLastEntry(req)
 		if len(req.Entries) > 0 {
-			index = n.logStore.applyTargetForByteLimit(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
+			index = n.logStore.backpressureIndex(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
 		}
 	}
 	if index == 0 {
@@ -156,15 +156,16 @@ func (in *rpcInbox) retryCommitIndexAdvance() {
 		return
 	}
 	select {
-	case in.retryCommitIndexSignal <- struct{}{}:
+	case in.commitIndexWakeup <- struct{}{}:
 	default:
 	}
 }
 
-// takeSyntheticAppendRequest builds an AppendEntries request that advances the local commit index
-// to the entry that the pending ReadIndex response names. It returns nil and keeps the response
-// while the local log lacks that entry. It returns nil and drops the response if the sender is no
-// longer the leader.
+// takeSyntheticAppendRequest builds an empty AppendEntries request that advances the local commit
+// index to pendingReadIndex. It returns nil in two cases:
+//
+//   - The local log lacks the committed entry. pendingReadIndex is kept for a retry.
+//   - pendingReadIndex is obsolete, for example because the leader has changed. It is cleared.
 func (in *rpcInbox) takeSyntheticAppendRequest() *raft.AppendEntriesRequest {
 	n := in.node
 	in.mu.Lock()

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// retainedDiskDivisor limits the log entries that are kept for lagging members to an eighth of
-	// the free disk space. The same limit applies to old pages of the state file that an outgoing
-	// snapshot or backup keeps in use. A smaller divisor helps members on slow links; a larger one
+	// retainedDiskDivisor limits the disk space used for slow peers to an eighth of the free space.
+	// The limit applies separately to log entries kept for lagging members, and to old bbolt pages
+	// kept for a snapshot or backup. A smaller divisor helps members on slow links; a larger one
 	// leaves more space for data.
 	retainedDiskDivisor = 8
 
@@ -32,7 +32,7 @@ func (n *Node) truncateLoop() {
 		case <-n.ctx.Done():
 			return
 		case <-ticker.C:
-			n.db.BoundStreams(n.maxDiskBytesHeldByReaders())
+			n.db.BoundStreams(n.maxPinnedDiskBytes())
 			if time.Since(shrinkFailed) < shrinkRetryInterval {
 				break
 			}
@@ -41,8 +41,8 @@ func (n *Node) truncateLoop() {
 				n.log.Warn("log file was not shrunk", "error", err)
 			}
 		case <-n.logStore.appendSignal:
-			// An append triggers a check between the ticker's intervals, to catch bursts of writes,
-			// but at most once a second.
+			// Check after appends too, because a burst of writes can outrun the ticker. Limit these
+			// checks to one per second.
 			if time.Since(last) < time.Second {
 				continue
 			}
@@ -66,9 +66,8 @@ func (n *Node) isLogTooLong() bool {
 	return entries >= n.o.SnapshotEntries+n.o.TrailingLogs || bytes >= n.o.SnapshotBytes
 }
 
-// wouldTruncationFreeEnough reports whether deleting the log entries before the index keep frees
-// enough to justify the flush that it needs. A keep of 0 means that no entries must be kept for
-// other members.
+// wouldTruncationFreeEnough reports whether a truncation is worth the flush that it needs. The
+// argument keep is the first log index that other members still need, or 0 if they need none.
 func (n *Node) wouldTruncationFreeEnough(keep uint64) bool {
 	if keep == 0 {
 		return true
@@ -78,9 +77,9 @@ func (n *Node) wouldTruncationFreeEnough(keep uint64) bool {
 	return entries > keptEntries+n.o.SnapshotEntries/2 || bytes > keptBytes+n.o.SnapshotBytes/2
 }
 
-// maxDiskBytesHeldByReaders returns how much disk space an outgoing snapshot or backup may keep in
-// use, in old pages of the state file, before it is aborted.
-func (n *Node) maxDiskBytesHeldByReaders() int64 {
+// maxPinnedDiskBytes returns how much disk space an outgoing snapshot or backup may pin. While it
+// reads the state file, bbolt cannot reuse old pages. A reader that exceeds the limit is aborted.
+func (n *Node) maxPinnedDiskBytes() int64 {
 	free := n.o.freeDiskBytes(n.dir)
 	if free < 0 {
 		return math.MaxInt64 // free space is unknown
@@ -98,8 +97,8 @@ func (n *Node) trailingEntryCount() uint64 {
 // lagging members.
 func (n *Node) Snapshot(ctx context.Context) error { return n.snapshotKeepingLogFrom(ctx, 0) }
 
-// snapshotKeepingLogFrom flushes the state and truncates the log, but keeps the entries from the
-// index keep on. A keep of 0 keeps only the usual trailing entries.
+// snapshotKeepingLogFrom flushes the state and truncates the log. The argument keep is the first
+// log index that must remain. If it is 0, only the usual trailing entries remain.
 func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	rc := n.raft.ReloadableConfig()
 	rc.TrailingLogs = n.trailingEntryCount()
@@ -121,9 +120,9 @@ func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	return nil
 }
 
-// shrinkLog returns unused space in raft.db to the file system. Much space is unused after the log
-// has grown long for an absent member and is then truncated. An ordinary truncation frees less than
-// twice SnapshotBytes, and shrinkLog leaves that space for later appends.
+// shrinkLog returns unused space in raft.db to the file system. That is needed after a long log,
+// kept for an absent member, has been truncated. Up to twice SnapshotBytes may stay unused, because
+// later appends will need that space.
 func (n *Node) shrinkLog() error {
 	_, bytes := n.logStore.size()
 	unused := n.logStore.FreeBytes()

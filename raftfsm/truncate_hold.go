@@ -10,28 +10,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A member that lacks entries which the leader has truncated needs a copy of the whole state. To
-// avoid that copy after a reboot, the other members postpone truncating the entries that the absent
-// member needs. Exported names call this "holding" the log.
+// A member needs a full snapshot if the leader has truncated entries that the member lacks. To
+// spare a rebooting member that snapshot, the other members keep the entries that it needs.
+// Exported names call this "holding" the log.
 //
-// Any member may be the leader when the absent member returns, so each member decides
-// independently. Before truncating, a member polls the applied index of all peers and keeps the
-// entries from the lowest index on. For an unreachable peer it uses the last known index, or else
-// the start of the log. Nothing is persisted or agreed on, since a wrong decision costs only disk
+// Each member decides on its own, because any of them may be the leader when the absent member
+// returns. Before truncating, a member polls the applied indexes of its peers, and keeps the
+// entries from the lowest one on. For an unreachable peer it uses the last known index, or else the
+// start of the log. The decision is not stored or replicated, since a wrong one costs only disk
 // space or a snapshot.
 //
-// Entries are no longer kept for a peer when it has caught up or is removed, when the entries
-// exceed maxRetainedLogBytesPerPeer, or when it has been absent for Options.HoldLog.
+// A member stops keeping entries for a peer in these cases:
+//
+//  - The peer has caught up or was removed.
+//  - The entries exceed maxRetainedLogBytesPerPeer.
+//  - The peer has been absent for Options.HoldLog.
 
 const (
-	// minRetainedLogFactor sets how much log may be kept for an absent member even if the state is
-	// tiny, as a multiple of SnapshotBytes. A larger value covers longer absences, although a
-	// snapshot of a small state would be faster.
+	// minRetainedLogFactor times SnapshotBytes of log may be kept for an absent member, however
+	// small the state is. A larger value covers longer absences, although a snapshot of a small
+	// state would be faster.
 	minRetainedLogFactor = 4
 
-	// logReplayCostFactor is how many times longer it is assumed to take to apply a byte of the log
-	// than to install a byte of a snapshot. With a smaller value, more log is kept for an absent
-	// member, and catching up may take longer than a snapshot.
+	// logReplayCostFactor estimates how much slower it is to apply log entries than to install a
+	// snapshot of the same size. With a smaller value, more log is kept for an absent member, and
+	// catching up may take longer than a snapshot.
 	logReplayCostFactor = 4
 
 	// maxRetainedLogBytes limits the log that is kept for an absent member. It bounds the startup
@@ -76,7 +79,7 @@ func (t *laggingPeerTracker) hasLaggingPeer() bool {
 	return false
 }
 
-func (t *laggingPeerTracker) listLogRetainedPerPeer() []LogHold {
+func (t *laggingPeerTracker) listLogHolds() []LogHold {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.logRetainedPerPeer)
@@ -99,8 +102,8 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 		hold.Member, _ = splitServerID(server)
 		_, hold.Bytes = n.logStore.sizeFrom(from)
 		reasonNotToRetain := n.reasonNotToRetainLog(p, hold, first)
-		// Include members that seem far enough ahead to survive the truncation. The log grows
-		// during the flush, so the truncation may reach further than expected.
+		// Protect the entries of every member, even of a member that is nearly up to date. The log
+		// grows during the flush, so the truncation may reach further than expected.
 		if reasonNotToRetain == "" && (keep == 0 || from < keep) {
 			keep = from
 		}
@@ -130,9 +133,8 @@ func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64)
 	case hold.Bytes > hold.LimitBytes:
 		return "size limit"
 	case p.absentSince.IsZero():
-		// Keep the entries for a member that responds, even if it also lacks entries that are
-		// already truncated. That member is receiving a snapshot, and would otherwise need a second
-		// snapshot afterwards.
+		// The member responds, so keep the entries. This holds even if it is receiving a snapshot,
+		// because it would otherwise need a second snapshot afterwards.
 		return ""
 	case time.Since(p.absentSince) >= n.o.HoldLog:
 		return "time limit"
@@ -142,10 +144,10 @@ func (n *Node) reasonNotToRetainLog(p *peerProgress, hold LogHold, first uint64)
 	return ""
 }
 
-// maxRetainedLogBytesPerPeer returns how many bytes of log may be kept for one lagging member. For
-// an absent member, that is as much log as it could apply in the time that a snapshot install
-// takes. A member that responds may already be receiving a snapshot, so its limit is at least the
-// size of the state.
+// maxRetainedLogBytesPerPeer returns how many bytes of log may be kept for one lagging member. The
+// limit is roughly the size at which a snapshot becomes faster than applying the log. If the member
+// responds (present is true), the limit is at least the size of the state, because a snapshot may
+// already be under way.
 func (n *Node) maxRetainedLogBytesPerPeer(present bool) int64 {
 	state := n.db.SizeBytes()
 	limit := min(minRetainedLogFactor*n.o.SnapshotBytes+state/logReplayCostFactor, maxRetainedLogBytes)
@@ -184,8 +186,8 @@ func (n *Node) pollPeerProgress() {
 				p.appliedIndex = h.AppliedIndex
 			}
 			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.memberHealth.isReplicationSuspended(s.ID)
-			// Treat a member as absent if it needs a snapshot that its version cannot read, because
-			// it cannot catch up.
+			// A member cannot catch up if it needs a snapshot and is too old to read one. Treat it
+			// as absent.
 			stuck := p.appliedIndex+1 < n.logStore.cachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
 			switch {
 			case responded && !short && !stuck:

@@ -100,8 +100,8 @@ func (r *entryReader) readCluster() *storage.Cluster {
 	return c
 }
 
-// readFormat reads a cluster format. It rejects a later format than this program supports, so that
-// offline tools, which decode entries without applying them, stop at it too.
+// readFormat reads a cluster format, and fails if this program does not support it. The check is in
+// the decoder because offline tools decode entries without applying them.
 func (r *entryReader) readFormat() storage.ClusterFormat {
 	f := storage.ClusterFormat(r.Number("cluster format", math.MaxUint32))
 	if f > storage.LatestClusterFormat() {
@@ -234,9 +234,8 @@ func (r *entryReader) readMark(m *storage.Mark) {
 	m.Value = r.Bytes("value", storage.MaxMarkBytes)
 }
 
-// readOptionalStreamFields reads the optional fields of one stream update in an entry of
-// KindStreams. They are the sender's record, the hash and size of the stream's family
-// (storage.Marked.Family), and liveness reports.
+// readOptionalStreamFields decodes the optional fields of a stream update: Forget, Sender, Family,
+// FamilySize and Reports. Only entries of KindStreams have these fields.
 func (r *entryReader) readOptionalStreamFields(m *storage.Marked) {
 	flags := r.Number("flags", allStreamFlags)
 	m.Forget = flags&flagForget != 0

@@ -167,7 +167,7 @@ const (
 
 	KindStreams = 16
 
-	// These two kinds set the cluster format, so they require no minimum format themselves.
+	// KindFormat and KindInitFormat set the cluster format, so they require no minimum format.
 
 	KindFormat     = 14
 	KindInitFormat = 15

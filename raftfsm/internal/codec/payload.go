@@ -50,8 +50,8 @@ func BatchPayload(batches []storage.Batch) (Payload, error) {
 	return p, nil
 }
 
-// MarkedPayload encodes values together with their stream checkpoints, for a cluster of
-// the given format. The error is ErrTooLarge or names an invalid element.
+// MarkedPayload encodes stream updates, each with its values and checkpoints. The cluster format
+// selects the encoding. The error is ErrTooLarge or names an invalid update.
 func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload, error) {
 	if len(list) > MaxBatches {
 		return Payload{}, ErrTooLarge
@@ -134,8 +134,8 @@ func appendMergedSketches(sums []encodedMergedSketch, n int, batch *storage.Batc
 		s := &batch.Sums[i]
 		first := slices.IndexFunc(batch.Deltas, func(d storage.Delta) bool { return d.Metric == s.Metric && d.Start == s.Start })
 		if first < 0 {
-			// a merged sketch is encoded by reference to one of its deltas, and the batch has no
-			// such delta
+			// Skip this merged sketch. Its encoding must refer to a delta with the same metric and
+			// start, and the batch has no such delta.
 			continue
 		}
 		b := binary.AppendUvarint(nil, uint64(first))
@@ -244,9 +244,8 @@ func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
 }
 
-// appendOptionalStreamFields encodes the optional fields of one stream update in an entry of
-// KindStreams. They are the sender's record, the hash and size of the stream's family
-// (storage.Marked.Family), and liveness reports.
+// appendOptionalStreamFields encodes the optional fields of a stream update: Forget, Sender,
+// Family, FamilySize and Reports. Only entries of KindStreams have these fields.
 func appendOptionalStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	flags := len(b)
 	b = append(b, 0)

@@ -14,11 +14,13 @@ import (
 
 // paddedBoltStore wraps raft-boltdb and pads its key space to reduce write amplification.
 //
-// bbolt never splits a leaf with four records or fewer, however large they are, and rewrites a
-// whole leaf to add a record. Appending entries of 100 KB one at a time therefore rewrites the
-// previous three or four, an amplification of 4.6. To avoid that, entry i is stored under the key
-// i·keysPerEntry, and a few empty records follow the last entry of an append. The leaf that the
-// next append rewrites holds only those empty records.
+// bbolt rewrites a whole leaf to add a record, and keeps up to four records in a leaf, however
+// large they are. So each append of a 100 KB entry would rewrite the previous three or four
+// entries, and write 4.6 times its size.
+//
+// To avoid that, a few empty records follow the last entry of an append. The next append then
+// rewrites only a leaf with these empty records. To leave keys free for them, entry i is stored
+// under the key i·keysPerEntry.
 //
 //	entries of one append            the next one
 //	+-----------------+------------+-------------+- - -
@@ -42,13 +44,13 @@ const (
 	pageSize           = 4096
 	paddedKeysPerEntry = 8
 
-	// hasJournalsFlag is set in the format word of raft.db (stored under strideKey) if the newest
-	// entries may be in write-ahead journal files.
+	// hasJournalsFlag marks a raft.db whose newest entries may be in journal files. It is one bit
+	// of the number stored under strideKey.
 	hasJournalsFlag = 1 << 8
 
-	// paddingRecordCount is the number of empty records that are written after a large append.
-	// bbolt splits a leaf once it has five records, so four more records force a split. The large
-	// entries then stay on pages that the next append does not rewrite.
+	// paddingRecordCount is the number of empty records written after a large append. They make
+	// bbolt split the last leaf, which it does only from five records on. The next append then
+	// rewrites the empty records instead of the large entries.
 	paddingRecordCount = 4
 
 	// minPaddedBytes is the entry size from which padding pays off. An append is followed by empty

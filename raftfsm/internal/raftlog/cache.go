@@ -64,9 +64,9 @@ func (c *tailCache) journalOnlyRange() (first, last uint64) {
 	return c.entries[len(c.entries)-c.journalOnlyEntryCount].Index, c.entries[len(c.entries)-1].Index
 }
 
-// markCheckpointed records that the entries up to index last were moved from the journal files to
+// markMovedToBolt records that the entries up to index last were moved from the journal files to
 // raft.db.
-func (c *tailCache) markCheckpointed(last uint64) {
+func (c *tailCache) markMovedToBolt(last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.journalOnlyEntryCount > 0 && c.entries[len(c.entries)-c.journalOnlyEntryCount].Index <= last {
@@ -74,8 +74,8 @@ func (c *tailCache) markCheckpointed(last uint64) {
 	}
 }
 
-// deleteRange removes the entries lo to hi, a prefix or a suffix. The caller must have emptied the
-// journal files of these entries.
+// deleteRange removes the entries lo to hi, a prefix or a suffix, from the cache. The journal files
+// must no longer contain these entries.
 func (c *tailCache) deleteRange(lo, hi uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -54,8 +54,8 @@ const (
 	journalMagic  = "dmtjrnl2"
 	journalMagic1 = "dmtjrnl1"
 
-	// journalSize is the fixed size of the file. A larger journal needs fewer
-	// checkpoints but more memory, because all its entries are cached.
+	// journalSize is the fixed size of a journal file. A larger journal is moved to raft.db less
+	// often, but needs more memory, because all its entries are cached.
 	journalSize = 4 << 20
 
 	journalPageSize      = 4 << 10
@@ -196,11 +196,11 @@ type journalContent struct {
 	commitIndex uint64 // highest commit index that any append recorded
 }
 
-// readJournal decodes a journal up to the first corruption. The result aliases b.
+// readJournal decodes the journal file b up to the first corruption. The result aliases b.
 //
-// Each append is one frame. An invalid last frame is not an error: a crash tore that append before
-// it was acknowledged. An invalid frame followed by later frames was once complete, so it means
-// corruption.
+// Each append is stored as one checksummed record, a frame. If the last frame is invalid, a crash
+// interrupted an append that was never acknowledged, which is not an error. If an earlier frame is
+// invalid, the file is corrupt.
 func readJournal(b []byte) (c journalContent, err error) {
 	sum := journalHeaderSize - crc32.Size
 	if len(b) < journalPageSize || binary.BigEndian.Uint32(b[sum:]) != crc32.Checksum(b[:sum], castagnoli) {

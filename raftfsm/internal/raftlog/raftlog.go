@@ -3,7 +3,7 @@
 // The log lives in raft.db, a raft-boltdb file. A bbolt commit costs two fdatasyncs and rewrites
 // tree pages however small the entry is, so small appends go to a write-ahead journal instead, at
 // one fdatasync each. When the journal is full, a second journal takes over while the first is
-// checkpointed: its entries are written to raft.db in one transaction, and it is reset. Large
+// drained: its entries are written to raft.db in one transaction, and it is reset. Large
 // appends go straight to raft.db, together with the entries in the journals, because writing a
 // large entry twice would cost more than the extra fdatasync.
 //
@@ -56,7 +56,7 @@ type Store struct {
 	activeJournal *journal   // journal that receives appends
 	spareJournal  *journal   // the other journal, which is empty or being copied to raft.db
 	// result of copying the spare journal to raft.db in the background; nil if no copy was started
-	checkpointDone   chan error
+	drainDone        chan error
 	nextIndex        uint64 // index after the last log entry
 	deleteRangeCount uint64 // number of calls to DeleteRange, so that Shrink can detect a concurrent deletion
 	writeErr         error  // first write error, which all later writes return
@@ -228,19 +228,19 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 
 func (s *Store) storeEntries(entries []*raft.Log, journaled bool) error {
 	// A background copy of journal entries to raft.db has finished, so check its result.
-	if len(s.checkpointDone) > 0 {
-		if err := s.awaitCheckpoint(); err != nil {
+	if len(s.drainDone) > 0 {
+		if err := s.awaitJournalDrain(); err != nil {
 			return err
 		}
 	}
 	// a snapshot install left a gap in the log, which a journal must not contain
 	if entries[0].Index != s.nextIndex {
-		if err := s.flushToBolt(nil); err != nil {
+		if err := s.storeInBolt(nil); err != nil {
 			return err
 		}
 	}
 	if !journaled {
-		return s.flushToBolt(entries)
+		return s.storeInBolt(entries)
 	}
 	if !s.activeJournal.hasCapacity(maxFrameSize(entries)) {
 		if err := s.rotateJournal(); err != nil {
@@ -253,14 +253,14 @@ func (s *Store) storeEntries(entries []*raft.Log, journaled bool) error {
 // rotateJournal switches appends to the spare journal, and moves the entries of the full journal to
 // raft.db in the background.
 func (s *Store) rotateJournal() error {
-	if err := s.awaitCheckpoint(); err != nil {
+	if err := s.awaitJournalDrain(); err != nil {
 		return err
 	}
 	full, pending := s.swapJournals()
 	done := make(chan error, 1)
-	s.checkpointDone = done
-	go func() { // awaitCheckpoint receives this goroutine's result from s.checkpointDone
-		done <- fileops.Guard(func() error { return s.checkpoint(full, pending, pending[len(pending)-1].Index) })
+	s.drainDone = done
+	go func() { // awaitJournalDrain receives this goroutine's result from s.drainDone
+		done <- fileops.Guard(func() error { return s.drainJournal(full, pending, pending[len(pending)-1].Index) })
 	}()
 	return nil
 }
@@ -270,20 +270,20 @@ func (s *Store) swapJournals() (full *journal, pending []*raft.Log) {
 	return s.spareJournal, s.cache.journalOnlyEntries()
 }
 
-// awaitCheckpoint waits until the spare journal's entries have been moved to raft.db, and returns
+// awaitJournalDrain waits until the spare journal's entries have been moved to raft.db, and returns
 // the error of that move.
-func (s *Store) awaitCheckpoint() error {
-	if s.checkpointDone == nil {
+func (s *Store) awaitJournalDrain() error {
+	if s.drainDone == nil {
 		return nil
 	}
-	err := <-s.checkpointDone
-	s.checkpointDone = nil
+	err := <-s.drainDone
+	s.drainDone = nil
 	return err
 }
 
-// checkpoint writes entries to raft.db and then empties the journal j. last is the index of the
-// last entry in j.
-func (s *Store) checkpoint(j *journal, entries []*raft.Log, last uint64) error {
+// drainJournal writes the given entries to raft.db and then empties the journal j. The argument
+// last is the highest log index in j.
+func (s *Store) drainJournal(j *journal, entries []*raft.Log, last uint64) error {
 	if len(entries) > 0 {
 		if err := s.db.StoreLogs(entries); err != nil {
 			return err
@@ -292,17 +292,18 @@ func (s *Store) checkpoint(j *journal, entries []*raft.Log, last uint64) error {
 	if err := j.reset(journalMagic); err != nil {
 		return err
 	}
-	s.cache.markCheckpointed(last)
+	s.cache.markMovedToBolt(last)
 	return nil
 }
 
-// flushToBolt moves all entries from the journals to raft.db, and then appends entries to raft.db.
-func (s *Store) flushToBolt(entries []*raft.Log) error {
-	if err := s.awaitCheckpoint(); err != nil {
+// storeInBolt appends the given entries directly to raft.db. It first moves all journal entries
+// there, to keep the log in order.
+func (s *Store) storeInBolt(entries []*raft.Log) error {
+	if err := s.awaitJournalDrain(); err != nil {
 		return err
 	}
 	if _, last := s.cache.journalOnlyRange(); last > 0 {
-		return s.checkpoint(s.activeJournal, append(s.cache.journalOnlyEntries(), entries...), last)
+		return s.drainJournal(s.activeJournal, append(s.cache.journalOnlyEntries(), entries...), last)
 	}
 	if len(entries) > 0 {
 		return s.db.StoreLogs(entries)
@@ -314,16 +315,17 @@ func (s *Store) flushToBolt(entries []*raft.Log) error {
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	return s.withWriteLock(func() error {
 		s.deleteRangeCount++
-		if err := s.awaitCheckpoint(); err != nil {
+		if err := s.awaitJournalDrain(); err != nil {
 			return err
 		}
 		if first, last := s.cache.journalOnlyRange(); last > 0 && hi >= first {
-			// Some entries to delete are still in the journal. Copy the journal's other entries to
-			// raft.db, and empty the journal. A crash before the delete from raft.db below leaves a
-			// gap in the log. That gap is harmless, because a prefix is deleted only once a
-			// snapshot covers it.
+			// The range includes entries that are still in the journal. Empty the journal, and move
+			// only its entries outside the range to raft.db.
+			//
+			// A crash after this step can leave a gap in the log, if the range is a prefix. The gap
+			// is harmless, because a snapshot already covers a deleted prefix.
 			left := slices.DeleteFunc(s.cache.journalOnlyEntries(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
-			if err := s.checkpoint(s.activeJournal, left, last); err != nil {
+			if err := s.drainJournal(s.activeJournal, left, last); err != nil {
 				return err
 			}
 		}
@@ -419,7 +421,7 @@ func (s *Store) writeToStableStore(key []byte, set func() error) error {
 // command of this version.
 func (s *Store) Close() error {
 	return errors.Join(s.withWriteLock(func() error {
-		if err := s.flushToBolt(nil); err != nil {
+		if err := s.storeInBolt(nil); err != nil {
 			return err // keep the journals: raft.db lacks their entries
 		}
 		return errors.Join(s.activeJournal.reset(journalMagic1), s.spareJournal.reset(journalMagic1))
@@ -430,7 +432,7 @@ func (s *Store) Close() error {
 func (s *Store) Abandon() error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
-	err := s.awaitCheckpoint()
+	err := s.awaitJournalDrain()
 	for _, j := range []*journal{s.activeJournal, s.spareJournal} {
 		if j != nil {
 			err = errors.Join(err, j.file.Close())

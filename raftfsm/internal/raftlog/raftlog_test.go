@@ -117,8 +117,8 @@ func TestStore_EqualsAPlainLog(t *testing.T) {
 	}
 }
 
-// A checkpoint has three steps. A crash after any of them loses no entry.
-func TestStore_CrashDuringACheckpoint(t *testing.T) {
+// Draining a journal has three steps. A crash after any of them loses no entry.
+func TestStore_CrashDuringAJournalDrain(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	l := testLog(t, dir)
@@ -135,8 +135,8 @@ func TestStore_CrashDuringACheckpoint(t *testing.T) {
 	}
 	crash := func() {
 		t.Helper()
-		// Copying the files is not atomic, so no checkpoint may run meanwhile.
-		if err := l.withWriteLock(l.awaitCheckpoint); err != nil {
+		// Copying the files is not atomic, so no journal may be drained meanwhile.
+		if err := l.withWriteLock(l.awaitJournalDrain); err != nil {
 			t.Fatal(err)
 		}
 		image := filepath.Join(t.TempDir(), "image")
@@ -159,7 +159,7 @@ func TestStore_CrashDuringACheckpoint(t *testing.T) {
 	if err := full.reset(journalMagic); err != nil {
 		t.Fatal(err)
 	}
-	l.cache.markCheckpointed(20)
+	l.cache.markMovedToBolt(20)
 	crash()
 	store(40) // a full rotation
 	crash()

@@ -33,12 +33,12 @@ func (s *Store) FreeBytes() int64 {
 	return int64(stats.FreePageN+stats.PendingPageN) * pageSize
 }
 
-// Shrink replaces raft.db with a copy that has no free pages, while the log is in use. Appends wait
-// only while Shrink copies the entries that arrived during the call. Shrink gives up and reports
-// false if entries are deleted meanwhile. Calls must not overlap with each other or with Close.
+// Shrink replaces raft.db with a copy that has no free pages, while the log is in use. It blocks
+// appends only briefly, to copy the newest entries. If entries are deleted meanwhile, Shrink gives
+// up and returns false. Calls must not overlap with each other or with Close.
 //
-// The rename is the commit point. Both files then hold the same entries, term and vote, and the
-// journals continue either file, so a crash at any moment loses nothing.
+// A crash at any moment loses nothing. When the copy is renamed to raft.db, both files hold the
+// same entries, term and vote, and the journals are valid for both.
 func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 	if err := removeTempLogCopy(s.dir); err != nil {
 		return false, err
@@ -63,7 +63,7 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 		s.writeMu.Lock()
 		defer s.writeMu.Unlock()
 		if s.writeErr == nil {
-			s.writeErr = s.awaitCheckpoint()
+			s.writeErr = s.awaitJournalDrain()
 		}
 		if s.writeErr != nil || s.deleteRangeCount != deletions {
 			return s.writeErr
@@ -78,8 +78,8 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 	return shrunk, err
 }
 
-// swapInShrunkFile copies the stable store to spare, and renames spare's file to raft.db. The
-// caller holds writeMu.
+// swapInShrunkFile replaces raft.db with spare, the smaller copy. It first copies the term and the
+// vote from the stable store. The caller holds writeMu.
 func (s *Store) swapInShrunkFile(spare *paddedBoltStore) error {
 	s.stableStoreMu.Lock()
 	defer s.stableStoreMu.Unlock()
@@ -101,7 +101,8 @@ func (s *Store) swapInShrunkFile(spare *paddedBoltStore) error {
 	s.fileMu.Lock()
 	s.db.BoltStore, spare.BoltStore = spare.BoltStore, s.db.BoltStore
 	s.fileMu.Unlock()
-	// If the rename is not durable, a crash could bring back a file without later writes.
+	// Fail all later writes if the sync fails. A crash could otherwise undo the rename and lose
+	// them.
 	s.writeErr = fileops.SyncDir(s.dir)
 	s.stableStoreErr = s.writeErr
 	return s.writeErr

@@ -34,8 +34,8 @@ func LimitRequest(req *raft.AppendEntriesRequest) {
 	}
 }
 
-// SetDeadline sets the deadline, and records the time until t as the base timeout that Write
-// extends. Raft calls SetDeadline at the start of each request.
+// SetDeadline sets the deadline of a new request; Raft calls it before each one. It also remembers
+// the timeout, which Write extends for large requests.
 func (c *raftConn) SetDeadline(t time.Time) error {
 	c.timeout, c.requestBytesSent = max(0, time.Until(t)), 0
 	return c.Conn.SetDeadline(t)

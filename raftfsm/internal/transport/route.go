@@ -12,11 +12,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 )
 
-// Endpoint returns the argument of Layer.Dial for the member id at address.
+// Endpoint joins a member's ID and address into the string that Layer.Dial takes.
 //
-// raft.NetworkTransport pools connections by this value, and only the handshake checks
-// the peer's ID. With the address alone, a request for one member could go to another
-// that now has its address, whose vote or acknowledgement would then count twice.
+// The ID is included because raft.NetworkTransport pools connections by this string. Without the
+// ID, a request for one member could reach another member that has taken over the address. That
+// member's vote or acknowledgement would then count twice.
 func Endpoint(id raft.ServerID, address string) raft.ServerAddress {
 	return raft.ServerAddress(string(id) + "/" + address)
 }
@@ -26,9 +26,10 @@ func splitEndpoint(endpoint raft.ServerAddress) (raft.ServerID, string) {
 	return raft.ServerID(id), address
 }
 
-// Router is a raft.Transport that sends each request to the current address of its target. A
-// raft.ServerAddressProvider would not suffice, because it is not given the address in the Raft
-// configuration. That address is the only one known for a member that is being removed.
+// Router is a raft.Transport that sends each request to the current address of the target member.
+//
+// Raft's own hook for this, raft.ServerAddressProvider, receives only the member's ID. That is not
+// enough for a member that is being removed, because only Raft still has its address.
 type Router struct {
 	*raft.NetworkTransport
 	member Member

@@ -60,8 +60,8 @@ const (
 	dialTimeout = 2 * time.Second
 )
 
-// Member is the local member as the transport sees it. Its results change while it
-// joins a cluster. Methods are called concurrently.
+// Member gives the transport access to the local member. The methods are called concurrently, and
+// their results may change while the member joins a cluster.
 type Member interface {
 	// ClusterID is empty until the member knows its cluster.
 	ClusterID() string
@@ -71,8 +71,8 @@ type Member interface {
 	PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 	// ValidID reports whether id is well-formed.
 	ValidID(id raft.ServerID) bool
-	// Handshake returns the local epoch and the checksums of recent log entries, for a peer to
-	// compare with its own log. upTo is that peer's commit index.
+	// Handshake returns the local epoch and the checksums of recent log entries, so that a peer can
+	// compare the two logs. The argument upTo is the peer's commit index.
 	Handshake(upTo uint64) Handshake
 	// CheckHandshake returns an error if the connection to peer must be rejected.
 	CheckHandshake(peer raft.ServerID, h Handshake) error
@@ -118,7 +118,7 @@ type raftConn struct {
 	peer      raft.ServerID
 	closeOnce sync.Once
 
-	// Deadline state of the current request; see deadline.go.
+	// Write uses these two fields to extend the deadline of the current request.
 	timeout          time.Duration // timeout of the request before Write extends it; 0 on the accepting side
 	requestBytesSent int64         // bytes of the request written so far
 }
