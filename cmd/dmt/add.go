@@ -112,8 +112,8 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	if err := a.WaitForMember(ctx, c.Client); err != nil {
 		return a.WithAddresses(errors.Join(err, c.Close(ctx)))
 	}
-	// Values that were already read are sent even after an interrupt.
 	var warn sync.Once
+	// Ignore the cancellation of ctx, so that values already read are sent even after an interrupt.
 	allowed, stop := c.UntilDenied(context.WithoutCancel(ctx), func(err error) {
 		warn.Do(func() { cli.Notef(s.Err, "waiting for a new token in %s: %v", a.Token.File, err) })
 	})
@@ -144,8 +144,9 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	return inputErr
 }
 
-// startFlush starts sending the recorded values without waiting. It returns any earlier rejection
-// of values, because Close will not report that rejection again.
+// startFlush starts sending the recorded values, without waiting for the cluster. If the cluster
+// has already rejected some values, startFlush returns that error. The caller must report it,
+// because Close will not return it again.
 func startFlush(ctx context.Context, c *client.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	cancel()
@@ -202,8 +203,9 @@ func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
 	return nil
 }
 
-// addNumbersFromStdin records one number per line of stdin, and calls added after each number.
-func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, added func()) error {
+// addNumbersFromStdin reads one number from each line of stdin and records it. It calls onAdded
+// after each number.
+func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, onAdded func()) error {
 	number, bad := 0, 0
 	err := cli.EachLine(s.In, maxLine, func(line string, whole bool) {
 		number++
@@ -213,7 +215,7 @@ func addNumbersFromStdin(s cli.Streams, h *client.Handle, at time.Time, added fu
 		v, err := sketch.ParseNumber(line)
 		if err == nil && whole {
 			err = addNumber(h, v, at)
-			added()
+			onAdded()
 		}
 		if err != nil || !whole {
 			bad++

@@ -78,7 +78,8 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 }
 
 func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
-	if raftfsm.NeedsMigration(a.dir) { // CompactDir would migrate too, but without reporting progress
+	// Migrate the file here, to show progress. raftfsm.CompactDir would migrate it silently.
+	if raftfsm.NeedsMigration(a.dir) {
 		if err := storage.Migrate(ctx, stateFile(a.dir), cli.ProgressLogger(s)); err != nil {
 			return cli.DirError(err)
 		}

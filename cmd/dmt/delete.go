@@ -72,8 +72,8 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		return err
 	}
 	_, one := sel.Metric()
-	// The selector may match several metrics. Use the bare metric name in its place while the other
-	// flags are validated.
+	// DeletionFromProto accepts only a single metric, but this selector may match several. Pass it
+	// the name without labels, so that it can validate the other flags.
 	if !one {
 		r.Metric = sel.Name()
 	}
@@ -107,9 +107,8 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	})
 }
 
-// clearNodePatternsIfAllMatch reports whether r selects every node, and if so removes its node
-// patterns. It keeps the patterns if one is malformed, because that text may be the name of a node,
-// which only the cluster can check.
+// clearNodePatternsIfAllMatch reports whether the --node patterns of r select every node. If they
+// do, it removes them from r.
 func clearNodePatternsIfAllMatch(r *dmtv1.DeleteRequest) (all bool) {
 	syntax, err := window.ParseNodeSyntax(r.GetNodeSyntax())
 	if err != nil {
@@ -118,6 +117,8 @@ func clearNodePatternsIfAllMatch(r *dmtv1.DeleteRequest) (all bool) {
 	if all, err = syntax.Check(r.GetNodes()); err != nil || !all {
 		return false
 	}
+	// Keep the patterns if one is malformed. It may be the name of a node, which only the cluster
+	// can check.
 	if _, err := window.CompileNodes(r.GetNodes()); err == nil {
 		r.Nodes = nil
 	}
@@ -132,8 +133,8 @@ func toClientDeletion(d api.Deletion) client.Deletion {
 // deletes, so parallel requests need fewer flushes.
 const deleteConcurrency = 64
 
-// deleteAll applies d to every metric that matches sel. --timeout applies to each metric
-// separately. It prints one combined result, whose node count is the maximum over all metrics.
+// deleteAll runs the deletion d on every metric that matches sel, and prints one combined result.
+// The result's node count is the largest count of any metric. Each metric gets its own --timeout.
 func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Selector, d client.Deletion) error {
 	c, err := a.Open()
 	if err != nil {
@@ -200,24 +201,25 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	return printAffectedCounts(s, &a.Output, "deleted", sel.String(), &sum, m)
 }
 
-// addDeleteResult adds the result for one metric to sum, which is empty if first is set.
-func addDeleteResult(sum, done *client.Deleted, first bool) {
+// addDeleteResult adds done, the result of deleting from one metric, to the running total in sum.
+// isFirst must be true for the first metric.
+func addDeleteResult(sum, done *client.Deleted, isFirst bool) {
 	sum.From, sum.To, sum.Nodes, sum.AppliedIndex = done.From, done.To, max(sum.Nodes, done.Nodes), max(sum.AppliedIndex, done.AppliedIndex)
 	sum.Values, sum.Rows, sum.Aside, sum.Uncounted = sum.Values+done.Values, sum.Rows+done.Rows, sum.Aside+done.Aside, sum.Uncounted || done.Uncounted
-	if first {
+	if isFirst {
 		sum.Matches = done.Matches
 		return
 	}
 	sum.Matches = mergeNodeMatches(sum.Matches, done.Matches)
 }
 
-// mergeNodeMatches combines two reports of the nodes that each --node argument matched, one report
-// per metric. A node name is reported as unmatched only if it matched in neither metric. If a
-// report lists only some of a pattern's nodes, the combined count may be too low.
+// mergeNodeMatches merges the results of matching the --node arguments against two metrics. The
+// merged node count may be too low, because each result lists only a limited number of names.
 func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	for _, m := range a {
 		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
 		if i < 0 && !m.Pattern {
+			// The second metric has a node with this name, so do not report the name as unmatched.
 			continue
 		}
 		if i >= 0 {
@@ -230,13 +232,11 @@ func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	return merged
 }
 
-// metricsToDelete returns the metrics that match sel, in the form in which to delete them. From
-// cluster format 2 on, deleting a metric also deletes all metrics that differ from it only by
-// further resource labels. So labels are added to a returned metric where needed, to keep its
-// delete within sel.
+// metricsToDelete returns the metrics that match sel, ready for use in delete requests.
 func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
 	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-		// Reject a malformed pattern once, even if sel matches no metric.
+		// Have the cluster validate the node patterns now. No delete request would validate them if
+		// sel matched no metric.
 		if _, err := c.MatchNodes(ctx, d); err != nil {
 			return nil, err
 		}
@@ -255,6 +255,8 @@ func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector,
 		if storage.ClusterFormat(status.ClusterFormat) < storage.ClusterFormat2 {
 			continue
 		}
+		// Deleting a metric also deletes its variants with more resource labels. Narrow the metric,
+		// so that it excludes the variants that sel does not match.
 		if texts[i], err = sel.Narrow(info.Metric); err != nil {
 			return nil, fmt.Errorf("delete %s: %w; use a selector with fewer labels", info.Metric, err)
 		}

@@ -29,8 +29,9 @@ func (c *confirmFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the selected nodes without changing anything")
 }
 
-// confirm reports whether to proceed with d, whose metric may be a selector. Unless --yes is given,
-// it lists the nodes that patterns match and then shows the prompt.
+// confirm asks the user whether to proceed with the operation d. It first lists the nodes that the
+// --node patterns match. With --yes it returns true without asking. With --dry-run it prints the
+// matches and returns false.
 func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion, prompt string) (bool, error) {
 	switch {
 	case c.dryRun:
@@ -40,9 +41,9 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 	case len(d.Nodes) > 0:
 		matches, err := matchNodes(ctx, a, d)
 		refused, ok := errors.AsType[*client.RefusedError](err)
-		// A member that is too old to list the matching nodes can still run the command, so only
-		// warn. The exception is a --node argument that could be a name or a pattern; the error
-		// then names a field.
+		// An old member cannot list the matching nodes but can still run the command, so only warn.
+		// If the error names a field, a --node argument is ambiguous to that member, and the
+		// command must fail.
 		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" {
 			cli.Notef(s.Err, "warning: %s", refused.Message)
 		} else if err != nil {
@@ -54,7 +55,8 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 	return err == nil, err
 }
 
-// canConfirm reports whether a terminal is available for the prompt, or no prompt is needed.
+// canConfirm reports whether the command can get the user's consent. That needs a terminal, unless
+// --yes or --dry-run is set.
 func (c *confirmFlags) canConfirm(s cli.Streams) bool {
 	return c.yes || c.dryRun || s.InTerminal && s.ErrTerminal
 }
@@ -67,7 +69,7 @@ func matchNodes(ctx context.Context, a *cli.RequestFlags, d api.Deletion) (match
 	return matches, err
 }
 
-// showDryRun writes one row for each --node.
+// showDryRun prints a table of the nodes that each --node argument matches.
 func showDryRun(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion) error {
 	matches, err := matchNodes(ctx, a, d)
 	if err != nil {

@@ -26,9 +26,9 @@ import (
 // requests.
 type diffArgs struct {
 	cli.RequestFlags
-	current, base             dmtv1.QueryRequest
-	quantile                  float64
-	offset, readLevel, maxAge string
+	current, base                   dmtv1.QueryRequest
+	quantile                        float64
+	offset, readLevel, maxStaleness string
 }
 
 func newDiffCmd(s cli.Streams) *cobra.Command {
@@ -72,7 +72,7 @@ docs/querying.md describes the JSON output.`,
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
 	cli.AliasFlag(cmd, "quantiles", "quantile")
 	querycmd.VoteFlags(cmd, r)
-	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxAge)
+	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
 	return cmd
 }
@@ -113,14 +113,14 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 	})
 }
 
-// baseQueryError labels an error from the base query of "dmt diff", the query that the current one
-// is compared with. It reports a malformed pattern as an error in --base-node. Flag parsing cannot
-// do that, because only the cluster can tell whether the text is a node's name.
+// baseQueryError adds context to an error from the baseline query of "dmt diff". If the cluster
+// rejected a node pattern, the returned error names the flag --base-node.
 func baseQueryError(err error) error {
 	refused, ok := errors.AsType[*client.RefusedError](err)
 	if !ok || refused.Reason != window.ReasonBadGlob {
 		return fmt.Errorf("base: %w", err)
 	}
+	// Flag parsing cannot catch a malformed pattern, because it may be the name of a node.
 	refused.Field, refused.Message = "base_"+refused.Field, strings.TrimPrefix(refused.Message, refused.Field+": ")
 	return refused
 }
@@ -133,8 +133,8 @@ func (c *diffResult) warnUnmatchedNodes(to io.Writer) {
 	}
 }
 
-// queries builds and validates the queries of both sides. It resolves relative times in both
-// against the same now.
+// queries builds and validates the two queries that "dmt diff" compares. Both use the same current
+// time for relative flags such as --last.
 func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error) {
 	if current, err = a.parseComparedQuery(&a.current, now); err != nil {
 		return current, base, err
@@ -166,7 +166,7 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 }
 
 func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
-	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.readLevel, a.maxAge
+	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.readLevel, a.maxStaleness
 	q, err := api.QueryFromProto(r, now)
 	if err == nil {
 		q.Span, err = q.Span.At(now)
@@ -232,7 +232,7 @@ func (s comparedQueryResult) estimate(q float64) (sketch.Estimate, bool) {
 	return e, ok && !e.Empty
 }
 
-// formatNodePatterns formats the side's node selection for the table.
+// formatNodePatterns joins the query's node patterns with commas. It returns "*" if there are none.
 func (s comparedQueryResult) formatNodePatterns() string {
 	if len(s.nodes) == 0 {
 		return window.AllNodes

@@ -18,8 +18,8 @@ type valueWithInterval struct {
 	value, lower, upper bigNumber
 }
 
-// bigNumber is a value or bound of an interval; an open bound is infinite. Differences are exact,
-// which takes up to 2^11 bits. Bounds of ratios are rounded outward.
+// bigNumber is a high-precision value or bound of an interval. It has enough bits for the exact
+// difference of any two float64 values. An open bound is represented by infinity.
 type bigNumber struct{ *big.Float }
 
 const (
@@ -122,8 +122,8 @@ func (i *valueWithInterval) boundText(o *cli.Output) string {
 	return "interval"
 }
 
-// round converts x to a float64, rounding down if towards is -1, up if it is 1, and to nearest if
-// it is 0. The result is infinite on overflow.
+// round converts x to a float64, which is infinite on overflow. The parameter towards selects the
+// rounding: -1 rounds down, 1 up, and 0 to the nearest float64.
 func (x bigNumber) round(towards int) float64 {
 	v, off := x.Float64()
 	switch {
@@ -135,8 +135,8 @@ func (x bigNumber) round(towards int) float64 {
 	return v
 }
 
-// integerText formats x in full, and reports whether it is an integer of at most 64 bits, as every
-// difference of two int64 values is.
+// integerText formats x as an integer with all its digits. It returns false unless x is an integer
+// of at most 64 bits. That size fits the difference of any two int64 values.
 func (x bigNumber) integerText() (string, bool) {
 	if x.IsInf() {
 		return "", false

@@ -108,7 +108,8 @@ func (a *heatmapArgs) querySteps(ctx context.Context, c *client.Client, q window
 	if h := answer.Results[0].Histogram; q.Bins > 0 && h != nil {
 		q.Edges, q.Bins, q.BinScale = h.Edges, 0, window.AutoBins
 	}
-	// make the histograms of all steps include the same edge of each bin, lower or upper
+	// Closed decides which bin counts a value that lies exactly on an edge. Use the same rule for
+	// all steps.
 	q.Closed = answer.Results[0].Closed
 	return a.Query(ctx, c, q)
 }

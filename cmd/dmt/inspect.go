@@ -223,7 +223,8 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 	return w.Rows(t)
 }
 
-// describeScales returns the scale of a sketch, or all resolutions of a layered one.
+// describeScales formats the scale of a sketch. For a layered sketch it lists the scale of each
+// layer, as in "5+3+explicit".
 func describeScales(s *sketch.Sketch) string {
 	if !s.Layered() {
 		return strconv.Itoa(s.Scale())

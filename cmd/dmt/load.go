@@ -186,7 +186,7 @@ type loadFile struct {
 	// hash of all rows except the last; set only if the last row has no newline, and so may be
 	// incomplete
 	contentIDWithoutLastRow  [16]byte
-	firstSeries              firstSeriesTimeRange
+	firstSeries              duplicateCheckSeries
 	earliestTime, latestTime int64
 	expiredRowCount          int // number of rows older than the retention cutoff
 	rejects                  *rejectsFile

@@ -15,11 +15,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// firstSeriesTimeRange describes the first series (metric and node) in a sequence of rows: its name
-// and time range. It is used to warn of duplicates. If the cluster already has values of that
-// series in that range, a similar file may have been loaded before, such as an uncorrected version
-// or an overlapping export.
-type firstSeriesTimeRange struct {
+// duplicateCheckSeries is the series that is used to check whether a file repeats data that the
+// cluster already has. It is the series of the first row to be sent, with the time range of its
+// rows. Existing values in that range may come from an earlier version of the file, or from an
+// overlapping export.
+type duplicateCheckSeries struct {
 	firstLine                int // line number of the first row; 0 if there are no rows
 	metric, node             string
 	earliestTime, latestTime int64
@@ -27,21 +27,21 @@ type firstSeriesTimeRange struct {
 	isInAppendedRows         bool          // the rows were appended to a file whose earlier rows are already loaded
 }
 
-func (p *firstSeriesTimeRange) add(r datafile.Row) {
+func (p *duplicateCheckSeries) add(r datafile.Row) {
 	if r.Exported != nil {
 		r.Metric, r.Value = r.Exported.Metric, r.Exported.Sketch.Min()
 	}
 	if p.firstLine == 0 {
-		*p = firstSeriesTimeRange{firstLine: r.Line, metric: r.Metric, node: r.Node, earliestTime: r.Unix, latestTime: r.Unix, firstValue: r.Value}
+		*p = duplicateCheckSeries{firstLine: r.Line, metric: r.Metric, node: r.Node, earliestTime: r.Unix, latestTime: r.Unix, firstValue: r.Value}
 	} else if r.Node == p.node && r.Metric == p.metric {
 		p.earliestTime, p.latestTime = min(p.earliestTime, r.Unix), max(p.latestTime, r.Unix)
 	}
 }
 
-// checkForDuplicates returns a warning if the cluster already has values in the sample's series and
-// time range, which the file's rows may duplicate. An overlap is not an error, because data from
-// two processes on one node also overlaps.
-func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p firstSeriesTimeRange, tiers window.Tiers) string {
+// checkForDuplicates returns a warning if the file may repeat values that the cluster already has.
+// It checks only the one series p, within its time range. An overlap is not an error, because data
+// from two processes on one node also overlaps.
+func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p duplicateCheckSeries, tiers window.Tiers) string {
 	now := time.Now().Unix()
 	p.earliestTime = max(p.earliestTime, tiers.MaxPast(now))
 	tier, kept := tiers.Landing(p.earliestTime, now)
@@ -64,7 +64,8 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p firstSer
 	switch {
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ""
-	case cli.IsDenied(err), errors.Is(err, context.Canceled): // the token may be write-only
+	// skip the check silently; a token for loading may lack read permission
+	case cli.IsDenied(err), errors.Is(err, context.Canceled):
 		return ""
 	case err != nil:
 		return fmt.Sprintf("could not check whether the cluster already has values for this time range: %v", err)
@@ -78,8 +79,8 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p firstSer
 		cli.Count(r.Count, "value"), metric, p.node, l.args.Time(answer.Span.From), l.args.Time(answer.Span.To))
 }
 
-// clusterHasNoValuesInRange reports whether the cluster definitely has no values of the metric in
-// the file's time range. Reloading all rows then counts nothing twice.
+// clusterHasNoValuesInRange reports whether the metric is certainly empty in the file's time range.
+// If so, the whole file can be loaded again without counting any value twice.
 func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) bool {
 	if f.HasSketches() {
 		return false

@@ -13,13 +13,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 )
 
-// contentHash computes the ID of a load from its metric and its parsed rows, so flags affect the ID
-// only through the rows. The cluster remembers the ID for a week. If this encoding changed, a load
-// repeated across the upgrade would be counted twice. Each row is hashed as:
+// contentHash computes the ID of a load from its metric and its parsed rows. Flags affect the ID
+// only if they change the rows. The cluster remembers the ID for a week.
 //
-//	node, a 0 byte, time (i64 LE), 1 and the value as i64 LE, or 0 and its float64 bits,
-//	or 2, width (i64 LE), metric, a 0 byte and the encoded sketch;
-//	with label columns, then 3, the metric and a 0 byte
+// Do not change the encoding, or a load that is repeated across the upgrade would be counted twice.
+// Each row is hashed as follows, with little-endian numbers:
+//
+//	every row:           node, byte 0, time (int64)
+//	an integer value:    byte 1, value (int64)
+//	a float value:       byte 0, value (float64 bits)
+//	an exported sketch:  byte 2, bucket width (int64), metric, byte 0, encoded sketch
+//	with label columns:  byte 3, metric, byte 0
 type contentHash struct {
 	hash hash.Hash
 	row  []byte
@@ -60,23 +64,27 @@ func loadIDForDuplicateFile(id [16]byte) [16]byte {
 
 // A load is idempotent even if its input has grown, as a log file does.
 //
-// A grown file starts with rows that were already ingested. The cluster remembers only producer
-// IDs, each for a week, so all knowledge of earlier loads is encoded in producer IDs. They are
-// derived from H(n), the content hash of the first n rows:
+// A grown file starts with rows that were already ingested. To skip them, a load must find out
+// where the earlier loads ended. The cluster remembers only producer IDs, each for a week, so that
+// information is encoded in producer IDs. Each ID is derived from H(n), the hash of the first n
+// rows. A load that ends at row n sends its values under one of these IDs:
 //
-//	H(n)                    producer of a load of rows 1 to n
-//	derive(restID, n)       producer of a load up to row n that starts after the last done marker
+//	H(n)                    the load starts at row 1
+//	derive(restID, n)       the load starts after the last done marker
 //	derive(cutID, n-1)      replaces H(n) if row n has no newline, and so may be incomplete
 //	derive(cutRestID, n-1)  replaces derive(restID, n) if row n has no newline
-//	derive(doneID, n)       done marker: rows 1 to n have been ingested
-//	derive(blockID, n)      block marker: a load ends within blockRows rows after row n
 //
-// A marker is a producer without values. Looking up the IDs of every row would be slow, so rows are
-// grouped into blocks of blockRows. A load first looks up the block markers, and then the IDs of
-// each row in the marked blocks and in the first block.
+// A load also registers markers, which are producer IDs without values:
+//
+//	derive(doneID, n)       done marker: rows 1 to n have been ingested
+//	derive(blockID, n)      resume hint: a load ends within blockRows rows after row n
+//
+// Looking up the IDs of every row would be slow, so the rows are grouped into blocks. A load first
+// looks up the resume hint of each block. It then searches only the blocks with a hint, and the
+// first block.
 //
 // Invariants:
-//   - The block marker is written before the first batch of a load, so that an interrupted load
+//   - The resume hint is written before the first batch of a load, so that an interrupted load
 //     is found and can be finished under its own ID.
 //   - A load of the remaining rows starts only after the done marker for the preceding rows is
 //     written. When resumed, it therefore has the same start and the same batches.
@@ -90,8 +98,8 @@ const (
 	doneID    = "done"
 	blockID   = "block"
 
-	// blockRows is the number of rows whose producer IDs are looked up together. Each row has five
-	// possible IDs, and a block must fit in one request of maxSettledIDs.
+	// blockRows is the number of rows that one request checks for the end of an earlier load. Each
+	// row needs five producer IDs, and a request holds at most maxSettledIDs.
 	blockRows     = 800
 	maxSettledIDs = 4096
 )
@@ -101,41 +109,43 @@ func deriveProducerID(kind string, content [16]byte) [16]byte {
 	return [16]byte(sum[:16])
 }
 
-// loadPlan divides the rows of a file into consecutive parts.
+// loadPlan lists the ranges of a file's rows to skip or send, in file order.
 type loadPlan struct {
 	parts []plannedRowRange
-	// first series of the rows that no earlier load covered, for the check for duplicates
-	firstSeriesOfNewRows firstSeriesTimeRange
-	firstNewLine         int // line number of the first new row of a grown file, or 0
-	// number of a line that an earlier load read before it had a newline, and so perhaps
-	// incompletely; 0 if there is none
+	// series of the first row that no earlier load sent; it is used to warn about duplicate values
+	firstSeriesOfNewRows duplicateCheckSeries
+	// line at which the new rows begin, if the file has grown since an earlier load; otherwise 0
+	firstNewLine int
+	// number of a line that may have been incomplete when an earlier load read it, because it had
+	// no newline; 0 if there is none
 	lineLoadedWithoutNewline int
 }
 
 // plannedRowRange is a range of consecutive rows that are sent under one producer ID.
 type plannedRowRange struct {
-	end             int      // number of rows from the start of the file to the end of this part
-	contentID       [16]byte // content hash of rows 1 to end
+	end             int      // 1-based number of the last row in this range
+	contentID       [16]byte // hash of all rows from the start of the file to the end of this range
 	id              [16]byte
 	alreadyIngested bool // the rows were already ingested and need not be sent
 
-	producerIDsToMarkBefore, producerIDsToMarkAfter [][16]byte
+	markerIDsBeforeSend, markerIDsAfterSend [][16]byte
 }
 
-// earlierLoad is a previous "dmt load" of the same file, or of its first rows. The cluster still
-// remembers its producer ID.
+// earlierLoad is a previous run of "dmt load" that the cluster still remembers. It loaded this
+// file, or a shorter version of it.
 type earlierLoad struct {
 	end, lastLine int
-	contentID     [16]byte // content hash of rows 1 to end
+	contentID     [16]byte // hash of the file's rows, up to the last row of this load
 	id            [16]byte
-	// the load began at the file's first row, or has recorded that all rows up to its end are
-	// ingested
+	// the load accounts for all rows up to its end: it began at row 1, or its completion was
+	// recorded
 	coversFileFromFirstRow bool
 	completed              bool
-	lastLineUnterminated   bool // the load's last row had no newline and may have changed since
+	lastLineUnterminated   bool // the last line had no newline when it was loaded, and may have grown since
 }
 
-// planLoad finds earlier loads of a prefix of f, and returns the parts to skip, resume and send.
+// planLoad decides which rows of the file to skip and which to send, based on the earlier loads
+// that the cluster remembers.
 func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	ids := make([][16]byte, len(f.prefixHashes))
 	for i, content := range f.prefixHashes {
@@ -147,9 +157,8 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	}
 	marked := []int{0}
 	for i, id := range ids {
-		// Search the blocks of rows in which an earlier load marked its end. Earlier releases wrote
-		// no such marks, so also search the last block if the cluster knows the ID of the whole
-		// file.
+		// Search a block of rows if an earlier load recorded that it ends there. Earlier releases
+		// did not record that, so also search the last block if the whole file was loaded before.
 		if known[id] || i == len(ids)-1 && known[f.contentID] {
 			marked = append(marked, i+1)
 		}
@@ -164,8 +173,8 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 		return loadPlan{}, err
 	}
 	if !slices.ContainsFunc(s.earlierLoads, func(e earlierLoad) bool { return e.coversFileFromFirstRow }) {
-		// The cluster remembers loads of appended rows, but has forgotten the load of the first
-		// rows. Ignore these loads, and load the whole file.
+		// The cluster remembers only loads of appended rows, and has forgotten the load of the
+		// file's start. Treat the whole file as new.
 		s.earlierLoads = nil
 	}
 	if len(s.earlierLoads) > 0 && s.firstSeriesOfNewRows.firstLine > 0 && l.clusterHasNoValuesInRange(ctx, f) {
@@ -196,16 +205,17 @@ func (l *loader) fetchKnownProducerIDs(ctx context.Context, ids [][16]byte) (map
 	return known, nil
 }
 
-// earlierLoadSearch finds earlier loads of the file's first rows. For each row at which such a load
-// may have ended, it computes the load's producer IDs and looks them up in the cluster.
+// earlierLoadSearch finds the rows at which earlier loads of the file ended. A load's producer ID
+// is derived from the rows up to its end. The search therefore computes the possible IDs for each
+// candidate row, and looks them up in the cluster.
 type earlierLoadSearch struct {
 	loader *loader
 	file   *loadFile
 	rows   *rowStream
 
-	earlierLoads []earlierLoad // loads found so far, sorted by their last row
-	// first series of the rows that follow the last load found, for the check for duplicates
-	firstSeriesOfNewRows firstSeriesTimeRange
+	earlierLoads []earlierLoad // earlier loads found so far, ordered by the row at which they end
+	// series of the first row after the earlier loads; it is used to warn about duplicate values
+	firstSeriesOfNewRows duplicateCheckSeries
 }
 
 func (s *earlierLoadSearch) run(ctx context.Context, blocks []int) error {
@@ -213,7 +223,7 @@ func (s *earlierLoadSearch) run(ctx context.Context, blocks []int) error {
 		if err := s.skipToRow(ctx, block*blockRows); err != nil {
 			return err
 		}
-		if err := s.findLoadsEndingInNextRows(ctx); err != nil {
+		if err := s.findLoadsInNextBlock(ctx); err != nil {
 			return err
 		}
 	}
@@ -234,19 +244,18 @@ func (s *earlierLoadSearch) skipToRow(ctx context.Context, end int) error {
 	return ctx.Err()
 }
 
-func (s *earlierLoadSearch) findLoadsEndingInNextRows(ctx context.Context) error {
+func (s *earlierLoadSearch) findLoadsInNextBlock(ctx context.Context) error {
 	var rows []datafile.Row
-	// for each row, the loads that could have ended there; the first one whose ID the cluster knows
-	// is taken
+	// candidates[i] lists the possible earlier loads that end at rows[i], in order of preference.
 	var candidates [][]earlierLoad
 	var ids [][16]byte
 	for end := min(s.rows.rowsRead+blockRows, s.file.rowCount); s.rows.rowsRead < end; {
-		before := s.rows.sum.id()
+		before := s.rows.hash.id()
 		r, err := s.rows.next()
 		if err != nil {
 			return err
 		}
-		content := s.rows.sum.id()
+		content := s.rows.hash.id()
 		loads := []earlierLoad{
 			{id: deriveProducerID(doneID, content), coversFileFromFirstRow: true, completed: true},
 			{id: content, coversFileFromFirstRow: true},
@@ -267,14 +276,14 @@ func (s *earlierLoadSearch) findLoadsEndingInNextRows(ctx context.Context) error
 	for i, r := range rows {
 		s.firstSeriesOfNewRows.add(r)
 		if at := slices.IndexFunc(candidates[i], func(e earlierLoad) bool { return known[e.id] }); at >= 0 {
-			s.earlierLoads, s.firstSeriesOfNewRows = append(s.earlierLoads, candidates[i][at]), firstSeriesTimeRange{}
+			s.earlierLoads, s.firstSeriesOfNewRows = append(s.earlierLoads, candidates[i][at]), duplicateCheckSeries{}
 		}
 	}
 	return nil
 }
 
-// planResumedLoad builds a plan that skips ingested rows, resumes interrupted loads, and then loads the
-// remaining rows.
+// planResumedLoad builds the plan for a file, given its earlier loads. The plan skips the completed
+// loads, finishes the interrupted ones, and then sends the remaining rows.
 func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	for i, e := range slices.Backward(found) {
 		if e.coversFileFromFirstRow {
@@ -285,7 +294,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	for _, e := range found {
 		plan.parts = append(plan.parts, plannedRowRange{
 			end: e.end, contentID: e.contentID, id: e.id, alreadyIngested: e.completed,
-			producerIDsToMarkBefore: f.producerIDMarkingRowBlock(e.end), producerIDsToMarkAfter: [][16]byte{deriveProducerID(doneID, e.contentID)},
+			markerIDsBeforeSend: f.resumeHintIDs(e.end), markerIDsAfterSend: [][16]byte{deriveProducerID(doneID, e.contentID)},
 		})
 		if e.lastLineUnterminated {
 			plan.lineLoadedWithoutNewline = e.lastLine
@@ -294,7 +303,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	if len(found) > 0 && found[len(found)-1].end == f.rowCount {
 		return plan
 	}
-	last := plannedRowRange{end: f.rowCount, contentID: f.contentID, id: f.contentID, producerIDsToMarkBefore: f.producerIDMarkingRowBlock(f.rowCount)}
+	last := plannedRowRange{end: f.rowCount, contentID: f.contentID, id: f.contentID, markerIDsBeforeSend: f.resumeHintIDs(f.rowCount)}
 	switch cut := f.contentIDWithoutLastRow != [16]byte{}; {
 	case cut && len(found) > 0:
 		last.id = deriveProducerID(cutRestID, f.contentIDWithoutLastRow)
@@ -304,7 +313,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 		last.id = deriveProducerID(restID, f.contentID)
 	}
 	if last.id != f.contentID {
-		last.producerIDsToMarkAfter = [][16]byte{deriveProducerID(doneID, f.contentID)}
+		last.markerIDsAfterSend = [][16]byte{deriveProducerID(doneID, f.contentID)}
 	}
 	plan.parts = append(plan.parts, last)
 	return plan
@@ -314,17 +323,17 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 func planFullLoad(f *loadFile, id [16]byte) loadPlan {
 	part := plannedRowRange{end: f.rowCount, contentID: f.contentID, id: id}
 	if f.rowCount > 0 {
-		part.producerIDsToMarkAfter = append(f.producerIDMarkingRowBlock(f.rowCount), deriveProducerID(doneID, f.contentID))
+		part.markerIDsAfterSend = append(f.resumeHintIDs(f.rowCount), deriveProducerID(doneID, f.contentID))
 	}
 	return loadPlan{parts: []plannedRowRange{part}}
 }
 
-// producerIDMarkingRowBlock returns a producer ID that tells later loads where to search for a load
-// that ends at row end. The ID identifies the block of blockRows rows that contains that row. The
-// result is nil for the first block, which is always searched.
-func (f *loadFile) producerIDMarkingRowBlock(end int) [][16]byte {
-	if end <= blockRows {
+// resumeHintIDs returns the producer IDs that record roughly where a load ends, so that a later
+// load can find it quickly. There is one ID, for the block of rows that contains lastRow. The first
+// block needs no ID, because it is always searched.
+func (f *loadFile) resumeHintIDs(lastRow int) [][16]byte {
+	if lastRow <= blockRows {
 		return nil
 	}
-	return [][16]byte{deriveProducerID(blockID, f.prefixHashes[(end-1)/blockRows-1])}
+	return [][16]byte{deriveProducerID(blockID, f.prefixHashes[(lastRow-1)/blockRows-1])}
 }

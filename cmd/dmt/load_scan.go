@@ -142,7 +142,8 @@ func createRejectsFile(f *loadFile) (*rejectsFile, error) {
 	return r, nil
 }
 
-// delimiterStripper removes all possible delimiters from a reason, so that it stays in one cell.
+// delimiterStripper replaces delimiters and quotes in the reason for rejecting a row, so that a
+// spreadsheet shows the reason in one cell.
 var delimiterStripper = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
 
 func (r *rejectsFile) add(row *datafile.RejectedRow) {
@@ -152,8 +153,8 @@ func (r *rejectsFile) add(row *datafile.RejectedRow) {
 	_, _ = fmt.Fprintf(r.out, "%s\n# %s\n", row.Text, delimiterStripper.Replace(row.Error()))
 }
 
-// close flushes and closes the file. It removes the file if it is incomplete or could not be
-// written.
+// close flushes and closes the file of rejected rows. It removes the file if the caller did not
+// finish it, or if a write failed.
 func (r *rejectsFile) close(complete bool) error {
 	err := errors.Join(r.out.Flush(), r.file.Close())
 	if complete && err == nil {

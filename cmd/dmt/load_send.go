@@ -21,23 +21,23 @@ var errChanged = errors.New("the file changed while it was being loaded")
 // rowStream yields the valid rows of a file and maintains their content hash.
 type rowStream struct {
 	*datafile.Reader
-	sum      *contentHash
+	hash     *contentHash
 	rowsRead int
 }
 
 func (l *loader) openRowStream(f *loadFile, progress io.Writer) (*rowStream, error) {
 	r, err := f.Rows(progress)
-	return &rowStream{Reader: r, sum: newContentHash(l.metric)}, err
+	return &rowStream{Reader: r, hash: newContentHash(l.metric)}, err
 }
 
-// next returns the next valid row. The first pass has shown that it exists, so EOF yields
-// errChanged.
+// next returns the next valid row. Callers read only rows that the first pass has seen, so EOF
+// means that the file has changed.
 func (s *rowStream) next() (datafile.Row, error) {
 	for {
 		r, err := s.Read()
 		switch {
 		case err == nil:
-			s.sum.add(r)
+			s.hash.add(r)
 			s.rowsRead++
 			return r, nil
 		case errors.Is(err, io.EOF):
@@ -48,12 +48,12 @@ func (s *rowStream) next() (datafile.Row, error) {
 	}
 }
 
-// ingestFile sends the rows of a scanned file under the load ID id. If id is the file's content
-// hash, it skips the rows that earlier loads have sent. With any other id it sends all rows.
-func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers window.Tiers, bar *cli.Bar) error {
+// ingestFile sends the rows of a scanned file. Normally loadID is the hash of the file's content,
+// and rows that earlier loads have sent are skipped. With any other ID, all rows are sent.
+func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, tiers window.Tiers, bar *cli.Bar) error {
 	say := func(format string, args ...any) { cli.Notef(bar.Above(), format, args...) }
-	plan := planFullLoad(f, id)
-	if id == f.contentID && f.rowCount > 0 {
+	plan := planFullLoad(f, loadID)
+	if loadID == f.contentID && f.rowCount > 0 {
 		var err error
 		if plan, err = l.planLoad(ctx, f); err != nil {
 			return err
@@ -83,7 +83,8 @@ func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers
 	return err
 }
 
-// sendPlannedRows executes a plan. Rows appended since the first pass are left for the next load.
+// sendPlannedRows sends the row ranges that the plan lists. Rows appended since the file was
+// scanned are left for the next load.
 func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan, bar *cli.Bar) error {
 	rows, err := l.openRowStream(f, bar)
 	if err != nil {
@@ -105,7 +106,7 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part plannedRowR
 		return err
 	}
 	defer func() { l.addStats(load.Stats()) }()
-	if err := load.Mark(ctx, part.producerIDsToMarkBefore...); err != nil {
+	if err := load.Mark(ctx, part.markerIDsBeforeSend...); err != nil {
 		return err
 	}
 	for rows.rowsRead < part.end {
@@ -124,13 +125,13 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part plannedRowR
 			return err
 		}
 	}
-	if rows.sum.id() != part.contentID {
+	if rows.hash.id() != part.contentID {
 		return errChanged
 	}
 	if err := load.Finish(ctx); err != nil {
 		return err
 	}
-	return load.Mark(ctx, part.producerIDsToMarkAfter...)
+	return load.Mark(ctx, part.markerIDsAfterSend...)
 }
 
 func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) error {

@@ -21,8 +21,8 @@ import (
 )
 
 func main() {
-	// By default a panic or a fatal runtime error exits with code 2, which means a usage error here
-	// and which the systemd units do not restart. Abort with SIGABRT instead.
+	// Make a panic or a fatal runtime error abort with SIGABRT. By default it exits with code 2,
+	// which dmt uses for usage errors. The systemd units do not restart after that code.
 	debug.SetTraceback("crash")
 
 	// The first signal starts a clean shutdown and removes the handler, so a second signal kills

@@ -64,8 +64,8 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	})
 }
 
-// dashIfUnknown returns s, or "-" in table output if the value is unknown. CSV keeps the raw value,
-// since it has a column for reachability.
+// dashIfUnknown returns "-" for an unknown value in a table, and s otherwise. CSV needs no dash,
+// because it has a column that shows whether the member was reachable.
 func dashIfUnknown(o *cli.Output, s string, known bool) string {
 	if o.Format == "table" && !known {
 		return "-"

@@ -90,7 +90,8 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, verb+" "+describeSelection(d)+"?"); !proceed {
 		return err
 	}
-	if u, err := user.Current(); err == nil { // if the user is unknown, --by stays as given
+	// --by defaults to the name of the operating system's user, if that is available
+	if u, err := user.Current(); err == nil {
 		r.By = cmp.Or(r.By, u.Username)
 	}
 	q := client.Quarantine{

@@ -102,12 +102,12 @@ next:
 }
 
 // validTokensWarning returns a warning that lists the valid tokens after a restore or recovery.
-// Either operation undoes later token changes, and so may revive revoked tokens. since describes
-// the point in time that the cluster has returned to.
-func validTokensWarning(list []storage.Token, since string, now time.Time) string {
+// Both operations return the cluster to an earlier state, and so may revive revoked tokens.
+// restorePoint is a phrase that describes the time of that state.
+func validTokensWarning(list []storage.Token, restorePoint string, now time.Time) string {
 	const reset = `"dmt token reset --dir DIR" creates an admin token`
 	if len(list) == 0 {
-		return fmt.Sprintf("warning: this cluster has no tokens and requires none, even if some were created after %s; %s", since, reset)
+		return fmt.Sprintf("warning: this cluster has no tokens and requires none, even if some were created after %s; %s", restorePoint, reset)
 	}
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || now.UnixMilli() < expiresMs }
 	var names []string
@@ -117,8 +117,8 @@ func validTokensWarning(list []storage.Token, since string, now time.Time) strin
 		}
 	}
 	if len(names) == 0 {
-		return fmt.Sprintf("warning: all tokens have expired, and those created after %s are gone; %s", since, reset)
+		return fmt.Sprintf("warning: all tokens have expired, and those created after %s are gone; %s", restorePoint, reset)
 	}
 	return fmt.Sprintf("warning: these tokens are valid, even if they were revoked or rotated after %s: %s\n"+
-		"Revoke or rotate such tokens again. Newer tokens and secrets are gone; %s.", since, strings.Join(names, ", "), reset)
+		"Revoke or rotate such tokens again. Newer tokens and secrets are gone; %s.", restorePoint, strings.Join(names, ", "), reset)
 }

@@ -106,8 +106,8 @@ func runRetentionSet(ctx context.Context, s cli.Streams, a *retentionArgs) error
 		if err != nil {
 			return err
 		}
-		// Take the previous retention from the preview. If SetRetention was retried, its result
-		// shows the new retention as the previous one.
+		// Report the old retention as the earlier preview request returned it. If SetRetention was
+		// retried, its response shows the new retention as the old one.
 		for i, t := range tiers {
 			set[i].Was, set[i].WasNodeFrom, set[i].WasFleetFrom = t.Was, t.WasNodeFrom, t.WasFleetFrom
 		}
@@ -160,8 +160,8 @@ func (a *retentionArgs) explainChange(s cli.Streams, tiers []client.KeptTier) (s
 	return shorter
 }
 
-// isShorterRetention reports whether the retention next is shorter than prev. An empty string means
-// forever.
+// isShorterRetention reports whether changing a retention from prev to next shortens it. An empty
+// string means forever.
 func isShorterRetention(prev, next string) bool {
 	if next == "" {
 		return false

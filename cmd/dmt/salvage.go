@@ -126,8 +126,9 @@ func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found 
 		done, err = found.HandIn(ctx, cluster, raftfsm.HandInOptions{Keep: a.file, Progress: func(n uint64) {
 			a.progress.Update(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.WithThousands(n), cli.WithThousands(r.Missing.Batches)))
 		}})
-		// Resubmitting may have changed the list of undetermined values.
-		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear)
+		// Update the values that the cluster may or may not have, because resubmitting can change
+		// that list.
+		r.Unclear.Values, r.Unclear.Series = toSalvageSeries(found.Unclear)
 		r.HandedIn = &salvageResubmitSummary{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
 		if len(done.Refused) > 0 {
 			r.HandedIn.File = a.file
@@ -172,7 +173,7 @@ func (c salvageCluster) Settled(ctx context.Context, producers []storage.Produce
 func (c salvageCluster) HandIn(ctx context.Context, b *storage.Batch) (map[int]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	batch := client.SalvagedBatch{Producer: b.Producer, Number: b.Seq, SeenMs: b.SeenMs, Hash: b.Hash, Refused: b.Refused, Sketches: c.sketches(b.Deltas)}
+	batch := client.SalvagedBatch{Producer: b.Producer, Number: b.Seq, SeenMs: b.SeenMs, Hash: b.Hash, Refused: b.Refused, Sketches: c.toSalvagedSketches(b.Deltas)}
 	refused, err := c.client.HandIn(ctx, &batch)
 	var e *client.RefusedError
 	if errors.As(err, &e) {
@@ -181,7 +182,7 @@ func (c salvageCluster) HandIn(ctx context.Context, b *storage.Batch) (map[int]s
 	return refused, err
 }
 
-func (c salvageCluster) sketches(deltas []storage.Delta) []client.SalvagedSketch {
+func (c salvageCluster) toSalvagedSketches(deltas []storage.Delta) []client.SalvagedSketch {
 	list := make([]client.SalvagedSketch, len(deltas))
 	for i, d := range deltas {
 		list[i] = client.SalvagedSketch{Metric: d.Metric, Node: d.Node, Start: d.Start, Width: int64(c.salvage.Width(d.Metric, d.Start)), Sketch: d.Sketch}
@@ -195,7 +196,7 @@ func (c salvageCluster) HandInMarked(ctx context.Context, list []storage.Marked)
 	streams := make([]client.SalvagedStream, len(list))
 	for i, m := range list {
 		mark := m.Marks[0]
-		streams[i] = client.SalvagedStream{Stream: mark.Key, Before: mark.Before, Memory: mark.Value, Sketches: c.sketches(m.Deltas)}
+		streams[i] = client.SalvagedStream{Stream: mark.Key, Before: mark.Before, Memory: mark.Value, Sketches: c.toSalvagedSketches(m.Deltas)}
 	}
 	got, knownFrom, err := c.client.HandInStreams(ctx, c.salvage.ClusterID, streams)
 	answers := raftfsm.MarkedAnswers{KnownFromMs: knownFrom.UnixMilli(), Answers: make([]raftfsm.MarkedAnswer, len(got))}
@@ -250,8 +251,8 @@ type salvageResubmitSummary struct {
 func newSalvageResult(s *raftfsm.Salvage) *salvageResult {
 	r := &salvageResult{Member: s.ID, ClusterID: s.ClusterID, Merged: s.Merged, Streams: uint64(s.MergedStreams), Commands: []string{}, Unreadable: append([]string{}, s.Unreadable...)}
 	r.Missing.Batches, r.Missing.Doubtful = uint64(s.Missing), uint64(s.Doubtful)
-	r.Missing.Values, r.Missing.Series = salvageSeriesOf(s.Values)
-	r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(s.Unclear)
+	r.Missing.Values, r.Missing.Series = toSalvageSeries(s.Values)
+	r.Unclear.Values, r.Unclear.Series = toSalvageSeries(s.Unclear)
 	if s.UnreadableMore > 0 {
 		r.Unreadable = append(r.Unreadable, fmt.Sprintf("%d more", s.UnreadableMore))
 	}
@@ -261,7 +262,7 @@ func newSalvageResult(s *raftfsm.Salvage) *salvageResult {
 	return r
 }
 
-func salvageSeriesOf(list []raftfsm.SalvageValues) (values uint64, series []salvageSeries) {
+func toSalvageSeries(list []raftfsm.SalvageValues) (values uint64, series []salvageSeries) {
 	series = make([]salvageSeries, len(list))
 	for i, v := range list {
 		values += v.Values
@@ -277,8 +278,8 @@ func adminCommandLine(e *storage.Entry) string {
 		for _, n := range d.Nodes {
 			words = append(words, "--node", n)
 		}
-		// The log entry holds patterns, so keep the command from reading one of them as a node
-		// name.
+		// The log entry stores node patterns. If a pattern could be mistaken for a node name, state
+		// the syntax explicitly.
 		if slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 			words = append(words, "--node-syntax", window.PatternNodes.String())
 		}
@@ -309,7 +310,7 @@ func adminCommandLine(e *storage.Entry) string {
 // showMissing prints the data that the cluster lacks.
 func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	if a.Format == "json" {
-		return nil // showResubmitted prints the whole JSON report at the end
+		return nil // JSON output is a single report, which is printed at the end
 	}
 	t := cli.Table{Header: []string{"metric", "node", "from", "to", "values"}}
 	for _, v := range r.Missing.Series {
@@ -338,7 +339,8 @@ func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	return nil
 }
 
-// showResubmitted prints the outcome of the resubmission, or the whole report in JSON format.
+// showResubmitted prints how many values were resubmitted and how many were rejected. With JSON
+// output, it prints the whole salvage report instead.
 func (a *salvageArgs) showResubmitted(s cli.Streams, r *salvageResult) error {
 	if a.Format == "json" {
 		return json.NewEncoder(s.Out).Encode(r)

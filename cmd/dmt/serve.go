@@ -28,14 +28,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// trailingLogs is the default of --trailing-logs. It exceeds raftfsm.DefaultTrailingLogs, because
-// "dmt salvage" can only recover writes that are still in a member's log. The extra entries use no
-// more disk space than the log may reach before it is truncated.
+// trailingLogs is the default of --trailing-logs. It is higher than the library's default, because
+// "dmt salvage" can only recover writes that are still in a member's log. The extra entries do not
+// raise the limit on the log's disk space.
 const trailingLogs = 8192
 
 type serveArgs struct {
 	dir, addr, advertise, id            string
-	join                                []string
+	joinAddrs                           []string
 	bootstrapExpect                     int
 	retention                           string
 	precision                           int
@@ -55,8 +55,8 @@ type serveArgs struct {
 	auditLog                            string
 	otlp                                otlp.Options
 	allowedHosts, trustedProxies        []string
-	proxies                             proxy.Trusted // parsed from trustedProxies by check
-	prometheus                          remotewrite.Options
+	proxies                             proxy.Trusted // parsed form of trustedProxies
+	remoteWrite                         remotewrite.Options
 	upstream                            member.UpstreamFlags
 	settings                            cli.Settings
 }
@@ -102,7 +102,7 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 	f.StringSliceVar(&a.allowedHosts, "host", nil, "host `names` that a local reverse proxy may use for a member without tokens or TLS")
 	f.StringSliceVar(&a.trustedProxies, "trusted-proxy", nil, "IP `addresses` or networks of reverse proxies whose X-Forwarded-For header is trusted for logging")
 	f.StringVar(&a.id, "id", "", "member `name` (default: random, then stored in the directory)")
-	f.StringSliceVar(&a.join, "join", nil, "`addresses` of members to join or to bootstrap a cluster with")
+	f.StringSliceVar(&a.joinAddrs, "join", nil, "`addresses` of members to join or to bootstrap a cluster with")
 	f.IntVar(&a.bootstrapExpect, "bootstrap-expect", 0, "bootstrap a cluster once this `number` of servers is connected")
 	f.StringVar(&a.retention, "retention", "standard", "retention of a new cluster: standard, forever or a `file`")
 	f.IntVar(&a.precision, "precision", 7, "sketch precision of a new cluster, 5 to 8: bins are 2.2, 1.1, 0.54 or 0.27 % wide")
@@ -126,9 +126,9 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 		"k8s.pod.name, service.instance.id, service.name)")
 	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "OpenTelemetry resource `attributes` to keep as labels, besides the service and the unit")
 	f.BoolVar(&a.otlp.Values, "otlp-values", false, "also ingest OpenTelemetry gauges and sums, one value per point")
-	f.BoolVar(&a.prometheus.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
-	f.StringVar(&a.prometheus.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "Prometheus `label` that names the node")
-	f.StringSliceVar(&a.prometheus.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
+	f.BoolVar(&a.remoteWrite.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
+	f.StringVar(&a.remoteWrite.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "Prometheus `label` that names the node")
+	f.StringSliceVar(&a.remoteWrite.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
 	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -205,7 +205,7 @@ func (a *serveArgs) check() error {
 		return cli.Usagef("--max-connections: must not be negative, nor may --max-connections-per-address")
 	case a.bootstrapExpect < 0:
 		return cli.Usagef("--bootstrap-expect: %d is negative", a.bootstrapExpect)
-	case a.bootstrapExpect > 1 && len(a.join) == 0:
+	case a.bootstrapExpect > 1 && len(a.joinAddrs) == 0:
 		return cli.Usagef("--bootstrap-expect: needs --join with the addresses of all %d members", a.bootstrapExpect)
 	}
 	err := otlp.CheckResourceLabels(a.otlp.ResourceLabels)
@@ -215,7 +215,7 @@ func (a *serveArgs) check() error {
 	if a.proxies, err = proxy.ParseTrusted(a.trustedProxies); err != nil {
 		return cli.Usagef("--trusted-proxy: %v", err)
 	}
-	for _, address := range a.join {
+	for _, address := range a.joinAddrs {
 		_, port, err := net.SplitHostPort(address)
 		if _, bad := strconv.ParseUint(port, 10, 16); address != "" && (err != nil || bad != nil) {
 			return cli.Usagef("--join: %q is not host:port; separate addresses with commas", address)
@@ -259,11 +259,11 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Limits:    limits,
 		OTLP:      a.otlp,
 
-		RemoteWrite: a.prometheus, Upstream: a.upstream.Config, TrustedProxies: a.proxies,
+		RemoteWrite: a.remoteWrite, Upstream: a.upstream.Config, TrustedProxies: a.proxies,
 
 		MaxConnections: a.maxConnections, MaxConnectionsPerAddress: a.maxConnectionsPerAddress,
 		Raft: raftfsm.Options{
-			Dir: a.dir, ID: a.id, Join: a.join, BootstrapExpect: a.bootstrapExpect,
+			Dir: a.dir, ID: a.id, Join: a.joinAddrs, BootstrapExpect: a.bootstrapExpect,
 			Precision: a.precision, Tiers: tiers, Version: cli.Version(),
 			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval, HoldLog: cmp.Or(a.keepLogForAbsentMember, -1),
 			MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),

@@ -142,8 +142,9 @@ func computeVerdicts(answer window.Answer, objective sketch.Billionths) (sloVerd
 	return v, nil
 }
 
-// sloVerdict compares the fraction of good values among n with the objective. The verdict is
-// undecided if the bounds of good allow both outcomes.
+// sloVerdict decides whether enough of n values are good to meet the objective. Only a lower and an
+// upper bound on the number of good values are known. If the objective lies between them, the
+// verdict is undecided.
 func sloVerdict(good sketch.Ranks, n uint64, objective sketch.Billionths) string {
 	enough, rest := objective.Of(n)
 	if rest > 0 {

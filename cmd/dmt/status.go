@@ -75,8 +75,8 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 	})
 }
 
-// errNoLeader is returned after "dmt status" has printed a status without a leader. The error
-// suggests no next step, because the printed alarms already do.
+// errNoLeader sets the exit code of "dmt status" when the cluster has no leader. It has no advice
+// for the user, because the printed status already gives some.
 var errNoLeader = cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("%w: no leader", client.ErrUnavailable)}
 
 // statusTable returns the status as a table of fields and values.

@@ -24,9 +24,9 @@ func (o *secretOutput) addFlags(cmd *cobra.Command) {
 	cli.Must(cmd.MarkFlagFilename("save"))
 }
 
-// createAndWrite calls create and writes the secret that it returns. The --save file is created first, so
-// that no token is issued whose secret cannot be saved. If create returns both a secret and an
-// error, it is unknown whether the cluster accepted the secret.
+// createAndWrite obtains a new secret from the callback, and prints or saves it. It creates the
+// --save file first, so that no token is issued whose secret cannot be saved. The callback returns
+// both a secret and an error if it does not know whether the cluster accepted the secret.
 func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func() (string, error)) error {
 	var file *os.File
 	if o.savePath != "" {
@@ -57,8 +57,8 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func() 
 	return err
 }
 
-// show prints the secret. With --save, it prints the file name in JSON and CSV format, and
-// otherwise nothing.
+// show prints the secret. With --save it prints the file name instead, but only for JSON and CSV
+// output.
 func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 	field, value := "secret", secret
 	if o.savePath != "" {

@@ -73,7 +73,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	if err != nil {
 		return err
 	}
-	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerificationVerdictToProto(*answer, v)); err != nil {
+	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerdictToProto(*answer, v)); err != nil {
 		return err
 	}
 	return verificationError(v)
@@ -106,7 +106,7 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			return nil, err
 		}
 		if err != nil {
-			return verdictWithoutUnfinishedMembers(last, err.Error()), nil
+			return abandonUnfinishedMembers(last, err.Error()), nil
 		}
 		last = v
 		pending := false
@@ -119,12 +119,12 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			pending = seen[m.ID].update(m) || pending
 		}
 		if !pending {
-			return verdictWithoutUnfinishedMembers(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
+			return abandonUnfinishedMembers(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return verdictWithoutUnfinishedMembers(v, context.Cause(ctx).Error()), nil
+			return abandonUnfinishedMembers(v, context.Cause(ctx).Error()), nil
 		}
 	}
 }
@@ -152,9 +152,9 @@ func isVerifying(m *client.MemberVerification) bool {
 	return m.Phase == "waiting" || m.Phase == "hashing" || m.Phase == "checking"
 }
 
-// verdictWithoutUnfinishedMembers sets reason as the error of each unfinished member, and computes
-// the verdict without them.
-func verdictWithoutUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
+// abandonUnfinishedMembers ends a verification early. Each member that is still working gets the
+// given reason as its error. The verdict is then computed from the results so far.
+func abandonUnfinishedMembers(v *client.Verification, reason string) *client.Verification {
 	verdict := client.VerdictIncomplete
 	for i := range v.Members {
 		switch m := &v.Members[i]; {
@@ -172,9 +172,9 @@ func verdictWithoutUnfinishedMembers(v *client.Verification, reason string) *cli
 	return v
 }
 
-// copyVerificationVerdictToProto copies the verdict and the member errors of v into the API
+// copyVerdictToProto copies the verdict and the member errors of v into the API
 // response, so that JSON output includes the members that timed out.
-func copyVerificationVerdictToProto(answer proto.Message, v *client.Verification) proto.Message {
+func copyVerdictToProto(answer proto.Message, v *client.Verification) proto.Message {
 	r := answer.(*dmtv1.VerificationResponse)
 	r.Verdict = v.Verdict
 	for i, m := range r.Members {
@@ -290,8 +290,8 @@ func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	return nil
 }
 
-// dirReportToProto converts an offline check to the message used for one member of an online
-// verification.
+// dirReportToProto converts the result of checking a stopped member's directory to the API message
+// that describes a verified member.
 func dirReportToProto(dir string, r *raftfsm.DirReport) *dmtv1.MemberVerification {
 	m := &dmtv1.MemberVerification{
 		Id: r.ID, Address: dir, Phase: "done", Index: r.File.State.Index,

@@ -59,8 +59,8 @@ func TestAbandon_ExcludesUnfinishedMembers(t *testing.T) {
 		for _, m := range members {
 			answer.Members = append(answer.Members, &dmtv1.MemberVerification{Id: m.ID, Phase: m.Phase})
 		}
-		v := verdictWithoutUnfinishedMembers(&client.Verification{Verdict: client.VerdictRunning, Members: members}, "no progress")
-		copyVerificationVerdictToProto(answer, v)
+		v := abandonUnfinishedMembers(&client.Verification{Verdict: client.VerdictRunning, Members: members}, "no progress")
+		copyVerdictToProto(answer, v)
 		if last := answer.Members[len(members)-1]; answer.Verdict != verdict || last.Error != "no progress" {
 			t.Errorf("programs get the verdict %s, %v; want %s and why b was not waited for", answer.Verdict, last, verdict)
 		}

@@ -31,12 +31,12 @@ type watchView struct {
 
 	shownResultCount int
 	sparklineValues  []float64 // recent values of the first quantile, for the sparkline
-	// Answer.UTCUntil of the previous result: the time until which steps are UTC days instead of
-	// local days
+	// time before which the previous result had UTC days instead of local days; kept so that the
+	// note about this is not repeated
 	lastEndOfUTCSteps int64
 	// units of the values in the previous result, to avoid repeating the warning about mixed units
-	unitsOfPreviousResult  []string
-	showedCoarseValueNotes bool // the previous result had notes about coarse values
+	unitsOfPreviousResult []string
+	showedIntervalNotes   bool // the previous result had notes about wide intervals or inexact extremes
 }
 
 // maxHistory is the number of results shown in the sparkline.
@@ -72,7 +72,8 @@ func (v *watchView) show(u client.Update) error {
 	if v.isTerminal {
 		return v.draw(u)
 	}
-	if u.UTCUntil != v.lastEndOfUTCSteps { // UTCUntil advances once a day, so this note is rare
+	// Repeat the note about UTC days only if their end has moved, which happens once a day.
+	if u.UTCUntil != v.lastEndOfUTCSteps {
 		v.lastEndOfUTCSteps = u.UTCUntil
 		v.output.NoteZone(v.notesOut, u.Answer)
 	}
@@ -81,8 +82,8 @@ func (v *watchView) show(u client.Update) error {
 		querycmd.WarnUnits(v.notesOut, u.Answer)
 	}
 	// print the notes only when they first appear, since their percentages change with every result
-	if notes := v.coarseValueNotes(u); v.showedCoarseValueNotes != (notes != "") {
-		v.showedCoarseValueNotes = notes != ""
+	if notes := v.wideIntervalNotes(u); v.showedIntervalNotes != (notes != "") {
+		v.showedIntervalNotes = notes != ""
 		for line := range strings.Lines(notes) {
 			cli.Notef(v.notesOut, "%s", strings.TrimSuffix(line, "\n"))
 		}
@@ -102,8 +103,8 @@ func (v *watchView) show(u client.Update) error {
 	return v.output.Write(v.w, querycmd.Table(v.output, u.Answer), updateToProto(u))
 }
 
-// coarseValueNotes returns the notes about coarse values in a result.
-func (v *watchView) coarseValueNotes(u client.Update) string {
+// wideIntervalNotes returns the notes about wide intervals and inexact extremes in a result.
+func (v *watchView) wideIntervalNotes(u client.Update) string {
 	var notes querycmd.CoarseNotes
 	var b strings.Builder
 	notes.Add(u.Results)
@@ -118,14 +119,14 @@ func (v *watchView) draw(u client.Update) error {
 	b.WriteString("\x1b[H\x1b[J") // move the cursor to the top left and clear the screen
 	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.headline(u))
 	if v.output.NoteZone(&b, u.Answer); u.UTCUntil != 0 {
-		rows -= 2 // the note wraps on most terminals
+		rows -= 2 // the note about the time zone takes two lines on most terminals
 	}
 	querycmd.WarnUnmatched(&b, u.Unmatched)
 	rows -= len(u.Unmatched)
 	if querycmd.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
-		rows -= 2 // the warning wraps on most terminals
+		rows -= 2 // the warning about mixed units takes two lines on most terminals
 	}
-	if notes := v.coarseValueNotes(u); notes != "" {
+	if notes := v.wideIntervalNotes(u); notes != "" {
 		b.WriteString(notes)
 		rows -= 1 + len(notes)/max(1, columns)
 	}

@@ -163,8 +163,9 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	return errors.Join(err, a.finish(s, k, sockets, c.Stats(), closeErr))
 }
 
-// readInputs reads all inputs until the last one ends, one fails, or ctx ends. It then drains the
-// datagrams that have already arrived, and closes k.
+// readInputs passes the lines from stdin and the sockets to the ingester. It stops when all inputs
+// have ended, an input fails, or ctx ends. Before it returns, it reads the datagrams that are still
+// queued, and closes the ingester and the sockets.
 func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineIngester, sockets []*socket) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)

@@ -19,8 +19,8 @@ const (
 	// less. A larger buffer absorbs longer pauses, but uses more kernel memory when it fills.
 	defaultBufferBytes = 4 << 20
 
-	// minBufferBytes fits the largest datagram. maxBufferBytes does not overflow the 32-bit integer
-	// in which Linux doubles the size.
+	// These are the limits of --statsd-buffer. The minimum fits the largest datagram. The maximum
+	// avoids an overflow in Linux, which doubles the size in a 32-bit integer.
 	minBufferBytes = maxPacket
 	maxBufferBytes = 512 << 20
 
@@ -151,12 +151,12 @@ func (m *dropMonitor) result() *udpResult {
 	return r
 }
 
-// addRows adds the result to a summary, with the given formats for counts and sizes.
-func (r *udpResult) addRows(t *cli.Table, number, size func(uint64) string) {
+// addRows appends the number of dropped datagrams and the receive buffer size to the table t.
+func (r *udpResult) addRows(t *cli.Table, formatCount, formatSize func(uint64) string) {
 	dropped := "cannot be counted on this system"
 	if r.KernelDropped != nil {
-		dropped = number(*r.KernelDropped)
+		dropped = formatCount(*r.KernelDropped)
 	}
 	t.Add("kernel_dropped", dropped)
-	t.Add("receive_buffer", size(r.ReceiveBuffer))
+	t.Add("receive_buffer", formatSize(r.ReceiveBuffer))
 }

@@ -11,8 +11,8 @@ import (
 // bufferSysctl names the kernel setting that caps a socket's receive buffer.
 const bufferSysctl = "net.core.rmem_max"
 
-// receiveBufferSize returns the granted buffer size, comparable with the requested size and
-// bufferSysctl. Linux reports double that size, to include its bookkeeping.
+// receiveBufferSize returns the receive buffer size that the kernel granted. Linux reports double
+// the size, to include its bookkeeping, so the reported number is halved.
 func receiveBufferSize(fd uintptr) (int64, error) {
 	n, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
 	return int64(n / 2), os.NewSyscallError("getsockopt", err)

@@ -24,18 +24,15 @@ type summary struct {
 	Bad     cli.Counts `json:"bad"`
 	Ignored cli.Counts `json:"ignored"`
 
-	// The following fields count values, weighted by their StatsD sample rate. Values is the number
-	// that this process recorded. The others count the values that were recovered from the spool,
-	// acknowledged, rejected (by reason), in partly rejected batches, left in the spool, unsent at
-	// exit, and dropped by the client.
-	Values    uint64     `json:"values,string"`
-	Recovered uint64     `json:"recovered,string"`
-	Acked     uint64     `json:"acked,string"`
-	Refused   cli.Counts `json:"refused"`
-	InDoubt   uint64     `json:"in_doubt,string"`
-	Spooled   uint64     `json:"spooled,string"`
-	Unsent    uint64     `json:"unsent,string"`
-	Dropped   uint64     `json:"dropped,string"`
+	// The fields from Values to Dropped count values, weighted by their StatsD sample rate.
+	Values    uint64     `json:"values,string"`    // values that this process recorded
+	Recovered uint64     `json:"recovered,string"` // values recovered from the spool
+	Acked     uint64     `json:"acked,string"`     // values that the cluster acknowledged
+	Refused   cli.Counts `json:"refused"`          // rejected values, keyed by reason
+	InDoubt   uint64     `json:"in_doubt,string"`  // values in partly rejected batches
+	Spooled   uint64     `json:"spooled,string"`   // values left in the spool
+	Unsent    uint64     `json:"unsent,string"`    // values still unsent at exit
+	Dropped   uint64     `json:"dropped,string"`   // values that the client dropped
 
 	Sketches  uint64 `json:"sketches,string"`
 	BytesSent uint64 `json:"bytes_sent,string"`

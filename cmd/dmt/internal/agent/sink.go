@@ -44,16 +44,16 @@ func newLineIngester(r *client.Recorder, maxSeries int, log *slog.Logger) *lineI
 	return &lineIngester{intake: newIntake(open, maxSeries, log)}
 }
 
-// plainLabels distinguishes names from stdin from StatsD names in the cache of series, because the
-// same name may map to different metrics. It takes the place of the StatsD tags in the cache key.
-// Real tags cannot contain "|", so no StatsD line has this key.
+// plainLabels replaces the StatsD tags in the cache key of a line from stdin. Such lines need their
+// own keys, because the same name may mean a different metric in StatsD. Real tags cannot contain
+// "|", so the keys never collide.
 const plainLabels = "|plain"
 
 func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {
 	in := intake.New(open, maxSeries, log)
 	in.Describe = func(as intake.RawName, m window.Metric) string {
 		if as.Labels == plainLabels {
-			return string(m) // a line from stdin names its metric directly
+			return string(m) // a line from stdin uses dmt's own metric syntax
 		}
 		return statsd.Describe(as.Name, as.Labels)
 	}

@@ -114,9 +114,9 @@ func (s *socket) read(k *lineIngester) error {
 	}
 }
 
-// drain reads the datagrams still queued at a UDP socket after drainTimeout, which would otherwise
-// be lost without being counted as dropped. It reads at most one full buffer, since senders may
-// keep sending.
+// drain reads the datagrams that are still queued at a UDP socket during shutdown. Closing the
+// socket would lose them without counting them as dropped. Senders may keep sending, so drain reads
+// at most one full receive buffer.
 func (s *socket) drain(k *lineIngester, buffer []byte) error {
 	if s.drops == nil {
 		return nil

@@ -133,8 +133,8 @@ func (c *localCluster) pollUntilOrMemberExits(ctx context.Context, timeout time.
 	})
 }
 
-// waitForVoters waits until every running member sees a leader and n voters, and has applied the
-// bootstrap entry.
+// waitForVoters waits until the cluster has formed with n voters. Every running member must know
+// the leader, and must have applied the cluster's first log entry.
 func (c *localCluster) waitForVoters(ctx context.Context, n int, timeout time.Duration) error {
 	return c.pollUntilOrMemberExits(ctx, timeout, fmt.Sprintf("wait for a cluster of %d", n), func(ctx context.Context) error {
 		for _, m := range c.members {
@@ -199,8 +199,8 @@ func (c *localCluster) findFollower(ctx context.Context) (*memberProcess, error)
 	return nil, errors.New("no follower is running")
 }
 
-// diskBytes returns the largest disk usage of any member: state for its state file alone, and all
-// for its whole directory.
+// diskBytes returns the disk space of the largest state file, and of the largest data directory,
+// among the members.
 func (c *localCluster) diskBytes() (state, all int64, err error) {
 	for _, m := range c.members {
 		var sum int64

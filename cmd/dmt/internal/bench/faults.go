@@ -73,8 +73,8 @@ func (b *scenarioRun) measureOneFailover(ctx context.Context, round int) (time.D
 	return took, b.localCluster.waitUntilCaughtUp(ctx, leader, clusterWaitTimeout)
 }
 
-// withoutMember returns a copy of b whose producers do not send to member m. Trying a killed member
-// first would fail at once, and add nothing to the measurement.
+// withoutMember returns a copy of the run that sends writes to all members except m. It is used
+// after m was killed, when requests to m could only fail.
 func (b *scenarioRun) withoutMember(m *memberProcess) *scenarioRun {
 	alive := &scenarioRun{opts: b.opts, transport: b.transport, sampleSketches: b.sampleSketches, clusterID: b.clusterID, clockOffset: b.clockOffset}
 	for _, other := range b.localCluster.members {

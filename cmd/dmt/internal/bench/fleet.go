@@ -24,8 +24,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// The --keep directory holds these entries, in addition to the data directory of the member under
-// test.
+// These are names inside the --keep directory: the data directory of the server to compare with,
+// and the file that describes the sent data.
 const (
 	baselineDir  = "baseline"
 	manifestFile = "fleet.json"
@@ -203,9 +203,9 @@ type serverMeasurement struct {
 	isMissing bool
 }
 
-// reportComparison reports one measurement of the build under test. If there is a baseline server
-// to compare with, it also reports the baseline's value, and the ratio of the baseline to the build
-// under test. It calls read with the index of each server to get the values.
+// reportComparison reports one measurement of the dmt build under test. If a second server is being
+// compared, it also reports that server's value and the ratio of the two. The callback returns the
+// measurement of r.servers[i].
 func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverMeasurement) {
 	own := read(0)
 	if !own.isMissing {

@@ -82,9 +82,9 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 	return r.waitUntilFlushedAndIdle(ctx)
 }
 
-// sendHistory sends the scrapes of the past at full speed. It then waits until they are flushed, so
-// that their cost does not count towards the real-time phase (--live). If there is a real-time
-// phase, it keeps sending current scrapes while it waits.
+// sendHistory sends the scrapes with past timestamps at full speed. It then waits until the servers
+// have flushed them, so that the flush does not distort later measurements. With --live, it keeps
+// sending current scrapes while it waits.
 func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 	if err := r.sendUntil(ctx, f, r.sentDataManifest.Begin+wholeSeconds(r.options.historyDuration)); err != nil {
 		return err
@@ -103,9 +103,10 @@ func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
 	return r.sendUntil(ctx, f, r.sentDataManifest.End+wholeSeconds(r.opts.warmUp))
 }
 
-// measureRealTimeIngest measures the cost of ingest under a steady real-time load. The first flush
-// that it measures also writes earlier points, and its own last points are flushed after it ends.
-// These two effects cancel if the measurement lasts a multiple of the flush interval.
+// measureRealTimeIngest measures the cost of ingest under a steady real-time load.
+//
+// The measurement should last a multiple of the flush interval. It includes flushing some earlier
+// points, but misses the flush of its own last points. With such a length, these two errors cancel.
 func (r *fleetRun) measureRealTimeIngest(ctx context.Context, f *fleet.Fleet) error {
 	live := r.options.liveDuration
 	r.printProgress("sending in real time for %v", live)

@@ -50,8 +50,9 @@ func (c *localCluster) startPrometheus(ctx context.Context, binary string) error
 // isPrometheus reports whether the server is Prometheus rather than a dmt member.
 func (s *measuredServer) isPrometheus() bool { return s.cluster != nil && s.cluster.isPrometheus }
 
-// snapshotBytes returns the size of Prometheus' data as compacted blocks. The size of its data
-// directory would overstate that, because recent data is still in the write-ahead log.
+// snapshotBytes makes Prometheus write a snapshot, and returns the snapshot's size. The data
+// directory would be misleadingly large, because it holds recent data uncompacted in the
+// write-ahead log.
 func (s *measuredServer) snapshotBytes(ctx context.Context) (size int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
 	defer cancel()

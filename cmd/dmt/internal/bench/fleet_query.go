@@ -37,8 +37,8 @@ type queryExecutions struct {
 // runQueries measures the selected queries, and returns the names of those that failed on the build
 // under test.
 func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) {
-	// Grafana aligns a graph to its step. A multiple of 30 s is aligned with both the default step
-	// and the 10 s buckets.
+	// End the queries at a multiple of 30 s, because Grafana also aligns a graph to its step. Both
+	// the default step and the 10 s buckets divide 30 s.
 	end := r.sentDataManifest.End - r.sentDataManifest.End%30
 	queries := slices.DeleteFunc(r.sentDataManifest.Queries(end, wholeSeconds(r.options.queryStep)), func(q fleet.Query) bool {
 		return !r.options.queryRegexp.MatchString(q.Name)
@@ -144,9 +144,9 @@ func (s *measuredServer) executeQuery(ctx context.Context, q fleet.Query) (query
 	return queryCost{cpuTime: after.cpuTime - before.cpuTime, wallTime: wall}, body, queryErr
 }
 
-// reportQuery reports the cost of a query on each server. If the query failed on the build under
-// test, its cost there is omitted. If it failed on the server to compare with, the cost is still
-// reported, because it is a lower bound.
+// reportQuery reports the cost of a query on each server. It omits the cost of a query that failed
+// on the dmt build under test. For the other server it reports the cost even then, as a lower
+// bound.
 func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 	for i, t := range results {
 		if t.failure != nil {
@@ -184,8 +184,8 @@ func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 	})
 }
 
-// medianCost returns the median CPU time and the median wall time of the repeats, or zeros if there
-// were none.
+// medianCost returns the median CPU time and wall time of all executions after the first. It
+// returns zeros if the query ran only once.
 func (t queryExecutions) medianCost() queryCost {
 	n := len(t.repeatCosts)
 	if n == 0 {

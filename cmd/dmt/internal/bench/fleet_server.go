@@ -95,8 +95,8 @@ type flushState struct {
 	hasUnflushedData bool
 }
 
-// readFlushState reads the flush state from the member's metrics. It returns zeros unless the
-// server is a local dmt member with process counters.
+// readFlushState reads the progress of flushes from the member's metrics. It returns zeros for
+// Prometheus, and for a member whose CPU time cannot be measured.
 func (s *measuredServer) readFlushState(ctx context.Context) (flushState, error) {
 	if !s.hasProcessCounters || s.isPrometheus() {
 		return flushState{}, nil
@@ -114,9 +114,9 @@ func (s *measuredServer) readFlushState(ctx context.Context) (flushState, error)
 	}, nil
 }
 
-// awaitFlushes calls wait repeatedly until every local member has flushed the entries that it has
-// applied so far, or until the --settle timeout has passed.
-func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
+// awaitFlushes waits until every local member has flushed all entries applied so far. It gives up
+// after the --settle timeout. Between two checks it calls pause.
+func (r *fleetRun) awaitFlushes(ctx context.Context, pause func() error) error {
 	deadline := time.Now().Add(r.options.waitForIdleTimeout)
 	applied := map[*measuredServer]uint64{}
 	for _, s := range r.servers {
@@ -141,7 +141,7 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
 				r.printProgress("%s has unflushed data after --settle %v; the flush will be included in the next results", s.name, r.options.waitForIdleTimeout)
 				break
 			}
-			if err := wait(); err != nil {
+			if err := pause(); err != nil {
 				return err
 			}
 		}
@@ -163,9 +163,9 @@ func (r *fleetRun) waitUntilFlushedAndIdle(ctx context.Context) error {
 	return nil
 }
 
-// awaitIdle waits until the server has been idle for the length of window, or until the --settle
-// timeout has passed.
-func (s *measuredServer) awaitIdle(ctx context.Context, window time.Duration) error {
+// awaitIdle waits until the server has used almost no CPU for quietPeriod. It gives up after the
+// --settle timeout.
+func (s *measuredServer) awaitIdle(ctx context.Context, quietPeriod time.Duration) error {
 	limit := s.run.opts.fleet.waitForIdleTimeout
 	if !s.hasProcessCounters || limit == 0 {
 		return nil
@@ -175,11 +175,11 @@ func (s *measuredServer) awaitIdle(ctx context.Context, window time.Duration) er
 		if err != nil {
 			return err
 		}
-		if err := sleepUntil(ctx, time.Now().Add(window)); err != nil {
+		if err := sleepUntil(ctx, time.Now().Add(quietPeriod)); err != nil {
 			return err
 		}
 		after, err := s.currentCounters()
-		if err != nil || (after.cpuTime-before.cpuTime).Seconds() < idleCoreFraction*window.Seconds() {
+		if err != nil || (after.cpuTime-before.cpuTime).Seconds() < idleCoreFraction*quietPeriod.Seconds() {
 			return err
 		}
 	}

@@ -129,8 +129,8 @@ type backfillResult struct {
 	sketchesPerSecond   float64
 }
 
-// backfill writes one sketch per node for each of the buckets, in time order. It stops early when
-// the timeout has passed.
+// backfill fills a range of past buckets, oldest first, with one sketch per node and bucket. It
+// stops early when the timeout has passed.
 func (b *scenarioRun) backfill(ctx context.Context, nodes int, from int64, buckets int, timeout time.Duration) (backfillResult, error) {
 	size := min(b.opts.batchSize, nodes)
 	batchesPerBucket := (nodes + size - 1) / size
@@ -207,9 +207,8 @@ func (b *scenarioRun) runDiskScenario(ctx context.Context) error {
 	return nil
 }
 
-// reportPreloadedDiskUsage reports the state file size per row, for members whose data was written
-// into their files before they started. That data was written in time order, so the size includes
-// its rollups.
+// reportPreloadedDiskUsage reports the state file size per row, for a cluster that started with
+// generated data. The size includes the rollups of that data.
 func (b *scenarioRun) reportPreloadedDiskUsage() error {
 	state, _, err := b.localCluster.diskBytes()
 	if err != nil {
@@ -275,8 +274,8 @@ func (b *scenarioRun) fetchStatuses(ctx context.Context) (all []*dmtv1.StatusRes
 	return all, nil
 }
 
-// checkNotFlushing returns an error while the member at addr is flushing. If a proxy or the token
-// denies access to its metrics, it only prints a warning.
+// checkNotFlushing returns an error if the member at addr is flushing. If the member's metrics are
+// not accessible, for example behind a proxy, it prints a warning and returns nil.
 func (b *scenarioRun) checkNotFlushing(ctx context.Context, addr string) error {
 	metrics, err := b.scrapeMetrics(ctx, b.memberURL(addr))
 	switch {

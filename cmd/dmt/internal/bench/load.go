@@ -102,7 +102,8 @@ func (b *scenarioRun) generateSampleSketches(precision int) {
 	}
 }
 
-// sampleSketch returns the encoded sketch that a node sends for the bucket at start.
+// sampleSketch returns one of the pre-generated, encoded sketches. The choice depends only on the
+// node and the bucket's start time.
 func (b *scenarioRun) sampleSketch(node int, start int64) []byte {
 	return b.sampleSketches[(node*31+int(start/10))%sampleSketchCount]
 }
@@ -168,8 +169,8 @@ type loadSpec struct {
 	sketchesPerSecond float64 // 0 means as fast as the cluster acknowledges
 }
 
-// loadResult is the outcome of a load. All fields cover the same interval, from the load's start to
-// its last acknowledgement. That interval is at least the load's duration.
+// loadResult holds the measurements of a write load, from its start to its last acknowledgement.
+// The elapsed time is never less than the configured duration.
 type loadResult struct {
 	sketchCount, callCount uint64
 	requestBytes           uint64 // total size of the request bodies
@@ -184,13 +185,13 @@ func (l *loadResult) latencyMillis(q float64) float64 {
 	return l.ackLatency.Quantile(q).Float64() / 1e6
 }
 
-// runLoad puts a write load on the cluster. With a fixed rate, each call has a scheduled time,
-// regardless of whether earlier calls were acknowledged. Its latency is measured from that time,
-// which avoids coordinated omission.
+// runLoad sends writes to the cluster for l.duration, and measures them.
 //
-// No call starts after l.duration, unless no call has been acknowledged yet. Calls that are still
-// in flight are awaited and included, because they cause work for the members and are the slowest
-// calls.
+// With a fixed rate, every request is scheduled in advance. Its latency counts from the scheduled
+// time, which avoids coordinated omission.
+//
+// The load runs longer if no request has been acknowledged yet. Requests still in flight at the end
+// are awaited and counted, because they are the slowest and the members work on them too.
 func (b *scenarioRun) runLoad(ctx context.Context, l loadSpec) (*loadResult, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -261,7 +262,7 @@ type roundRobinSeriesPicker struct {
 	metrics                []string
 	firstNode, nodeCount   int // the client's nodes are the nodeCount nodes that start at firstNode
 	bucketStart            int64
-	nodeIndex, metricIndex int // position of the next sketch within the current bucket
+	nodeIndex, metricIndex int // indexes of the node and the metric that get the next sketch
 }
 
 func (b *scenarioRun) newRoundRobinSeriesPicker(l loadSpec, client int) *roundRobinSeriesPicker {
@@ -282,11 +283,11 @@ func (c *roundRobinSeriesPicker) fillBatch(p *producer, bucket int64, n int) {
 	}
 }
 
-// metricNames returns n metric names, starting at index from. Index 0 is b.metric, and the others
-// add a "part" label to it.
-func (b *scenarioRun) metricNames(from, n int) (metrics []string) {
+// metricNames returns n distinct metrics, numbered consecutively from firstIndex. Metric 0 is
+// b.metric. Every other metric is b.metric with its number in the label "part".
+func (b *scenarioRun) metricNames(firstIndex, n int) (metrics []string) {
 	name, labels, _ := strings.Cut(b.metric, "{")
-	for i := from; i < from+n; i++ {
+	for i := firstIndex; i < firstIndex+n; i++ {
 		if i == 0 {
 			metrics = append(metrics, b.metric)
 			continue

@@ -80,7 +80,7 @@ func (b *scenarioRun) startPreloadedCluster(ctx context.Context, spec preloadSpe
 	return b.localCluster.waitForVoters(ctx, clusterSize, b.opts.maxLoadTime)
 }
 
-// preload creates the data directory of member m, with the data that spec describes.
+// preload creates the data directory of member m, and fills it with generated sketches.
 func (b *scenarioRun) preload(ctx context.Context, m *memberProcess, spec preloadSpec) (*dataset, error) {
 	b.generateSampleSketches(b.opts.precision)
 	base := window.TenSeconds

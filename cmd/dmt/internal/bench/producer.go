@@ -21,7 +21,9 @@ import (
 
 // writeTarget is a member to which a producer sends batches.
 type writeTarget struct {
-	rawHTTPAddr string // host:port for a raw HTTP connection; empty if the URL requires the RPC client
+	// host:port for the minimal HTTP client; empty if the address is a URL that only the full RPC
+	// client supports
+	rawHTTPAddr string
 	client      dmtv1connect.TrackerClient
 }
 

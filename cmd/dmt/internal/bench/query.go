@@ -27,8 +27,8 @@ type dataset struct {
 	metric           string
 	nodeCount        int
 	firstBucketStart int64
-	// length of a query window in buckets; the dataset has queryWindowShifts more, so that the
-	// window can move
+	// number of buckets that one query covers; the dataset has a few more, so that successive
+	// queries can use different windows
 	bucketCount          int
 	requestedBucketCount int // number of buckets requested; exceeds bucketCount if writing timed out
 	sketchesPerSecond    float64
@@ -143,8 +143,8 @@ func (b *scenarioRun) runManyNodesQueryScenario(ctx context.Context) error {
 	return b.measureQueryLatency(ctx, fmt.Sprintf("by_node_%dx1h", d.nodeCount), d, byNode, all)
 }
 
-// measureQueryUnderIngest measures a query while sketches are ingested at half the rate at which
-// the dataset was written.
+// measureQueryUnderIngest measures the latency of a query under a background write load. That load
+// has half the rate that was reached when writing the dataset.
 func (b *scenarioRun) measureQueryUnderIngest(ctx context.Context, d *dataset, makeQuery func(int) window.Query) error {
 	rate := d.sketchesPerSecond / 2
 	b.printProgress("ingesting %.0f sketches/s in the background", rate)

@@ -16,12 +16,13 @@ import (
 )
 
 // rawIngestConn is a minimal HTTP/1.1 client that sends ingest requests one at a time over a
-// persistent connection. The load generator shares its cores with the members, and a call through
-// net/http costs it as much CPU as the member spends on the request. This client sends the same
-// bytes for a tenth of that cost.
+// persistent connection.
 //
-// It understands only success and "retry later" responses. Any other response is an error, and
-// producer.attemptSend then resends the request with the full RPC client.
+// It saves CPU time, because the load generator shares its cores with the members. With net/http,
+// sending a request costs as much as serving it. This client costs a tenth of that.
+//
+// It understands only success and "retry later" responses. After any other response,
+// producer.attemptSend resends the request with the full RPC client.
 type rawIngestConn struct {
 	token     string      // access token; empty if none is needed
 	tlsConfig *tls.Config // nil if the connection does not use TLS

@@ -18,8 +18,8 @@ func (b *scenarioRun) reportRollupLag(ctx context.Context, began time.Time) {
 	defer cancel()
 	for _, t := range b.writeTargets {
 		if t.rawHTTPAddr == "" {
-			// The address is a URL that may lead to a proxy, so the metrics of one particular
-			// member cannot be read.
+			// The address may lead to a proxy, which would return the metrics of an arbitrary
+			// member.
 			return
 		}
 		metrics, err := b.scrapeMetrics(ctx, b.memberURL(t.rawHTTPAddr))

@@ -58,8 +58,8 @@ func readProcField(path, name string) (uint64, error) {
 	return 0, fmt.Errorf("%s has no field %s", path, name)
 }
 
-// reportUsage reports the CPU time and disk writes of a load. No other load may run between the
-// snapshots before and after.
+// reportUsage reports the CPU time and disk writes of a load, as the difference between two
+// readings. No other load may have run between the readings.
 func (b *scenarioRun) reportUsage(before, after resourceUsage, result *loadResult) {
 	if before.memberCount == 0 || before.memberCount != after.memberCount {
 		return

@@ -142,7 +142,8 @@ func (s suggestionError) Error() string {
 	return fmt.Sprintf("%v; did you mean %s?", s.error, strings.Join(s.names, " or "))
 }
 
-// withSuggestions adds up to three names similar to typed to err.
+// withSuggestions wraps err with up to three suggestions: the names that resemble the text that the
+// user typed.
 func withSuggestions(err error, typed string, names []string) error {
 	// Reuse cobra's fuzzy matching by presenting each name as a command.
 	c := &cobra.Command{SuggestionsMinimumDistance: min(2, len(typed)/3)}

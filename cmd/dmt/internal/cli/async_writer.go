@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// asyncBufferBytes limits the output buffered for a slow reader, such as a pager, which would otherwise
-// make the member abort the query. It holds about 200,000 results.
+// asyncBufferBytes limits the output that is buffered for a slow reader, such as a pager. Without a
+// buffer, the member would abort the query as too slow. The buffer holds about 200,000 results.
 const asyncBufferBytes = 32 << 20
 
 // AsyncWriter is an asynchronous writer that buffers up to asyncBufferBytes. It must be closed;

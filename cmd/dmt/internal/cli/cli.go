@@ -53,7 +53,8 @@ func Cell(s string) string {
 // without flooding the terminal.
 const maxReportedLines = 20
 
-// ReportInvalidLine reports the nth invalid line of an input to w, unless n exceeds maxReportedLines.
+// ReportInvalidLine prints a message about an invalid input line. n is the number of invalid lines
+// so far. Only the first maxReportedLines messages are printed.
 func ReportInvalidLine(w io.Writer, n int, format string, args ...any) {
 	if n <= maxReportedLines {
 		Notef(w, "dmt: "+format, args...)

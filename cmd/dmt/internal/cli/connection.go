@@ -84,8 +84,8 @@ func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *cl
 	return c.WithAddresses(errors.Join(err, cl.Close(ctx)))
 }
 
-// RequestTimeout is the default of --timeout. Long-running commands use it as the timeout of a
-// single request.
+// RequestTimeout is the default of --timeout. It also limits each short request within a long
+// operation, such as a progress poll of "dmt verify".
 const RequestTimeout = 15 * time.Second
 
 // WaitForMember waits until a member responds. Call it before the first request.

@@ -29,8 +29,8 @@ const (
 	// environment
 	Changes CommandKind = "changes"
 
-	// ChangesNamed is for a command that changes data if it has an argument, and only lists data
-	// otherwise.
+	// ChangesNamed is for a command that lists data when run without arguments, and changes data
+	// when run with an argument.
 	ChangesNamed CommandKind = "changes what is named"
 )
 
@@ -81,8 +81,8 @@ var flagEnvPolicies = map[string]flagEnvPolicy{
 	"addr": settingFlag, "ca": settingFlag, "cert": settingFlag, "key": settingFlag, "every": settingFlag, "height": settingFlag, "json": settingFlag, "max-staleness": settingFlag, "save": settingFlag,
 	"output": settingFlag, "read": settingFlag, "timeout": settingFlag, "token-file": settingFlag, "utc": settingFlag, "width": settingFlag,
 
-	// Ignoring these variables is safe: without these flags, a command changes no more data, or
-	// asks for confirmation first.
+	// The environment variables of these flags are safe to ignore. Omitting such a flag never makes
+	// a command change more data.
 	"accept-damage": harmlessFlag, "force": harmlessFlag, "yes": harmlessFlag,
 	"by": harmlessFlag, "ended": harmlessFlag, "reason": harmlessFlag,
 }
@@ -102,7 +102,8 @@ func flagsSetByUser(flags *pflag.FlagSet) flagNames {
 	return given
 }
 
-// overrides reports whether flag, or a flag that conflicts with it, is in the set.
+// overrides reports whether the set takes precedence over the environment variable of flag. It does
+// if it contains the flag itself or a conflicting flag.
 func (given flagNames) overrides(flag string) bool {
 	return given[flag] || slices.ContainsFunc(overriddenBy[flag], func(by string) bool { return given[by] })
 }

@@ -36,8 +36,8 @@ func Usagef(format string, args ...any) error {
 	return UsageError{Err: fmt.Errorf(format, args...)}
 }
 
-// badInput is the set of rejection reasons that mean a usage error. Most invalid requests are
-// caught before they are sent, but some checks depend on the cluster's state.
+// badInput holds the cluster's rejection reasons that get the exit code of a usage error. The
+// command catches most invalid input itself, but some checks depend on the cluster's state.
 var badInput = map[string]bool{
 	window.ReasonEmpty: true, window.ReasonTooLong: true, window.ReasonTooMany: true, window.ReasonBadMetric: true,
 	window.ReasonBadNode: true, window.ReasonBadGlob: true, window.ReasonBadTime: true, window.ReasonRange: true,
@@ -160,7 +160,8 @@ func ReportError(w io.Writer, err error) {
 	}
 }
 
-// NoDataError matches client.ErrNoData, but has a message that names the query.
+// NoDataError reports that a query found no data. Its message names the query. errors.Is treats it
+// as client.ErrNoData.
 type NoDataError string
 
 func (e NoDataError) Error() string { return string(e) }

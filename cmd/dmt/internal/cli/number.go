@@ -40,8 +40,8 @@ func (o *Output) Edge(n sketch.Number, towards int, open bool) string {
 	return o.Number(n, towards)
 }
 
-// Extremes formats a minimum and a maximum. x is nil if both are exact. Otherwise only bounds on
-// them are known, and table output marks them as bounds.
+// Extremes formats a minimum and a maximum. If they are not known exactly, x holds their bounds,
+// and a table marks them as inexact. Otherwise x is nil.
 func (o *Output) Extremes(least, greatest sketch.Number, x *window.Extremes) (string, string) {
 	switch {
 	case x == nil:

@@ -69,14 +69,14 @@ func (o *Output) Write(w io.Writer, t Table, m proto.Message) error {
 	return t.WriteText(w)
 }
 
-// WriteList writes a list. For -o json it writes one object with list under the key name; otherwise
-// it writes t.
-func (o *Output) WriteList(w io.Writer, t Table, name string, list []proto.Message) error {
+// WriteList writes a list of items in the selected format. Text and CSV output show the table t.
+// JSON output is one object, which holds the messages in an array under jsonKey.
+func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Message) error {
 	if o.Format != "json" {
 		return o.Write(w, t, nil)
 	}
 	var b bytes.Buffer
-	fmt.Fprintf(&b, `{%q:[`, name)
+	fmt.Fprintf(&b, `{%q:[`, jsonKey)
 	for i, m := range list {
 		if i > 0 {
 			b.WriteByte(',')

@@ -37,7 +37,8 @@ func (b *Bar) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Above returns a writer that prints lines to stderr above the bar.
+// Above returns a writer for messages to stderr. It erases the progress bar before each write, so
+// that the bar is redrawn below the message.
 func (b *Bar) Above() io.Writer {
 	return writerFunc(func(p []byte) (int, error) {
 		if b.bar != nil {

@@ -15,7 +15,8 @@ type Sender struct {
 	onDenied         atomic.Pointer[func(error)]
 }
 
-// NewSender returns a Sender for the cluster at addrs. It replaces o.OnDenied.
+// NewSender returns a Sender for the cluster at addrs. The Sender installs its own callback for
+// authorisation errors, so o.OnDenied is ignored.
 func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
 	s = &Sender{reloadsTokenFile: o.TokenFile != ""}
 	o.OnDenied = func(err error) {
@@ -29,18 +30,18 @@ func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
 	return s, nil
 }
 
-// UntilDenied returns a context that is cancelled by the next authorisation error, with that error
-// as its cause. Only one such context can be active per Sender.
+// UntilDenied returns a context that is cancelled by the next authorisation error. That error
+// becomes the context's cause. Only one such context can be active per Sender.
 //
-// If the token comes from a file and has worked before, the error may be due to a token rotation in
-// progress. The context then stays alive, and waiting is called unless it is nil.
-func (s *Sender) UntilDenied(ctx context.Context, waiting func(error)) (context.Context, context.CancelFunc) {
+// There is one exception: a token from a file that has worked before may be in the middle of a
+// rotation. The context then stays alive, and the optional callback onWait receives the error.
+func (s *Sender) UntilDenied(ctx context.Context, onWait func(error)) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	s.onDenied.Store(new(func(err error) {
 		if !s.reloadsTokenFile || s.Stats().AckedValues == 0 {
 			cancel(err)
-		} else if waiting != nil {
-			waiting(err)
+		} else if onWait != nil {
+			onWait(err)
 		}
 	}))
 	return ctx, func() { cancel(nil) }

@@ -31,8 +31,8 @@ func (s *Settings) Flags(cmd *cobra.Command) {
 const (
 	configFlag = "config"
 
-	// maxSettingBytes limits the length of a config line, and so of the text that an error quotes
-	// and matches against flag names.
+	// maxSettingBytes limits the length of a line in a config file. It also bounds the work of
+	// suggesting flag names for an invalid line.
 	maxSettingBytes = 64 << 10
 
 	// maxSettingErrors is the number of invalid lines after which parsing stops.
@@ -159,11 +159,11 @@ func (s *settingsFile) unknownSettingError(name string) error {
 }
 
 // parseSetting parses one line of a config file. It returns an empty name for comments and blank
-// lines.
+// lines. A comment begins with a "#" at the start of the line or after a space. A value in Go-style
+// quotes may contain "#" and outer spaces:
 //
-//	# A comment starts a line or follows a space.
-//	max-nodes = 5000  # like this
-//	node = "web #1"   # Go-style quotes preserve outer spaces and " #".
+//	max-nodes = 5000  # a comment
+//	node = "web #1"
 func parseSetting(line string) (name, value string, err error) {
 	line = strings.TrimSpace(line)
 	if line == "" || line[0] == '#' {

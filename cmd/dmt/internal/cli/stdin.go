@@ -14,11 +14,13 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// ReaderUntil wraps in so that reads fail once ctx ends. A read from a terminal or pipe cannot be
-// cancelled, so its goroutine is abandoned until the process exits. Nothing is read before the
-// first call to Read, because in may hold further commands for the shell.
-func ReaderUntil(ctx context.Context, in io.Reader) io.Reader {
-	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return io.NopCloser(in), nil })
+// ReaderUntil returns a reader of stdin whose reads fail once ctx ends. A blocked read from a
+// terminal or pipe cannot be cancelled, so its goroutine stays until the process exits.
+//
+// The reader does not touch stdin before its first Read, because stdin may hold further commands
+// for the shell.
+func ReaderUntil(ctx context.Context, stdin io.Reader) io.Reader {
+	return newCancellableReader(ctx, func() (io.ReadCloser, error) { return io.NopCloser(stdin), nil })
 }
 
 // FileUntil returns a reader of the named file whose reads fail once ctx ends. The first Read opens
@@ -46,9 +48,9 @@ func newCancellableReader(ctx context.Context, open func() (io.ReadCloser, error
 	})
 }
 
-// EachLine calls f for each line of in, with surrounding space trimmed. A line longer than maxBytes
-// is truncated and passed with whole set to false. A line interrupted by a read error is dropped,
-// because a truncated number would parse as a different number.
+// EachLine calls f for each line of the input, with surrounding space trimmed. A line longer than
+// maxBytes is truncated, and f then receives false as its second argument. A line that a read error
+// cuts short is dropped, because it could parse as a wrong number.
 func EachLine(in io.Reader, maxBytes int, f func(line string, whole bool)) error {
 	r := bufio.NewReaderSize(in, maxBytes+len("\r\n"))
 	skipping := false // true while skipping the rest of an overlong line

@@ -39,8 +39,8 @@ func ReadText(path string) (string, error) {
 
 const (
 	// maxErrorLineBytes is the longest error line that is printed in full. Longer lines usually
-	// quote the content of a wrong file. A smaller limit could truncate a command that the error
-	// suggests.
+	// arise when the user passes the wrong file and the error quotes its content. A smaller limit
+	// could truncate a suggested command.
 	maxErrorLineBytes = 2000
 
 	// errorEndBytes is the number of bytes kept at each end of a shortened error line.

@@ -28,7 +28,8 @@ func (t *Token) Flags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.File, "token-file", "", "access token `file`; reloaded when it changes (or set "+tokenVariable+" to the token itself)")
 	Must(cmd.MarkFlagFilename("token-file"))
 	t.warnIfWorldReadable = sync.OnceFunc(func() {
-		// In a command with a log, the client logs this warning itself, in the log's format.
+		// Warn only in commands without --log-format. In the others, the client writes the warning
+		// to the log.
 		if cmd.Flags().Lookup("log-format") == nil && tokens.WorldReadable(t.File) {
 			Notef(cmd.ErrOrStderr(), "warning: token file %s is readable by all users; outside a container, chmod 600 it", Printable(t.File))
 		}

@@ -49,8 +49,8 @@ func parseDuration(s string) (time.Duration, error) {
 	return window.ParseDuration(s)
 }
 
-// ChoiceVar adds a flag that accepts one of words. The first word is the default; if it is empty,
-// the cluster's default applies.
+// ChoiceVar adds a flag whose value must be one of the given words. The first word is the default.
+// An empty first word leaves the default to the cluster.
 func ChoiceVar(cmd *cobra.Command, p *string, name, usage string, words ...string) {
 	addChoiceFlagWithShorthand(cmd, p, name, "", usage, words...)
 }
@@ -68,7 +68,8 @@ func addChoiceFlagWithShorthand(cmd *cobra.Command, p *string, name, short, usag
 	Must(cmd.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// AliasFlag makes old an alias of the flag name, on the command line and in the environment.
+// AliasFlag lets a renamed flag keep its old name as an alias, on the command line and in the
+// environment.
 func AliasFlag(cmd *cobra.Command, old, name string) {
 	f := cmd.Flags()
 	before := f.GetNormalizeFunc()
@@ -90,9 +91,8 @@ func SizeVar(f *pflag.FlagSet, p *int64, name string, value int64, usage string)
 	f.Var(&flagValue[int64]{p, parseSize, formatSizeExactly, "size"}, name, usage)
 }
 
-// AutoSizeVar adds a flag with a number of bytes, such as 500MiB or 2GB. In *p, 0 selects
-// a computed default and a negative value turns the feature off. On the command line
-// these are "auto" and 0.
+// AutoSizeVar adds a flag that takes a size, such as 500MiB or 2GB, or "auto". It stores "auto" as
+// 0, which selects a computed default. It stores a size of 0 as -1, which turns the feature off.
 func AutoSizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
 	parse := func(s string) (int64, error) {
 		if s == "auto" {
@@ -136,7 +136,8 @@ func formatSizeExactly(n int64) string {
 	return text
 }
 
-// QuantileVar adds a flag with a quantile, see ParseQuantile. Its default is *p.
+// QuantileVar adds a flag that takes a quantile, such as 0.99, 99% or p99. The current value of *p
+// is the default.
 func QuantileVar(f *pflag.FlagSet, p *float64, name, short, usage string) {
 	text := func(q float64) string { return strconv.FormatFloat(q, 'g', -1, 64) }
 	f.VarP(&flagValue[float64]{p, ParseQuantile, text, "quantile"}, name, short, usage)

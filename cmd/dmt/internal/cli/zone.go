@@ -28,8 +28,9 @@ func (o *Output) Location() *time.Location {
 	return time.Local
 }
 
-// ReadQuery parses a query request. Steps of whole days start at midnight in the zone of --tz.
-// Without --tz, the local zone is used if --from is written with the local UTC offset.
+// ReadQuery parses a query request, and chooses the time zone in which steps of whole days begin.
+// That is the zone of --tz. Without --tz, it is the local zone if --from is written with the local
+// UTC offset.
 func (o *Output) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query, err error) {
 	if o.tz != "" {
 		if o.zone, err = ParseLocation(o.tz); err != nil {

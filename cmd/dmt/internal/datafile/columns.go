@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// These lists hold the column names by which the time, node and value are recognised, normalised by
-// canonicalName. If several columns match a list, a column that is spelled exactly like the list's
-// first name wins. Without such a column, the file is ambiguous.
+// These are the well-known names of the time, node and value columns. The first name of each list
+// is the default. If a header has several matching columns, the column with exactly the default
+// name wins. Otherwise such a header is ambiguous. All names are in the form that canonicalName
+// returns.
 var (
 	timeNames  = []string{"timestamp", "time", "date", "datetime", "ts", "t", "epoch", "unixtime", "unix", "when", "at"}
 	nodeNames  = []string{"node", "nodename", "nodeid", "host", "hostname", "instance", "server", "servername", "machine", "computer", "series"}
@@ -25,10 +26,10 @@ func isWellKnownColumnName(name string) bool {
 	return slices.Contains(timeNames, plain) || slices.Contains(nodeNames, plain) || slices.Contains(valueNames, plain)
 }
 
-// isUnitOrQuantityNameColumn reports whether the column name suggests that its cells give the unit
-// of each value, or the name of the measured quantity.
+// isUnitOrQuantityNameColumn reports whether a column with this name describes each row's value, as
+// the columns "unit" and "metric" do.
 func isUnitOrQuantityNameColumn(name string) bool {
-	return likelihoodThatColumnNamesQuantity(name) != notQuantityColumn || strings.TrimSuffix(canonicalName(name), "s") == "unit"
+	return quantityLikelihoodOf(name) != notQuantityColumn || strings.TrimSuffix(canonicalName(name), "s") == "unit"
 }
 
 // noColumn is the value of --node-column or --time-column for a file that has no such column. The
@@ -80,8 +81,9 @@ func (c *columnIndexes) timeText(cells []string) string {
 // a column that does not exist.
 func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, err error) {
 	c = noColumns
-	// Blank the names of the columns that must not be recognised by name. These are nested JSON
-	// keys and, if --at is set, the column that --value-column names, which may be called "time".
+	// Hide some columns from the search for well-known names, by blanking their names in a copy of
+	// the header. Nested JSON keys are always hidden. With --at, the --value-column is hidden too,
+	// because it may be called "time".
 	candidates := slices.Clone(header)
 	for i, name := range header {
 		if d.isNestedKey[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
@@ -98,9 +100,8 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 		if c.timeColumn, c.extraTimeColumns, err = findTimeColumns(header, candidates, d.TimeColumn); err != nil {
 			return noColumns, err
 		}
-		// With --at, also recognise a time column with a unit in its name, such as "Time (min)". It
-		// holds small offsets from --at, which would not be recognised as times from the cells
-		// alone.
+		// With --at, the time column may hold small offsets, which do not look like times.
+		// Recognise it by its name, even if the name includes a unit, as "Time (min)" does.
 		if c.timeColumn < 0 && !d.At.IsZero() {
 			c.timeColumn = slices.IndexFunc(candidates, func(name string) bool { return slices.Contains(timeNames, nameWithoutUnitOrZone(name)) })
 		}
@@ -121,12 +122,12 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 	return c, err
 }
 
-// findTimeColumns returns the indexes of the columns that hold the time. requested is the value of
-// --time-column, which names columns of header. If it is empty, the names in candidates are
-// compared with timeNames. candidates is a copy of header in which the names that must not match
-// are blank.
-func findTimeColumns(header, candidates []string, requested string) (first int, rest []int, err error) {
-	if requested == "" {
+// findTimeColumns returns the indexes of the columns that hold the time. If timeFlag, the value of
+// --time-column, is set, it looks up those columns in the header. Otherwise it searches the
+// candidates for a well-known name. The candidates are the header's names, with the ineligible ones
+// blank.
+func findTimeColumns(header, candidates []string, timeFlag string) (first int, rest []int, err error) {
+	if timeFlag == "" {
 		if first, err = findColumnByWellKnownName(candidates, "--time-column", timeNames); err == nil {
 			if first >= 0 && canonicalName(candidates[first]) == "date" {
 				if clock := slices.IndexFunc(candidates, func(name string) bool { return nameWithoutUnitOrZone(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
@@ -145,9 +146,9 @@ func findTimeColumns(header, candidates []string, requested string) (first int, 
 		}
 		return date, []int{clock}, nil
 	}
-	parts := []string{requested}
-	if !slices.Contains(header, requested) {
-		parts = strings.Split(requested, ",")
+	parts := []string{timeFlag}
+	if !slices.Contains(header, timeFlag) {
+		parts = strings.Split(timeFlag, ",")
 	}
 	for _, part := range parts {
 		i, err := findColumn(header, part, "--time-column")

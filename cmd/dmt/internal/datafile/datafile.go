@@ -33,10 +33,12 @@ import (
 // Options describe the format of a file. With the zero value, the whole format is detected from the
 // content.
 type Options struct {
-	// TimeColumn, NodeColumn and ValueColumn select columns by their name in the header, or by
-	// 1-based number. An empty field means that the column is recognised by a common name; see
-	// columns.go. TimeColumn may list several columns, separated by commas. If NodeColumn is
-	// "none", all rows get the node Node. If TimeColumn is "none", all rows get the time At.
+	// TimeColumn, NodeColumn and ValueColumn select columns by name or by 1-based number. If a
+	// field is empty, its column is detected. TimeColumn may list several columns, separated by
+	// commas.
+	//
+	// The value "none" means that the file has no such column. The node then comes from
+	// Options.Node, or the time from Options.At.
 	TimeColumn, NodeColumn, ValueColumn string
 
 	// LabelColumns have the form [LABEL=]COLUMN. Their cells become labels of Metric.
@@ -57,11 +59,11 @@ type Options struct {
 	// At is the time of all rows. If the time column holds small numbers, they are offsets from At.
 	At time.Time
 
-	// Wide means that every column except the time holds the values of one node.
+	// Wide means that the file has one column of values per node, in addition to the time column.
 	Wide bool
 
-	// Where holds row filters of the form COLUMN=VALUE or COLUMN!=VALUE. For each filtered column,
-	// a row must have one of the wanted values and none of the excluded values.
+	// Where holds row filters of the form COLUMN=VALUE or COLUMN!=VALUE. Several "=" filters on the
+	// same column are alternatives. Apart from that, a row must pass all filters.
 	Where []string
 
 	// Delimiter is the field separator: comma, semicolon, tab, pipe, space or a single character.
@@ -83,8 +85,8 @@ type Options struct {
 	TimeFormat string
 
 	// Location is the time zone of timestamps that have no zone. If it is nil or time.Local, a zone
-	// in the header, as in "Time (UTC)", takes precedence. If it is nil, an unrecognised zone in
-	// the header is an error.
+	// in the header takes precedence, as in "Time (UTC)". An unknown zone in the header is an error
+	// only if Location is nil.
 	Location *time.Location
 }
 
@@ -104,7 +106,8 @@ type Row struct {
 	// Metric is Options.Metric with the labels of this row. It is empty without LabelColumns.
 	Metric string
 
-	// Exported is set instead of Value if the file was written by "dmt export".
+	// Exported holds the row's sketch, if the file was written by "dmt export". Value is then
+	// unused.
 	Exported *Exported
 }
 
@@ -114,9 +117,9 @@ type RejectedRow struct {
 	Text string // the row's text in UTF-8, truncated if the row exceeds the size limit
 	Err  error
 
-	// Header is the header above this row, if the file has several headers. It is set only if it
-	// differs from the header of the previous rejected row. For the first rejected row, it is
-	// compared with the header in File.RejectedFileHeader.
+	// Header is a header line to write before this row in the file of rejected rows, or "". It is
+	// set when the input has several headers, and this row needs a different header than the one
+	// written last.
 	Header string
 }
 

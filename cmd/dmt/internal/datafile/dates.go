@@ -32,7 +32,7 @@ func (d *parsedDate) inferDayMonthYearOrder() string {
 	switch {
 	case d.digitCounts[0] == 4:
 		return "ymd"
-	case d.digitCounts[2] != 4: // a two-digit year could be any of the three parts
+	case d.digitCounts[2] != 4: // without a four-digit year, any of the three parts could be the year
 		return ""
 	case d.positionOfMonthName == 0:
 		return "mdy"

@@ -10,9 +10,9 @@ import (
 	"unicode/utf8"
 )
 
-// dialectSampleBytes is the length of the sample prefix from which the delimiter and columns are
-// detected. The prefix is extended if the lines are long. Time and number formats are inferred from
-// the whole sample, because the row that resolves an ambiguity may be rare.
+// dialectSampleBytes is how much of the file is examined to detect the delimiter and the columns.
+// More is examined if the lines are long. Detecting time and number formats uses the larger
+// sampleBytes, because a row that resolves their ambiguity may be rare.
 const dialectSampleBytes = 64 << 10
 
 // maxHeaderSearchRows is the number of leading rows that are searched for the header.
@@ -33,12 +33,12 @@ type sampleRow struct {
 type formatDetector struct {
 	Options
 	fileName string
-	// original format, if the file holds rejected rows of an earlier load; otherwise nil
+	// format of the file that the rows came from, if this is a file of rejected rows; otherwise nil
 	formatOfOriginalFile *originalFileFormat
 
 	hasNoTimeColumn           bool // the file has no timestamps, so all rows get the time Options.At
 	isAccessLog               bool
-	headerLacksWellKnownNames bool // the header names neither the time nor the node column in a recognised way
+	headerLacksWellKnownNames bool // the header has no well-known name for either the time or the node column
 
 	isNestedKey        map[string]bool // for each JSON key, whether it occurs only inside a nested object
 	hasTooManyJSONKeys bool            // the limit on JSON keys was reached, so some keys were not collected
@@ -61,7 +61,7 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 		if d.Options, err = notes.applyToOptions(o, true); err != nil {
 			return fileFormat{}, err
 		}
-		if f, err := d.detectFormatOfRejectedRowsFile(sample, whole); err == nil || notes.delimiter == 0 || notes.accessLogColumns != nil {
+		if f, err := d.detectRejectsFileFormat(sample, whole); err == nil || notes.delimiter == 0 || notes.accessLogColumns != nil {
 			return f, err
 		}
 		if d.Options, err = notes.applyToOptions(o, false); err != nil {
@@ -76,9 +76,9 @@ func detectFormat(o Options, name string, sample []byte, whole bool) (fileFormat
 	return f, err
 }
 
-// detectFormatOfRejectedRowsFile detects the format of a file of rejected rows. It uses the dialect
+// detectRejectsFileFormat detects the format of a file of rejected rows. It uses the dialect
 // of the original file, which is recorded in the comment lines at the top.
-func (d formatDetector) detectFormatOfRejectedRowsFile(sample []byte, whole bool) (fileFormat, error) {
+func (d formatDetector) detectRejectsFileFormat(sample []byte, whole bool) (fileFormat, error) {
 	if d.formatOfOriginalFile.delimiter == 0 {
 		return d.detectJSON(sample, whole, 0)
 	}
@@ -161,7 +161,9 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 		f, fields, err := d.detectTable(rows, dia)
 		if err == nil {
 			found = append(found, f)
-		} else if bestErr == nil || fields > mostFields || fields == mostFields && fields > 1 { // Keep the error of the delimiter that gave the most columns. On a tie, prefer a later delimiter to the comma, which may be a decimal mark.
+		} else if bestErr == nil || fields > mostFields || fields == mostFields && fields > 1 {
+			// Keep the error of the delimiter that gave the most columns. In a tie the later
+			// delimiter wins. The comma is tried first, and may really be a decimal mark.
 			bestErr = err
 		}
 		mostFields = max(mostFields, fields)
@@ -223,8 +225,9 @@ func readSample(sample []byte, whole bool, d dialect) []sampleRow {
 	return rows
 }
 
-// detectTable finds the header and the columns for one dialect. It also returns the number of
-// fields in the best candidate for the header.
+// detectTable finds the header and the columns, given rows that were split with one candidate
+// delimiter. It returns the number of fields even on error, so that the caller can compare
+// delimiters.
 func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat, fields int, err error) {
 	f = d.newFormat(dia)
 	if slices.ContainsFunc(rows[:min(len(rows), maxHeaderSearchRows)], func(r sampleRow) bool { return len(r.cells) > maxColumns }) {
@@ -254,20 +257,19 @@ func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat
 		f.setUnitsRow(completeRows[0].text, completeRows[0].cells)
 	}
 	f.recordDataLinesAboveHeader(above)
-	// this fails if --where or --label-column names a column that does not exist with this
-	// delimiter
+	// Check that the columns named by --where and --label-column exist with this delimiter.
 	_, _, err = f.newRowProcessors()
 	return f, f.fieldCount, err
 }
 
-// recordDataLinesAboveHeader examines the rows before the first data row. It records the lines that
-// look like data, so that the Reader rejects them instead of skipping them. It warns about a
-// skipped row that has a time and a number, but different columns than the data rows.
+// recordDataLinesAboveHeader records the lines above the header that look like data. The Reader
+// rejects these lines, but skips all other lines above the header. This function also warns if a
+// skipped line has a time and a number.
 func (f *fileFormat) recordDataLinesAboveHeader(above []sampleRow) {
 	skipped := 0
 	for _, r := range above {
 		if trimToFieldCount(&r.cells, f.fieldCount) && !isCommentRow(r) && f.looksLikeData(r.cells) {
-			f.lineNumbersOfDataAboveHeader = append(f.lineNumbersOfDataAboveHeader, r.lineNumber)
+			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
 		} else if hasTimeAndNumber(r) && skipped == 0 {
 			skipped = r.lineNumber
 		}

@@ -13,23 +13,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Exported is a sketch exported from a cluster, with its metric and bucket width.
+// Exported is one sketch in the output of "dmt export", with its metric and bucket width.
 type Exported struct {
 	Metric string
 	Width  window.Width // width of the bucket, which starts at the row's time
 	Sketch *sketch.Sketch
 }
 
-// AppendExported appends the JSON line that "dmt export" writes for a row, including the newline.
-// The fields count, min, max and bins are derived from the sketch, for the use of other programs.
-//
-// The lower and upper bounds of a bin are inclusive. Counts are always strings, and so are integers
-// beyond 2^53. An unbounded end is "-inf" or "inf", followed by "open_below" or "open_above". The
-// field "bounds" means that min and max are only bounds, not exact values. "encoding":2 marks a
-// layered sketch, whose bins may overlap.
+// AppendExported appends the JSON line that "dmt export" writes for a row, including the newline:
 //
 //	{"metric":"m","node":"a","start":"2026-11-23T10:00:00Z","width":"10s","count":"3","min":1,"max":9,
 //	 "bins":[{"lower":1,"upper":1,"count":"2"},{"lower":9,"upper":9,"count":"1"}],"sketch":"BASE64"}
+//
+// The fields "count", "min", "max" and "bins" are derived from the sketch, for other programs:
+//   - A bin includes both its bounds.
+//   - Counts are strings, and so are integers beyond 2^53.
+//   - An unbounded end is "-inf" or "inf", followed by "open_below" or "open_above".
+//   - "bounds":true means that "min" and "max" are not exact.
+//   - "encoding":2 marks a layered sketch, whose bins may overlap.
 func AppendExported(b []byte, r *Row) ([]byte, error) {
 	s := r.Exported.Sketch
 	encoded, err := s.MarshalBinary()

@@ -15,25 +15,25 @@ import (
 // and size, in one metric.
 type rowFilter struct {
 	conditions []whereCondition
-	// columns of the current header, such as "metric", whose cells name the quantity that each row
-	// measures
+	// columns that say what each row measures, such as a column called "metric"
 	quantityNameColumns []quantityNameColumn
 	// distinct quantity names seen so far in each column such as "metric", keyed by the column's
 	// canonical name
 	quantityNamesSeenByColumn map[string][]string
-	// columns such as "metric" that named several quantities, where that only causes a warning
+	// columns to warn about, because they suggest that the rows measure different things
 	columnsWithMixedQuantities []quantityNameColumn
 	hasMatchedRow              bool // at least one row met all conditions
 }
 
 // whereCondition combines all --where flags for one column.
 type whereCondition struct {
-	columnNameOrNumber         string // name or number by which a flag selects the column
-	columnIndex                int    // column index, or -1 if the current header lacks the column
-	wantedValues               []string
-	excludedValues             []string
-	wasValueSeen               map[string]bool // for each wanted or excluded value, whether any row had it
-	exampleCellsNotInCondition []string        // some other values of the column, for use in warnings
+	columnNameOrNumber string // name or number by which a flag selects the column
+	columnIndex        int    // column index, or -1 if the current header lacks the column
+	wantedValues       []string
+	excludedValues     []string
+	wasValueSeen       map[string]bool // for each wanted or excluded value, whether any row had it
+	// examples of the column's values that no --where flag mentions, for warnings
+	otherValuesSeen []string
 }
 
 // quantityNameColumn is a column that names the quantity measured in each row, such as "metric" or
@@ -48,11 +48,11 @@ type quantityNameColumn struct {
 	mayHoldURLs bool
 }
 
-// rejectsMixedQuantities reports whether the load fails if the column names a second quantity.
-// first is the column's first cell. The load never fails if first is a number, which may be a row
-// counter, or a JSON object, which may hold labels.
-func (c *quantityNameColumn) rejectsMixedQuantities(first string) bool {
-	return c.failsIfMixed && !isDigits(first) && !strings.HasPrefix(first, "{")
+// rejectsMixedQuantities reports whether a second distinct name in this column fails the load. It
+// never does if the column's first cell is a number or a JSON object. Such a column may hold a row
+// counter or labels.
+func (c *quantityNameColumn) rejectsMixedQuantities(firstCell string) bool {
+	return c.failsIfMixed && !isDigits(firstCell) && !strings.HasPrefix(firstCell, "{")
 }
 
 // parseWhereCondition splits COLUMN=VALUE or COLUMN!=VALUE.
@@ -99,23 +99,21 @@ func (s *rowFilter) resolveColumns(f *fileFormat, labels []labelColumn) {
 	s.findQuantityNameColumns(f, labels)
 }
 
-// quantityColumnLikelihood rates, from a column's name, how likely its cells are to name the
-// quantity that each row measures. A column named "metric" is a certain case.
+// quantityColumnLikelihood is how likely a column is to say what each row measures, judging by the
+// column's name. For example, a column called "metric" certainly does.
 type quantityColumnLikelihood int
 
 const (
 	notQuantityColumn quantityColumnLikelihood = iota
-	// different cells in the column cause a warning, if the value column has a generic name such as
-	// "value"
+	// a column such as "type" or "sensor"; if its cells differ, the load may print a warning
 	possibleQuantityColumn
-	// different cells in the column fail the load, if the value column has a generic name such as
-	// "value"
+	// a column such as "variable" or "counter"; if its cells differ, the load may fail
 	likelyQuantityColumn
-	plainNameColumn // a column called "name" names the measured quantity in InfluxDB 1, but holds the URL in k6
+	plainNameColumn // a column called "name", which holds the measurement in InfluxDB 1, but the URL in k6
 	certainQuantityColumn
 )
 
-func likelihoodThatColumnNamesQuantity(name string) quantityColumnLikelihood {
+func quantityLikelihoodOf(name string) quantityColumnLikelihood {
 	switch canonicalName(name) {
 	case "metric", "metrics", "metricname", "field", "measurement":
 		return certainQuantityColumn
@@ -142,20 +140,22 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 	if f.valueColumn >= 0 && f.columnNames != nil {
 		value = f.columnNames[f.valueColumn]
 	}
+	// A doubtful column such as "type" matters only if the value column has a generic name such as
+	// "value".
 	generic := genericValueNamePattern.MatchString(strings.Join(splitWords(value), " "))
 	confidences := make([]quantityColumnLikelihood, len(f.columnNames))
 	for i, name := range f.columnNames {
 		if !f.isNestedKey[name] {
-			confidences[i] = likelihoodThatColumnNamesQuantity(name)
+			confidences[i] = quantityLikelihoodOf(name)
 		} else if leaf := lastKeyPathPart(name); strings.TrimSuffix(name, leaf) == strings.TrimSuffix(value, lastKeyPathPart(value)) || leaf == "__name__" {
-			confidences[i] = likelihoodThatColumnNamesQuantity(leaf)
-		} else if likelihoodThatColumnNamesQuantity(leaf) == certainQuantityColumn {
+			confidences[i] = quantityLikelihoodOf(leaf)
+		} else if quantityLikelihoodOf(leaf) == certainQuantityColumn {
 			confidences[i] = possibleQuantityColumn
 		}
 	}
-	// Different cells in a column called "name" normally fail the load. They do not if the time,
-	// node and value columns have exactly the default names or the names in the flags. The user
-	// then probably knows the file's columns, and wants all rows.
+	// A column called "name" normally fails the load if its cells differ. Make an exception if the
+	// time, node and value columns all have their default names or are named by flags. The user
+	// then probably knows the file, and wants all rows.
 	o := &f.options
 	explicit := slices.Contains(f.columnNames, cmp.Or(o.TimeColumn, timeNames[0])) && slices.Contains(f.columnNames, cmp.Or(o.NodeColumn, nodeNames[0])) &&
 		slices.Contains(f.columnNames, cmp.Or(o.ValueColumn, valueNames[0]))
@@ -201,8 +201,8 @@ func (s *rowFilter) matchAndRecord(cells []string) bool {
 		cell := c.cellInRow(cells)
 		if occurs, named := c.wasValueSeen[cell]; named && !occurs {
 			c.wasValueSeen[cell] = true
-		} else if !named && len(c.exampleCellsNotInCondition) < maxListedItems && !slices.Contains(c.exampleCellsNotInCondition, cell) {
-			c.exampleCellsNotInCondition = append(c.exampleCellsNotInCondition, cell)
+		} else if !named && len(c.otherValuesSeen) < maxListedItems && !slices.Contains(c.otherValuesSeen, cell) {
+			c.otherValuesSeen = append(c.otherValuesSeen, cell)
 		}
 	}
 	ok := s.matches(cells)
@@ -216,10 +216,10 @@ type mixedQuantitiesError struct{ quantityNameColumn }
 
 func (e *mixedQuantitiesError) Error() string { return "different measurements in " + e.name }
 
-// checkRowMeasuresSameQuantity records the quantity that a row names in a column such as "metric".
-// It returns a *mixedQuantitiesError if earlier rows named a different quantity and that must fail
-// the load.
-func (s *rowFilter) checkRowMeasuresSameQuantity(cells []string) (err error) {
+// checkSameQuantity checks that a row measures the same thing as the earlier rows, according to
+// columns such as "metric". A mismatch either returns a *mixedQuantitiesError or is recorded for a
+// warning, depending on the column.
+func (s *rowFilter) checkSameQuantity(cells []string) (err error) {
 	for _, column := range s.quantityNameColumns {
 		cell, seen := strings.TrimSpace(cells[column.columnIndex]), s.quantityNamesSeenByColumn[column.canonicalName]
 		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !column.rejectsMixedQuantities(seen[0]) {
@@ -243,9 +243,8 @@ func (s *rowFilter) checkRowMeasuresSameQuantity(cells []string) (err error) {
 	return err
 }
 
-// adviceToSeparateQuantities returns advice on how to load the quantities that a column names
-// separately.
-func (s *rowFilter) adviceToSeparateQuantities(column quantityNameColumn) string {
+// mixedQuantitiesAdvice suggests flags for loading a file whose rows measure different things.
+func (s *rowFilter) mixedQuantitiesAdvice(column quantityNameColumn) string {
 	value := "VALUE"
 	for _, seen := range s.quantityNamesSeenByColumn[column.canonicalName][:2] {
 		if seen != "" && len(seen) <= maxKeyPathBytes {
@@ -262,7 +261,7 @@ func (s *rowFilter) adviceToSeparateQuantities(column quantityNameColumn) string
 // mixedQuantitiesMessage returns the message of the error that ends a load because its rows measure
 // different quantities.
 func (s *rowFilter) mixedQuantitiesMessage(e *mixedQuantitiesError) string {
-	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.quantityNamesSeenByColumn[e.canonicalName]), s.adviceToSeparateQuantities(e.quantityNameColumn))
+	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.quantityNamesSeenByColumn[e.canonicalName]), s.mixedQuantitiesAdvice(e.quantityNameColumn))
 }
 
 // mixedQuantityWarnings returns a warning for each column that suggests that the rows measure
@@ -270,7 +269,7 @@ func (s *rowFilter) mixedQuantitiesMessage(e *mixedQuantitiesError) string {
 func (s *rowFilter) mixedQuantityWarnings() (warnings []string) {
 	for _, column := range s.columnsWithMixedQuantities {
 		warnings = append(warnings, fmt.Sprintf("the column %.80q has %s, all ingested into one metric. If these are different measurements, %s",
-			column.name, quoteList(s.quantityNamesSeenByColumn[column.canonicalName]), s.adviceToSeparateQuantities(column)))
+			column.name, quoteList(s.quantityNamesSeenByColumn[column.canonicalName]), s.mixedQuantitiesAdvice(column)))
 	}
 	return warnings
 }
@@ -298,7 +297,7 @@ func (s *rowFilter) unmatchedConditionWarnings() (warnings []string) {
 // describeSeenValues lists values that occur in the column, for use in a warning.
 func (c *whereCondition) describeSeenValues() string {
 	values := slices.DeleteFunc(slices.Concat(c.wantedValues, c.excludedValues), func(v string) bool { return !c.wasValueSeen[v] })
-	if values = append(values, c.exampleCellsNotInCondition...); len(values) == 0 {
+	if values = append(values, c.otherValuesSeen...); len(values) == 0 {
 		return "there are no valid rows"
 	}
 	if len(values) >= maxListedItems {

@@ -23,8 +23,7 @@ type columnLayout struct {
 	// conversion from each column's unit to the unit in which values are ingested
 	unitConversionByColumn []unitConversion
 	hasUnit                bool // the header or --unit states the unit of the values
-	// the next row should list the unit of each column; unitConversionByColumn is unset until that
-	// row is read
+	// a row with the unit of each column is expected next, so unitConversionByColumn is not set yet
 	isAwaitingUnitsRow bool
 }
 
@@ -33,13 +32,13 @@ type fileFormat struct {
 	dialect
 	columnLayout
 	options Options
-	// original format, if the file holds rejected rows of an earlier load; otherwise nil
+	// format of the file that the rows came from, if this is a file of rejected rows; otherwise nil
 	formatOfOriginalFile *originalFileFormat
 
-	firstDataLine                int             // 1-based line on which the data begins
-	lineNumbersOfDataAboveHeader []int           // numbers of the lines before firstDataLine that look like data
-	isNestedKey                  map[string]bool // for each JSON key, whether it occurs only inside a nested object
-	hasSketches                  bool            // the file was written by "dmt export"
+	firstDataLine        int             // 1-based line on which the data begins
+	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
+	isNestedKey          map[string]bool // for each JSON key, whether it occurs only inside a nested object
+	hasSketches          bool            // the file was written by "dmt export"
 
 	timeParser   timeParser
 	numberParser numberParser

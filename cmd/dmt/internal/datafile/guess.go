@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// columnGuesser identifies the time, node and value columns from their cells, if their names are
-// not recognised. It accepts a column only if it is the only plausible candidate.
+// columnGuesser identifies the time, node and value columns by their content, when their names are
+// not recognised. It picks a column only if no other column is plausible.
 type columnGuesser struct {
 	*formatDetector
 	columnIndexes
@@ -41,7 +41,7 @@ func (d *formatDetector) findColumnsByContent(c columnIndexes, header []string, 
 		}
 	}
 	if header != nil && g.hasColumnPerNode() {
-		err = g.assignNodesToColumns(header, g.markColumnsThatAreNotNodes())
+		err = g.assignNodesToColumns(header, g.nonNodeColumnMask())
 		return g.columnIndexes, err
 	}
 	if err := g.guessNodeColumn(); err != nil {
@@ -88,9 +88,9 @@ func (g *columnGuesser) isColumnAssigned(i int) bool {
 	return g.isTimeColumn(i) || i == g.nodeColumn || i == g.valueColumn || slices.ContainsFunc(g.labelColumns, func(l labelColumn) bool { return l.columnIndex == i })
 }
 
-// unassignedColumns returns the columns that satisfy matches and are not yet used for the time,
-// node, value or a label. If nested is true, it considers only nested JSON keys, and otherwise only
-// top-level columns.
+// unassignedColumns returns the unused columns for which the callback returns true. A column is
+// unused unless it holds the time, node, value or a label. The first argument chooses between
+// nested JSON keys (true) and top-level columns (false).
 func (g *columnGuesser) unassignedColumns(nested bool, matches func(i int) bool) (positions []int) {
 	for i := range g.columnKinds {
 		if !g.isColumnAssigned(i) && (g.header != nil && g.isNestedKey[g.header[i]]) == nested && matches(i) {
@@ -138,8 +138,8 @@ func (g *columnGuesser) guessTimeColumn() error {
 	return nil
 }
 
-// guessNodeColumn takes the only text column as the node column. It does so only if the file has no
-// header, or if no column was recognised as the time or node by its name.
+// guessNodeColumn takes the text column as the node, in a file with one text column and one number
+// column. It does not guess if the header has a well-known name for the time or the node.
 func (g *columnGuesser) guessNodeColumn() error {
 	if g.nodeColumn >= 0 || g.Node != "" {
 		return nil
@@ -185,9 +185,9 @@ func (g *columnGuesser) guessValueColumn() error {
 	}
 	numbers, named := g.unassignedColumns(false, g.isNumberColumn), g.valueColumnsByName(false)
 	if len(named) == 0 && !slices.ContainsFunc(numbers, func(i int) bool { return !g.isIdentifierColumn(i) }) {
-		// The top-level JSON keys hold no numbers except identifiers such as "level", so look for
-		// the value among the nested keys. If there are such identifiers, accept only a specific
-		// key such as res.duration, not a generic key such as battery.value.
+		// The top-level columns have no numbers, apart from IDs such as "level", so search the
+		// nested JSON keys. If there are such IDs, do not accept a generic key such as
+		// battery.value.
 		named = slices.DeleteFunc(g.valueColumnsByName(true), func(i int) bool {
 			return len(numbers) > 0 && nameWithoutUnitOrZone(lastKeyPathPart(g.columnName(i))) == valueNames[0]
 		})
@@ -210,9 +210,9 @@ func (g *columnGuesser) guessValueColumn() error {
 	return ambiguousFormatErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
 }
 
-// checkValueColumnFitsMetric checks a value column that was recognised by a name such as "elapsed".
-// It reports an ambiguity if the metric is not a duration and its name matches another numeric
-// column, which may be the intended one.
+// checkValueColumnFitsMetric returns an error if the metric's name suggests a different value
+// column than the recognised one. For example, a file may have the columns "elapsed" and "bytes",
+// while the metric is response_bytes.
 func (g *columnGuesser) checkValueColumnFitsMetric() error {
 	if g.ValueColumn != "" || canonicalName(g.columnName(g.valueColumn)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).knownUnit).dimension == dimensionDuration ||
 		slices.ContainsFunc(splitWords(g.metricName()), func(word string) bool { return isValueName(word) || isDurationWord(word) }) {
@@ -238,8 +238,8 @@ func (g *columnGuesser) checkGuessedValue() error {
 		objection = "looks like another time"
 	case have == dimensionSize && want == dimensionDuration, have == dimensionDuration && want == dimensionSize:
 		objection = "does not have the unit of the metric"
-	// Accept the column if it has a unit or a name that is typical of values. For a duration
-	// metric, a one-letter name such as "v" is not enough, because it may stand for "version".
+	// The column has a unit, or a name that is typical of values. If the metric is a duration, a
+	// one-letter name is not enough: "v" may mean "version".
 	case have != noDimension, isValueName(g.columnName(g.valueColumn)) && (len(g.columnName(g.valueColumn)) > 1 || want != dimensionDuration):
 		return nil
 	case g.isIdentifierColumn(g.valueColumn):
@@ -265,8 +265,8 @@ func isValueName(name string) bool {
 	return slices.Contains(valueNames, stem) || slices.Contains([]string{"v", "val", "runtime", "took", "dur", "dauer", "wait", "exectime", "executiontime", "querytime", "totaltime"}, stem)
 }
 
-// otherValueCandidates returns the columns that could hold the values although they are nested
-// or are not plain numbers.
+// otherValueCandidates returns the less obvious candidates for the value column. These are nested
+// JSON keys, and columns that are not plain numbers, such as cells with a unit.
 func (g *columnGuesser) otherValueCandidates() []int {
 	suggestsValue := func(name string) bool {
 		return unitInName(name).knownUnit != "" || slices.Contains(valueNames, nameWithoutUnitOrZone(name))
@@ -292,8 +292,8 @@ var (
 	// identifierWords are final words of column names that mark integer IDs or codes, not
 	// measurements.
 	identifierWords = strings.Fields("id pid spid ppid tid uid gid status code errno port seq severity version")
-	// identifierNamePattern matches whole names of ID columns, in the form that canonicalName
-	// returns. It also matches the empty name, because an unnamed column is usually a row index.
+	// identifierNamePattern matches the names of ID columns, in lower case and without punctuation.
+	// It also matches the empty name, because an unnamed column is usually a row index.
 	identifierNamePattern = regexp.MustCompile(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
 		`thread|worker|table|shard|partition|year|month|attempt|iteration|vu|(user|thread|request|process|trace|session|job|query|conn)id|unnamed\d+|)$`)
 )
@@ -310,8 +310,8 @@ func (g *columnGuesser) isIdentifierColumn(i int) bool {
 	})
 }
 
-// isExtraTimestampColumn reports whether column i holds Unix times that are all within a year of
-// their row's timestamp.
+// isExtraTimestampColumn reports whether column i is a second timestamp. Its cells must all be Unix
+// times within a year of the row's time.
 func (g *columnGuesser) isExtraTimestampColumn(i int) bool {
 	if g.columnKinds[i] != kindUnixTime || g.timeColumn < 0 {
 		return false

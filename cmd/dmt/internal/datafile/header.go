@@ -47,7 +47,8 @@ func isComment(r sampleRow) bool {
 	return !spreadsheetErrorPattern.MatchString(first) || len(r.cells) < 2 && strings.Trim(first, "#") == ""
 }
 
-// isCommentRow reports whether a row of the sample is a comment and cannot be data.
+// isCommentRow reports whether a row is certainly a comment. If the row contains a time, it must
+// begin with "#" and a space.
 func isCommentRow(r sampleRow) bool {
 	return isComment(r) && (strings.HasPrefix(r.text, "# ") || !hasTime(r.cells))
 }
@@ -81,15 +82,16 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 	}
 	header, err := d.findHeader(f, rows[:min(len(rows), maxHeaderSearchRows)])
 	first := d.firstDataRow(rows)
-	// Accept the row that findHeader chose, unless it looks like a title. A title lacks the columns
-	// that the flags name, and has fewer cells than the data rows.
+	// Accept the header that findHeader chose, unless it is really a title line. A title lacks a
+	// column that a flag names, and is shorter than the data rows.
 	if header >= 0 && (err == nil || first < 0 || len(headerNames(rows[header])) >= len(rows[first].cells)) {
 		f.setHeader(rows[header])
 		return rows[:header], rows[header+1:], err
 	}
 	if first >= 0 {
-		// In a space-separated file, a title may happen to have one word per column. Require more
-		// evidence that the row is a header.
+		// The row above the data may be a header. In a space-separated file it may also be a title
+		// with one word per column, so require a column flag or punctuation typical of column
+		// names.
 		if header = findHeaderAbove(rows, first); header >= 0 && (f.delimiter != ' ' || d.hasColumnFlags() || strings.ContainsAny(rows[header].text, "([_")) {
 			d.headerLacksWellKnownNames = true
 			f.setHeader(rows[header])
@@ -117,14 +119,15 @@ func (f *fileFormat) setHeader(r sampleRow) {
 	f.fieldCount, f.firstDataLine = len(f.columnNames), r.lineNumber+1
 }
 
-// looksLikeDataRow reports whether a row has a time and so is probably data. If --time-column is a
-// column number, any number in that column counts as a time, provided that the row has at least
-// usualFields cells. That condition excludes titles. In a file without a time column, any number
-// counts in the same way.
+// looksLikeDataRow reports whether a row is probably data, rather than a title or a header.
+// Normally that means that the row contains a time. usualFields is the typical number of cells in
+// the file's rows.
 func (d *formatDetector) looksLikeDataRow(cells []string, usualFields int) bool {
 	if d.hasNoTimeColumn {
+		// The file has no times, so look for a number. A short row is probably a title.
 		return len(cells) >= usualFields && slices.ContainsFunc(cells, isNumericCell)
 	}
+	// If --time-column selects a column by position, any number in that column counts as a time.
 	if d.TimeColumn != "" && len(cells) >= usualFields {
 		if i, _, err := findTimeColumns(make([]string, len(cells)), nil, d.TimeColumn); err == nil && isNumericCell(cells[i]) {
 			return true
@@ -138,10 +141,11 @@ func (d *formatDetector) firstDataRow(rows []sampleRow) int {
 	return slices.IndexFunc(rows, func(r sampleRow) bool { return d.looksLikeDataRow(r.cells, usual) && !isCommentRow(r) })
 }
 
-// findHeader returns the index of the header row, or -1. The header is a "#Fields:" line, or the
-// first row that names the time, node and value columns. If there is no such row, it is the first
-// row that names the time or node column and is followed by data. findHeader also returns an error
-// if a flag names a column that the header lacks.
+// findHeader returns the index of the header row, or -1. In order of preference, the header is:
+//   - a "#Fields:" line, or a row that names the time, node and value columns;
+//   - a row that names only the time or the node column, and is followed by data.
+//
+// It also returns an error if a flag names a column that the header lacks.
 func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, err error) {
 	best, usual := -1, medianFieldCount(rows)
 	for i, r := range rows {
@@ -159,19 +163,19 @@ func (d *formatDetector) findHeader(f *fileFormat, rows []sampleRow) (best int, 
 			if complete && best < 0 {
 				return -1, nil // the flags select columns by number, and the file has no header
 			}
-			if i > 0 && bothLookLikeDataRows(rows[i-1], r) && d.rowFitsHeaderFoundSoFar(best, err, rows, i) {
+			if i > 0 && bothLookLikeDataRows(rows[i-1], r) && d.rowFitsBestHeader(best, err, rows, i) {
 				return best, nil // the data has begun, so any header further down belongs to a concatenated file
 			}
 			continue
 		}
-		if complete && !d.hasNumberInValueColumnGivenByIndex(c, names) {
+		if complete && !d.isDataRowWithBadTime(c, names) {
 			f.columnIndexes = c
 			return i, nil
 		}
 		if complete || hasTime(names) || len(names) < 2 {
 			continue
 		}
-		c, ok := d.acceptHeaderWithMissingColumns(c, namedErr, names, rows[i+1:], usual)
+		c, ok := d.acceptIncompleteHeader(c, namedErr, names, rows[i+1:], usual)
 		if ok && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
 			best, f.columnIndexes, err = i, c, namedErr
 		}
@@ -197,21 +201,21 @@ func (d *formatDetector) hasTimeColumnName(c columnIndexes, cells []string) bool
 	return !isDigits(d.TimeColumn) || !strings.ContainsAny(cells[c.timeColumn], "0123456789")
 }
 
-// hasNumberInValueColumnGivenByIndex reports whether --value-column selects a column by its
-// position, and the row has a number in that column. Such a row is data with an invalid time, not a
-// header.
-func (d *formatDetector) hasNumberInValueColumnGivenByIndex(c columnIndexes, cells []string) bool {
+// isDataRowWithBadTime reports whether a header candidate is really a data row with an invalid
+// time. It is if --value-column selects a column by position, and the row has a number there.
+func (d *formatDetector) isDataRowWithBadTime(c columnIndexes, cells []string) bool {
 	return isDigits(d.ValueColumn) && c.valueColumn >= 0 && isNumericCell(cells[c.valueColumn]) && !slices.Contains(timeNames, canonicalName(cells[max(c.timeColumn, 0)]))
 }
 
-// acceptHeaderWithMissingColumns reports whether a row can be the header of the rows below it,
-// although not all required columns were found in it. It also accepts a row that lacks a column
-// named by a flag, so that the user gets the error about that flag.
-func (d *formatDetector) acceptHeaderWithMissingColumns(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
+// acceptIncompleteHeader reports whether a row can be the header even though it lacks some required
+// columns.
+func (d *formatDetector) acceptIncompleteHeader(c columnIndexes, namedErr error, names []string, below []sampleRow, usualFields int) (columnIndexes, bool) {
 	if len(below) > 0 && len(below[0].cells) < len(names) {
 		return c, false
 	}
 	if namedErr != nil {
+		// The row lacks a column that a flag names. It may still be the header, and accepting it
+		// gives the user the error about that flag.
 		return c, c.timeColumn >= 0 || !slices.ContainsFunc(names, isNumericCell)
 	}
 	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && isTimeFollowedByNumbers(below[0].cells, len(names)) {
@@ -225,8 +229,8 @@ func bothLookLikeDataRows(a, b sampleRow) bool {
 	return len(a.cells) == len(b.cells) && hasTimeAndNumber(a) && hasTimeAndNumber(b)
 }
 
-// startsWithData reports whether the first non-comment row has a time and the given number of
-// fields.
+// startsWithData reports whether the rows begin with data, ignoring comments. A data row has a
+// time, and exactly the given number of fields.
 func startsWithData(rows []sampleRow, fields int) bool {
 	i := slices.IndexFunc(rows, func(r sampleRow) bool { return !isComment(r) })
 	return i >= 0 && len(rows[i].cells) == fields && hasTime(rows[i].cells)
@@ -245,9 +249,9 @@ func hasTimeAndNumber(r sampleRow) bool {
 	return slices.ContainsFunc(r.cells[:at], isNumericCell) || slices.ContainsFunc(after, isNumericCell)
 }
 
-// rowFitsHeaderFoundSoFar reports whether row i can be parsed with the best header found so far, or
-// without a header if none was found.
-func (d *formatDetector) rowFitsHeaderFoundSoFar(best int, bestErr error, rows []sampleRow, i int) bool {
+// rowFitsBestHeader reports whether rows[i] fits the best header candidate so far, which is
+// rows[best]. If best is negative, it reports whether rows[i] can be parsed without a header.
+func (d *formatDetector) rowFitsBestHeader(best int, bestErr error, rows []sampleRow, i int) bool {
 	if best >= 0 {
 		return bestErr == nil && len(headerNames(rows[best])) == len(rows[i].cells)
 	}
@@ -274,8 +278,8 @@ func findHeaderAbove(rows []sampleRow, first int) int {
 	return -1
 }
 
-// rowsBeforeSecondHeader truncates rows at the first header that differs from names. The rows below
-// that header have other columns, and would mislead detection.
+// rowsBeforeSecondHeader returns the rows up to the next header with different column names, as
+// concatenated files have. The rows below such a header would mislead format detection.
 func rowsBeforeSecondHeader(rows []sampleRow, names []string) []sampleRow {
 	for i, r := range rows[:min(len(rows), kindSampleRows)] {
 		if i > 0 && !hasTime(r.cells) && !slices.ContainsFunc(r.cells, isNumericCell) && !slices.Equal(r.cells, names) &&
@@ -317,8 +321,8 @@ func (l *columnLayout) setUnitsRow(text string, cells []string) {
 	l.headerText, l.unitsRow = l.headerText+"\n"+text, slices.Clone(cells)
 }
 
-// looksLikeData reports whether a row before the first data row has a value, and so is not a title.
-// If the file has a header, the row must also have a time.
+// looksLikeData reports whether a row at the top of the file is data rather than a title. The row
+// must have a number in a value column. In a file with a header, it must also have a time.
 func (l *columnLayout) looksLikeData(cells []string) bool {
 	return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isNumericCell(cells[i]) }) &&
 		(l.columnNames == nil || l.timeColumn >= 0 && classifyCell(cells[l.timeColumn]).isTime())

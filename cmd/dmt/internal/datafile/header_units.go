@@ -50,15 +50,16 @@ var (
 	// attachedUnitPattern matches a unit attached directly to a duration word, as in durationms or
 	// RTTMs. Other words are not split, so that "CPUs" does not yield "us".
 	attachedUnitPattern = regexp.MustCompile(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
-	// periodWords are words after which a word like "hours" describes a period of time, and is not
-	// the unit of the values. An example is the column name latency_business_hours.
+	// periodWords are words that introduce a period of time in a column name. In
+	// latency_business_hours, "business" shows that "hours" is not the unit.
 	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
 )
 
 func unitFromBracketedText(text string) unitFromName {
 	if above, below, isRate := strings.Cut(strings.Replace(text, " per ", "/", 1), "/"); isRate && !isDigits(above) {
 		if above = strings.TrimSpace(above); isUnit(above) && len(above) > 1 && !isUnit(strings.TrimSpace(below)) {
-			// in a unit per operation, such as ms/op, the first part is the unit of the values
+			// the text is a cost per operation, such as ms/op, so the values have the unit before
+			// the slash
 			return unitFromName{knownUnit: above}
 		}
 		return unitFromName{}
@@ -69,11 +70,10 @@ func unitFromBracketedText(text string) unitFromName {
 		switch {
 		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
 			return unitFromName{unrecognisedText: text}
-		case isSizePercentOrAtMostSecondUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
-			// a number before the unit, as in "(10 ms)", may describe a sampling step instead of
-			// the values
+		case isTypicalValueUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
+			// "(10 ms)" may be the sampling interval, and not the unit of the values
 			return unitFromName{ambiguousWord: text}
-		case isSizePercentOrAtMostSecondUnit(word), isUnit(word) && len(words) == 1:
+		case isTypicalValueUnit(word), isUnit(word) && len(words) == 1:
 			return unitFromName{knownUnit: word}
 		}
 	}
@@ -85,7 +85,7 @@ func unitFromBracketedText(text string) unitFromName {
 
 func unitFromNameWords(name string) (found unitFromName) {
 	words := splitWords(strings.ReplaceAll(attachedUnitPattern.ReplaceAllString(name, "$1 $2"), "/", " slash "))
-	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isSizePercentOrAtMostSecondUnit(words[n-2])); n-- {
+	for n := len(words); n > 1 && (statisticWordPattern.MatchString(words[n-1]) || words[n-1] == "min" && isTypicalValueUnit(words[n-2])); n-- {
 		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
 	}
 	word := func(i int) string {
@@ -100,10 +100,10 @@ func unitFromNameWords(name string) (found unitFromName) {
 		switch {
 		case u.dimension == noDimension:
 		case before == "per", before == "slash" && u.decimalExponent == 0 && !isDurationWord(word(i-2)):
-			// The name is a rate such as Pages/sec, whose unit is unknown. After a word for a
-			// duration, as in "Latency / s", the slash only introduces the unit.
+			// The name is a rate such as Pages/sec, which has no known unit. "Latency / s" is not a
+			// rate, because a latency is a duration.
 			return unitFromName{}
-		case after == "" && (isSizePercentOrAtMostSecondUnit(unit) || u.dimension >= dimensionTemperature):
+		case after == "" && (isTypicalValueUnit(unit) || u.dimension >= dimensionTemperature):
 			return unitFromName{knownUnit: unit}
 		case !u.dimension.isTime() || isDigits(before) || slices.Contains(periodWords, before):
 		case after == "" && (spelledOut || before == "in"), i == 0 && spelledOut, (after == "per" || after == "slash") && len(unit) > 1:
@@ -162,9 +162,8 @@ func (l *columnLayout) isMinimumRatherThanMinutes(name string) bool {
 	})
 }
 
-// columnUnit returns the unit that --unit or the header states for column i, or "". It applies to
-// the cells that have no unit of their own. A header word that may or may not be a unit is an error
-// if converting from it would change the values.
+// columnUnit returns the unit of the plain numbers in column i, according to --unit or the header,
+// or "". It returns an error if the header is ambiguous and a wrong guess would change the values.
 func (f *fileFormat) columnUnit(i int) (string, error) {
 	stated, flag := f.headerUnit(i), f.options.Unit
 	wanted := lookupUnit(unitInName(f.options.metricName()).knownUnit)
@@ -179,8 +178,8 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		}
 		return flag, nil
 	case wanted.dimension != noDimension && lookupUnit(stated.ambiguousWord+stated.unrecognisedText) == wanted:
-		// the doubtful word in the header equals the metric's unit, so the values need no
-		// conversion whether or not it is a unit
+		// The header's word may or may not be a unit, but it equals the metric's unit. Either way,
+		// the values need no conversion.
 		return "", nil
 	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern.MatchString(f.columnNames[i]):
 		f.warnf("%q in the header of %s is interpreted as the minimum; use --unit min if it is the unit", stated.ambiguousWord, f.describeColumn(i))
@@ -207,16 +206,16 @@ func (f *fileFormat) firstUnitOfValueColumns() (string, error) {
 	return "", nil
 }
 
-// setUnitConversions sets the conversion from each value column to the unit in which values are
-// ingested. If required is true, a column without a unit is an error.
-func (f *fileFormat) setUnitConversions(required bool) error {
+// setUnitConversions prepares the conversion of each value column to the unit in which values are
+// ingested. With requireUnit, a column without a unit is an error.
+func (f *fileFormat) setUnitConversions(requireUnit bool) error {
 	f.unitConversionByColumn = make([]unitConversion, f.fieldCount)
 	for _, i := range f.valueColumns() {
 		unit, err := f.columnUnit(i)
 		if err != nil {
 			return err
 		}
-		if unit == "" && required {
+		if unit == "" && requireUnit {
 			return ambiguousFormatErrorf("%s has no unit, and other values have one: state it with --unit", f.describeColumn(i))
 		}
 		var ok bool

@@ -47,8 +47,8 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	return f.inferUnits(matching)
 }
 
-// checkEncoding returns an error if the file has non-ASCII node names and all of them are invalid
-// UTF-8.
+// checkEncoding returns an error if the node names show that the file is not UTF-8. That is the
+// case if every name with non-ASCII characters is invalid UTF-8.
 func (f *fileFormat) checkEncoding(data []sampleRow) error {
 	var nodes []sampleRow
 	for _, node := range f.nodeByColumn {
@@ -122,7 +122,8 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 		if bare == 0 && numbers > 0 && f.formatOfOriginalFile == nil {
 			f.warnf("--unit has no effect: each value has its own unit")
 		}
-		f.numberParser.cellUnit = "" // --unit applies to numbers without a unit, so those numbers are valid
+		// with --unit, a number without its own unit is valid even if most cells have one
+		f.numberParser.cellUnit = ""
 	}
 	stated, err := f.firstUnitOfValueColumns()
 	if err != nil {
@@ -198,7 +199,7 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	if f.formatOfOriginalFile != nil && f.formatOfOriginalFile.flagValues != nil {
 		f.timeParser.unitOfRelativeTimes = lookupUnit(f.formatOfOriginalFile.unitOfRelativeTimes)
 	} else if first := f.firstRowWithTime(data); first != nil {
-		if err := cmp.Or(f.checkDateColumn(first), f.detectTimesRelativeToAtFlag(first)); err != nil {
+		if err := cmp.Or(f.checkDateColumn(first), f.detectRelativeTimes(first)); err != nil {
 			return err
 		}
 	}
@@ -214,7 +215,7 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 	if err := f.checkSampleHasUnambiguousTime(data); err != nil {
 		return err
 	}
-	return f.checkForSeparateZoneOrAMPMColumn(data[:min(len(data), kindSampleRows)])
+	return f.checkZoneAndAMPMColumns(data[:min(len(data), kindSampleRows)])
 }
 
 // firstRowWithTime returns the first row whose time cell is a number, a date or a time of day, or
@@ -243,9 +244,9 @@ func (f *fileFormat) checkDateColumn(r *sampleRow) error {
 	return nil
 }
 
-// detectTimesRelativeToAtFlag decides whether the times are offsets from --at. They are offsets if
-// the first time, read as a duration, is below maxOffsetSeconds.
-func (f *fileFormat) detectTimesRelativeToAtFlag(first *sampleRow) error {
+// detectRelativeTimes decides whether the time column holds offsets from --at. It does if the first
+// row's time can be read as a duration of less than about three years.
+func (f *fileFormat) detectRelativeTimes(first *sampleRow) error {
 	if f.options.At.IsZero() || f.options.TimeFormat != "" && unitsPerSecond[f.options.TimeFormat] == 0 {
 		return nil
 	}
@@ -284,10 +285,10 @@ func (f *fileFormat) checkSampleHasUnambiguousTime(data []sampleRow) (first erro
 	return first
 }
 
-// checkForSeparateZoneOrAMPMColumn returns an error if another column holds AM/PM markers or time
-// zones that would change the times. It examines the column after the time, and columns with a name
-// such as "timezone".
-func (f *fileFormat) checkForSeparateZoneOrAMPMColumn(data []sampleRow) error {
+// checkZoneAndAMPMColumns returns an error if a part of the time seems to be in a separate column:
+// a time zone, or AM or PM. Ignoring that column would give wrong times. It checks the column after
+// the time, and columns with a name such as "timezone".
+func (f *fileFormat) checkZoneAndAMPMColumns(data []sampleRow) error {
 	parts := append([]int{f.timeColumn}, f.extraTimeColumns...)
 	zoneIsUnknown := f.options.Location == nil && f.headerZone() == ""
 	for i := range f.fieldCount {
@@ -298,8 +299,8 @@ func (f *fileFormat) checkForSeparateZoneOrAMPMColumn(data []sampleRow) error {
 		}
 		for _, r := range data {
 			suffix, orFlag := normaliseCell(r.cells[i]), ""
-			// A cell such as -1200 could be a UTC offset or a plain number. Take it as an offset
-			// only if the column has a name such as "timezone", or the file has no header.
+			// A cell such as -1200 could be a UTC offset or a plain number. Treat it as an offset
+			// only in a column with a name such as "timezone", or in a file without a header.
 			if zoneIsUnknown && isZone(suffix) && (named || f.columnNames == nil && len(suffix) > len("+02") || !classifyCell(suffix).isNumber()) {
 				orFlag = ", or name the zone of all times with --tz"
 			} else if !strings.EqualFold(suffix, "am") && !strings.EqualFold(suffix, "pm") {
@@ -314,8 +315,8 @@ func (f *fileFormat) checkForSeparateZoneOrAMPMColumn(data []sampleRow) error {
 	return nil
 }
 
-// wouldSuffixChangeTime reports whether the time in text denotes a different instant once suffix is
-// appended. The suffix is AM, PM or a time zone. The result is false if text already has a zone.
+// wouldSuffixChangeTime reports whether appending AM, PM or a time zone to a timestamp changes the
+// instant that it denotes. It returns false if the timestamp already has a zone.
 func (p *timeParser) wouldSuffixChangeTime(text, suffix string) bool {
 	if p.unitOfRelativeTimes.dimension == dimensionDuration {
 		alone, _ := parseElapsed(text) // 0 for an invalid time, whose row is rejected later

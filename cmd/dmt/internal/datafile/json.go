@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxJSONKeys limits the distinct JSON keys that format detection collects. Its memory use is
-	// proportional to maxJSONKeys × kindSampleRows. Beyond the limit, a key is collected only if a
-	// flag names it or it has a well-known name such as "time".
+	// maxJSONKeys limits the distinct JSON keys that format detection collects. Detection needs
+	// memory for every key in every sampled row. A key that a flag names, or a well-known key such
+	// as "time", may exceed the limit.
 	maxJSONKeys = 500
 
 	// maxSampleCells limits the memory of the sample rows from which time and number formats are
@@ -27,8 +27,8 @@ const (
 	maxKeyPathBytes = 256
 )
 
-// walkObject calls visit for each key of a valid JSON object, and for the keys of a nested
-// object if visit returns true for it.
+// walkObject calls visit for each key of a valid JSON object. If the key's value is an object and
+// visit returns true, it walks that object too.
 func walkObject(object gjson.Result, prefix string, visit func(path string, nested bool, value gjson.Result) bool) {
 	object.ForEach(func(key, value gjson.Result) bool {
 		path := prefix + key.Str
@@ -63,8 +63,8 @@ type jsonCellReader struct {
 	cells         []string
 }
 
-// newJSONCellReader returns a reader that extracts the key names[i] for each i in wanted. The other
-// cells stay empty.
+// newJSONCellReader returns a reader with one cell for each key name. It fills only the cells at
+// the wanted indexes, and leaves the others empty.
 func newJSONCellReader(names []string, wanted []int) *jsonCellReader {
 	k := &jsonCellReader{columnByKey: map[string]int{}, parentPaths: map[string]bool{}, wantedColumns: wanted, cells: make([]string, len(names))}
 	for _, column := range wanted {
@@ -126,9 +126,9 @@ func firstJSONObjectLine(sample []byte) (first int) {
 	return 0
 }
 
-// collectKeys returns the sorted JSON keys that occur in the first kindSampleRows rows. From later
-// rows it adds only the keys that a flag names, and keys such as "unit" or "metric" that describe
-// each row's value.
+// collectKeys returns the sorted JSON keys of the sample, which serve as column names. Most keys
+// are collected only from the first kindSampleRows rows. Keys that a flag names, and keys such as
+// "unit" or "metric", are collected from all rows.
 func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 	flagged := map[string]bool{}
 	for _, name := range d.columnsNamedByFlags() {
@@ -159,8 +159,8 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 		})
 	}
 	if d.formatOfOriginalFile != nil && len(d.isNestedKey) > 0 {
-		// The file holds only rejected rows, all of which may lack a key that a flag names. Add
-		// such keys anyway.
+		// In a file of rejected rows, a key that a flag names may be missing from every row. Treat
+		// it as a column anyway.
 		for _, name := range d.columnsNamedByFlags() {
 			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return strings.EqualFold(key, name) }) {
 				d.isNestedKey[name] = true
@@ -208,13 +208,14 @@ func (d formatDetector) detectJSON(sample []byte, whole bool, first int) (fileFo
 	}
 	for _, r := range rows {
 		if r.lineNumber < first && strings.HasSuffix(r.text, "}") && r.text[0] != '#' {
-			f.lineNumbersOfDataAboveHeader = append(f.lineNumbersOfDataAboveHeader, r.lineNumber)
+			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
 		}
 	}
 	return f, f.inferCellFormats(objects)
 }
 
-// readObjects returns the cells of at most limit rows.
+// readObjects converts JSON lines to rows of cells, skipping invalid lines. It returns no more rows
+// than the limit.
 func readObjects(rows []sampleRow, keys *jsonCellReader, limit int) (objects []sampleRow) {
 	for _, r := range rows {
 		if len(objects) == limit {

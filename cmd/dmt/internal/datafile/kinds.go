@@ -43,7 +43,7 @@ func classifyCell(cell string) cellKind {
 		return kindDate
 	}
 	if unit := unitSuffix(cell); unit != "" {
-		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && isSizePercentOrAtMostSecondUnit(unit) {
+		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && isTypicalValueUnit(unit) {
 			return k
 		} else if k.isNumber() {
 			return kindNumberWithUnit

@@ -20,9 +20,10 @@ var errNotHeader = errors.New("line is not a header")
 type firstHeaderInfo struct {
 	columnLayout
 	headerWords map[string]bool // a line that contains none of these words cannot be a header
-	// if the file has one column per node, whether each column name stands for a node
+	// in a file with one column per node: whether each column holds a node's values, keyed by
+	// column name
 	isNodeColumn    map[string]bool
-	exampleNodeName string // if the file has one column per node, the name of one of those columns
+	exampleNodeName string // in a file with one column per node: the name of any one node column
 }
 
 func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
@@ -44,8 +45,8 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 	return h
 }
 
-// mayBeHeader reports whether the cells in names include a word that is typical of this file's
-// headers. It is a cheap first check of whether a line that failed to parse is another header.
+// mayBeHeader is a quick test of whether a line that failed to parse could be another header. It
+// reports whether any cell has a word that is typical of this file's headers.
 func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool {
 		words := splitWords(name)
@@ -54,9 +55,9 @@ func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	})
 }
 
-// isSimilarHeader reports whether names could be a variant of the file's first header. Of that
-// header's time, node and value columns, names must contain at least two, or one at the same
-// position.
+// isSimilarHeader reports whether a line resembles the file's first header. It looks for that
+// header's time, node and value columns in the line. One match at the same position is enough, and
+// so are two matches anywhere.
 func (h *firstHeaderInfo) isSimilarHeader(names []string) bool {
 	found := 0
 	for _, i := range []int{h.timeColumn, h.nodeColumn, h.valueColumn} {
@@ -69,14 +70,14 @@ func (h *firstHeaderInfo) isSimilarHeader(names []string) bool {
 	return found > 1
 }
 
-// tryParseMidFileHeader parses the current line as a further header, such as concatenated files
-// have, and uses its columns for the following rows. It returns errNotHeader if the line is not a
-// header, and another error if the header is unusable.
+// tryParseMidFileHeader parses the current line as a new header, which then applies to the
+// following rows. Concatenated files have such headers. It returns errNotHeader if the line is not
+// a header, and another error if the header is unusable.
 func (r *Reader) tryParseMidFileHeader() error {
 	line, f := sampleRow{r.splitter.lineNumber, r.splitter.text, r.splitter.cells}, &r.format
 	_, declared := parseW3CFieldsLine(line.text)
-	// A comment line can be a header only if the first header was a comment too, as in the output
-	// of sadf.
+	// A line that starts with "#" is normally a comment. It can be a header only if it is a
+	// "#Fields:" line, or if the file's first header also starts with "#".
 	if f.delimiter == 0 || f.accessLogColumns != nil || line.text[0] == '#' && !declared && !strings.HasPrefix(r.firstHeaderOfFile.headerText, "#") {
 		return errNotHeader
 	}
@@ -117,8 +118,8 @@ func (r *Reader) tryUnitsRow() bool {
 	}
 	next.headerText, _, _ = strings.Cut(next.headerText, "\n")
 	next.setUnitsRow(r.splitter.text, cells)
-	if err := next.applyZoneAndUnitsOfMidFileHeader(&r.firstHeaderOfFile); err != nil {
-		r.headerErr = fmt.Errorf("row is below the row of units in line %d, which cannot be used: %s", r.splitter.lineNumber, err.Error())
+	if err := next.applyHeaderZoneAndUnits(&r.firstHeaderOfFile); err != nil {
+		r.headerErr = fmt.Errorf("row is below the unusable row of units in line %d: %s", r.splitter.lineNumber, err.Error())
 		return false
 	}
 	r.switchFormat(next)
@@ -142,8 +143,8 @@ func (l *columnLayout) isNameOfColumn(i int, name string) bool {
 	return i >= 0 && l.columnNames != nil && (name == l.columnNames[i] || nameWithoutUnitOrZone(name) != "" && nameWithoutUnitOrZone(name) == nameWithoutUnitOrZone(l.columnNames[i]))
 }
 
-// findMatchingColumn returns the index in names of the column that matches column i of this layout,
-// or -1.
+// findMatchingColumn looks up column i of this layout by name in another header, and returns its
+// index there, or -1. The two names may differ in their unit or time zone.
 func (l *columnLayout) findMatchingColumn(i int, names []string) int {
 	if i < 0 || l.columnNames == nil {
 		return -1
@@ -187,7 +188,7 @@ func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err err
 		f.isAwaitingUnitsRow = true
 		return nil
 	}
-	return f.applyZoneAndUnitsOfMidFileHeader(first)
+	return f.applyHeaderZoneAndUnits(first)
 }
 
 func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
@@ -201,9 +202,9 @@ func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
 	if f.valueColumn = first.findMatchingColumn(first.valueColumn, f.columnNames); f.valueColumn >= 0 {
 		return nil
 	}
-	// The header lacks the first header's value column. Accept another name only if one of the two
-	// is the generic "value". Two specific names, such as latency and duration, may be different
-	// quantities.
+	// This header lacks the value column of the first header. Accept a different column only if
+	// either column is called just "value". Specific names, such as latency and duration, may mean
+	// different measurements.
 	f.valueColumn, _ = findColumnByWellKnownName(f.columnNames, "", valueNames)
 	if f.valueColumn < 0 || first.columnNames != nil && nameWithoutUnitOrZone(f.columnNames[f.valueColumn]) != valueNames[0] && nameWithoutUnitOrZone(first.columnNames[first.valueColumn]) != valueNames[0] {
 		return fmt.Errorf("header has no value column that matches %s; load these rows with another --metric or --value-column", first.describeColumn(first.valueColumn))
@@ -234,9 +235,9 @@ func (f *fileFormat) findNodeColumnsOfMidFileHeader(first *firstHeaderInfo) erro
 	return f.assignNodesToColumns(f.columnNames, skip)
 }
 
-// applyZoneAndUnitsOfMidFileHeader applies the time zone and the units that a header in the middle
+// applyHeaderZoneAndUnits applies the time zone and the units that a header in the middle
 // of the file states.
-func (f *fileFormat) applyZoneAndUnitsOfMidFileHeader(first *firstHeaderInfo) error {
+func (f *fileFormat) applyHeaderZoneAndUnits(first *firstHeaderInfo) error {
 	f.isAwaitingUnitsRow = false
 	f.applyTimeColumnZoneAndUnit()
 	if f.timeParser.unitOfRelativeTimes.dimension == dimensionDuration && f.timeParser.headerUnit.dimension == dimensionDuration && f.options.TimeFormat == "" {

@@ -26,12 +26,12 @@ func splitWords(name string) []string {
 
 func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
-// canonicalName converts a column name to lower case, and removes punctuation and a trailing "UTC",
-// size unit or time unit of at most a second. For example, "Response Time (ms)" becomes
-// responsetime.
+// canonicalName normalises a column name for comparison: "Response Time (ms)" becomes responsetime.
+// It converts the name to lower case and removes punctuation. It also drops a final "UTC", "GMT" or
+// common unit, such as ms or kB.
 func canonicalName(name string) string {
 	words := strings.FieldsFunc(strings.ToLower(name), isPunctuation)
-	if last := len(words) - 1; last > 0 && (isSizePercentOrAtMostSecondUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
+	if last := len(words) - 1; last > 0 && (isTypicalValueUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
 		words = words[:last]
 	}
 	return strings.Join(words, "")

@@ -28,7 +28,7 @@ func (p *numberParser) parseNumber(s string) (sketch.Number, error) {
 	p.sawNumberWithPointOrComma = p.sawNumberWithPointOrComma || point >= 0 || strings.IndexByte(s, ',') >= 0
 	if point >= 0 && (p.decimalMark == "point" || p.assumesDecimalPoint && p.decimalMark == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
 		if v, err := strconv.ParseFloat(s, 64); err == nil {
-			return sketch.Float(v) // fast path: skips the attempt of sketch.ParseNumber to parse an integer
+			return sketch.Float(v) // fast path: sketch.ParseNumber would first try to parse an integer
 		}
 	}
 	if strings.IndexByte(s, ',') < 0 && (p.decimalMark == "point" || p.assumesDecimalPoint && p.decimalMark == "" || point < 0) {

@@ -93,7 +93,9 @@ func (r *Reader) Read() (Row, error) {
 	}
 	if mixed, ok := errors.AsType[*mixedQuantitiesError](err); ok {
 		line := r.splitter.lineNumber
-		for range kindSampleRows { // read on, so that the error can list more than the first two quantities
+		// Read some more rows, so that the error can list more of the different measurements in the
+		// file.
+		for range kindSampleRows {
 			if _, err := r.readRow(); err != nil && !isRejectedRow(err) && !errors.As(err, new(*mixedQuantitiesError)) {
 				break
 			}
@@ -113,7 +115,7 @@ func (r *Reader) readRow() (Row, error) {
 			return Row{}, err
 		}
 		if r.splitter.lineNumber < r.format.firstDataLine && !isAmbiguousFormatError(err) {
-			if slices.Contains(r.format.lineNumbersOfDataAboveHeader, r.splitter.lineNumber) {
+			if slices.Contains(r.format.dataLinesAboveHeader, r.splitter.lineNumber) {
 				return Row{}, r.splitter.rejectRow(errors.New("row looks like data, but comes before the header or the first valid row"))
 			}
 			continue
@@ -129,8 +131,8 @@ func (r *Reader) readRow() (Row, error) {
 				continue
 			}
 			if r.format.isAwaitingUnitsRow {
-				if err := r.format.applyZoneAndUnitsOfMidFileHeader(&r.firstHeaderOfFile); err != nil {
-					r.headerErr = fmt.Errorf("row is below a header in the middle of the file that cannot be used: %s", err.Error())
+				if err := r.format.applyHeaderZoneAndUnits(&r.firstHeaderOfFile); err != nil {
+					r.headerErr = fmt.Errorf("row is below a header with missing or unusable units: %s", err.Error())
 				}
 			}
 		}
@@ -152,8 +154,9 @@ func (r *Reader) readRow() (Row, error) {
 // tableFooterPattern matches the lines that psql and other database clients print below a table.
 var tableFooterPattern = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
-// classifyLineError returns the error to report for a line that failed to parse. It returns nil if
-// the line is not data: a header, a comment, a footer or a filtered row.
+// classifyLineError decides what to report for a line that failed to parse as data. It returns nil
+// for a header, a comment, a footer, or a row that --where excludes. Otherwise it returns the error
+// for the user.
 func (r *Reader) classifyLineError(err error) error {
 	if errors.As(err, new(*mixedQuantitiesError)) {
 		return err
@@ -179,8 +182,8 @@ func (r *Reader) isCommentLine() bool {
 	return isComment(sampleRow{text: r.splitter.text, cells: r.splitter.cells})
 }
 
-// currentCells returns the cells of the current line. It fails unless their number can be made to
-// match the header.
+// currentCells returns the cells of the current line. It returns an error if the line does not have
+// as many cells as the header, apart from empty cells at its end.
 func (r *Reader) currentCells() ([]string, error) {
 	f, cells := &r.format, r.splitter.cells
 	if r.jsonReader != nil {
@@ -206,8 +209,8 @@ func (r *Reader) currentCells() ([]string, error) {
 	return cells, nil
 }
 
-// errFilteredInvalid marks a line that --where excludes and that also fails to parse. Such a line
-// is not rejected, but must still be checked for being a header.
+// errFilteredInvalid reports that a line fails to parse and is also excluded by --where. Such a
+// line is not rejected. It has its own error because it may be a header, which must not be skipped.
 var errFilteredInvalid = errors.New("row is invalid and excluded by --where")
 
 // parseRow parses the current line. If the file has one column per node, it stores a row for each
@@ -241,7 +244,7 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if !r.filter.matchAndRecord(cells) {
 		return row, errFiltered
 	}
-	if err := r.filter.checkRowMeasuresSameQuantity(cells); err != nil {
+	if err := r.filter.checkSameQuantity(cells); err != nil {
 		return row, err
 	}
 	if row.Metric, err = r.labeller.metricForRow(cells); err != nil {
@@ -303,9 +306,9 @@ func (r *Reader) cachedNodeName(cell string) (string, error) {
 	return node, err
 }
 
-// findNumberSplitAtComma looks for a number that was split at its own comma, in a row that had too
-// many cells. It returns the rejoined number, or "". Such a row would otherwise be accepted if its
-// last column is empty, and its value would be misread.
+// findNumberSplitAtComma detects a number such as 1,5 that was wrongly split into two cells. It
+// returns the rejoined number, or "". Without this check, a row whose last column is empty would be
+// accepted with a wrong value.
 func (f *fileFormat) findNumberSplitAtComma(cells []string) string {
 	if f.delimiter != ',' || f.options.Delimiter != "" {
 		return ""
@@ -315,7 +318,8 @@ func (f *fileFormat) findNumberSplitAtComma(cells []string) string {
 		if i == f.timeColumn || i == f.nodeColumn || !commaNumberPattern.MatchString(both) {
 			continue
 		}
-		// The part after the comma is a number. With many digits, it is classified as a Unix time.
+		// Check that the cell after the comma is a number. A long number is classified as a Unix
+		// time, so accept that too, except in the time column.
 		if k := classifyCell(cells[i+1]); k == kindNumber || k == kindUnixTime && i+1 != f.timeColumn {
 			return both
 		}

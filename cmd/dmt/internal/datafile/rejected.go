@@ -14,17 +14,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// A file of rejected rows begins with two comment lines, the format notes, that record how the
-// original file was parsed:
+// A file of rejected rows begins with two comment lines that record the format of the original
+// file:
 //
 //	#unit=ms
 //	#read=decimal=comma&delimiter=59&node-column=Host&time-column=Time&time-format=dmy&value-column=3
 //
-// The format cannot be detected from the rejected rows alone: rows that were rejected for using
-// another unit or decimal mark would all agree on the wrong unit or mark. The second note is a URL
-// query, which has no delimiter or quote that a spreadsheet could change. Its keys are flag names,
-// and the further keys that originalFileFormat.decode reads. Files from older releases have only
-// the first note.
+// The format cannot be detected from the rejected rows alone. If they were rejected for a wrong
+// unit or decimal mark, detection would take that unit or mark to be correct.
+//
+// The second line is a URL query, so it has no delimiter or quote that a spreadsheet could change.
+// Most of its keys are flag names; originalFileFormat.decode lists the others. Older releases wrote
+// only the first line.
 const (
 	unitNotePrefix = "#unit="
 	readNotePrefix = "#read="
@@ -107,9 +108,9 @@ func (f *fileFormat) encodeOriginalFormatComments() string {
 	return v.Encode()
 }
 
-// cutOriginalFormatComments decodes the comment lines that record the original format at the top of
-// a file of rejected rows. It returns nil if the sample has no such lines. It also returns the
-// sample with those lines emptied, which preserves line numbers.
+// cutOriginalFormatComments decodes the comment lines with which a file of rejected rows records
+// its format. The format is nil if the sample has no such lines. In the returned sample these lines
+// are empty, so that line numbers stay the same.
 func cutOriginalFormatComments(sample []byte) (_ *originalFileFormat, rest []byte, err error) {
 	unit, rest, ok := cutPrefixedLine(sample, unitNotePrefix)
 	if !ok {
@@ -164,13 +165,11 @@ func (n *originalFileFormat) decode(query string) (err error) {
 	return err
 }
 
-// applyToOptions fills in the options that no flag has set, from the format of the file whose rows
-// were rejected. The recorded --at time even overrides the flag, because a relative time such as
-// "now" has changed since.
+// applyToOptions fills in unset options from the recorded format of the original file. The recorded
+// time of --at even overrides the flag, because a relative time such as "now" has changed since.
 //
-// sameDelimiter is false if a spreadsheet has saved the rejected rows with another delimiter. The
-// spreadsheet may then also have rewritten numbers and dates, so their recorded formats are
-// ignored.
+// sameDelimiter is false if the file's delimiter has changed. A spreadsheet has then saved the
+// file, and may have rewritten its numbers and dates. Their recorded formats are therefore ignored.
 func (n *originalFileFormat) applyToOptions(o Options, sameDelimiter bool) (_ Options, err error) {
 	v := n.flagValues
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {

@@ -48,8 +48,8 @@ type rowSplitter struct {
 
 	readsQuotesAsPlainText bool // quotes in the current row were read as literal text
 	rowLacksLineEnding     bool // the current row has no line ending
-	// first line in which a quote was read as plain text, because a quoted cell would have
-	// swallowed the rows below; 0 if there is none
+	// number of the first line with an unmatched quote that would have swallowed the rows below; 0
+	// if there is none
 	firstStrayQuoteLine int
 }
 
@@ -81,9 +81,9 @@ func (r *rowSplitter) fillBuffer() bool {
 	return false
 }
 
-// findLineEnd finds the end of the line that contains offset i. Both i and end are relative to the
-// first unconsumed byte. width is the length of the line ending, which is 0 at the end of the file.
-// If the line exceeds maxRowBytes, end is -1.
+// findLineEnd returns the offset at which the line that contains offset i ends, and the length of
+// its line ending. That length is 0 at the end of the file. Offsets count from the first unconsumed
+// byte. The returned offset is -1 if the line exceeds maxRowBytes.
 func (r *rowSplitter) findLineEnd(i int) (end, width int) {
 	for {
 		rest := r.buf[r.unreadOffset+i : r.end]
@@ -109,7 +109,7 @@ func (r *rowSplitter) findLineEnd(i int) (end, width int) {
 	}
 }
 
-// consume advances past n bytes and a line ending of the given width.
+// consume advances past a line of n bytes and its line ending, which is width bytes long.
 func (r *rowSplitter) consume(n, width int) {
 	r.isAfterCR = width == 1 && r.buf[r.unreadOffset+n] == '\r'
 	r.unreadOffset += n + width
@@ -143,7 +143,7 @@ func (r *rowSplitter) readRow() error {
 	r.text, r.readsQuotesAsPlainText = line, false
 	err := r.splitCells()
 	if errors.Is(err, errOpenQuote) {
-		if last, lastWidth := r.extendMultilineRow(end); last >= 0 {
+		if last, lastWidth := r.findMultilineRowEnd(end); last >= 0 {
 			if r.quoteMode == quotesCSV || !r.quotedTextLooksLikeDataRows(line, r.text[end:]) {
 				r.consumedLineCount += countLineEndings(r.text[end:])
 				r.consume(last, lastWidth)
@@ -164,18 +164,18 @@ func (r *rowSplitter) readRow() error {
 	return r.rejectRow(err)
 }
 
-// extendMultilineRow finds the end of a row that has a line break inside a quoted cell. end is the
-// offset at which the row's first line ends. It returns the end of the row's last line, or -1 if
-// the row is invalid. It may stop early if the quoted text looks like further rows of data.
-func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
+// findMultilineRowEnd finds the end of a row that has a line break inside a quoted cell. It takes
+// the end offset of the row's first line, and returns the end offset of its last line, or -1 if the
+// row is invalid. It may stop early if the quoted text looks like rows of data.
+func (r *rowSplitter) findMultilineRowEnd(end int) (last, width int) {
 	first := string(r.buf[r.unreadOffset : r.unreadOffset+end])
 	for range maxMultilineCells {
 		previous := end
 		if end, width = r.endOfLineWithClosingQuote(end); end < 0 {
 			break
 		}
-		// Split only the added lines, as the continuation of a quoted cell. Splitting the whole row
-		// again each time would be slow if every line closes one quote and opens another.
+		// Split only the newly added lines, with a quote prepended to reopen the cell. Splitting
+		// the whole row on each iteration would be slow for a row with many multi-line cells.
 		added := string(r.buf[r.unreadOffset+previous : r.unreadOffset+end])
 		r.text = string(r.delimiter) + `"` + added
 		err := r.splitCells()
@@ -194,13 +194,9 @@ func (r *rowSplitter) extendMultilineRow(end int) (last, width int) {
 	return -1, 0
 }
 
-// quotedTextLooksLikeDataRows reports whether a multi-line quoted cell seems to have swallowed data
-// rows, because its opening quote was a stray. first is the line on which the cell begins, and rest
-// holds the following lines.
-//
-// A line of rest has two possible signs of being a data row: it has as many fields as the header,
-// or it has a number in the same column as first. If both lines have a time, one sign is enough. If
-// first has no time, both signs are needed.
+// quotedTextLooksLikeDataRows reports whether a multi-line quoted cell is probably an unmatched
+// quote followed by ordinary data rows. It compares the line with the opening quote to each of the
+// following lines.
 func (r *rowSplitter) quotedTextLooksLikeDataRows(first, rest string) bool {
 	firstCells := r.splitLeniently(first)
 	for line := range strings.FieldsFuncSeq(rest, func(c rune) bool { return c == '\n' || c == '\r' }) {
@@ -213,6 +209,9 @@ func (r *rowSplitter) quotedTextLooksLikeDataRows(first, rest string) bool {
 		for i, cell := range cells[:min(len(cells), len(firstCells))] {
 			sameNumber = sameNumber || classifyCell(cell) == kindNumber && classifyCell(firstCells[i]) == kindNumber
 		}
+		// There are two signs of a data row: the expected number of fields, and a number in the
+		// same column as in the first line. One sign is enough if both lines have a time. Both are
+		// needed if the first line has no time.
 		if hasTime(firstCells) && hasTime(cells) && (len(cells) == fields || sameNumber) || !hasTime(firstCells) && len(cells) == fields && sameNumber {
 			return true
 		}
@@ -272,8 +271,8 @@ func (r *rowSplitter) skipLongLine() error {
 	return r.rejectRow(fmt.Errorf("row is longer than %d bytes", maxRowBytes))
 }
 
-// endOfLineWithClosingQuote finds the quote that closes the cell that is open at offset i. It
-// returns the end of that quote's line, or -1.
+// endOfLineWithClosingQuote searches for the closing quote of a cell, starting at offset i. It
+// returns the end of the line that contains this quote, or -1.
 func (r *rowSplitter) endOfLineWithClosingQuote(i int) (end, width int) {
 	for {
 		n := bytes.IndexByte(r.buf[r.unreadOffset+i:r.end], '"')
@@ -344,8 +343,8 @@ func (r *rowSplitter) splitCells() error {
 	}
 }
 
-// splitSingleCellRow handles a row that consists of one quoted cell with delimiters inside, as a
-// spreadsheet saves it after using the wrong delimiter. It splits that cell into the real cells.
+// splitSingleCellRow repairs a row whose fields are all inside one quoted cell, by splitting that
+// cell. A spreadsheet saves such rows if it opened the file with the wrong delimiter.
 func (r *rowSplitter) splitSingleCellRow() error {
 	if len(r.cells) > 1 || strings.IndexByte(r.cells[0], r.delimiter) < 0 {
 		return nil

@@ -29,11 +29,11 @@ var unitsPerSecond = map[string]int64{"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9}
 type timeParser struct {
 	format string // value of --time-format, or "dmy" or "mdy" if inferred from the sample
 	loc    *time.Location
-	// the sample has times that can be read in only one way, so a doubtful time rejects its row
-	// instead of the whole file
+	// the sample has at least one unambiguous time; if so, an ambiguous time rejects only its own
+	// row, not the whole file
 	sampleHasUnambiguousTime bool
 
-	// set if the header states an unknown time zone; returned for each time that needs that zone
+	// error for timestamps without a zone, if the header states an unknown time zone; otherwise nil
 	unknownZoneErr error
 	lastCellZone   *time.Location // cache of the last time zone that a cell named
 
@@ -116,7 +116,7 @@ func (p *timeParser) recordFormat(format string) {
 func inferUnixUnit(n int64) string {
 	switch {
 	case n > -1e11 && n < 1e11:
-		return "s" // covers times up to the year 5138
+		return "s" // 1e11 seconds is in the year 5138
 	case n > -1e14 && n < 1e14:
 		return "ms"
 	case n > -1e17 && n < 1e17:
@@ -160,7 +160,8 @@ func parseElapsed(s string) (seconds float64, ok bool) {
 	return float64(3600*d.hour + 60*d.minute + d.second), true
 }
 
-// maxOffsetSeconds is the exclusive limit on an offset from --at, about three years.
+// maxOffsetSeconds limits the times that are given as offsets from --at. An offset must be smaller
+// than this, which is about three years.
 const maxOffsetSeconds = 1e8
 
 // maxSpreadsheetDay is the spreadsheet day number of 9999-12-31.
@@ -168,7 +169,7 @@ const maxSpreadsheetDay = 2_958_465
 
 // checkUnixTimeUnambiguous rejects a Unix time that could also be a spreadsheet day number or a date
 // without separators.
-func (p *timeParser) checkUnixTimeUnambiguous(s string, n integerPartOfNumber) error {
+func (p *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) error {
 	if 0 <= n.integerPart && n.integerPart <= maxSpreadsheetDay && p.sampleHasUnambiguousTime {
 		return fmt.Errorf("time %.40s is too small for a Unix time, and could be a spreadsheet's day number: see --time-format", s)
 	}
@@ -203,16 +204,16 @@ func (p *timeParser) parseSpreadsheetDay(s string) (int64, error) {
 	return time.Date(1899, 12, 30+int(whole), 0, 0, seconds, 0, p.loc).Unix(), nil
 }
 
-// integerPartOfNumber is a decimal number without its fraction. It records the sign, and whether a
-// fraction was dropped.
-type integerPartOfNumber struct {
+// truncatedDecimal is a decimal number whose fraction has been dropped. It keeps the sign, and
+// records whether there was a fraction.
+type truncatedDecimal struct {
 	integerPart int64
 	isNegative  bool
 	hasFraction bool // the digits after the decimal mark are not all zero
 }
 
 // parseDecimal parses an integer that is optionally followed by a point or comma and a fraction.
-func parseDecimal(s string) (d integerPartOfNumber, ok bool) {
+func parseDecimal(s string) (d truncatedDecimal, ok bool) {
 	digits := strings.TrimPrefix(s, "-")
 	d.isNegative = len(digits) < len(s)
 	i := 0
@@ -243,8 +244,8 @@ func parseDecimal(s string) (d integerPartOfNumber, ok bool) {
 	return d, true
 }
 
-// expandExponent rewrites a number such as 1.795428000e+09 without its exponent. It returns "" if
-// the mantissa has too few digits to give the whole integer part.
+// expandExponent rewrites a number in scientific notation as a plain decimal number, so 1.25e+01
+// becomes 12.5. It returns "" if the exponent is negative, or if zeros would have to be appended.
 func expandExponent(s string) string {
 	i := strings.IndexAny(s, "eE")
 	whole, fraction, _ := strings.Cut(strings.Replace(s[:i], ",", ".", 1), ".")
@@ -258,7 +259,7 @@ func expandExponent(s string) string {
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
 // toSeconds converts the number to whole seconds, rounding down.
-func (d integerPartOfNumber) toSeconds(perSecond int64) int64 {
+func (d truncatedDecimal) toSeconds(perSecond int64) int64 {
 	s := d.integerPart / perSecond
 	if d.isNegative && (d.hasFraction || d.integerPart%perSecond != 0) {
 		s--
@@ -293,10 +294,10 @@ func (p *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
 	return t.Unix() - int64(d.utcOffsetSeconds), nil
 }
 
-// resolveWallTime returns the instant at which clocks in the file's time zone show a given date and
-// time. wall holds that date and time, as if they were in UTC. zone is the zone name or
-// abbreviation in the cell, if any. An abbreviation such as CET or CEST must be in effect at the
-// returned instant.
+// resolveWallTime converts a local date and time to an instant. The date and time are passed as if
+// they were UTC. If the cell names a zone such as Europe/Berlin, that zone applies; otherwise the
+// file's zone does. An abbreviation in the cell, such as CEST, must match the file's zone at that
+// instant.
 func (p *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, error) {
 	loc := p.loc
 	if strings.Contains(zone, "/") {

@@ -72,10 +72,10 @@ func lookupUnit(s string) unit {
 
 func isUnit(s string) bool { return lookupUnit(s).dimension != noDimension }
 
-// isSizePercentOrAtMostSecondUnit reports whether s is a unit of size, a percent sign, or a time
-// unit of at most one second. Larger time units are excluded, because they are also common in
-// columns such as "age" or "window" that are not measurements.
-func isSizePercentOrAtMostSecondUnit(s string) bool {
+// isTypicalValueUnit reports whether s is a unit that usually marks a measurement: a size, a
+// percentage, or a second or less. Longer time units do not count, because they are also common in
+// columns such as "age" or "window".
+func isTypicalValueUnit(s string) bool {
 	u := lookupUnit(s)
 	return u.secondsMantissa == 1 || u.dimension == dimensionSize || s == "%"
 }
@@ -112,8 +112,8 @@ func findConversion(from, to string) (unitConversion, bool) {
 	return unitConversion{a.secondsMantissa, b.secondsMantissa, a.decimalExponent - b.decimalExponent}, true
 }
 
-// apply converts v in decimal arithmetic, because a float64 product would turn 0.07 s into
-// 70.00000000000001 ms.
+// apply converts v to the target unit. It uses decimal arithmetic, because multiplying floats would
+// turn 0.07 s into 70.00000000000001 ms.
 func (c unitConversion) apply(v sketch.Number) (sketch.Number, error) {
 	if c == (unitConversion{}) {
 		return v, nil
@@ -127,9 +127,10 @@ func (c unitConversion) apply(v sketch.Number) (sketch.Number, error) {
 	return sketch.Float(f)
 }
 
-// chooseTargetUnit chooses the unit in which values are ingested. It uses the unit in the metric's
-// name, if the values can be converted to that unit. Otherwise it uses the unit of the value column
-// or, failing that, the unit that most cells state.
+// chooseTargetUnit chooses the unit in which values are ingested. In order of preference, that is:
+//   - the unit in the metric's name, if the values can be converted to it;
+//   - the unit of the value column;
+//   - the unit that most cells state.
 func (p *numberParser) chooseTargetUnit(column, metric string) error {
 	if lookupUnit(p.cellUnit) == lookupUnit(column) {
 		p.cellUnit = "" // the header states the same unit as the cells, so a cell may omit its unit

@@ -84,7 +84,8 @@ func (f *fileFormat) warnAboutTimeFlags() {
 		f.warnf("--time-format %s has no effect: no time is written that way", o.TimeFormat)
 	}
 	switch stated := f.headerZone(); {
-	case o.Location == nil || relative: // do not warn: --tz is not set, or it has an effect on the time in --at
+	// no warning is needed: --tz is unset, or it applies to the time given by --at
+	case o.Location == nil || relative:
 	case !t.sawTimeWithoutZone && !t.sawZoneAbbreviation:
 		f.warnf("--tz has no effect: all times are Unix times or state their zone")
 	case o.Location != time.Local && isDifferentZone(stated, o.Location):

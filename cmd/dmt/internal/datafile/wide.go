@@ -26,9 +26,9 @@ func (g *columnGuesser) hasColumnPerNode() bool {
 	return looksLikeNodes(names) && (len(names) > 1 || nodeFromLabelInColumnName(names[0]) != "")
 }
 
-// markColumnsThatAreNotNodes is for a file with one column per node. It returns true for each
-// column that does not hold a node's values, such as the time.
-func (g *columnGuesser) markColumnsThatAreNotNodes() []bool {
+// nonNodeColumnMask returns one flag per column, for a file with one column per node. The flag is
+// true if the column holds something other than a node's values, such as the time.
+func (g *columnGuesser) nonNodeColumnMask() []bool {
 	skip := make([]bool, len(g.header))
 	for i, name := range g.header {
 		skip[i] = g.isColumnAssigned(i) || g.columnKinds[i] == kindText || name == "" && g.columnKinds[i] == kindMissing
@@ -72,8 +72,9 @@ var (
 	hostPortPattern        = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
 )
 
-// isHostName reports whether a name is an IP address, a URL, a domain name or a numbered host. A
-// short name with a number, such as co2, is a host only if another column has the same prefix.
+// isHostName reports whether a column name is an IP address, a URL, a domain name or a numbered
+// host such as web-1. A short name such as co2 needs a sibling such as co3. To find siblings, stems
+// counts the column names without their final digits.
 func isHostName(name string, stems map[string]int) bool {
 	if strings.Contains(name, "://") {
 		return true
@@ -103,9 +104,9 @@ func trimUnitSuffix(name string) string {
 	return name
 }
 
-// assignNodesToColumns sets the node of each column that is not skipped, in a file with one column
-// per node. The node is normally the column's name. If all names carry distinct labels such as
-// instance="web-1", the label's value is the node instead.
+// assignNodesToColumns derives a node from the name of each value column, in a file with one column
+// per node. The node is normally the whole name. If every name has a distinct label such as
+// instance="web-1", the node is the label's value.
 func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error {
 	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]unitFromName, len(header))
 	labelValues := make([]string, len(header))
@@ -132,9 +133,8 @@ func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error
 	}
 	assignedNodes := map[string]bool{}
 	for _, i := range c.valueColumns() {
-		// The end of a column name may look like a unit but be part of the node's name: in web-us,
-		// "us" is a region. Unless all columns have units, accept only a unit in brackets, and
-		// never "us".
+		// A node name may end in something that looks like a unit: in web-us, "us" is a region. So
+		// if some columns have no unit, accept only a unit in brackets, and never "us".
 		if !allHaveUnits && (strings.EqualFold(c.unitByColumn[i].knownUnit, "us") || trimUnitSuffix(header[i]) == strings.TrimSpace(header[i])) {
 			c.unitByColumn[i] = unitFromName{}
 		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {

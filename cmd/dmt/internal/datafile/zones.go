@@ -40,8 +40,8 @@ func zoneInName(name string) string {
 		return "UTC" // the column name is a single word that starts or ends with "utc", such as UTCTime
 	}
 	for i, word := range splitWords(name) {
-		// As the first word, an abbreviation must be upper case, UTC or GMT. "Est. Time" and
-		// est_time are estimates, not Eastern Standard Time.
+		// In "Est. Time" and est_time, "est" means estimated, not Eastern Standard Time. So a zone
+		// abbreviation at the start of the name must be in upper case, unless it is UTC or GMT.
 		lower := strings.ToLower(word)
 		if slices.Contains(zoneAbbreviations, lower) && (i > 0 || lower == "utc" || lower == "gmt" || word == strings.ToUpper(word)) {
 			return word

@@ -98,12 +98,12 @@ func ReadRetention(text string) (window.Tiers, error) {
 	return window.ParseTiers(text)
 }
 
-// Serve prints "ready" once the servers accept writes, and shuts them down, the leader last, when
-// ctx ends or one of them fails. A server that is removed from the cluster stops without affecting
-// the others.
+// Serve runs the servers until ctx ends or one of them fails, and then shuts them all down, the
+// leader last. It prints "ready" once they accept writes. A server that is removed from the cluster
+// stops without affecting the others.
 //
-// Readiness is reported to systemd immediately, so that a member waiting for its peers does not hit
-// the start timeout.
+// Serve reports readiness to systemd immediately. Otherwise a member that waits for its peers would
+// hit systemd's start timeout.
 func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*server.Server) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watches sync.WaitGroup
@@ -118,7 +118,8 @@ func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*ser
 					cancel(cli.Failure{Err: srv.Err()})
 					return
 				}
-				_ = Shutdown([]*server.Server{srv}) // the final Shutdown returns the same error
+				// Serve shuts down all servers at the end, and gets this error again
+				_ = Shutdown([]*server.Server{srv})
 				cli.Notef(s.Err, "%s was removed and has stopped; the others keep running", srv.Node().ID())
 			case <-ctx.Done():
 			}
@@ -227,7 +228,8 @@ func shutdownAll(ctx context.Context, servers []*server.Server) error {
 		}
 	}
 	for _, srv := range servers {
-		errs = append(errs, srv.Shutdown(ctx)) // catch servers whose role changed during the loops above
+		// stop any server that the loops above missed because its role changed
+		errs = append(errs, srv.Shutdown(ctx))
 	}
 	return errors.Join(errs...)
 }

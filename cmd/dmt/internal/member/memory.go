@@ -15,16 +15,16 @@ const (
 	// fullMemoryBytes is the memory for which the default buffers are sized.
 	fullMemoryBytes = 1 << 30
 
-	// minMemoryBytes is the least memory that also holds the largest requests.
+	// minMemoryBytes is the smallest memory limit that leaves room for the largest requests. A
+	// lower limit causes a warning.
 	minMemoryBytes = 512 << 20
 
 	// softLimitPercent is the share of a cgroup's memory limit given to the Go runtime. The rest is
 	// for the executable, socket buffers and the page cache, which the cgroup also counts.
 	softLimitPercent = 80
 
-	// headsPerLimit is the memory limit divided by the head size that triggers a flush. The ratio
-	// is large because with a slow disk, the current head and the head being flushed can each grow
-	// to four times that size.
+	// headsPerLimit sets the head size that triggers a flush: the memory limit divided by this
+	// number. With a slow disk, two heads exist at once, and each can grow to four times that size.
 	headsPerLimit = 16
 )
 

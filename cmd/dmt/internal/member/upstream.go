@@ -17,7 +17,7 @@ const upstreamFlag = "prometheus-upstream"
 // queries.
 type UpstreamFlags struct{ Config upstream.Config }
 
-// Flags declares --prometheus-upstream and the flags that begin with it.
+// Flags declares --prometheus-upstream and all --prometheus-upstream-* flags.
 func (u *UpstreamFlags) Flags(cmd *cobra.Command) {
 	f, c := cmd.Flags(), &u.Config
 	file := func(p *string, suffix, usage string) {

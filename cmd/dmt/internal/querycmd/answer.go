@@ -68,8 +68,8 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 // OpenBound is the text in the "bound" column for an interval with an open end.
 const OpenBound = "open"
 
-// Bound formats the certified relative error of e, as cli.RelativeError does. In a table, it includes
-// the rounding of the displayed value.
+// Bound formats the largest possible relative error of an estimate. A table shows a rounded
+// estimate, so there the error includes that rounding.
 func Bound(o *cli.Output, e window.QuantileEstimate) string {
 	if e.OpenBelow || e.OpenAbove {
 		return OpenBound

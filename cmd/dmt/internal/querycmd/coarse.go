@@ -16,13 +16,14 @@ type CoarseNotes struct {
 	hasInexactMinOrMax bool // at least one min or max is a bound, not an exact value
 }
 
-// Add includes results in the notes.
+// Add examines more results, and records which notes they need.
 func (n *CoarseNotes) Add(results []window.Result) {
 	n.widths.AddResults(results)
 	n.hasInexactMinOrMax = n.hasInexactMinOrMax || slices.ContainsFunc(results, func(r window.Result) bool { return r.Extremes != nil })
 }
 
-// Write prints the notes, if there are any. It omits those that the output format already conveys.
+// Write prints the collected notes about wide intervals and inexact extremes. It omits a note if
+// the output format shows the same information.
 func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
 	if n.hasInexactMinOrMax && o.Format == "csv" {
 		cli.Notef(to, "min and max are only bounds in some or all rows; --json shows which")

@@ -18,9 +18,9 @@ func NodeFlags(cmd *cobra.Command, nodes *[]string, syntax *string) {
 		window.AutoNodes.String(), window.LiteralNodes.String(), window.PatternNodes.String())
 }
 
-// NoteMatches prints one line for each node argument in matches: the nodes that its pattern
-// matched, or a warning that it matched no node. The line attributes the argument to flag, or to
-// --exclude if it came from there.
+// NoteMatches tells the user which nodes each node argument matched, and warns if an argument
+// matched none. Each line quotes the argument with its flag, which is either the given flag or
+// --exclude.
 func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 	for _, m := range matches {
 		given := shell.Join(flag, m.Text)
@@ -41,7 +41,7 @@ func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 	}
 }
 
-// MatchedNames formats the node names of a match, followed by the number of omitted names.
+// MatchedNames formats the names of the matched nodes, as in "web-1 web-2 and 7 more".
 func MatchedNames(m window.NodeMatch) string {
 	names := shell.Join(m.Names...)
 	if rest := m.Count - len(m.Names); rest > 0 {

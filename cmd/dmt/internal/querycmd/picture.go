@@ -31,11 +31,11 @@ type Picture struct {
 	Save  string // image file name; empty to draw in the terminal
 	Scale string // auto, linear or log
 
-	// Rows is set if the command applies --height to a drawing in the terminal, and not only to an
-	// image file.
+	// Rows is true if --height also sets the number of terminal rows to draw. Otherwise --height
+	// applies only to image files.
 	Rows bool
-	// Data is set if the result is printed as JSON or CSV instead of being drawn. The number of
-	// steps is then not limited by the width.
+	// Data is true if the result is printed as JSON or CSV instead of being drawn. The plot's width
+	// then does not limit the number of steps.
 	Data bool
 
 	width, height int
@@ -79,8 +79,8 @@ func (p *Picture) Check(s cli.Streams) error {
 	return nil
 }
 
-// terminalColumns returns the width of a text plot: the terminal's, clamped to the supported range,
-// or Columns.
+// terminalColumns returns the width of the terminal, clamped to the range that text plots support.
+// It returns a default if stdout is not a terminal.
 func terminalColumns(s cli.Streams) int {
 	if f, ok := s.Out.(*os.File); ok && s.OutTerminal {
 		if w, _, err := term.GetSize(int(f.Fd())); err == nil { // on error, use the default width
@@ -90,8 +90,9 @@ func terminalColumns(s cli.Streams) int {
 	return Columns
 }
 
-// Query runs q and returns the result and its step. A step of 0 is chosen automatically. A span
-// without a start is narrowed to the range that has data.
+// Query runs the range query for a plot, and returns the result and the step that was used. If
+// q.Step is 0, it chooses a step that fits the plot. If q has no start time, it queries only the
+// time that has data.
 func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (window.Answer, window.Width, error) {
 	if q.Span.IsAll() || q.Span.From == window.MinTime {
 		covered, err := coveredSpan(ctx, c, q)
@@ -118,8 +119,8 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	return answer, window.Width(q.Step / time.Second), err
 }
 
-// coveredSpan finds the time range in which the metric of q has data, for a query without a start.
-// The Span of the returned result is that range, limited to the span of q.
+// coveredSpan finds the part of the query's window that has data, and returns it in Answer.Span. It
+// is used for queries without a start time.
 func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.Answer, error) {
 	requested := q.Span
 	q.Span, q.Step, q.Quantiles = window.All(), 0, nil
@@ -145,7 +146,8 @@ func (p *Picture) maxPoints() int {
 	return min(plot.MaxPoints, p.width-plot.Margin)
 }
 
-// checkFits returns a usage error if q has more steps than the text plot has columns.
+// checkFits returns a usage error if the query has too many steps for a text plot, which needs one
+// column per step.
 func (p *Picture) checkFits(q window.Query) error {
 	points, capacity := plot.Steps(q.Span, window.Width(q.Step/time.Second)), p.width-plot.Margin
 	if p.Save != "" || p.Data || points <= capacity {
@@ -155,8 +157,8 @@ func (p *Picture) checkFits(q window.Query) error {
 		window.FormatDuration(q.Step), points, capacity, plot.Step(q.Span, window.TenSeconds, capacity), points+plot.Margin)
 }
 
-// finestBucketWidthFromError extracts the cluster's finest bucket width from an error that rejects
-// a step for not being a multiple of it.
+// finestBucketWidthFromError extracts the width of the base bucket from an error. The cluster
+// reports that width when it rejects a step that is not a multiple of it.
 func finestBucketWidthFromError(err error) (window.Width, bool) {
 	var refused *client.RefusedError
 	if !errors.As(err, &refused) || refused.Field != "step" || refused.Reason != window.ReasonRange {
@@ -172,9 +174,10 @@ type Drawing interface {
 	SVG(o plot.SVGOptions) []byte
 }
 
-// Draw renders d to stdout or to the --save file, with the scale, zone and colour of o. After
-// writing a file, it prints the file's name and detail to stderr.
-func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, detail string) error {
+// Draw renders the plot to stdout or to the --save file. The options o supply the scale, the time
+// zone and the colour. After writing a file, Draw prints its name to stderr, followed by
+// noteSuffix.
+func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, noteSuffix string) error {
 	if p.Save == "" {
 		o.Width, o.Height = p.width, p.height
 		_, err := s.Out.Write([]byte(d.Terminal(o)))
@@ -194,6 +197,6 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, detail 
 	if err := os.WriteFile(p.Save, picture, 0o644); err != nil {
 		return err
 	}
-	cli.Notef(s.Err, "wrote %s%s", p.Save, detail)
+	cli.Notef(s.Err, "wrote %s%s", p.Save, noteSuffix)
 	return nil
 }

@@ -35,8 +35,8 @@ func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []st
 	for _, s := range r.Stats {
 		bound := cli.RelativeError(o, s.MaxRelativeError, s.Exact)
 		if r.Resolutions != nil && (s.Lower.Infinite() != 0 || s.Upper.Infinite() != 0) {
-			// Only imported histograms have unbounded buckets. In other results, an infinite bound
-			// is an overflow.
+			// The result includes imported histograms, whose outer buckets may be unbounded. In any
+			// other result, an infinite bound would mean an overflow.
 			bound = OpenBound
 		}
 		line(s.Stat.String(), o.Real(s.Value, 0), o.Real(s.Lower, -1), o.Real(s.Upper, 1), bound)

@@ -52,7 +52,8 @@ func (w *StreamWriter) writeHeader(a window.Answer) error {
 	if err != nil {
 		return err
 	}
-	// searching for this text finds the real key: inside a JSON string, the quotes would be escaped
+	// Split the JSON at the start of the result list. This text cannot occur inside a JSON string,
+	// where its quotes would be escaped.
 	const results = `"results":[`
 	at := bytes.Index(b, []byte(results)) + len(results)
 	w.jsonSuffix = append(b[at:], '\n')

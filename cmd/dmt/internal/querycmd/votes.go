@@ -14,7 +14,7 @@ func VoteFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 	cmd.Flags().StringVar(&r.MaxShare, "max-share", "", "cap each node's weight at this `fraction` of the total, such as 5% or 0.05")
 }
 
-// voteColumns are the extra table columns of a result with weighted nodes.
+// voteColumns are the extra table columns of a query with --vote, which weights the nodes.
 var voteColumns = []string{"pooled", "top_node", "value_share", "vote_share"}
 
 // formatVoteColumns returns the cells of voteColumns for the i-th quantile of a result.

@@ -34,7 +34,7 @@ func ReadFlag(cmd *cobra.Command, read *string) {
 	cli.ChoiceVar(cmd, read, "read", "read consistency", "linearizable", "leader", "stale")
 }
 
-// AlignFlag declares --align. The first of the words is the default.
+// AlignFlag declares --align with the given choices. The first choice is the default.
 func AlignFlag(cmd *cobra.Command, align *string, words ...string) {
 	cli.ChoiceVar(cmd, align, "align", "if the window is not aligned to buckets: outward widens it, strict rejects it", words...)
 }
@@ -45,8 +45,8 @@ func OffsetFlags(cmd *cobra.Command, exclude *[]string, offset *string) {
 	cmd.Flags().StringVar(offset, "offset", "", "move the window this `duration` into the past")
 }
 
-// ByFlag declares --by. The help text reads "<output> per node", where output is a noun phrase for
-// the command's result.
+// ByFlag declares --by. Its help text is the given description of the output, followed by "per
+// node".
 func ByFlag(cmd *cobra.Command, by *string, output string) {
 	cli.ChoiceVar(cmd, by, "by", output+" per node", "", "node")
 }

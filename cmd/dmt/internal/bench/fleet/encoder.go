@@ -57,8 +57,8 @@ func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, u
 	e.openPointCount++
 }
 
-// appendBins appends a span for each sequence of adjacent non-empty bins to e.pointBuf, and then
-// the differences between the bins' counts.
+// appendBins appends the bins of h to e.pointBuf, in the encoding of Prometheus' native histograms.
+// That encoding lists the ranges of non-empty bins, followed by the delta-encoded counts.
 func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 	e.deltasBuf = e.deltasBuf[:0]
 	var previous int64
@@ -95,8 +95,8 @@ func (e *remoteWriteEncoder) closeRequest() {
 	e.requestBeingBuilt, e.openPointCount = e.requestBeingBuilt[:0], 0
 }
 
-// drain closes the open request and returns all requests built since the last call.
-func (e *remoteWriteEncoder) drain() [][]byte {
+// takeRequests closes the open request and returns all requests built since the last call.
+func (e *remoteWriteEncoder) takeRequests() [][]byte {
 	if e.openPointCount > 0 {
 		e.closeRequest()
 	}

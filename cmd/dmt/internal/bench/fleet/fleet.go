@@ -19,8 +19,8 @@ const SeriesPerPod = routeCount * len(statusShares)
 const (
 	routeCount = 10
 
-	// peakPodRequestsPerSecond is the nominal request rate of a pod in every fourth service. The
-	// three services in between get a half, a third and a quarter of that rate.
+	// peakPodRequestsPerSecond is the nominal request rate of the busiest pods. Each service
+	// divides this rate by 1, 2, 3 or 4.
 	peakPodRequestsPerSecond = 40
 
 	// logLatencyStdDev is the standard deviation of the natural logarithm of a latency.
@@ -66,11 +66,11 @@ func (c Config) Pod(service, replica int, at int64) string {
 	return fmt.Sprintf("%s-g%d-%d", Service(service), c.secondsSinceFirstDeploy(service, replica, at)/c.LifetimeSeconds, replica)
 }
 
-// secondsSinceFirstDeploy returns how long before the Unix time at a replica of a service got its
-// first pod. Each service starts at a different fraction of the pod lifetime. The fractions are
-// multiples of the golden ratio, which spreads the pod replacements of any number of services
-// evenly.
+// secondsSinceFirstDeploy returns how long a replica of a service has existed at the given Unix
+// time, across all its pods.
 func (c Config) secondsSinceFirstDeploy(service, replica int, at int64) int64 {
+	// Each service starts at a different fraction of the pod lifetime. Multiples of the golden
+	// ratio spread the pod replacements evenly, for any number of services.
 	head := math.Mod(0.3+math.Phi*float64(service), 1) * float64(c.LifetimeSeconds)
 	return at - c.Begin + int64(head) + int64(replica)*rolloutGapSeconds
 }
@@ -116,7 +116,7 @@ func (f *Fleet) Scrape(from, to int64) [][]byte {
 			f.scrapePod(int(i), at)
 		}
 	}
-	return f.encoder.drain()
+	return f.encoder.takeRequests()
 }
 
 func (f *Fleet) scrapePod(i int, at int64) {
@@ -147,9 +147,9 @@ func (f *Fleet) scrapePod(i int, at int64) {
 		if !isNew {
 			f.generatedTotals.Values += h.count - before
 			if before == 0 {
-				// This series has just got its first values, after its pod's first scrape. Some dmt
-				// releases would take that point as a baseline and not ingest it. Sending an empty
-				// point first makes all releases ingest it.
+				// The series first appears in a later scrape of its pod. Some dmt releases would
+				// treat this first point as a baseline and not ingest it, so send an empty point
+				// before it.
 				f.encoder.addPoint(id, new(histogram), 0, at*1000-1)
 				f.generatedTotals.Points++
 			}
@@ -207,8 +207,8 @@ func (h *histogram) observeRequests(r *rand.Rand, t trafficModel, seconds int64)
 	}
 }
 
-// simulatePastRequests simulates the requests of the given number of seconds by drawing a count for
-// each bin. Its cost does not depend on the number of requests.
+// simulatePastRequests adds the requests of a past period to h. It draws one random count per bin,
+// so its cost does not depend on the number of requests.
 func (h *histogram) simulatePastRequests(r *rand.Rand, t trafficModel, seconds int64) {
 	first := t.firstBinIndex()
 	cdf := func(bin int) float64 {

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// relativeTolerance is the relative difference between two results that a different order of
-// additions can cause.
+// relativeTolerance is the largest relative difference at which two results still count as equal.
+// It allows for the rounding errors of adding in a different order.
 const relativeTolerance = 1e-9
 
 // Result is a successful response to a Query, reduced to its numbers.
@@ -22,9 +22,9 @@ type Result struct {
 
 // positionInResult identifies one number in a query result.
 type positionInResult struct {
-	seriesLabels   string // labels of the series, or a value from a list of label values
+	seriesLabels   string // labels of the series; in the response to a label values request, one of the values
 	timestamp      string
-	histogramField string // for a histogram, "count", "sum" or the range of a bin; otherwise empty
+	histogramField string // part of a histogram sample: "count", "sum" or a bin's range; empty for a float sample
 }
 
 func (k positionInResult) String() string {
@@ -105,7 +105,8 @@ func (r *Result) readSeries(data []byte) error {
 	return nil
 }
 
-// readSample stores a number or a histogram, and returns the number or the histogram's count.
+// readSample decodes a float or histogram sample, and stores its numbers in r. It returns the
+// float, or the histogram's count.
 func (r *Result) readSample(at positionInResult, value json.RawMessage) (float64, error) {
 	if !strings.HasPrefix(string(value), "{") {
 		return r.readNumber(at, "", value)
