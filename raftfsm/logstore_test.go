@@ -179,7 +179,7 @@ func TestLogStore_AFailedWriteIsFatal(t *testing.T) {
 	_ = l.Close() // fails, because the file is already closed
 }
 
-// Entries that cannot be checkpointed to raft.db, as on a full disk, stay in the journals after a
+// Entries that cannot be moved to raft.db, as on a full disk, stay in the journals after a
 // clean shutdown.
 func TestLogStore_FailedCloseKeepsTheJournals(t *testing.T) {
 	l, files := openWithFiles(t, func(error) {})

@@ -97,7 +97,7 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 		for i := range 30 {
 			b := testBatch(t, 1, uint64(i+1), fmt.Sprint("b", i), 1)
 			w.old.apply(t, storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{b}})
-			if w.old.sync(t); i == 14 { // reopening checkpoints the journal to raft.db
+			if w.old.sync(t); i == 14 { // reopening drains the journal into raft.db
 				if err := w.old.logs.Close(); err != nil {
 					t.Fatal(err)
 				}
