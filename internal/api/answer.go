@@ -38,8 +38,8 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	return r
 }
 
-// unitsToProto converts a list of units. It returns nil for an empty list, so that the field is
-// absent in JSON, which a repeated field would not be.
+// unitsToProto converts a list of units. It returns nil for an empty list, so that JSON omits the
+// field. A repeated field would appear as [] instead.
 func unitsToProto(units []string) *structpb.ListValue {
 	if len(units) == 0 {
 		return nil

@@ -63,11 +63,14 @@ func Unmarshal(b []byte, m proto.Message) error {
 // maxMessageFields exceeds the number of fields of every message in the API.
 const maxMessageFields = 32
 
-// countElements subtracts the number of list elements in b from *remaining, and fails when that
-// becomes negative. Malformed protobuf is left for proto.Unmarshal to report.
+// countElements limits the number of list elements in the encoded message b. It decrements
+// *remaining for each element, and fails if *remaining drops below 0. It leaves malformed protobuf
+// for proto.Unmarshal to report.
 func countElements(b []byte, d protoreflect.MessageDescriptor, remaining *int) error {
 	fields := d.Fields()
-	var positions [maxMessageFields]int // next list index of each field, for error paths
+	// An error names a list element by its index, as in batches[3]. positions holds the index of
+	// the next element of each list field.
+	var positions [maxMessageFields]int
 	for len(b) > 0 {
 		num, typ, n := protowire.ConsumeTag(b)
 		if n < 0 {
@@ -134,9 +137,9 @@ func countFieldElements(f protoreflect.FieldDescriptor, typ protowire.Type, valu
 	return elements
 }
 
-// hasRepeatedFields reports whether messages of type d can contain a list at any depth. No message of the
-// API is recursive. google.protobuf.Value is, but it appears only in responses and is treated as
-// flat.
+// hasRepeatedFields reports whether messages of type d can contain a list at any depth. The search
+// terminates because no message of the API is recursive. The recursive google.protobuf.Value
+// appears only in responses, and is not searched.
 func hasRepeatedFields(d protoreflect.MessageDescriptor) bool {
 	if d.ParentFile().Package() != "dmt.v1" || d.Fields().Len() > maxMessageFields {
 		return false

@@ -19,8 +19,10 @@ type Deletion struct {
 }
 
 // DeletionFromProto validates and converts a DeleteRequest. The returned metric is canonical, and
-// the nodes pass NodeSyntax.Check. Unless the request sets align, a span given by last is widened
-// to whole buckets, and any other span must not split a bucket. Errors are *window.InputErrors.
+// the nodes pass NodeSyntax.Check. Errors are *window.InputErrors.
+//
+// By default, the span must not split a bucket, and a span given in the field "last" is widened to
+// whole buckets. The field "align" overrides this default.
 func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) {
 	d, all, err := selectionFromProto(r, now)
 	if err != nil {
@@ -80,8 +82,8 @@ func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool
 	return d, all, err
 }
 
-// resolveSelectionSpan makes s absolute. If the request has from but no to, the span extends to the
-// end of time, so that values with timestamps in the near future are included.
+// resolveSelectionSpan makes s absolute. If the request has a start time but no end time, the span
+// extends to the end of time. It then also covers values with timestamps in the near future.
 func resolveSelectionSpan(s window.Span, r selectionRequest, now time.Time) (window.Span, error) {
 	if r.GetFrom() != "" && r.GetTo() == "" {
 		s = window.Between(time.Unix(s.From, 0), time.Unix(window.MaxTime, 0))

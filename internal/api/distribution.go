@@ -94,7 +94,8 @@ func parseCountRanges(r *dmtv1.QueryRequest, q *window.Query) error {
 	return nil
 }
 
-// distributionQueryToRequest is the inverse of distributionQueryFromProto. Thresholds become ranges.
+// distributionQueryToRequest copies the range counts, statistics and histogram options of the query
+// q to the request r. Every count is sent as a range, even if it was given as a single threshold.
 func distributionQueryToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	for _, c := range q.Counts {
 		r.Between = append(r.Between, c.String())
@@ -134,8 +135,8 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	}
 	for i, s := range r.Stats {
 		m.Stats[i] = statToProto(s)
-		// Only low-resolution histograms can leave an end unbounded. In a result without them, an
-		// infinite bound is a float64 overflow.
+		// Mark infinite bounds as unbounded only if the result includes low-resolution histograms.
+		// In any other result, an infinite bound is a float64 overflow.
 		if r.Resolutions != nil {
 			m.Stats[i].OpenBelow, m.Stats[i].OpenAbove = trueOrNil(s.Lower.Infinite() < 0), trueOrNil(s.Upper.Infinite() > 0)
 		}

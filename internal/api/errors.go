@@ -43,10 +43,10 @@ const (
 	ReasonTooOldToDeduplicate = "too_old_to_deduplicate"
 	ReasonWindow              = "window"         // the batch's sequence number is too far ahead
 	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
-	ReasonHoldsData           = "holds_data"     // a joining server already holds data
+	ReasonHoldsData           = "holds_data"     // a server cannot join the cluster because it already holds data
 
 	// ReasonMemberUnknown means that a member has not yet reported which cluster formats it
-	// supports. The condition is temporary, so the RPC status code is unavailable.
+	// supports. The condition is temporary, so it is sent with the status code "unavailable".
 	ReasonMemberUnknown = "member_unknown"
 
 	ReasonClock = "clock" // the log clock cannot be set to the requested time
@@ -75,14 +75,14 @@ const (
 	ReasonTimeout      = "timeout"
 	ReasonShuttingDown = "shutting_down"
 
-	ReasonTooStale = "too_stale" // unavailable: the member lags more than the caller accepts
+	ReasonTooStale = "too_stale" // the member lags more than the caller accepts (status unavailable)
 
 	// Reasons for an HTTP request that does not match its route.
 	ReasonUnknownMethod = "unknown_method" // the path names no RPC
 	ReasonHTTPMethod    = "http_method"    // the HTTP method is not POST
 	ReasonContentType   = "content_type"
 
-	ReasonClientTooOld = "client_too_old" // unimplemented: the client cannot decode the response
+	ReasonClientTooOld = "client_too_old" // the client cannot decode the response (status unimplemented)
 
 	ReasonDamagedRecord = "damaged_record" // a stored record is corrupt; sent with the code data_loss
 

@@ -17,8 +17,8 @@ const (
 	// again, so two members that each consider the other the leader cannot loop.
 	ForwardedHeader = "Dmt-Forwarded"
 
-	// AnonymousHeader marks a forwarded request that the follower admitted without credentials,
-	// because its state has no tokens. The leader's state may already have tokens.
+	// AnonymousHeader marks a forwarded request that has no credentials. The follower admitted the
+	// request because it knew of no tokens. The leader rejects the request if tokens exist by now.
 	AnonymousHeader = "Dmt-Open"
 )
 

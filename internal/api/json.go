@@ -14,11 +14,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// checkJSON validates JSON text against the message descriptor d. It reports, with the field's
-// path, invalid input that protojson would accept or would reject without a location.
+// checkJSON validates JSON text against the message descriptor d. It is stricter than protojson,
+// and its errors name the path of the invalid field.
 //
-// It returns the text with quotes added around numbers given for string fields; see
-// stringFieldsAcceptingNumbers.
+// Some string fields also accept a JSON number (stringFieldsAcceptingNumbers). checkJSON returns
+// the text with quotes added around such numbers.
 func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 	if len(bytes.TrimSpace(b)) == 0 {
 		return nil, &window.InputError{Field: "body", Reason: ReasonEmpty, Message: "empty; send at least {}"}

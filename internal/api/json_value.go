@@ -79,7 +79,8 @@ func (w *jsonValidator) checkObject(token json.Token, d protoreflect.MessageDesc
 	if token != json.Delim('{') {
 		return w.typeError(token, "an object")
 	}
-	if d.FullName() == "google.protobuf.Struct" { // a plain JSON object; see labelsToProto
+	// a Struct is a JSON object with arbitrary keys, such as label names
+	if d.FullName() == "google.protobuf.Struct" {
 		return w.checkMap(d.Fields().ByName("fields").MapValue())
 	}
 	return w.checkMessage(d)

@@ -35,7 +35,7 @@ const (
 	// the response. All rejected entries are listed with their machine-readable reason.
 	MaxRefusalsExplained = 100
 
-	// MaxQuantiles and MaxPoints bound a query.
+	// MaxQuantiles limits the quantiles of one query, and MaxPoints limits its time steps.
 	MaxQuantiles = window.MaxQuantiles
 	MaxPoints    = window.MaxPoints
 

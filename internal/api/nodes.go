@@ -7,8 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// NodesToProto returns the fields nodes and node_syntax of a request. Literal names become escaped
-// patterns, so that a member which ignores node_syntax selects the same nodes.
+// NodesToProto converts node names or patterns to the request fields "nodes" and "node_syntax". It
+// sends literal names as escaped patterns. A member that ignores node_syntax then still selects the
+// same nodes.
 func NodesToProto(syntax window.NodeSyntax, texts []string) (nodes []string, nodeSyntax *string) {
 	if syntax == window.AutoNodes {
 		return texts, nil
@@ -20,8 +21,8 @@ func NodesToProto(syntax window.NodeSyntax, texts []string) (nodes []string, nod
 	return syntax.Patterns(texts, nil), &name
 }
 
-// NodeMatchesToProto converts node matches. It returns nil for an empty list, so that the field is
-// absent in JSON, which a repeated field would not be.
+// NodeMatchesToProto converts node matches. It returns nil for an empty list, so that JSON omits
+// the field. A repeated field would appear as [] instead.
 func NodeMatchesToProto(matches []window.NodeMatch) *dmtv1.NodeMatches {
 	if len(matches) == 0 {
 		return nil

@@ -23,8 +23,8 @@ func trueOrNil(set bool) *bool {
 	return &set
 }
 
-// intervalEndFromProto converts an end of an interval. If open is set, the end is unbounded, and
-// the result is sign·math.MaxFloat64. sign is -1 for the lower end and 1 for the upper end.
+// intervalEndFromProto converts the lower (sign -1) or upper (sign 1) end of an interval. If open
+// is true, that end is unbounded, and the result is sign * math.MaxFloat64.
 func intervalEndFromProto(field string, v *structpb.Value, open bool, sign float64) (sketch.Number, error) {
 	if open {
 		return sketch.Float(sign * math.MaxFloat64)
@@ -45,8 +45,8 @@ func withJSONOpenEnds(m proto.Message) proto.Message {
 	return m
 }
 
-// openEndVisitor is called for each unbounded end of an interval in a message, with the end's JSON
-// text.
+// openEndVisitor is a callback for each unbounded end of an interval in a message. It receives the
+// field that holds the end, and the text that JSON uses for it: "inf" or "-inf".
 type openEndVisitor func(end **structpb.Value, text string)
 
 func (visit openEndVisitor) visitMessage(m proto.Message) {

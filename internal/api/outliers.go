@@ -96,9 +96,9 @@ func floatToProto(f float64) *structpb.Value {
 	return numberToProto(n)
 }
 
-// intervalToProto converts an interval to its protobuf message. Set coarse if the result includes
-// low-resolution histograms; an infinite end is then marked as unbounded. Without such histograms,
-// an infinite end is a float64 overflow and gets no mark.
+// intervalToProto converts an interval to its protobuf message. Pass coarse = true if the query
+// result includes low-resolution histograms. Only then is an infinite end marked as unbounded. In
+// any other result, an infinite end is a float64 overflow.
 func intervalToProto(i window.Interval, coarse bool) *dmtv1.Interval {
 	if !i.Defined() {
 		return nil
@@ -147,7 +147,8 @@ func outlierFromProto(m *dmtv1.Outlier) (window.Outlier, error) {
 	return n, cmp.Or(errs[:]...)
 }
 
-// medianFromProto converts an estimate. A nil message gives an Empty estimate.
+// medianFromProto converts the estimate of a median. If m is nil, the result has Empty set. Errors
+// have prefix added to their field path.
 func medianFromProto(prefix string, m *dmtv1.QuantileEstimate) (sketch.Estimate, error) {
 	if m == nil {
 		return sketch.Estimate{Empty: true}, nil

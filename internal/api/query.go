@@ -13,10 +13,11 @@ import (
 const byNodeKeyword = "node"
 
 // QueryFromProto converts a request to a query with a canonical metric, and performs all validation
-// that needs no cluster state. Ages such as "90m" are relative to now. If the request has from but
-// no to, the span ends now; if it has to but no from, the span has no start. A span given by the
-// field last stays relative until the caller runs Query.Check with the width of the finest tier.
-// Errors are *window.InputErrors.
+// that needs no cluster state. Errors are *window.InputErrors.
+//
+// Ages such as "90m" are relative to now. The field "to" defaults to now, and without the field
+// "from" the span has no start. A span given in the field "last" stays relative, until the caller
+// runs Query.Check with the width of a base bucket.
 func QueryFromProto(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	if len(r.GetTzOffsets()) > 0 {
 		zone, err := zoneFromOffsets(r)
@@ -38,8 +39,8 @@ func QueryIn(r *dmtv1.QueryRequest, now time.Time, l *time.Location) (window.Que
 	return queryFromProto(r, now, l, window.ZoneOf(l))
 }
 
-// queryFromProto implements QueryFromProto. Times that specify no zone are interpreted in l, and
-// daily steps follow zone.
+// queryFromProto implements QueryFromProto. The location l applies to times that are written
+// without a time zone. The argument zone decides where the steps of a day or more begin.
 func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone window.Zone) (window.Query, error) {
 	q := window.Query{
 		Metric:    window.Metric(r.GetMetric()),
@@ -85,7 +86,8 @@ func parseByNode(by string) (byNode bool, err error) {
 	}
 }
 
-// ReadFromProto parses the consistency level of a query: the fields read and max_staleness.
+// ReadFromProto parses the consistency level of a query from the request fields "read" and
+// "max_staleness".
 func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error) {
 	r, err := window.ParseRead(read)
 	if err != nil {

@@ -13,8 +13,9 @@ import (
 const maxEstimatesPerMessage = 1 << 10
 
 // PartToProto converts one part of a streamed query response to messages, and calls send for each
-// message. The first part has no results and becomes the head message. estimates is the number of
-// estimates per result.
+// message. The first part has no results, and becomes the header message (field Head). The argument
+// estimates is the number of estimates in each result, and decides how many results fit into a
+// message.
 func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStreamResponse) error) error {
 	if len(part.Results) == 0 {
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})
@@ -43,8 +44,9 @@ type PartReader struct {
 	Ended bool
 }
 
-// Read returns the results in m, together with the fields of the head message. The last message has
-// no results. Errors, including for messages out of order, are *window.InputErrors.
+// Read decodes the next message of the response. The returned Answer holds the results in m, and
+// takes its other fields from the response's first message. The first and the last message have no
+// results. An invalid or out-of-order message gives a *window.InputError.
 func (p *PartReader) Read(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
 	bad := func(field, format string, args ...any) (window.Answer, error) {
 		return window.Answer{}, &window.InputError{Field: field, Reason: ReasonConflict, Message: fmt.Sprintf(format, args...)}

@@ -7,8 +7,8 @@ import (
 )
 
 // retryAgeHeader marks a request that is retried because no response arrived. Its value is the
-// milliseconds since the first attempt. It does not change the request's effect, but the response
-// may then also report the effect of the first attempt.
+// milliseconds since the first attempt. The header affects only the response, which may then also
+// report the changes that the first attempt made.
 const retryAgeHeader = "Dmt-Repeated-Ms"
 
 // SetRepeated marks a request as a retry. since is the time since the first attempt.

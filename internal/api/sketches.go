@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// LayeredEncoding is the version number of the encoding of layered sketches, the newest that this
-// program reads.
+// LayeredEncoding is the newest sketch encoding version that this program can read. It is the
+// version that layered sketches use.
 const LayeredEncoding = 2
 
 // SketchesFromProto converts a SketchesRequest to a query, and performs all validation that needs

@@ -6,7 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// StoredSketchToProto describes the sketch of one bucket, with or without its bins.
+// StoredSketchToProto converts the sketch of one bucket to a message. The message lists the
+// sketch's bins only if the argument bins is true.
 func StoredSketchToProto(b window.Bucket, s *sketch.Sketch, bins bool) *dmtv1.StoredSketch {
 	m := &dmtv1.StoredSketch{Width: b.Width.String(), Count: s.Count(), Min: numberToProto(s.Min()), Max: numberToProto(s.Max()), Scale: int32(s.Scale())}
 	m.From, m.To = SpanToProto(b.Span())

@@ -20,7 +20,8 @@ func parseVote(vote, maxShare string) (v window.Vote, share sketch.Billionths, e
 	return v, share, window.InField(err, "max_share")
 }
 
-// voteToRequest copies the weighting of q to r, and leaves defaults empty.
+// voteToRequest copies Vote and MaxShare from the query q to the request r. A field with the
+// default value stays empty.
 func voteToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	if q.Vote != window.PerValue {
 		r.Vote = q.Vote.String()

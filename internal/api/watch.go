@@ -43,8 +43,8 @@ func CheckWatchEvery(every time.Duration) error {
 	}
 }
 
-// SameAnswer reports whether two responses are equal, ignoring the applied index, the number of
-// merged buckets and the overall spans.
+// SameAnswer reports whether two responses have the same content. It ignores the applied log index,
+// the number of merged buckets, and the time span of the response as a whole.
 func SameAnswer(a, b *dmtv1.QueryResponse) bool {
 	plain := func(r *dmtv1.QueryResponse) *dmtv1.QueryResponse {
 		c := proto.CloneOf(r)

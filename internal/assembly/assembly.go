@@ -27,9 +27,9 @@ const (
 	// scrape interval, or every scrape is delayed by quietPeriod.
 	idleTimeout = 10 * time.Minute
 
-	// maxBatchPoints limits the points that are committed together: a Batch of this size takes no
-	// further histogram. A larger limit needs more memory per commit, and a smaller limit costs
-	// more fsyncs.
+	// maxBatchPoints limits the points that are committed together. Once a Batch has this many
+	// points, further histograms wait for a later Batch. A larger limit needs more memory per
+	// commit, and a smaller limit costs more fsyncs.
 	maxBatchPoints = 8192
 
 	// maxGaugeNames limits how many metric names are remembered as gauge histograms.
@@ -76,7 +76,8 @@ type Input struct {
 	GaugeNames []string
 }
 
-// Event is a kind of outcome that an Assembler counts for its metrics.
+// Event is the outcome of a scrape, an eviction or a dropped sample. An Assembler counts events for
+// monitoring.
 type Event uint8
 
 // An Assembler counts the following events. Each event from Complete to Gauge describes what
@@ -103,9 +104,9 @@ func (e Event) String() string {
 type Batch struct {
 	// Points holds the assembled scrapes. The points of each histogram are in time order.
 	Points []intake.Point
-	// LastSampleAt maps streams to the time of their newest sample. When the batch contains a new
-	// histogram, the map covers all histograms with the same target and metric name. The caller
-	// passes the map to stream.NewSession.
+	// LastSampleAt holds the time of the newest sample of some streams, to detect relabelling. It
+	// covers each new histogram in the batch, and all others with the same target and metric name.
+	// The caller passes the map to stream.NewSession.
 	LastSampleAt map[stream.Key]int64
 	// Events holds how often each kind of Event has occurred since the previous Batch.
 	Events [Events]uint64
@@ -116,9 +117,9 @@ type Batch struct {
 	HasBacklog bool
 
 	histograms []*histogram
-	// isInLastSampleAt marks the sets of histograms whose sample times were already added to
-	// LastSampleAt.
-	isInLastSampleAt map[*sameNameHistograms]bool
+	// hasSampleTimes records which sets of histograms are already in the map LastSampleAt, so that
+	// each set is added only once.
+	hasSampleTimes map[*sameNameHistograms]bool
 }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
@@ -133,7 +134,7 @@ type Assembler struct {
 	idleHistograms         list.List // histograms without pending or ready scrapes, least recently used first
 	busyHistograms         list.List // histograms with pending or ready scrapes
 	sizeBytes              int
-	sumsWithoutHistogram   sumWithoutHistogramCache
+	orphanSums             orphanSumCache
 	gaugeDeclaredAtByName  map[string]time.Time
 	lastSampleDroppedAt    time.Time // when the memory limit or the bucket limit last caused a sample to be dropped
 	eventCounts            [Events]uint64
@@ -187,8 +188,8 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, b, now); h != nil && h.lastTouchedByAddCall != a.numAddCalls {
-				touched, h.lastTouchedByAddCall = append(touched, h), a.numAddCalls
+			if h := a.addSample(s, stored, b, now); h != nil && h.lastAddCallNumber != a.numAddCalls {
+				touched, h.lastAddCallNumber = append(touched, h), a.numAddCalls
 			}
 		}
 	}
@@ -198,8 +199,9 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 	return a.attachStats(b)
 }
 
-// addSample records a sample and returns its histogram. It returns nil if the histogram is not in
-// memory and was not created.
+// addSample records a sample and returns its histogram. A bucket sample creates the histogram if
+// necessary. The result is nil if the histogram is unknown and either memory is full or the sample
+// is not a bucket.
 func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b *Batch, now time.Time) *histogram {
 	h := a.histogramsByID[s.Series.id()]
 	known := h != nil
@@ -207,7 +209,7 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 	case known:
 		a.moveToList(&a.busyHistograms, h) // prevent h from being evicted to free memory for its own sample
 	case s.Part != Bucket:
-		a.sumsWithoutHistogram.add(s)
+		a.orphanSums.add(s)
 		return nil
 	case !a.evictUntilBelow(a.admissionLimitBytes()):
 		a.recordDroppedSample(now)
@@ -235,7 +237,7 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 		return h
 	}
 	if startsScrape {
-		if sum, ok := a.sumsWithoutHistogram.findSumOfSameScrape(s); ok {
+		if sum, ok := a.orphanSums.findSumOfSameScrape(s); ok {
 			h.addSample(&sum, now)
 		}
 	}
@@ -247,13 +249,13 @@ func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layo
 	if a.histogramsByID == nil {
 		a.histogramsByID, a.sameNameHistogramsByID = make(map[seriesID]*histogram), make(map[targetAndMetricName]*sameNameHistograms)
 	}
-	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.sumsWithoutHistogram.isGauge(s.Series)}
+	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSums.isGauge(s.Series)}
 	layout, ok := stored[h.Stream.Key]
 	if ok {
 		h.initExpectedEdges(layout)
 	}
 	a.histogramsByID[h.id()] = h
-	a.addToSameNameHistograms(h, ok && layout.Replica == h.Replica)
+	a.addToSameNameSet(h, ok && layout.Replica == h.Replica)
 	a.moveToList(&a.busyHistograms, h)
 	a.updateSize(h)
 	return h
@@ -304,7 +306,7 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 		h.readyScrapes = nil
 	}
 	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && len(b.Points) < maxBatchPoints && !h.mustWaitForOlderHistogram(now) {
-		appeared := h.earliestPossibleCreation(now.Sub(a.lastSampleDroppedAt) < partialScrapeTimeout)
+		appeared := h.earliestCreationTime(now.Sub(a.lastSampleDroppedAt) < partialScrapeTimeout)
 		for _, sc := range h.readyScrapes {
 			b.Points = intake.Append(b.Points, h.toPoint(sc, appeared))
 		}
@@ -343,7 +345,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 func (a *Assembler) Reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.histogramsByID, a.sameNameHistogramsByID, a.gaugeDeclaredAtByName, a.sumsWithoutHistogram, a.sizeBytes = nil, nil, nil, sumWithoutHistogramCache{}, 0
+	a.histogramsByID, a.sameNameHistogramsByID, a.gaugeDeclaredAtByName, a.orphanSums, a.sizeBytes = nil, nil, nil, orphanSumCache{}, 0
 	a.idleHistograms.Init()
 	a.busyHistograms.Init()
 }

@@ -302,7 +302,7 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 	for set := range 2*maxCachedSums + 1 {
 		add(1+set, "sum=1")
 	}
-	if n := len(f.sumsWithoutHistogram.newerGeneration) + len(f.sumsWithoutHistogram.olderGeneration); n > 2*maxCachedSums {
+	if n := len(f.orphanSums.newerGeneration) + len(f.orphanSums.olderGeneration); n > 2*maxCachedSums {
 		t.Errorf("%d orphans, want at most %d", n, 2*maxCachedSums)
 	}
 	f.wantEvents(Evicted, 0)

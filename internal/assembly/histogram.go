@@ -24,10 +24,12 @@ const (
 	// scrapes for complete.
 	quietPeriod = 10 * time.Second
 
-	// partialScrapeTimeout is how long an incomplete scrape waits, either for its missing buckets
-	// or for a later scrape that makes it redundant. The timeout must exceed the scrape interval.
-	// Otherwise a leader change would cause incomplete scrapes to be committed, which have coarser
-	// buckets. A longer timeout delays values when buckets disappear without stale markers.
+	// partialScrapeTimeout is how long an incomplete scrape waits for its missing buckets. A later,
+	// complete scrape can end the wait by replacing it.
+	//
+	// The timeout must exceed the scrape interval. Otherwise a leader change would cause incomplete
+	// scrapes to be committed, with coarser buckets. A longer timeout delays values when buckets
+	// disappear without stale markers.
 	partialScrapeTimeout = 2 * time.Minute
 
 	// maxEdges limits the bucket edges of one histogram, and with them the work per sample. Further
@@ -58,11 +60,11 @@ type histogram struct {
 	sameNameHistograms *sameNameHistograms
 
 	expectedSeries   []bucketSeries // series that each scrape should have, in ascending order of le
-	edgesRedefinedAt int64          // time of the last scrape that redefined expectedSeries
+	edgesRedefinedAt int64          // time of the last scrape whose bucket edges became the expected edges
 
 	pendingScrapes           []*scrape // scrapes that may still receive samples, oldest first
 	readyScrapes             []*scrape // scrapes that are waiting to be committed, oldest first
-	numScrapesBeingCommitted int       // number of ready scrapes in the batch being committed
+	numScrapesBeingCommitted int       // number of readyScrapes that are in an unfinished Batch
 
 	firstSampleAt, newestSampleAt int64 // oldest and newest sample times, ignoring stale markers
 	lastResolvedScrapeAt          int64 // time of the newest scrape that has left pendingScrapes
@@ -75,12 +77,12 @@ type histogram struct {
 	isGauge       bool
 
 	lastUsedAt time.Time
-	// lastTouchedByAddCall is the number of the last call of Assembler.Add that gave this histogram
-	// a sample.
-	lastTouchedByAddCall uint64
-	idleOrBusyList       *list.List
-	listElement          *list.Element
-	sizeBytes            int
+	// lastAddCallNumber is the value of Assembler.numAddCalls when this histogram last received a
+	// sample. It lets Add list each histogram only once per call.
+	lastAddCallNumber uint64
+	idleOrBusyList    *list.List
+	listElement       *list.Element
+	sizeBytes         int
 }
 
 // bucketSeries tracks one bucket series, or the sum series, of a classic histogram.
@@ -97,13 +99,13 @@ type bucketSeries struct {
 type scrape struct {
 	startedAt, scrapedAt int64
 	samples              []scrapeSample // samples in ascending order of le
-	// These wall-clock times record when the scrape's first sample arrived, and when the wait for
-	// further samples last restarted.
-	firstArrivalAt, waitForSamplesStartedAt time.Time
+	// firstArrivalAt is the wall-clock time at which the scrape's first sample arrived.
+	// quietPeriodStartedAt is the wall-clock time at which the wait for further samples last began.
+	firstArrivalAt, quietPeriodStartedAt time.Time
 
-	// numSamplesQueuedAsBaseline is how many samples the scrape had when a copy of it was last
-	// queued as a provisional baseline.
-	numSamplesQueuedAsBaseline int
+	// numBaselineSamples is the number of samples in the last copy of this scrape that was queued
+	// as a provisional baseline. A new copy is queued only when more samples have arrived.
+	numBaselineSamples int
 	// isProvisionalBaseline marks a copy of a scrape that is still arriving. The copy can set the
 	// stream's baseline, but never adds values.
 	isProvisionalBaseline bool
@@ -169,8 +171,9 @@ func (h *histogram) addSample(s *Sample, now time.Time) bool {
 	return sc.addSample(scrapeSample{le, s.Value, s.Stale}, now)
 }
 
-// observeEdge records that the series with edge le had a sample at time at. It returns false if the
-// histogram has too many edges.
+// observeEdge adds the bucket with the upper edge le to the expected series, and updates its sample
+// times. The argument at is the timestamp of the sample. observeEdge returns false if the histogram
+// has too many edges.
 func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
 	i, found := h.findEdge(le)
 	if !found {
@@ -203,7 +206,7 @@ func (sc *scrape) addSample(v scrapeSample, now time.Time) bool {
 	case !found && len(sc.samples) >= 2*maxEdges && v.le != infEdge:
 		return false
 	case !found:
-		sc.samples, sc.waitForSamplesStartedAt = slices.Insert(sc.samples, i, v), now
+		sc.samples, sc.quietPeriodStartedAt = slices.Insert(sc.samples, i, v), now
 	// A real sample replaces a stale marker for the same edge. Both arrive together when le="1" is
 	// renamed to le="1.0".
 	case sc.samples[i].isStale:
@@ -228,16 +231,18 @@ func (sc *scrape) isEndMarker() bool {
 	return found && sc.samples[i].isStale
 }
 
-// lacksSampleOf reports whether the scrape is missing an expected sample of series e.
+// lacksSampleOf reports whether the series e existed at the time of the scrape, but has no sample
+// in the scrape.
 func (sc *scrape) lacksSampleOf(e bucketSeries) bool {
 	_, found := sc.findSample(e.le)
 	return !found && e.firstSampleAt <= sc.scrapedAt
 }
 
-// resolvePendingScrapes goes through the pending scrapes, oldest first, and either discards each or
-// marks it ready for commit. It stops at the first scrape that must wait for more samples. The
-// argument stalls identifies the targets whose samples arrive late. If stalls is nil, every scrape
-// with a changed set of bucket edges must wait.
+// resolvePendingScrapes discards each pending scrape or marks it ready for commit, oldest first. It
+// stops at the first scrape that must wait for more samples.
+//
+// The map stalls holds the targets whose samples are arriving late. If the map is nil, a scrape
+// whose bucket edges have changed always waits.
 func (h *histogram) resolvePendingScrapes(stalls stallTimeByTarget, now time.Time, events *[Events]uint64) {
 	for len(h.pendingScrapes) > 0 {
 		sc := h.pendingScrapes[0]
@@ -256,18 +261,18 @@ func (h *histogram) resolvePendingScrapes(stalls stallTimeByTarget, now time.Tim
 	}
 }
 
-// classifyScrape decides whether sc, the oldest pending scrape, is Complete, Partial or Skipped. It
-// returns false if sc must wait for more samples.
+// classifyScrape decides the outcome of the oldest pending scrape, sc. The outcome is the event
+// Complete, Partial or Skipped. The second result is false if sc must wait for more samples.
 func (h *histogram) classifyScrape(sc *scrape, stalls stallTimeByTarget, now time.Time) (Event, bool) {
 	if h.changesExpectedEdges(sc) {
 		if stalls.isTargetStalled(h, sc) && now.Sub(sc.firstArrivalAt) < partialScrapeTimeout {
 			// restart the wait, because the late samples may arrive in several requests
-			sc.waitForSamplesStartedAt = now
+			sc.quietPeriodStartedAt = now
 		}
-		if stalls == nil || now.Sub(sc.waitForSamplesStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now) {
+		if stalls == nil || now.Sub(sc.quietPeriodStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now) {
 			return 0, false
 		}
-		if h.canSkipIncompleteFirstScrape(sc) {
+		if h.isRedundantFirstScrape(sc) {
 			return Skipped, true
 		}
 		h.redefineExpectedEdges(sc)
@@ -298,8 +303,9 @@ func (h *histogram) isComplete(sc *scrape) bool {
 	return found && !slices.ContainsFunc(h.expectedSeries, sc.lacksSampleOf)
 }
 
-// changesExpectedEdges reports whether sc is the first scrape, adds edges, or has stale markers for
-// some edges. In these cases the expected edges cannot show whether sc is complete.
+// changesExpectedEdges reports whether sc may have a new set of buckets, so that the expected edges
+// cannot show whether it is complete. That applies to the first scrape, to a scrape with a new
+// edge, and to a scrape with stale markers for some edges.
 func (h *histogram) changesExpectedEdges(sc *scrape) bool {
 	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok {
 		return false
@@ -311,10 +317,10 @@ func (h *histogram) changesExpectedEdges(sc *scrape) bool {
 		slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return v.isStale })
 }
 
-// canSkipIncompleteFirstScrape reports whether sc is the histogram's first scrape, and the next
-// scrape makes it redundant by having more buckets and all of its values. It returns false if sc
-// belongs to the target's first scrape of this metric name and is still needed as a baseline.
-func (h *histogram) canSkipIncompleteFirstScrape(sc *scrape) bool {
+// isRedundantFirstScrape reports whether sc is the histogram's first scrape and can be skipped. It
+// can be skipped if the next scrape has more buckets and includes all its values. The target's
+// first scrape of a metric name is never skipped while it is needed as a baseline.
+func (h *histogram) isRedundantFirstScrape(sc *scrape) bool {
 	if h.edgesLearnedFromScrape || len(h.pendingScrapes) < 2 || !h.hasCheckpoint && !h.sameNameHistograms.hadCheckpointBeforeLoad && h.firstSampleAt == h.sameNameHistograms.firstSampleAt {
 		return false
 	}
@@ -322,8 +328,8 @@ func (h *histogram) canSkipIncompleteFirstScrape(sc *scrape) bool {
 	return len(next.samples) > len(sc.samples) && h.isComplete(next) && next.includesValuesOf(sc)
 }
 
-// hasLaggingSeries reports whether a bucket missing from sc may still arrive, because older samples
-// of that bucket's series have arrived recently.
+// hasLaggingSeries reports whether sc lacks a bucket whose series is still catching up. Such a
+// series has recently delivered samples that are older than sc, so its sample for sc may follow.
 func (h *histogram) hasLaggingSeries(sc *scrape, now time.Time) bool {
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
 		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt.After(sc.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && sc.lacksSampleOf(e)
@@ -335,8 +341,8 @@ func (h *histogram) redefineExpectedEdges(sc *scrape) {
 	h.edgesLearnedFromScrape, h.edgesRedefinedAt = true, sc.scrapedAt
 }
 
-// forgetSeriesSilentSince removes a bucket or sum series from the expected series if its newest
-// sample is older than the given time.
+// forgetSeriesSilentSince stops expecting every series that has had no sample at or after the given
+// time.
 func (h *histogram) forgetSeriesSilentSince(at int64) {
 	h.expectedSeries = slices.DeleteFunc(h.expectedSeries, func(e bucketSeries) bool { return e.newestSampleAt < at })
 }
@@ -353,9 +359,9 @@ func (sc *scrape) includesValuesOf(earlier *scrape) bool {
 	})
 }
 
-// validate checks the samples of the scrape. It returns Incomplete if the +Inf bucket is missing,
-// and Invalid if the counts are invalid. If the scrape is valid, or the given outcome is Skipped,
-// it returns the given outcome.
+// validate returns the final outcome of the scrape. That is Incomplete if the +Inf bucket is
+// missing, Invalid if the counts are invalid, and otherwise the given outcome. A Skipped scrape is
+// not checked.
 func (sc *scrape) validate(outcome Event) Event {
 	if outcome == Skipped {
 		return outcome

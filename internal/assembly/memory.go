@@ -29,8 +29,8 @@ func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) 
 func (a *Assembler) admissionLimitBytes() int { return a.maxBytes() / 8 * 7 }
 
 // evictUntilBelow evicts idle histograms until the estimated memory is below limit, and reports
-// whether it succeeded. Histograms with scrapes are never evicted: under sustained overload, no
-// scrape would survive until the end of its waiting time.
+// whether it succeeded. It never evicts a histogram that holds scrapes. Otherwise a sustained
+// overload would evict every scrape before it was ready.
 func (a *Assembler) evictUntilBelow(limit int) bool {
 	for a.sizeBytes >= limit && a.idleHistograms.Len() > 0 {
 		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
@@ -83,22 +83,27 @@ func histogramOf(e *list.Element) *histogram {
 
 func (a *Assembler) removeHistogram(h *histogram) {
 	h.idleOrBusyList.Remove(h.listElement)
-	a.removeFromSameNameHistograms(h)
+	a.removeFromSameNameSet(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes
 }
 
-// sumWithoutHistogramCache holds the _sum and _gcount samples of histograms that are not in memory.
-// Most of these samples belong to summaries and counters, so the cache has its own limit and never
-// displaces a histogram. When the newer generation is full, it replaces the older generation.
-type sumWithoutHistogramCache struct {
+// orphanSumCache holds _sum and _gcount samples whose histogram is not in memory. Most of these
+// samples belong to summaries and counters, so the cache has its own limit and never displaces a
+// histogram.
+//
+// The cache consists of two maps. When the newer map is full, the older map is dropped and an empty
+// one is started.
+type orphanSumCache struct {
 	newerGeneration, olderGeneration map[cachedSumID]cachedSumSample
 }
 
 type cachedSumID struct {
 	streamKey   stream.Key
 	replicaHash uint64
-	sampleAt    int64 // time of a _sum sample; 0 for a series such as _gcount, which only gauge histograms have
+	// timestamp of a _sum sample, or 0 in an entry that only marks the histogram as a gauge
+	// histogram
+	sampleAt int64
 }
 
 type cachedSumSample struct {
@@ -106,7 +111,7 @@ type cachedSumSample struct {
 	isStale bool
 }
 
-func (o *sumWithoutHistogramCache) add(s *Sample) {
+func (o *orphanSumCache) add(s *Sample) {
 	if o.newerGeneration == nil || len(o.newerGeneration) >= maxCachedSums {
 		o.newerGeneration, o.olderGeneration = make(map[cachedSumID]cachedSumSample), o.newerGeneration
 	}
@@ -117,7 +122,7 @@ func (o *sumWithoutHistogramCache) add(s *Sample) {
 	o.newerGeneration[id] = cachedSumSample{s.Value, s.Stale}
 }
 
-func (o *sumWithoutHistogramCache) find(s *Series, at int64) (cachedSumSample, bool) {
+func (o *orphanSumCache) find(s *Series, at int64) (cachedSumSample, bool) {
 	id := cachedSumID{s.Stream.Key, s.Replica, at}
 	found, ok := o.newerGeneration[id]
 	if !ok {
@@ -126,13 +131,14 @@ func (o *sumWithoutHistogramCache) find(s *Series, at int64) (cachedSumSample, b
 	return found, ok
 }
 
-// findSumOfSameScrape returns the cached _sum sample from the same scrape as other.
-func (o *sumWithoutHistogramCache) findSumOfSameScrape(other *Sample) (Sample, bool) {
+// findSumOfSameScrape returns the cached _sum sample that has the same histogram and timestamp as
+// the given sample.
+func (o *orphanSumCache) findSumOfSameScrape(other *Sample) (Sample, bool) {
 	found, ok := o.find(other.Series, other.At)
 	return Sample{Series: other.Series, Part: Sum, Stale: found.isStale, Value: found.value, At: other.At}, ok
 }
 
-func (o *sumWithoutHistogramCache) isGauge(s *Series) bool {
+func (o *orphanSumCache) isGauge(s *Series) bool {
 	_, ok := o.find(s, 0)
 	return ok
 }

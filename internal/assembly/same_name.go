@@ -8,16 +8,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// The first point of a histogram is ingested only if its label set is new, which means that it
-// appeared after the target's first scrape. An older label set may hold values from long ago.
-// Package stream recognises a new label set by the order and timestamps of points. But the
-// assembler delays and skips points, so this file gives package stream the same information from
-// the raw samples.
+// The first point of a histogram is ingested only if its label set is new: it must have appeared
+// after the target's first scrape. An older label set may hold values from long ago.
+//
+// Package stream recognises a new label set by the order and timestamps of points. The assembler
+// disturbs both, because it delays and skips points. The code in this file therefore works out from
+// the raw samples when each label set appeared, and passes that time on.
 
-// maxUnseenAge is how long a histogram is assumed to have existed before its first sample, if
-// earlier samples may have been missed. With a shorter time, old values are ingested as if they
-// were new. With a longer time, more label sets that appear during an overload lose their first
-// values to a baseline.
+// maxUnseenAge applies when the first samples of a histogram may have been missed. The histogram is
+// then assumed to have existed this long before the first sample that arrived. With a shorter time,
+// old values are ingested as if they were new. With a longer time, more label sets that appear
+// during an overload lose their first values.
 const maxUnseenAge = partialScrapeTimeout
 
 // sameNameHistograms holds the histograms with the same target, metric name and Prometheus replica.
@@ -25,9 +26,9 @@ type sameNameHistograms struct {
 	histograms map[*histogram]struct{}
 
 	firstSampleAt int64 // time of the oldest sample of any of the histograms
-	// lastLateBucketSampleAt is the latest time at which a late bucket had its first sample. A
-	// bucket is late if it was missing when the target's first scrape of this metric name was
-	// assembled.
+	// Some buckets of the target's first scrape may be missed, and first show up in a later scrape.
+	// lastLateBucketSampleAt is the time of the newest scrape in which such a bucket first showed
+	// up.
 	lastLateBucketSampleAt int64
 	hasCheckpoint          bool // at least one of the histograms has a checkpoint
 	// hadCheckpointBeforeLoad is true if one of the histograms already had a checkpoint from the
@@ -44,11 +45,11 @@ func (s *Series) targetAndMetricName() targetAndMetricName {
 	return targetAndMetricName{s.targetID(), s.Stream.Group}
 }
 
-// addToSameNameHistograms adds h to the set of histograms with its target, metric name and
-// Prometheus replica. Set inherited if h already has a checkpoint from the same replica. A
-// checkpoint from another replica does not qualify, because that replica's first scrape may still
+// addToSameNameSet adds h to the set of histograms with its target, metric name and Prometheus
+// replica. The argument inherited must be true if h already has a checkpoint from the same replica.
+// A checkpoint from another replica does not qualify, because that replica's first scrape may still
 // be arriving.
-func (a *Assembler) addToSameNameHistograms(h *histogram, inherited bool) {
+func (a *Assembler) addToSameNameSet(h *histogram, inherited bool) {
 	g := a.sameNameHistogramsByID[h.targetAndMetricName()]
 	if g == nil {
 		g = &sameNameHistograms{histograms: make(map[*histogram]struct{}), firstSampleAt: h.firstSampleAt}
@@ -58,44 +59,44 @@ func (a *Assembler) addToSameNameHistograms(h *histogram, inherited bool) {
 	g.hasCheckpoint, g.hadCheckpointBeforeLoad = g.hasCheckpoint || h.hasCheckpoint, g.hadCheckpointBeforeLoad || inherited
 }
 
-func (a *Assembler) removeFromSameNameHistograms(h *histogram) {
+func (a *Assembler) removeFromSameNameSet(h *histogram) {
 	if delete(h.sameNameHistograms.histograms, h); len(h.sameNameHistograms.histograms) == 0 {
 		delete(a.sameNameHistogramsByID, h.targetAndMetricName())
 	}
 }
 
-// earliestPossibleCreation returns the earliest time at which the histogram may have existed on its
+// earliestCreationTime returns the earliest time at which the histogram may have existed on its
 // target, for stream.Point.Appeared. Normally that is the time of its first sample. If samples may
-// have been missed, it is maxUnseenAge earlier.
+// have been missed, the result is earlier by maxUnseenAge.
 //
-// A leader change alone does not make the time earlier. The previous leader wrote a checkpoint for
-// every histogram in the target's first scrape of the metric name. If other histograms of the name
-// have such a checkpoint and h has none, then h appeared later.
-func (h *histogram) earliestPossibleCreation(samplesWereDropped bool) int64 {
+// A leader change alone is no reason to suspect missed samples. The previous leader wrote a
+// checkpoint for every histogram in the target's first scrape of the metric name. So if those
+// checkpoints exist and h has none, h appeared later.
+func (h *histogram) earliestCreationTime(samplesWereDropped bool) int64 {
 	if g := h.sameNameHistograms; samplesWereDropped || !g.hadCheckpointBeforeLoad && h.firstSampleAt <= max(g.firstSampleAt, g.lastLateBucketSampleAt) {
 		return max(1, h.firstSampleAt-int64(maxUnseenAge))
 	}
 	return h.firstSampleAt
 }
 
-// queueProvisionalBaseline queues an incomplete copy of the target's first scrape of a metric name
-// for commit. It queues another copy whenever the scrape has gained samples. That scrape is the
-// baseline, and no later scrape can replace it, so a leader change must not lose it.
+// queueProvisionalBaseline protects a baseline from being lost in a leader change. The baseline is
+// the target's first scrape of a metric name, and no later scrape can replace it. So while that
+// scrape is still arriving, a copy is queued for commit whenever it has gained samples.
 func (h *histogram) queueProvisionalBaseline() {
 	if h.hasCheckpoint || h.edgesLearnedFromScrape || h.firstSampleAt != h.sameNameHistograms.firstSampleAt || len(h.pendingScrapes) == 0 {
 		return
 	}
 	sc := h.pendingScrapes[0]
-	if len(sc.samples) == sc.numSamplesQueuedAsBaseline || sc.validate(Partial) != Partial {
+	if len(sc.samples) == sc.numBaselineSamples || sc.validate(Partial) != Partial {
 		return
 	}
-	sc.numSamplesQueuedAsBaseline = len(sc.samples)
+	sc.numBaselineSamples = len(sc.samples)
 	h.readyScrapes = append(h.readyScrapes, &scrape{startedAt: sc.startedAt, scrapedAt: sc.scrapedAt, samples: slices.Clone(sc.samples), firstArrivalAt: sc.firstArrivalAt, isProvisionalBaseline: true})
 }
 
-// mustWaitForOlderHistogram reports whether h must not be committed yet, because an older histogram
-// with the same target and metric name still lacks a checkpoint. Package stream needs that
-// checkpoint to recognise h as a new label set.
+// mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram with
+// the same target and metric name. Package stream can recognise h as a new label set only after
+// such a histogram has a checkpoint.
 func (h *histogram) mustWaitForOlderHistogram(now time.Time) bool {
 	return !h.sameNameHistograms.hasCheckpoint && h.firstSampleAt > h.sameNameHistograms.firstSampleAt && now.Sub(h.readyScrapes[0].firstArrivalAt) < partialScrapeTimeout
 }
@@ -130,13 +131,13 @@ func (s stallTimeByTarget) isTargetStalled(h *histogram, sc *scrape) bool {
 // Package stream uses these times to detect relabelling. A histogram that still receives samples
 // has not been relabelled, even if its checkpoint is old.
 func (b *Batch) addLastSampleTimes(g *sameNameHistograms) {
-	if b.isInLastSampleAt[g] {
+	if b.hasSampleTimes[g] {
 		return
 	}
-	if b.isInLastSampleAt == nil {
-		b.isInLastSampleAt, b.LastSampleAt = make(map[*sameNameHistograms]bool), make(map[stream.Key]int64)
+	if b.hasSampleTimes == nil {
+		b.hasSampleTimes, b.LastSampleAt = make(map[*sameNameHistograms]bool), make(map[stream.Key]int64)
 	}
-	b.isInLastSampleAt[g] = true
+	b.hasSampleTimes[g] = true
 	for h := range g.histograms {
 		b.LastSampleAt[h.Stream.Key] = max(b.LastSampleAt[h.Stream.Key], h.newestSampleAt)
 	}

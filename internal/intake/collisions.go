@@ -45,9 +45,9 @@ func NewCollisions(limit int, log *slog.Logger) *Collisions {
 	return &Collisions{log: log, maxNames: limit, seed: maphash.MakeSeed(), firstNameByHash: make(map[uint64]firstSeenName)}
 }
 
-// Active reports whether any observed name had to be changed to make it valid. Until then no
-// collision is possible, so a caller may skip valid names, provided that its senders will send them
-// again.
+// Active reports whether any observed name had to be changed to make it valid. While Active is
+// false, no two names can collide. A caller may then leave valid names unobserved, if it will
+// receive them again later.
 func (c *Collisions) Active() bool { return c.hasSanitisedAnyName.Load() }
 
 // ObserveMetric records that an incoming name was mapped to metric.
@@ -64,7 +64,7 @@ func (c *Collisions) ObserveLabel(m window.Metric, incoming string) {
 	var buffer [128]byte
 	label, ok := appendName(buffer[:0], incoming, false)
 	if !ok {
-		return // a label with an invalid name is accepted only if its value is empty, and is then not stored
+		return // an invalid name cannot collide, because such a label is never stored
 	}
 	key := maphash.Comparable(c.seed, [2]uint64{maphash.String(c.seed, m.Name()), maphash.Bytes(c.seed, label)})
 	if first, collides := c.recordName(key, incoming, string(label) != incoming); collides {
@@ -73,9 +73,10 @@ func (c *Collisions) ObserveLabel(m window.Metric, incoming string) {
 	}
 }
 
-// recordName remembers the sender's spelling of a name, under the hash (key) of its mapped form. It
-// reports a collision, and returns the first spelling, when a second spelling maps to the same key.
-// Each collision is reported only once.
+// recordName detects two spellings of a name that map to the same valid name. key is the hash of
+// the valid name, incoming is the sender's spelling, and mapped is true if the two differ. On a
+// collision, recordName returns the spelling that it saw first. It reports each collision only
+// once.
 func (c *Collisions) recordName(key uint64, incoming string, mapped bool) (first string, collides bool) {
 	if mapped && !c.hasSanitisedAnyName.Load() {
 		c.hasSanitisedAnyName.Store(true)

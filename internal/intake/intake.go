@@ -57,8 +57,9 @@ type Intake struct {
 	// type.
 	Rejected, Ignored map[string]uint64
 
-	// Describe, if set, enables a warning when two different incoming names map to the same metric.
-	// It must return the incoming name and labels of m, formatted with intake.Describe.
+	// Describe is optional. If it is set, the Intake warns when two different incoming names map to
+	// the same metric. The function must format raw, the incoming name and labels, by calling
+	// intake.Describe.
 	Describe func(raw RawName, m window.Metric) string
 
 	openTarget       func(window.Metric) Target
@@ -97,8 +98,8 @@ func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Inta
 	}
 }
 
-// Series returns the series for a name and labels as received. On a cache miss, it calls metric to
-// build the metric.
+// Series returns the cached series for a name and labels as received. On a cache miss, it builds
+// the metric by calling the given function.
 func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Series, error) {
 	if s := in.seriesByRawName[raw]; s != nil {
 		return s, nil
@@ -148,8 +149,8 @@ func (in *Intake) Ignore(kind string) {
 	}
 }
 
-// Reject counts a rejected measurement under the reason of the *Rejection in err. It also logs text,
-// unless a rejection with the same reason was logged recently.
+// Reject counts a rejected measurement by its reason, which it takes from the *Rejection in err. It
+// also logs the rejected line, unless it has recently logged the same reason.
 func (in *Intake) Reject(source, text string, err error) {
 	r := errInvalidValue
 	errors.As(err, &r)

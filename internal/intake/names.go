@@ -68,9 +68,12 @@ func (l Labels) sort() {
 	})
 }
 
-// Describe returns name{label="value",...} without mapping any name or joining any values.
-// The order of the labels, repeated labels and empty values make no difference. If
-// Metric would change nothing, the result equals the metric. Describe may reorder the labels.
+// Describe formats an incoming name and its labels as name{label="value",...}. Unlike the function
+// Metric, it keeps names as they are, and does not join the values of a label. For input that needs
+// neither change, both functions return the same text.
+//
+// The result does not depend on label order, duplicate labels or labels with empty values. Describe
+// may reorder the labels.
 func Describe(name string, labels Labels) string {
 	labels.sort()
 	var buffer [512]byte
@@ -80,7 +83,7 @@ func Describe(name string, labels Labels) string {
 			continue
 		}
 		b = append(append(append(b, separator), l.Name...), '=', '"')
-		b, _ = appendEscaped(b, l.Value) // an invalid value is reported by Metric
+		b, _ = appendEscaped(b, l.Value) // the function Metric rejects invalid values, so they need no error here
 		b, separator = append(b, '"'), ','
 	}
 	if separator == ',' {

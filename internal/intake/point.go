@@ -22,23 +22,23 @@ type Point struct {
 	stream.Point
 }
 
-// StreamKey returns the key under which a stream's checkpoint is stored. The argument stream is the
-// stream's serialised identity, and process is a hash of the sending process. All keys of one
-// process share a prefix, so that an export, which updates all of them, touches few pages of the
-// state file.
+// StreamKey returns the key of a stream's checkpoint, given a hash of the sending process and the
+// stream's serialised identity. All keys of one process share a prefix. An export updates all these
+// keys, and so touches only a few pages of the state file.
 func StreamKey(process uint64, stream []byte) [16]byte {
 	return StreamKeyOfSum(process, sha256.Sum256(stream))
 }
 
-// StreamKeyOfSum returns the checkpoint key of a stream from the SHA-256 of the stream's identity.
-// process is the Hash of the process's identity, and supplies the first four bytes.
+// StreamKeyOfSum returns the same key as StreamKey, for a caller that has already computed the
+// SHA-256 of the stream's identity.
 func StreamKeyOfSum(process uint64, sum [sha256.Size]byte) [16]byte {
 	// The first four bytes of the key identify the process, and the other twelve the stream.
 	binary.BigEndian.PutUint32(sum[:], uint32(process>>32))
 	return [16]byte(sum[:16])
 }
 
-// Hash returns a hash that is never 0. Stored checkpoints depend on it.
+// Hash returns a 64-bit hash of b that is never 0. The function must never change, because its
+// results are stored in checkpoints.
 func Hash(b []byte) uint64 {
 	sum := sha256.Sum256(b)
 	return max(1, binary.BigEndian.Uint64(sum[:]))
@@ -59,8 +59,8 @@ func (h *Hasher) Hash(b []byte) uint64 {
 	return h.lastHash
 }
 
-// GroupOfHash shortens a 64-bit hash to the non-zero 32-bit value of stream.Identity.Group, which
-// links the streams of one metric name.
+// GroupOfHash truncates a hash to 32 bits, and never returns 0. The result is used as
+// stream.Identity.Group, by which the streams of one metric name are found.
 func GroupOfHash(hash uint64) uint32 { return max(1, uint32(hash>>32)) }
 
 // FiniteOrNil returns a pointer to v, or nil if v is infinite or NaN.

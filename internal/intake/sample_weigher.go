@@ -7,8 +7,8 @@ import "math"
 // add up to n/rate, within 0.5. The zero value is ready for use.
 type SampleWeigher struct{ roundingError float64 }
 
-// Weight returns the number of values that one value sampled at rate represents, which is at least
-// 1. rate must be in (0, 1].
+// Weight returns how many values one sampled value stands for: about 1/rate, and at least 1. The
+// sample rate must be in (0, 1].
 func (w *SampleWeigher) Weight(rate float64) uint64 {
 	if rate == 1 {
 		return 1

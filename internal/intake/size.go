@@ -9,8 +9,8 @@ import (
 // Limits and sizes for decoding a request. A decoder estimates the memory of a request's elements
 // before it allocates them.
 const (
-	// MaxDecodedBytes bounds the estimate for one request. The default batch of a
-	// Collector, 8,192 points, fits with 16 attributes and 320 buckets each.
+	// MaxDecodedBytes limits the estimated memory of one decoded request. It fits the default batch
+	// of an OpenTelemetry Collector: 8,192 points, here with 16 attributes and 320 buckets each.
 	MaxDecodedBytes = 128 << 20
 
 	// MaxBuckets limits the positive buckets, and separately the negative buckets, of one

@@ -123,9 +123,9 @@ type decoder struct {
 	labelBuffer     intake.Labels
 
 	attributeBuffer identityBytes // serialised attributes of the current point
-	// Each stream has two keys. format1KeyHasher computes its key at cluster format 1, from the
-	// process and the instrument. instrumentHasher hashes the instrument without the process, for
-	// later formats.
+	// A stream has one key at cluster format 1, and another at later formats. format1KeyHasher
+	// computes the first key, from the identities of the process and the OTLP metric.
+	// instrumentHasher is used for the second key, and leaves out the process.
 	format1KeyHasher, instrumentHasher sharedPrefixHasher
 }
 
@@ -135,10 +135,10 @@ type instrument struct {
 	// shared prefix of the stream identities: process, scope, metric name, unit and type
 	identity         identityBytes
 	resourceLabels   []window.Label
-	isIdentityHashed bool // the decoder's hashers have already hashed this instrument's identity
+	isIdentityHashed bool // true once identity has been set as the prefix of the decoder's hashers
 
 	isCollisionChecked    bool          // the name has been passed to Options.Collisions
-	lastCheckedAttributes attributeList // attributes whose keys were last passed to Options.Collisions
+	lastCheckedAttributes attributeList // attributes of the last point that was checked for name collisions
 }
 
 func (d *decoder) decodeResource(r *metrics.ResourceMetrics) {
@@ -166,7 +166,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
 			point, rejection := convertExponentialPoint(p, temporality, d.options.Buffers)
-			point.CoarseClock = d.currentResource.allowsStartEqualToTimestamp(p.Count)
+			point.CoarseClock = d.currentResource.allowsZeroDuration(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Histogram:
@@ -174,7 +174,7 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.Histogram.GetDataPoints() {
 			point, rejection := convertExplicitPoint(p, temporality)
-			point.CoarseClock = d.currentResource.allowsStartEqualToTimestamp(p.Count)
+			point.CoarseClock = d.currentResource.allowsZeroDuration(p.Count)
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Gauge:
@@ -188,9 +188,9 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 	}
 }
 
-// histogramTypeName returns the type of a histogram for use in its stream key. It is the same for
-// exponential and explicit buckets, so that a stream continues when a Collector starts or stops
-// converting between them.
+// histogramTypeName returns the part of a stream key that names the histogram's type. Exponential
+// and explicit buckets get the same name. A stream therefore continues when a Collector starts or
+// stops converting between the two.
 func histogramTypeName(t metrics.AggregationTemporality) string { return "histogram " + t.String() }
 
 // decodeNumberPoints decodes the points of a gauge or sum, or counts them as ignored unless

@@ -11,13 +11,14 @@ import (
 )
 
 const (
-	// maxExactFloat is the smallest magnitude at which a float64 may be the rounded form of another
-	// integer. SDKs send the minimum and maximum of integer histograms as float64.
+	// maxExactFloat is the magnitude from which a float64 can no longer represent every integer.
+	// SDKs send the minimum and maximum of integer histograms as float64, so such large extremes
+	// may be rounded.
 	maxExactFloat = 1 << 53
 
-	// maxZeroDurationValues is the most values that a point with equal start and end times can have and
-	// still be considered new. A JavaScript program cannot record more within one millisecond, the
-	// resolution of its clock.
+	// maxZeroDurationValues applies to points whose start and end times are equal. JavaScript
+	// programs send such points, because their clock counts whole milliseconds. They cannot record
+	// more than this many values in a millisecond, so a larger point is not considered new.
 	maxZeroDurationValues = 10_000
 )
 
@@ -111,8 +112,8 @@ func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint
 	return to, nil
 }
 
-// nilIfInexact returns a minimum or maximum, or nil if it is so large that it may have been
-// rounded.
+// nilIfInexact returns v, a histogram's minimum or maximum. It returns nil instead if v is so large
+// that the conversion to float64 may have rounded it.
 func nilIfInexact(v *float64) *float64 {
 	if v == nil || !(math.Abs(*v) < maxExactFloat) {
 		return nil

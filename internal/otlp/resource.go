@@ -25,7 +25,7 @@ var builtinLabels = []string{"job", "service_name", "unit"}
 // room for the three built-in labels job, service_name and unit.
 const MaxResourceLabels = window.MaxResourceLabels - 3
 
-// CheckResourceLabels returns an error if attributes cannot be Options.ResourceLabels.
+// CheckResourceLabels validates a list of attribute names for use as Options.ResourceLabels.
 func CheckResourceLabels(attributes []string) error {
 	if len(attributes) > MaxResourceLabels {
 		return fmt.Errorf("%d resource attributes given, but at most %d can be kept as labels", len(attributes), MaxResourceLabels)
@@ -54,12 +54,13 @@ type resourceInfo struct {
 
 	sender                  *stream.Sender
 	serviceName, instanceID string
-	// processIdentity holds the serialised node name and process attributes. At cluster format 1,
-	// every stream identity of the resource begins with these bytes.
+	// processIdentity is the serialised identity of the sending process: its node name and the
+	// attributes in processAttributes. At cluster format 1, it is the prefix of the identity of
+	// each of its streams.
 	processIdentity identityBytes
 
-	// Each of these hashes supplies the first bytes of the resource's stream keys: processHash at
-	// cluster format 1, and senderHash at later formats.
+	// All stream keys of a resource begin with the first bytes of one hash. Cluster format 1 uses
+	// processHash for this, and later formats use senderHash.
 	processHash, senderHash uint64
 	nameAndStartTimeHasher  intake.Hasher
 }
@@ -100,14 +101,15 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	return r
 }
 
-// allowsStartEqualToTimestamp reports whether a point with count values may be new although its
-// start time equals its timestamp. See stream.Point.CoarseClock.
-func (r *resourceInfo) allowsStartEqualToTimestamp(count uint64) bool {
+// allowsZeroDuration reports whether a point may hold new values although its start time equals its
+// timestamp. That requires a sender with a millisecond clock, and a small number of values (count).
+func (r *resourceInfo) allowsZeroDuration(count uint64) bool {
 	return r.hasMillisecondClock && count <= maxZeroDurationValues
 }
 
-// appendResourceLabel appends a label unless its value is empty. An invalid value is repaired, not
-// rejected, because an OpenTelemetry view can drop only point attributes, not resource attributes.
+// appendResourceLabel appends a label unless its value is empty. It repairs an invalid value
+// instead of rejecting it, because the user could not easily avoid the rejection: OpenTelemetry
+// views cannot drop resource attributes.
 func appendResourceLabel(labels []window.Label, name, value string) []window.Label {
 	if value == "" {
 		return labels
@@ -116,9 +118,9 @@ func appendResourceLabel(labels []window.Label, name, value string) []window.Lab
 	return append(slices.Clip(labels), window.Label{Name: window.ResourcePrefix + name, Value: intake.RepairLabelValue(value)})
 }
 
-// senderOf returns the identity of the process that an OTLP resource describes. If the resource has
-// no instance ID, the identity is a hash of all its attributes. Otherwise it is a hash of only the
-// node name and the attributes listed in processAttributes, so that other attributes may change.
+// senderOf returns the identity of the process that an OTLP resource describes. Without an instance
+// ID, all attributes of the resource are hashed. With an instance ID, only the node name and
+// processAttributes are hashed, so the other attributes may change.
 func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 	hasID := attributeText(from, instanceID) != ""
 	s := new(stream.Sender)
@@ -126,9 +128,9 @@ func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 	for _, a := range from {
 		name := a.GetKey()
 		identifies := !hasID || slices.Contains(processAttributes, name)
-		// Skip an attribute unless it identifies the sender or can supply the node name. If a
-		// sender later gains an attribute of the second kind, its node name may change, and the
-		// recorded attributes let package stream recognise it.
+		// Record only the attributes that identify the sender or can supply its node name. The node
+		// name may change when a sender gains an attribute. Package stream then recognises the
+		// sender by the recorded attributes.
 		if !identifies && name != nodeAttribute && !slices.Contains(nodeAttributes, name) {
 			continue
 		}

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// maxNotes limits the distinct reasons listed in a response. SDKs log the text at every export.
-	maxNotes = 8
+	// maxListedReasons limits the distinct reasons listed in a response. SDKs log the text at every
+	// export.
+	maxListedReasons = 8
 
 	maxNameTextBytes   = 80
 	maxReasonTextBytes = 400
@@ -27,10 +28,12 @@ type Response struct {
 	// sender: nearly all senders export such points, and would log an error at every export.
 	Ignored uint64
 
-	rejectionsByReason        intake.RejectionSummaries
-	numRejected               uint64
-	rejectionsAndWarnings     []rejectionOrWarning
-	numRejectedWithoutMessage uint64 // points rejected for reasons that did not fit within maxNotes
+	rejectionsByReason    intake.RejectionSummaries
+	numRejected           uint64
+	rejectionsAndWarnings []rejectionOrWarning
+	// rejected points whose reason is not listed, because the response already lists
+	// maxListedReasons others
+	numRejectedWithoutMessage uint64
 }
 
 // rejectionOrWarning is one rejection or warning in a response, with the number of points that it
@@ -50,7 +53,7 @@ func (r *Response) Reject(p Point, rejection *intake.Rejection) {
 
 // RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and
 // conflicts become rejections, a baseline becomes a warning, and other verdicts are not reported.
-// err must concern the point itself.
+// Pass an error only if the point itself is invalid.
 func (r *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {
 	switch {
 	case err != nil:
@@ -68,18 +71,18 @@ func (r *Response) rejectPoints(metric string, points uint64, rejection *intake.
 	}
 	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
 	r.numRejected += points
-	if !r.addNote(rejectionOrWarning{true, *rejection, metric, false, points}) {
+	if !r.addRejectionOrWarning(rejectionOrWarning{true, *rejection, metric, false, points}) {
 		r.numRejectedWithoutMessage += points
 	}
 }
 
 func (r *Response) addWarning(metric string, points uint64, warning *intake.Rejection) {
-	r.addNote(rejectionOrWarning{false, *warning, metric, false, points})
+	r.addRejectionOrWarning(rejectionOrWarning{false, *warning, metric, false, points})
 }
 
-// addNote merges n into the note with the same reason, or appends it. It returns false if there are
-// already maxNotes notes.
-func (r *Response) addNote(n rejectionOrWarning) bool {
+// addRejectionOrWarning lists n in the response, or merges it into the entry with the same reason.
+// It returns false if the response already lists maxListedReasons other reasons.
+func (r *Response) addRejectionOrWarning(n rejectionOrWarning) bool {
 	for i := range r.rejectionsAndWarnings {
 		if old := &r.rejectionsAndWarnings[i]; old.reason == n.reason && old.isRejection == n.isRejection {
 			old.numPoints += n.numPoints
@@ -87,7 +90,7 @@ func (r *Response) addNote(n rejectionOrWarning) bool {
 			return true
 		}
 	}
-	if len(r.rejectionsAndWarnings) == maxNotes {
+	if len(r.rejectionsAndWarnings) == maxListedReasons {
 		return false
 	}
 	r.rejectionsAndWarnings = append(r.rejectionsAndWarnings, n)

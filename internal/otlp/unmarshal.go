@@ -47,8 +47,9 @@ func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.M
 	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
 }
 
-// estimateDecodedSize adds the estimated decoded size of message b, of type d, to memory.
-// packedFields counts the packed fields of the current point.
+// estimateDecodedSize estimates the memory that the protobuf message b will need once it is
+// decoded, and adds it to the given estimate. d describes the message. *packedFields counts the
+// packed repeated fields of the current data point, to enforce maxPackedFields.
 func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
 	if depth > maxDepth {
 		return errors.New("protobuf messages are nested too deeply")

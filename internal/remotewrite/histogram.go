@@ -54,7 +54,8 @@ type histogram struct {
 	schema                           int64
 	zeroThreshold                    float64
 	negativeBuckets, positiveBuckets spanBuckets
-	// upper edges of custom buckets, stored in the field floatCountBits
+	// customEdges holds the upper edges of custom buckets, as float64 bits in the field
+	// floatCountBits. It has no spans.
 	customEdges          spanBuckets
 	resetHint            uint64
 	startMs, timestampMs int64
@@ -334,8 +335,9 @@ func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buf
 	return bins, rejection
 }
 
-// forEachBucket calls add for each non-empty bucket, and subtracts the counts from *left. add
-// returns false for an index that is out of range.
+// forEachBucket calls the function add for each non-empty bucket. The function must return false if
+// the bucket's index is out of range. *left is the part of the histogram's total count that is not
+// yet accounted for, and each bucket reduces it.
 func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count uint64) bool) *intake.Rejection {
 	if b.isTruncated {
 		return errManyBuckets

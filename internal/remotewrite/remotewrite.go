@@ -87,10 +87,11 @@ type Request struct {
 
 // decoder builds a Request from the series of either protocol version.
 type decoder struct {
-	options          Options
-	request          Request
-	currentSeries    timeSeries
-	classicByLabels  map[string]*classicSeries // keyed by the histogram's serialised name and labels
+	options       Options
+	request       Request
+	currentSeries timeSeries
+	// classic histograms seen in this request, keyed by serialised name and labels
+	classicByLabels  map[string]*classicSeries
 	seriesIdentifier seriesIdentifier
 
 	// The buffers below are reused for each series.
@@ -120,7 +121,8 @@ const (
 	summaryType        metricType = 5
 )
 
-// decodeRequest applies the option defaults, and calls read, the parser for one protocol version.
+// decodeRequest sets up a decoder with defaults for the unset options, and runs the given parser on
+// it. There is one parser for each protocol version.
 func decodeRequest(o Options, read func(*decoder) error) (*Request, error) {
 	if o.ReplicaLabels == nil {
 		o.ReplicaLabels = DefaultReplicaLabels()
@@ -231,8 +233,9 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 	return nil
 }
 
-// ignoresHistogram reports whether h is ignored, and as which kind: a gauge histogram, the result
-// of a recording rule, or custom buckets that the cluster cannot store yet.
+// ignoresHistogram reports whether h must be ignored, and returns the Kind under which it is then
+// counted. Gauge histograms and the results of recording rules are ignored. So are custom buckets,
+// until the cluster can store them.
 func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool) {
 	switch {
 	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType:
@@ -245,9 +248,9 @@ func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool
 	return 0, false
 }
 
-// startTime returns the start time of a point with timestamp at, or 0 if unknown. A start time that
-// is not before at is dropped: it comes from the target's clock, which may be ahead of Prometheus'
-// clock.
+// startTime returns the start time of a point in nanoseconds, or 0 if unknown. It also returns 0
+// unless the start is before at, the point's timestamp. That guards against clock skew: the start
+// comes from the target's clock, and the timestamp from Prometheus' clock.
 func (d *decoder) startTime(ownMs, at int64) int64 {
 	if start := timestampToNanos(cmp.Or(ownMs, d.currentSeries.startMs)); start < at && !d.options.Flat {
 		return start

@@ -22,8 +22,8 @@ const (
 	Exemplars
 	Metadata
 	GaugeHistograms    // gauge histograms, whose counts are not cumulative
-	ComputedHistograms // histograms that a recording rule computed; they have fractional counts or no node label
-	CustomBuckets      // native histograms with custom buckets; ignored only with Options.Flat
+	ComputedHistograms // results of recording rules, recognised by fractional counts or a missing node label
+	CustomBuckets      // native histograms with custom buckets, which a cluster below format 3 cannot store
 	Kinds              // the number of kinds
 )
 
@@ -51,9 +51,9 @@ func missingNodeRejection(label string) *intake.Rejection {
 }
 
 const (
-	// maxNotes limits the distinct reasons listed in a response. Prometheus logs only one line of
+	// maxListedReasons limits the distinct reasons listed in a response. Prometheus logs only one line of
 	// 1024 bytes.
-	maxNotes = 4
+	maxListedReasons = 4
 
 	maxNameTextBytes   = 60
 	maxReasonTextBytes = 180
@@ -75,7 +75,7 @@ type Report struct {
 	Written Written
 
 	rejectionsByReason intake.RejectionSummaries
-	rejectionNotes     []rejectionNote
+	listedRejections   []listedRejection
 }
 
 // Written holds the counts for the response headers of remote write 2.0. They include ignored data:
@@ -83,8 +83,8 @@ type Report struct {
 // only zeros as a failure.
 type Written struct{ Samples, Histograms, Exemplars uint64 }
 
-// rejectionNote is one reason for rejection, with the number of histograms that it applies to.
-type rejectionNote struct {
+// listedRejection is one reason for rejection, with the number of histograms that it applies to.
+type listedRejection struct {
 	reason        intake.Rejection
 	firstMetric   string // name of the first affected metric
 	numHistograms uint64
@@ -96,8 +96,8 @@ func (r *Report) countIgnored(k Kind, n int) { r.Ignored[k] += uint64(n) }
 func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 	written := &r.Written.Histograms
 	if p.Classic {
-		// A rejected classic histogram reduces the count of written samples by only one, because
-		// its other samples may have come in other requests.
+		// Subtract only one sample for a rejected classic histogram. Its other samples may have
+		// come in other requests.
 		written = &r.Written.Samples
 	}
 	*written -= min(1, *written)
@@ -110,9 +110,10 @@ func (r *Report) RejectSample(s *assembly.Sample, rejection *intake.Rejection) {
 	r.rejectSample(s, s.Series.Metric.Name(), rejection)
 }
 
-// rejectSample records a rejected sample of a classic histogram. Only the +Inf bucket counts as a
-// rejection, so that each histogram is counted once, even if its samples arrive in several
-// requests. Other samples count as ignored; a _sum sample may also belong to a summary.
+// rejectSample records a rejected sample of a classic histogram. Each histogram must be counted as
+// rejected only once, although its samples may arrive in several requests. So only the +Inf bucket
+// counts as a rejection, and the other samples count as ignored. (A _sum sample may not even belong
+// to a histogram.)
 func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *intake.Rejection) {
 	switch {
 	case s.Stale:
@@ -124,8 +125,8 @@ func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *inta
 	}
 }
 
-// RecordVerdict records the verdict or error that stream.Next returned for a point. err must
-// concern the point itself.
+// RecordVerdict records the verdict or error that stream.Next returned for a point. Pass an error
+// only if the point itself is invalid.
 func (r *Report) RecordVerdict(p intake.Point, verdict stream.Verdict, err error) {
 	if err != nil {
 		r.Reject(p, intake.NewRejection(intake.ReasonBadPoint, err.Error()))
@@ -141,14 +142,14 @@ func (r *Report) rejectHistogram(metric string, rejection *intake.Rejection) {
 	metric = strings.Clone(metric) // the string may point into the request buffer
 	r.RejectedCount++
 	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})
-	for i := range r.rejectionNotes {
-		if r.rejectionNotes[i].reason == *rejection {
-			r.rejectionNotes[i].numHistograms++
+	for i := range r.listedRejections {
+		if r.listedRejections[i].reason == *rejection {
+			r.listedRejections[i].numHistograms++
 			return
 		}
 	}
-	if len(r.rejectionNotes) < maxNotes {
-		r.rejectionNotes = append(r.rejectionNotes, rejectionNote{*rejection, metric, 1})
+	if len(r.listedRejections) < maxListedReasons {
+		r.listedRejections = append(r.listedRejections, listedRejection{*rejection, metric, 1})
 	}
 }
 
@@ -160,8 +161,8 @@ func (r *Report) Text() string {
 	if r.RejectedCount == 0 {
 		return ""
 	}
-	parts := make([]string, len(r.rejectionNotes))
-	for i, n := range r.rejectionNotes {
+	parts := make([]string, len(r.listedRejections))
+	for i, n := range r.listedRejections {
 		parts[i] = fmt.Sprintf("%d like %s: %s", n.numHistograms, intake.Shorten(n.firstMetric, maxNameTextBytes), intake.Shorten(n.reason.Message, maxReasonTextBytes))
 	}
 	subject := "histograms were"

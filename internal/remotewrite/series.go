@@ -43,10 +43,12 @@ func labelBytes(labels []label) (n int64) {
 // protocols. Changing it would turn all streams into new streams.
 const keyVersion = "prometheus 1"
 
-// targetLabels are the labels that identify a scrape target, together with the node label. The list
-// is a guess, because remote write does not say which labels belong to the target. The instance
-// label alone is not enough, since addresses repeat across clusters. If two targets differ only in
-// an unlisted label, the second target's first scrape can be mistaken for new series of the first.
+// targetLabels are the labels that identify a scrape target, together with the node label. The
+// instance label alone is not enough, since addresses repeat across clusters.
+//
+// The list is a guess, because remote write does not say which labels belong to the target. Two
+// targets that differ only in an unlisted label are treated as one. The old series of the second
+// target can then be mistaken for new series.
 var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "env", "environment", "namespace", "pod", "prometheus", "region"}
 
 // seriesIdentifier derives the metric, node and stream identity from the labels of each series in a
@@ -149,9 +151,9 @@ func (si *seriesIdentifier) sortAndClassifyLabels(labels []label, o *Options) {
 	}
 }
 
-// splitLabels sorts the labels, and serialises from them the identities of the stream, the target,
-// the process and the Prometheus replica. It also collects the labels of the stored metric. It
-// returns the metric name and the node name.
+// splitLabels returns the metric name and the node name of a series. It also fills the buffers of
+// si: the labels of the stored metric, and the serialised identities of the stream, target, process
+// and Prometheus replica. It sorts the labels in place.
 func (si *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node string) {
 	si.sortAndClassifyLabels(labels, o)
 	key, target := appendLengthPrefixed(si.streamIdentity[:0], keyVersion), appendLengthPrefixed(si.targetIdentity[:0], keyVersion)

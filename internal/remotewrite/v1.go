@@ -61,9 +61,9 @@ func (d *decoder) readSeriesV1(b []byte) error {
 func (d *decoder) readLabelsFastPath(series []byte) []byte {
 	t := &d.currentSeries
 	for len(t.labels) < maxLabels {
-		b, rest, isLabel := cutFieldUnder128Bytes(series, 1)
-		name, b, hasName := cutFieldUnder128Bytes(b, 1)
-		value, b, hasValue := cutFieldUnder128Bytes(b, 2)
+		b, rest, isLabel := cutShortField(series, 1)
+		name, b, hasName := cutShortField(b, 1)
+		value, b, hasValue := cutShortField(b, 2)
 		if !isLabel || !hasName || !hasValue || len(b) > 0 {
 			break
 		}

@@ -26,7 +26,9 @@ func Describe(name, tags string) string {
 	return intake.Describe(splitTags(buffer[:0], name, tags))
 }
 
-// splitTags returns the bare name, and appends all tags to labels with their names unchanged.
+// splitTags separates a StatsD name from its tags, and returns the name. It appends each tag to
+// labels, whether the tag was embedded in fullName or sent in the tag section. Tag names are not
+// sanitised.
 func splitTags(labels intake.Labels, fullName, tags string) (string, intake.Labels) {
 	name, inName := cutTags(fullName)
 	for tag := range strings.SplitSeq(tags, ",") {

@@ -8,19 +8,21 @@ import "slices"
 // checkpoint moves to the new key in the same commit as the point's values, so that the process
 // always has exactly one checkpoint.
 
-// maxFamilyScan limits the search for a new stream's checkpoint under another key. The search
-// examines at most this many streams that differ from the new stream only in their sender's
-// attributes. There are many such streams only if many senders without an instance ID have the same
-// start time. A larger limit slows their first exports. Beyond the limit, a sender that gains
-// attributes is not recognised.
+// maxFamilyScan limits how many streams are examined in the search for a checkpoint under an
+// earlier key. Beyond the limit, a sender that gains attributes is not recognised.
+//
+// The candidates are the streams that differ only in their sender's attributes. They are numerous
+// only if many senders without an instance ID have the same start time. A larger limit slows the
+// first exports of such senders.
 const maxFamilyScan = 2048
 
-// maxSerializedFamilySize guards against counting a process twice when its first two exports race
-// and have different attributes. Streams that differ only in their sender's attributes are created
-// one at a time, using a compare-and-swap on their number. Once this many such streams exist, the
-// guard is switched off. A larger value causes more retries when a whole fleet starts at the same
-// time.
-const maxSerializedFamilySize = 8
+// The first two exports of a process may race and have different attributes. Each could then create
+// a stream, and the process would be counted twice. To prevent that, streams with the same
+// Identity.Family are created one at a time, by a compare-and-swap on their number.
+//
+// maxGuardedFamilySize is the number of such streams at which this guard is switched off. A larger
+// value causes more retries when a whole fleet starts at the same time.
+const maxGuardedFamilySize = 8
 
 // adoptCheckpoint looks for the stream's checkpoint under other keys, and takes it over if found.
 func (st *Stream) adoptCheckpoint(p Point) error {
@@ -34,11 +36,11 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 		relatives = append(relatives, bare...)
 	}
 	isRelated := func(other *Sender) bool { return isProperSubsetOrSuperset(other.Attributes, id.Sender.Attributes) }
-	if slices.ContainsFunc(s.newStreamSendersByFamilyHash[id.Family], isRelated) || slices.ContainsFunc(s.newStreamSendersByFamilyHash[id.BareFamily], isRelated) {
+	if slices.ContainsFunc(s.newSendersByFamilyHash[id.Family], isRelated) || slices.ContainsFunc(s.newSendersByFamilyHash[id.BareFamily], isRelated) {
 		return ErrDeferred
 	}
 	for _, m := range relatives {
-		if adopted, err := st.adoptCheckpointIfSameProcess(m, p); adopted || err != nil {
+		if adopted, err := st.adoptIfSameProcess(m, p); adopted || err != nil {
 			return err
 		}
 	}
@@ -48,10 +50,10 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 	return st.adoptFormat1Checkpoint(p)
 }
 
-// adoptCheckpointIfSameProcess moves the checkpoint of the stream m to this stream, if both appear
-// to come from the same process. That requires one sender's attributes to be a subset of the
-// other's. It reports whether it moved the checkpoint.
-func (st *Stream) adoptCheckpointIfSameProcess(m Ref, p Point) (bool, error) {
+// adoptIfSameProcess moves the checkpoint of the stream m to this stream, and reports whether it
+// did. Both streams must appear to come from the same process. In particular, the attributes of one
+// sender must be a subset of the other sender's attributes.
+func (st *Stream) adoptIfSameProcess(m Ref, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
 	if err != nil || !isProperSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
 		return false, err
@@ -70,7 +72,7 @@ func (st *Stream) adoptCheckpointIfSameProcess(m Ref, p Point) (bool, error) {
 			return false, err
 		}
 	}
-	st.state.Header, st.state.checkpointBody, st.deleteOldCheckpoint = header, body, &Write{Key: m.Key, Before: stored}
+	st.state.Header, st.state.checkpointBody, st.oldCheckpointRemoval = header, body, &Write{Key: m.Key, Before: stored}
 	return true, nil
 }
 
@@ -84,7 +86,7 @@ func (st *Stream) adoptFormat1Checkpoint(p Point) error {
 	}
 	source := &Write{Key: st.id.LegacyKey, Before: stored}
 	if !p.Cumulative {
-		st.state.checkpointBody, st.deleteOldCheckpoint = stored, source
+		st.state.checkpointBody, st.oldCheckpointRemoval = stored, source
 		return nil
 	}
 	processes, err := decodeProcessStates(stored)
@@ -95,7 +97,7 @@ func (st *Stream) adoptFormat1Checkpoint(p Point) error {
 	if i < 0 || p.Start != 0 && !processes[i].mayBeSameProcess(p) {
 		return nil
 	}
-	st.state.checkpointBody, st.deleteOldCheckpoint = encodeProcessStates(processes[i:i+1]), source
+	st.state.checkpointBody, st.oldCheckpointRemoval = encodeProcessStates(processes[i:i+1]), source
 	if processes = slices.Delete(processes, i, i+1); len(processes) > 0 {
 		source.After = encodeProcessStates(processes)
 	}

@@ -12,19 +12,21 @@ import (
 )
 
 const (
-	// maxStartTimes limits the process start times for which one cumulative checkpoint keeps a last
-	// point. Each start time adds a histogram of a few hundred bytes to every write. With a smaller
-	// limit, processes that share an identity, such as a job that runs every minute, are rejected
-	// sooner.
+	// maxStartTimes limits the processes that one cumulative checkpoint tracks. Processes that
+	// share an identity, such as the runs of a job, are told apart by their start times. Each adds
+	// a histogram of a few hundred bytes to every write. With a smaller limit, the points of such
+	// processes are rejected sooner.
 	maxStartTimes = 32
 
-	// startTimeRetention is how long a checkpoint remembers a process start time after the last
-	// point with that start time. Age is measured from the checkpoint's newest point, which may lie
-	// up to window.MaxFuture in the future.
+	// startTimeRetention is how long a checkpoint remembers a process after the process's last
+	// point.
 	//
-	// A forgotten start time must be older than MaxStartAge, or a further point with it would be
-	// counted in full again. A shorter retention would also forget running processes, whose stored
-	// point can be as old as Refresh plus their export interval.
+	// A process may be forgotten only once its start is older than MaxStartAge. Otherwise its next
+	// point would be counted in full again. window.MaxFuture is added because age is measured from
+	// the checkpoint's newest point, which may lie that far in the future.
+	//
+	// A shorter retention would also forget running processes. Their stored point can be as old as
+	// Refresh plus their export interval.
 	startTimeRetention = MaxStartAge + window.MaxFuture
 )
 
@@ -34,23 +36,18 @@ const (
 // if processes share an identity.
 type processState struct {
 	startedAt, lastPointAt int64
-	valuesIngestedSince    int64 // values after this time are counted; 0 if all values since the start are
+	valuesIngestedSince    int64 // the process's values are ingested from this time on; 0 means from its start
 	lastHistogram          histogram
 }
 
-// applyCumulativePoint finds the checkpoint's last point with the same start time as p, and
-// subtracts it from p. From cluster format 2 on, a checkpoint holds only one start time, and
-// Stream.applyFirstPoint handles the first point.
+// applyCumulativePoint computes the new values in p, by subtracting the last point of the same
+// process. A process is identified by its start time. (From cluster format 2 on, a checkpoint holds
+// only one process, and Stream.applyFirstPoint handles its first point.)
 //
-// A start time that is not in the checkpoint is added to it. The first point with that start time
-// is counted in full if none of its values can have been counted before: the process started
-// recently, or after every point in the checkpoint. Otherwise the point is a baseline.
+// An unknown process is added to the checkpoint. Its first point is counted in full if isNewProcess
+// holds, and otherwise becomes a baseline.
 //
-// If the point has no start time, a decrease in the counts means that the process has restarted. If
-// it has a start time, a restart would have changed that time, so a decrease is a conflict: several
-// processes send under one identity. Forked workers do so, because they inherit their parent's
-// start time and identity. Counting each of their points in full would count the same values
-// repeatedly.
+// If the counts decrease and the point has no start time, the process has restarted.
 func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (*sketch.Sketch, []byte, Verdict, error) {
 	processes, err := buf.decodeProcessStates(checkpoint)
 	if err != nil {
@@ -65,7 +62,7 @@ func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuf
 	switch {
 	case !found:
 		begun := processState{startedAt: p.Start}
-		if p.hasUnknownStart() || !isFirstPointAllNew(processes, p.Start, now) {
+		if p.hasUnknownStart() || !isNewProcess(processes, p.Start, now) {
 			verdict = Baseline
 			if !all.isEmpty() || p.Start == 0 {
 				begun.valuesIngestedSince = p.At
@@ -88,6 +85,9 @@ func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuf
 		case p.At == processes[i].lastPointAt:
 			return nil, checkpoint, Late, nil
 		case p.Start != 0:
+			// The counts decreased, but a restart would have changed the start time. So several
+			// processes send under one identity, as forked workers do: they inherit their parent's
+			// start time and identity. Counting each point in full would count values repeatedly.
 			return nil, checkpoint, Conflict, nil
 		default: // the process has restarted
 			// the point's values are ingested, so ingestion starts just before its timestamp
@@ -109,9 +109,10 @@ func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuf
 	return adds, next, Counted, err
 }
 
-// isFirstPointAllNew reports whether all values in the first point of a process can be ingested.
-// That is so if the process started recently, or after the newest point in the checkpoint.
-func isFirstPointAllNew(processes []processState, start int64, now time.Time) bool {
+// isNewProcess reports whether all values in the first point of a process can be ingested. That is
+// so if the process started recently, or after the newest point in the checkpoint. None of its
+// values can then have been counted before.
+func isNewProcess(processes []processState, start int64, now time.Time) bool {
 	if start == 0 {
 		return false
 	}
@@ -127,8 +128,8 @@ func newestPointAt(processes []processState) int64 {
 	return at
 }
 
-// dropExpiredProcessStates removes each element of processes whose last point is more than
-// startTimeRetention older than the newest point.
+// dropExpiredProcessStates removes the processes that have sent no point for longer than
+// startTimeRetention. The newest point of any process serves as the current time.
 func dropExpiredProcessStates(processes []processState) []processState {
 	oldest := newestPointAt(processes) - int64(startTimeRetention)
 	return slices.DeleteFunc(processes, func(r processState) bool { return r.lastPointAt < oldest })

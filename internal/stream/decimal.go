@@ -7,13 +7,15 @@ import (
 	"strconv"
 )
 
-// maxDecimalTag is the largest valid tag of an encoded decimal. The tag packs the exponent and the
-// sign into one number; see appendDecimal. The decimal exponent of every float64 is within ±400.
+// maxDecimalTag is the largest valid tag, the number in which appendDecimal stores the exponent and
+// the sign. The decimal exponent of every float64 is within ±400.
 const maxDecimalTag = 400 << 2
 
-// appendDecimal appends a finite number as the shortest decimal that identifies it, ±digits ×
-// 10^exponent. Bucket edges are chosen by people, and a typical edge such as 0.025 takes two bytes.
-// The tag is twice the zigzag encoding of the exponent, plus one for a negative number.
+// appendDecimal appends a finite number in the form ±digits × 10^exponent, with the fewest digits
+// that identify it. This is compact for bucket edges, which people choose: 0.025 takes two bytes.
+//
+// The exponent and the sign share one number, the tag: 2 * zigzag(exponent), plus 1 if v is
+// negative.
 //
 //	+-----------------+--------------+
 //	| digits, uvarint | tag, uvarint |
@@ -23,11 +25,13 @@ func appendDecimal(b []byte, v float64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(b, digits), tag)
 }
 
-// maxShortDigits is the largest mantissa that is converted between decimal and float64 by
-// arithmetic, which is faster than formatting text. This is exact for up to 15 digits, for two
-// reasons. Such decimals all map to different floats, so without trailing zeros each is the
-// shortest form of its float. And both the mantissa and the power of ten are exact floats, so one
-// multiplication or division rounds correctly.
+// maxShortDigits is the largest mantissa for the fast conversion between decimal and float64, which
+// uses arithmetic instead of text. Arithmetic is exact up to 15 digits, for two reasons:
+//
+//   - No two such decimals map to the same float. Without trailing zeros, each is therefore the
+//     shortest form of its float.
+//   - The mantissa and the power of ten are both exact floats, so one multiplication or division
+//     rounds correctly.
 const maxShortDigits = 1e15 - 1
 
 var powersOfTen = [...]float64{1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12}

@@ -62,7 +62,7 @@ func (r *decoder) failUnless(ok bool) {
 	}
 }
 
-// readTime reads a time that is encoded as an offset from the time base.
+// readTime reads an offset, and returns base plus that offset. It fails if the sum overflows.
 func (r *decoder) readTime(base int64) int64 {
 	return base + int64(r.Number("time", uint64(math.MaxInt64-base)))
 }

@@ -8,30 +8,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxIntervals limits how many separate time intervals the checkpoint of a delta stream records as
-// already ingested. Each takes about 12 bytes. Consecutive points share one interval; every gap in
-// time, as after a point that arrives out of order, needs another. With a smaller limit, late
-// points of a stream with many gaps are rejected sooner.
+// maxIntervals limits the time intervals that the checkpoint of a delta stream records as ingested.
+// Each takes about 12 bytes. Consecutive points share one interval, and each gap between points
+// needs another. With a smaller limit, a stream with many gaps rejects late points sooner.
 const maxIntervals = 64
 
 // interval is a time range (start, end] whose values have been counted. A start of 0 stands for all
 // time before end.
 type interval struct{ start, end int64 }
 
-// applyDeltaPointFormat1 counts a delta point if its interval overlaps no counted interval. If the
-// whole interval was already counted, the point is a duplicate.
+// applyDeltaPointFormat1 ingests a delta point at cluster format 1. The verdict depends on how much
+// of the point's time interval was already ingested:
 //
-// A partial overlap is a conflict. Each point of a process starts where the previous point ended,
-// so either two processes share the identity, or a relay has merged points. The new values cannot
-// be separated, so none are counted. The conflicting interval is not recorded, because it must not
-// block other points.
+//   - None of it: the point is Counted.
+//   - All of it: the point is Repeated. So if a process's clock is set back, its new values for a
+//     time that it has already reported are lost silently.
+//   - Part of it: the point is a Conflict, because its new values cannot be separated. The points of
+//     one process never overlap, so either two processes share the identity, or a relay has merged
+//     points. The interval is not recorded, because it must not block other points.
 //
-// At maxIntervals, the two oldest intervals are merged, together with the gap between them and all
-// earlier time. A point in that range is also a conflict, because it may or may not have been
-// counted.
-//
-// A point that only looks like a duplicate is lost silently. This happens if a process's clock is
-// set back, and it sends new values for an interval that it has already reported.
+// A checkpoint that exceeds maxIntervals forgets the details of its oldest intervals. A point from
+// that time may or may not have been counted, so it is also a Conflict.
 func applyDeltaPointFormat1(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
 	covered, err := decodeFormat1Intervals(checkpoint)
 	if err != nil {
@@ -59,9 +56,9 @@ func intervalOf(p Point) interval {
 	return interval{p.Start, p.At}
 }
 
-// addInterval records a new time interval in the list of ingested intervals, and returns the
-// verdict Counted. If the new interval overlaps the list, it returns the list unchanged. The
-// verdict is then Repeated if the interval was ingested in full, and otherwise Conflict.
+// addInterval adds a time interval to the list of ingested intervals, unless it overlaps them. The
+// verdict is Counted if there is no overlap, Repeated if the list already covers the whole
+// interval, and otherwise Conflict.
 func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	// The intervals covered[first:last] overlap or adjoin the new interval.
 	first, _ := slices.BinarySearchFunc(covered, in.start, func(c interval, start int64) int { return cmp.Compare(c.end, start) })
@@ -82,6 +79,7 @@ func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	}
 	covered = slices.Replace(covered, first, last, in)
 	if len(covered) > maxIntervals {
+		// Replace the two oldest intervals with one that extends back to time 0.
 		covered = covered[1:]
 		covered[0].start = 0
 	}
@@ -131,11 +129,12 @@ func decodeFormat1Intervals(b []byte) ([]interval, error) {
 	return covered, nil
 }
 
-// numUnmergedPoints is the number of recent delta points whose time intervals a checkpoint keeps
-// separately. Older adjacent intervals are merged. The exact intervals tell a retried point from a
-// point of another process with the same identity. Each adds about six bytes to every write. With
-// fewer, a late point of a short job is more likely to be mistaken for a duplicate of a long job's
-// point.
+// numUnmergedPoints is the number of recent delta points whose exact time intervals a checkpoint
+// keeps. Older adjacent intervals are merged.
+//
+// Exact intervals distinguish a retry from a point of another process with the same identity. Each
+// adds about six bytes to every write. With fewer, a late point of another process is more often
+// mistaken for a retry.
 const numUnmergedPoints = 8
 
 // ingestedInterval is a time interval whose values have been counted. It is the interval of exactly
@@ -145,12 +144,12 @@ type ingestedInterval struct {
 	maySpanSeveralPoints bool
 }
 
-// applyDeltaPoint ingests a point with delta temporality, unless its time interval overlaps an
-// interval that was already ingested. It is used from cluster format 2 on.
+// applyDeltaPoint ingests a delta point, unless its time interval overlaps an ingested interval. It
+// is used from cluster format 2 on.
 //
-// An overlapping point is Concurrent if no ingested point can have had its start time, because it
-// must then come from another process. Otherwise it is Repeated if its whole interval was ingested,
-// and a Conflict if not.
+// An overlapping point may be a retry only if it starts where an ingested point may have started.
+// It is then Repeated if its whole interval was ingested, and otherwise a Conflict. With any other
+// start time, it must come from another process, and is Concurrent.
 func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
 	intervals, err := decodeIngestedIntervals(checkpoint)
 	if err != nil {
@@ -174,8 +173,9 @@ func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdic
 	return nil, checkpoint, verdict, nil
 }
 
-// insertIngestedInterval inserts an interval that overlaps no recorded interval. It then merges
-// adjacent intervals, except for the newest numUnmergedPoints.
+// insertIngestedInterval adds an interval to the list. The interval must not overlap the list. To
+// keep the list short, adjacent intervals are then merged, except for the most recent ones
+// (numUnmergedPoints).
 func insertIngestedInterval(intervals []ingestedInterval, in interval) []ingestedInterval {
 	at := slices.IndexFunc(intervals, func(c ingestedInterval) bool { return c.start >= in.end })
 	if at < 0 {
@@ -184,9 +184,8 @@ func insertIngestedInterval(intervals []ingestedInterval, in interval) []ingeste
 	intervals = slices.Insert(intervals, at, ingestedInterval{interval: in})
 	kept := intervals[:1]
 	for i, c := range intervals[1:] {
-		// Merge adjacent intervals, but never into an interval that starts at 0. Such an interval
-		// stands for all earlier time, ingested or not, so it cannot prove that a point is a
-		// duplicate.
+		// Merge adjacent intervals. An interval that starts at 0 stays separate: it may include
+		// time that was never ingested, so it cannot prove that a point is a duplicate.
 		if last := &kept[len(kept)-1]; last.end == c.start && last.start > 0 && i+1 < len(intervals)-numUnmergedPoints {
 			last.end, last.maySpanSeveralPoints = c.end, true
 		} else {

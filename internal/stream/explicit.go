@@ -11,12 +11,12 @@ import (
 )
 
 // Two points of a stream may have different bucket edges, because a scrape may be partial and a
-// relay may drop buckets. The points are therefore subtracted only at comparable edges, where the
-// cumulative count of both is known.
+// relay may drop buckets. Subtraction can use an edge only if both points tell how many values lie
+// below it. Such an edge is called comparable.
 //
-// An edge of the later point is comparable if the earlier point has the same edge, or if the edge
-// falls into an empty bucket of the earlier point. With fewer comparable edges, the new values get
-// wider buckets, but their number is still exact.
+// An edge of the later point is comparable in two cases: the earlier point has the same edge, or
+// the edge falls into an empty bucket of the earlier point. With fewer comparable edges, the new
+// values get wider buckets, but their number is still exact.
 
 // movedValuesDivisor sets a tolerance: between two points, up to 1/16 of a histogram's values may
 // move to lower buckets without being treated as a restart.
@@ -99,8 +99,9 @@ type comparableBucketEdge struct {
 	countIncrease       int64 // increase in the number of values below the edge
 }
 
-// comparableEdges returns the bucket edges of b at which the earlier histogram's cumulative count
-// is also known. For each edge, it gives how much the cumulative count has grown.
+// comparableEdges returns the edges of b at which b can be compared with an earlier histogram. At
+// these edges, both histograms tell how many values lie below. Each result also holds the increase
+// in that number.
 func (b explicitBuckets) comparableEdges(earlier explicitBuckets) []comparableBucketEdge {
 	edges := make([]comparableBucketEdge, 0, len(b.counts))
 	// next is the index of the first bucket of the earlier histogram that has not been subtracted
@@ -136,8 +137,8 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	}
 	d, last := newEmptyBuckets(len(b.edges)), comparableBucketEdge{}
 	for _, c := range edges {
-		// The new values lie between the previous comparable edge and this one. If b has an empty
-		// bucket at either end of that range, the values cannot be there, so narrow the range.
+		// The new values lie between the previous comparable edge and this one. Narrow that range
+		// if its first or last bucket is empty in b, since the values cannot be there.
 		from, to := last.numBucketsBelowEdge, c.numBucketsBelowEdge-1
 		if from < to && b.counts[from] == 0 {
 			from++
@@ -153,9 +154,12 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 	return d, true
 }
 
-// dropNonMonotonicEdges removes edges until countIncrease never falls from one edge to the next. It
-// falls where values have moved to a lower bucket between two points. The function returns false if
-// any countIncrease is negative, or if more than limit values have moved.
+// dropNonMonotonicEdges removes the edges that would give a bucket a negative number of new values.
+// That happens where values have moved to a lower bucket between two points. In the result,
+// countIncrease never falls from one edge to the next.
+//
+// It returns false if any countIncrease is negative, or if the number of moved values exceeds
+// limit.
 func dropNonMonotonicEdges(edges []comparableBucketEdge, limit int64) ([]comparableBucketEdge, bool) {
 	kept, most := edges[:0], int64(0)
 	for i, c := range edges {
@@ -173,9 +177,9 @@ func dropNonMonotonicEdges(edges []comparableBucketEdge, limit int64) ([]compara
 	return kept, true
 }
 
-// hasBucketsAtLeastAsFineAs reports whether b describes its values in at least as much detail as o,
-// so that all of o's bucket counts could be computed from b. Both must hold the same values.
-func (b explicitBuckets) hasBucketsAtLeastAsFineAs(o explicitBuckets) bool {
+// isAtLeastAsFineAs reports whether all bucket counts of o can be computed from the buckets of b.
+// Both histograms must hold the same values.
+func (b explicitBuckets) isAtLeastAsFineAs(o explicitBuckets) bool {
 	if b.isIdentical(o) {
 		return true
 	}
@@ -195,8 +199,8 @@ func (b explicitBuckets) totalCount() (n uint64) {
 }
 
 // toSingleExplicitBucket returns one explicit bucket that contains all values of an exponential
-// histogram. Its edges are powers of two, so that a whole fleet adds only a few distinct ranges to
-// a sketch.
+// histogram. The edges are rounded outwards to powers of two. Many senders then produce the same
+// few buckets, which keeps their merged sketch small.
 func (h histogram) toSingleExplicitBucket() explicitBuckets {
 	h = h.atScale(min(h.scale, 0))
 	low, high := math.Inf(1), math.Inf(-1)
@@ -206,8 +210,8 @@ func (h histogram) toSingleExplicitBucket() explicitBuckets {
 	}
 	for _, b := range h.negativeBins {
 		lower, upper := binEdges(b.Index, h.scale)
-		// The bin includes its lower end, -upper, but an explicit bucket excludes its lower edge.
-		// Use the next power of two below instead.
+		// A negative bin includes its lowest value, -upper, but an explicit bucket excludes its
+		// lower edge. So put the edge one power of two further down.
 		low, high = min(low, -2*upper), max(high, -lower)
 	}
 	if h.zeroCount > 0 {

@@ -18,16 +18,15 @@ const (
 	// mistake two consecutive exports for one.
 	sameExportWindow = 500 * time.Millisecond
 
-	// firstReplicaPeriod gives one Prometheus replica a head start on a new target. For this long
-	// after the target's first scrape, only the replica that sent that scrape may create streams.
-	// The period must exceed the scrape interval, or another replica's first scrape would be
-	// mistaken for a later scrape with new series. A longer period delays values if the first
-	// replica dies.
+	// For firstReplicaPeriod after a new target's first scrape, only the Prometheus replica that
+	// sent the scrape may create streams for the target. Otherwise the first scrape of another
+	// replica could be mistaken for a later scrape with new series. The period must exceed the
+	// scrape interval. A longer period delays values if the first replica dies.
 	firstReplicaPeriod = 2 * time.Minute
 
-	// scrapeSlack is the tolerance for comparing the timestamps of a sender. Timestamps that differ
-	// by less may belong to the same scrape or to consecutive scrapes. It must exceed both the
-	// scrape interval and the time for which package assembly delays a scrape.
+	// scrapeSlack is the tolerance for deciding whether two events of a sender happened at about
+	// the same time, meaning in the same scrape or in consecutive scrapes. The tolerance must
+	// exceed the scrape interval, and also the time for which package assembly delays a scrape.
 	scrapeSlack = 2 * time.Minute
 
 	// MaxFirstValues applies when a long-running sender exports a series for the first time. The
@@ -48,8 +47,8 @@ type Cause uint8
 const (
 	// UnknownAge means that the first point may hold values that were measured long ago.
 	UnknownAge Cause = iota
-	// Forgotten means that the cluster may have counted the stream before, and since removed its
-	// checkpoint.
+	// Forgotten means that the stream's values may already have been ingested, under a checkpoint
+	// that has since been evicted.
 	Forgotten
 	// Ambiguous means that a known sender exports a new series whose values may be old. The series
 	// may have been relabelled, or hidden by a filter until now.
@@ -111,22 +110,22 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	return r.recordInvalidPointError(err)
 }
 
-// applyFirstDelta counts the first point of a delta stream, unless it may be resent data of a
-// stream whose checkpoint was evicted.
+// applyFirstDelta ingests the first point of a delta stream. It rejects the point if it may be a
+// retry from before the stream's checkpoint was evicted.
 func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
 	in, cutoff := intervalOf(p), sender.possibleDuplicateCutoff()
 	var err error
 	if r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
 		return r.recordInvalidPointError(err)
 	}
-	// Reject the point if it may be resent data of an evicted stream. For the sender's own evicted
-	// streams, it is enough that the point starts before their last point. Such a point may have
-	// been ingested under a separate key, as overlapping points are (see Identity.SideStream).
+	// Reject a point that may have been ingested under a checkpoint that is now evicted. The second
+	// condition covers a point that overlaps one of the sender's own evicted streams. Overlapping
+	// points are ingested under separate keys (Identity.SideStream), so this one may have been too.
 	if p.At <= cutoff || in.start < sender.newestEvictedPointAt {
 		return r.recordInvalidPointError(errForgotten)
 	}
-	// Record all time up to the cutoff as ingested, so that old points that are resent later are
-	// rejected.
+	// Evicted checkpoints may have covered any time up to cutoff. Record that time as ingested, so
+	// that retries of old points are rejected.
 	if min(cutoff, in.start) > 0 {
 		r.nextState.checkpointBody = encodeIngestedIntervals([]ingestedInterval{{interval{0, min(cutoff, in.start)}, true}, {in, false}})
 	}
@@ -172,9 +171,9 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender)
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) && !g.hasStreamRestartedBy(appeared, sender.lastRestartAt) {
-		// The sender has never exported this metric name before, so a filter may have hidden it
-		// until now.
+	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) && !g.hasRestartedStream(appeared, sender.lastRestartAt) {
+		// This metric name is new for a long-running sender. Its values may still be old, because a
+		// filter may have dropped the metric until now.
 		return false, Ambiguous, nil
 	}
 	return !g.mayBeRelabelled(p, all, sender.lastRestartAt, st.session.lastPointAtByKey), Ambiguous, nil
@@ -252,8 +251,9 @@ func (g *sameNameStreams) addStream(key Key, header Header, body []byte) error {
 	return err
 }
 
-// hasStreamIngestedBefore reports whether any stream in g was already being ingested before time t.
-// Points within sameExportWindow of t belong to the same export, and do not count as earlier.
+// hasStreamIngestedBefore reports whether the ingestion of any stream in g began in an export
+// before time t. A stream that began within sameExportWindow of t belongs to the same export, and
+// does not qualify.
 func (g *sameNameStreams) hasStreamIngestedBefore(t int64) bool {
 	for _, m := range g.streams {
 		if t-m.valuesIngestedSince > int64(sameExportWindow) {
@@ -263,20 +263,23 @@ func (g *sameNameStreams) hasStreamIngestedBefore(t int64) bool {
 	return false
 }
 
-// hasStreamRestartedBy reports whether a stream in g revealed the sender's last restart, and that
-// restart happened before time t or shortly after. A restarted stream must have existed before the
-// restart, although its valuesIngestedSince no longer shows that.
-func (g *sameNameStreams) hasStreamRestartedBy(t, lastRestartAt int64) bool {
+// hasRestartedStream reports whether a stream in g lived through the sender's last restart. Such a
+// stream is older than its valuesIngestedSince suggests, because a restart resets that field. The
+// result is false if the restart happened scrapeSlack or more after time t.
+func (g *sameNameStreams) hasRestartedStream(t, lastRestartAt int64) bool {
 	return lastRestartAt-t < int64(scrapeSlack) && slices.ContainsFunc(g.streams, func(m sameNameStream) bool { return m.valuesIngestedSince == lastRestartAt-1 })
 }
 
-// mayBeRelabelled reports whether the first point p may continue a stream in g under new labels. A
-// stream is a possible predecessor if all of these hold: it has no point at the time of p, it is
-// not known to have ended for another reason, and p contains all its values.
+// mayBeRelabelled reports whether the new series of p may be an old stream in g under new labels.
+// An old stream is a candidate if all of these hold:
+//
+//   - It has no point at the time of p.
+//   - It is not known to have ended for another reason.
+//   - p contains all its values.
 func (g *sameNameStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt int64, lastPointAtByKey map[Key]int64) bool {
-	// Find the time of the newest point of the long-established streams with this metric name. A
-	// relabelled series replaces the old series immediately. A stream that stopped long before that
-	// time therefore cannot be the old series.
+	// A relabelled series replaces the old series immediately. So a stream cannot be the old series
+	// if the metric's other streams went on long after it stopped. To check that, find the newest
+	// point of the streams that began well before p.
 	var lastGroupActivity int64
 	for _, m := range g.streams {
 		if p.At-m.valuesIngestedSince > int64(scrapeSlack) {
@@ -287,7 +290,8 @@ func (g *sameNameStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt 
 		seen := max(m.lastPointAt, lastPointAtByKey[m.key])
 		switch {
 		case p.At-seen <= int64(sameExportWindow), m.lastHistogram.isEmpty():
-		// The new series started after stream m's last point, so it cannot hold m's values.
+		// The new series started after the last point of the old stream m, so it cannot hold the
+		// old values.
 		case p.Replica != 0 && p.Start != 0 && m.startedAt != 0 && p.Start > seen:
 		case m.endedAt != 0 && (m.endedAt <= lastRestartAt || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
 		case lastGroupActivity-seen > int64(2*Refresh):
@@ -298,9 +302,9 @@ func (g *sameNameStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt 
 	return g.hasTooManyStreams
 }
 
-// mayBeLaterStateOf reports whether h and earlier can be two successive snapshots of the same
-// series. If their total counts are equal, their sums must be equal too. With wide buckets, the sum
-// is often the only difference between two series that have few values.
+// mayBeLaterStateOf reports whether the histogram h can have grown out of the earlier histogram. If
+// no values were added, the sums must be equal too. With wide buckets and few values, the sum is
+// often the only difference between two series.
 func (h histogram) mayBeLaterStateOf(earlier histogram) bool {
 	if h.totalCount() == earlier.totalCount() {
 		return h.mayHoldSameValues(earlier)

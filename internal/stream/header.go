@@ -19,8 +19,9 @@ type Header struct {
 	// not ended.
 	EndedMs int64
 
-	// Sender, Family and Group are hashes by which the store finds related streams. They are copied
-	// from the stream's Identity, which explains them. Sender is never 0.
+	// Sender, Family and Group are hashes by which the store finds related streams. Sender
+	// identifies the process, and is never 0. Family finds this stream after the sender's
+	// attributes change. Group finds the sender's other streams with the same metric name.
 	Sender, Family uint64
 	Group          uint32
 }

@@ -172,10 +172,6 @@ func (h histogram) needsClusterFormat3() bool {
 
 // minus subtracts an earlier cumulative histogram of the same series from h, and returns the new
 // values. It returns false if the earlier histogram has values that h lacks.
-//
-// The result has the minimum and maximum of h. Those cover all values since the stream's start, so
-// usually they are only bounds for the new values. They are exact if both differ from the earlier
-// histogram's, or if all values of h are equal.
 func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
 	switch {
 	case earlier.isEmpty():
@@ -196,6 +192,8 @@ func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
 	}
 	sum := h.sum - earlier.sum
 	d.minimum, d.maximum, d.sum = h.minimum, h.maximum, finiteOrNaN(&sum)
+	// The minimum and maximum of h cover all values since the stream's start, so usually they only
+	// bound the new values. They are exact if both have changed, or if all values of h are equal.
 	d.extremesAreBounds = h.extremesAreBounds || h.minimum != h.maximum && !(h.minimum < earlier.minimum && h.maximum > earlier.maximum)
 	return d, true
 }
@@ -219,15 +217,15 @@ func (h histogram) minusExponential(earlier histogram) (histogram, bool) {
 	return h, ok && also
 }
 
-// chooseFinerHistogram compares h with a later histogram that holds the same values, and returns
-// the one with more detail, to be kept as the checkpoint. The result better is true if the
-// checkpoint gains detail and is worth rewriting. So a complete scrape replaces a partial scrape,
-// but never the reverse.
+// chooseFinerHistogram picks the histogram to keep in the checkpoint when a later point has the
+// same values as h. It keeps the more detailed one, so a complete scrape replaces a partial scrape,
+// but never the reverse. The second result is true if the checkpoint gains detail and is worth
+// rewriting.
 func (h histogram) chooseFinerHistogram(later histogram) (best histogram, better bool) {
 	best = later
 	switch {
 	case h.isEmpty():
-	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.hasBucketsAtLeastAsFineAs(later.explicitBuckets):
+	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.isAtLeastAsFineAs(later.explicitBuckets):
 		best = h
 	default:
 		better = h.isExplicit()

@@ -6,17 +6,21 @@ import (
 	"slices"
 )
 
-// Salvage decides whether salvaged values of a stream are missing from this cluster, which has been
-// restored to an older state. The arguments from and to are the stream's checkpoints before and
-// after the lost write; from is nil for a new stream. checkpoint is the stream's current
-// checkpoint. All three must belong to the same key. The verdict is one of:
+// Salvage decides whether a lost write to a stream must be repeated, after this cluster was
+// restored to an older state. It compares three checkpoints, which must have the same key:
 //
-//   - Counted: all the values are missing. The caller commits them together with the checkpoint next.
-//   - Repeated, Late: all the values have been counted.
-//   - Conflict: only some of the values have been counted, or it is impossible to decide.
+//   - checkpoint: the stream's current checkpoint in this cluster.
+//   - from: the checkpoint before the lost write, or nil for a new stream.
+//   - to: the checkpoint after the lost write.
 //
-// In every case, later points of the sender are counted once. The caller must rule out that this
-// cluster has counted the values and then removed the stream's checkpoint.
+// The verdict describes the values of the lost write:
+//
+//   - Counted: all are missing. The caller commits them together with the returned checkpoint.
+//   - Repeated, Late: all have been counted.
+//   - Conflict: only some have been counted, or it is impossible to decide.
+//
+// In every case, later points of the sender are counted once. Salvage cannot detect values that
+// were counted under a checkpoint that is now evicted. The caller must rule that out.
 func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
 	own, ownBody := Split(checkpoint)
 	_, fromBody := Split(from)
@@ -61,9 +65,9 @@ func salvageCheckpointBody(checkpoint, from, to []byte) (next []byte, verdict Ve
 // salvageDelta implements Salvage for a stream of delta points. It finds the time intervals that
 // the lost write added, and checks whether the current checkpoint already contains them.
 func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
-	covered, err := decodeCoveredIntervals(checkpoint)
-	before, err1 := decodeCoveredIntervals(from)
-	after, err2 := decodeCoveredIntervals(to)
+	covered, err := decodeMergedIntervals(checkpoint)
+	before, err1 := decodeMergedIntervals(from)
+	after, err2 := decodeMergedIntervals(to)
 	if err := cmp.Or(err, err1, err2); err != nil {
 		return nil, Conflict, err
 	}
@@ -74,8 +78,8 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 			// to reject old points that are resent.
 			continue
 		}
-		// Remove the time that was already ingested before the lost write. The rest is what the
-		// write added.
+		// Find the time that the lost write added, by removing the intervals that its checkpoint
+		// had before.
 		for _, b := range before {
 			if b.end <= in.start || b.start >= in.end {
 				continue
@@ -99,8 +103,8 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	return encodeIngestedIntervals(intervals), verdicts.combinedVerdict(), nil
 }
 
-// decodeCoveredIntervals returns the counted intervals of a delta stream, from either encoding.
-func decodeCoveredIntervals(body []byte) ([]interval, error) {
+// decodeMergedIntervals returns the counted intervals of a delta stream, from either encoding.
+func decodeMergedIntervals(body []byte) ([]interval, error) {
 	intervals, err := decodeIngestedIntervals(body)
 	return mergeAdjacentIntervals(intervals), err
 }
@@ -115,7 +119,8 @@ func (v *salvageVerdictSet) addInterval(covered []interval, in interval) []inter
 	return covered
 }
 
-// combinedVerdict returns the verdict if the set holds exactly one, and otherwise Conflict.
+// combinedVerdict returns the verdict for the whole write. It is Conflict unless all parts of the
+// write have the same verdict.
 func (v *salvageVerdictSet) combinedVerdict() Verdict {
 	only := Conflict
 	for verdict, present := range v {
@@ -129,12 +134,11 @@ func (v *salvageVerdictSet) combinedVerdict() Verdict {
 	return only
 }
 
-// salvageCumulative implements Salvage for a cumulative stream. It treats each process start time
-// in the lost write separately, and compares the salvaged point with the current checkpoint's point
-// of that process.
+// salvageCumulative implements Salvage for a cumulative stream. For each process in the lost write,
+// it compares the salvaged point with that process's point in the current checkpoint.
 //
-// If the current point is later, it includes the salvaged values. They have then been ingested,
-// unless this cluster took its baseline for the process after they were measured.
+// A later current point includes the salvaged values. These values are then already ingested,
+// unless they became part of this cluster's baseline.
 func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	processes, err := decodeProcessStates(checkpoint)
 	before, err1 := decodeProcessStates(from)
@@ -156,14 +160,14 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		}
 		i, found := slices.BinarySearchFunc(processes, r.startedAt, byStart)
 		if !found {
-			// The process is so old that this cluster may have ingested its points and then
-			// forgotten it, so the outcome cannot be decided.
+			// The process is old enough to have expired from the checkpoint. This cluster may or
+			// may not have ingested its points.
 			if len(processes) > 0 && max(last.lastPointAt, r.startedAt) < oldest {
 				verdicts[Conflict] = true
 				continue
 			}
-			// This cluster has none of the process's values from before the salvaged write, so its
-			// ingestion starts there.
+			// This cluster has ingested nothing from the process, so record that ingestion begins
+			// with the salvaged values.
 			r.valuesIngestedSince = max(r.valuesIngestedSince, last.lastPointAt)
 			processes = slices.Insert(processes, i, r)
 			verdicts[Counted] = true
@@ -188,16 +192,18 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	return encodeProcessStates(processes), verdicts.combinedVerdict(), nil
 }
 
-// wasIngestingSameProcess reports whether this cluster was ingesting the same process as the lost
-// log, and had begun before the salvaged values were measured. The arguments current and lost are
-// the times at which this cluster and the lost log began to ingest the stream. previousAt is the
-// time of the last point before the salvaged values.
+// wasIngestingSameProcess reports whether this cluster was already ingesting the salvaged process
+// when the salvaged values were measured. Its arguments are times:
+//
+//   - current: when this cluster began to ingest the stream.
+//   - lost: when the lost log began to ingest the stream.
+//   - previousAt: the last point before the salvaged values.
 func wasIngestingSameProcess(current, lost, previousAt int64) bool {
 	return current == lost || lost < current && current <= previousAt
 }
 
-// salvageScraped returns the verdict of Salvage for a stream that Prometheus scrapes. It does not
-// rely on a start time.
+// salvageScraped implements Salvage for a stream that Prometheus scrapes. Scraped points often have
+// no start time, so it does not use start times to identify the process.
 func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	current, exists, err := decodeScrapedState(checkpoint)
 	last, _, err1 := decodeScrapedState(from)
@@ -207,8 +213,8 @@ func salvageScraped(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	}
 	switch {
 	case !exists:
-		// This cluster has none of the stream's values from before the salvaged write, so its
-		// ingestion starts there.
+		// This cluster has ingested nothing from the stream, so record that ingestion begins with
+		// the salvaged values.
 		after.valuesIngestedSince = max(after.valuesIngestedSince, last.lastPointAt)
 	case !wasIngestingSameProcess(current.valuesIngestedSince, after.valuesIngestedSince, last.lastPointAt):
 		return nil, Conflict, nil

@@ -8,19 +8,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// replicaTimeout is how long the Prometheus replica whose points a stream counts must be silent
-// before another replica takes over. For the same time after a takeover, a point with lower counts
-// is treated as late, not as a restart. A shorter timeout makes replicas alternate needlessly
-// between scrapes. A longer timeout delays the values after a replica dies.
+// A stream ingests the points of one Prometheus replica at a time. replicaTimeout is how long that
+// replica must be silent before another replica takes over. A shorter timeout makes replicas
+// alternate needlessly between scrapes. A longer timeout delays the values after a replica dies.
+//
+// The new replica may lag. So for another replicaTimeout, its lower counts are treated as late data
+// and not as a restart.
 const replicaTimeout = 30 * time.Second
 
 // scrapedState is the checkpoint body of a stream that Prometheus scrapes.
 type scrapedState struct {
 	lastPointAt         int64  // time of the active replica's last point
-	valuesIngestedSince int64  // the process's values are ingested from this time on; earlier ones are baseline
+	valuesIngestedSince int64  // the process's values are ingested from this time on; earlier values are not
 	activeReplicaHash   uint64 // identifies the Prometheus replica whose points are counted
-	// countsDecreasedAt is the time at which the counts were first seen below the checkpoint, after
-	// another Prometheus replica had taken over the stream. It is 0 if they are not below.
+	// countsDecreasedAt is set while a Prometheus replica that has taken over the stream reports
+	// lower counts than the checkpoint. It is the time of the first such point, and otherwise 0.
 	countsDecreasedAt int64
 	startedAt         int64 // start time of the histogram, or 0 if unknown
 	// waitingForNativeSince is set while the histogram arrives only in classic form, although the
@@ -29,17 +31,20 @@ type scrapedState struct {
 	lastHistogram         histogram // histogram of the last counted point
 }
 
-// applyScrapedPoint subtracts the stream's last ingested point from p. The two points may come from
-// different Prometheus replicas, which works because all replicas scrape the same counters.
+// applyScrapedPoint computes the new values in p, by subtracting the stream's last ingested point.
+// The two points may come from different Prometheus replicas, since all replicas scrape the same
+// counters.
 //
-// Each stream ingests the points of only one replica at a time, its active replica. Choosing that
-// replica per stream, and not globally, has three advantages. The choice is committed atomically
-// with the values. A process that only one replica can reach is still ingested. Separate pairs of
-// Prometheus servers can use the same replica names.
+// A stream ingests the points of only one replica at a time, its active replica. Each stream
+// chooses its own, which has three advantages:
 //
-// A new start time always means that the process has restarted. Lower counts mean a restart too, if
-// both points come from the same replica. A point from another replica may simply be outdated, so
-// it is treated as late until the counts have stayed lower for replicaTimeout.
+//   - The choice is committed atomically with the values.
+//   - A process that only one replica can reach is still ingested.
+//   - Separate pairs of Prometheus servers can use the same replica names.
+//
+// A new start time means that the process has restarted. So do lower counts from the same replica.
+// Lower counts from another replica may only be outdated, and mean a restart once they have lasted
+// for replicaTimeout.
 func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch.Sketch, body []byte, verdict Verdict, restarted bool, err error) {
 	last, exists, err := buf.decodeScrapedState(checkpoint)
 	if err != nil {
@@ -65,9 +70,9 @@ func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch
 	return adds, next.encode(), verdict, next.valuesIngestedSince != last.valuesIngestedSince && verdict != Baseline, err
 }
 
-// applyPoint advances the checkpoint s to the point p, which must not be older than the checkpoint.
-// If the verdict is Counted, it returns the point's new values in added. The result changed reports
-// whether s was modified.
+// applyPoint updates the checkpoint s with the point p, and reports whether s changed. If the
+// verdict is Counted, it also returns the point's new values. The point must not be older than the
+// checkpoint. The argument all is the point's histogram.
 func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verdict Verdict, changed bool) {
 	if p.Provisional && (p.At != s.lastPointAt || all.totalCount() != s.lastHistogram.totalCount()) {
 		return histogram{}, Superseded, false
@@ -125,29 +130,35 @@ func (s scrapedState) mayBeFromLaggingReplica(p Point) bool {
 	return p.At-s.countsDecreasedAt < int64(replicaTimeout)
 }
 
-// startTimeShowsRestart reports whether p has a start time after the checkpoint's last point, which
-// means that the process has restarted. It returns false if the checkpoint has no start time. That
-// guards against clock skew: start times come from the target's clock, and point timestamps from
-// Prometheus' clock.
+// startTimeShowsRestart reports whether the start time of p proves a restart, by being later than
+// the checkpoint's last point. The two times come from different clocks, the target's and
+// Prometheus'. As a guard against clock skew, the result is false unless the checkpoint has a start
+// time too.
 func (s scrapedState) startTimeShowsRestart(p Point) bool {
 	return s.startedAt != 0 && p.Start > s.lastPointAt
 }
 
-// encode returns the checkpoint body of a scraped stream. The field "lower" holds lastPointAt -
-// countsDecreasedAt + 1, or 0 if countsDecreasedAt is 0. All numbers except the replica are minimal
-// uvarints.
+// encode returns the checkpoint body of a scraped stream. All numbers except the replica are
+// minimal uvarints.
 //
 //	0      1
 //	+------+----+------------+---------------+-------+-----------+
 //	| 0x31 | at | at - since | replica, 8 BE | lower | histogram |
 //	+------+----+------------+---------------+-------+-----------+
 //
-// If startedAt or waitingForNativeSince is set, a second encoding is used, which requires cluster
-// format 3. Both fields are in Unix nanoseconds, and at least one is not 0.
+//	at     lastPointAt
+//	since  valuesIngestedSince
+//	lower  lastPointAt - countsDecreasedAt + 1, or 0 if countsDecreasedAt is 0
 //
-//	+------+----+------------+---------------+-------+-------+-------+-----------+
-//	| 0x32 | at | at - since | replica, 8 BE | lower | start | ahead | histogram |
-//	+------+----+------------+---------------+-------+-------+-------+-----------+
+// A second encoding adds two times in Unix nanoseconds. It requires cluster format 3, and is used
+// only if one of the two times is not 0.
+//
+//	+------+----+------------+---------------+-------+-------+---------+-----------+
+//	| 0x32 | at | at - since | replica, 8 BE | lower | start | waiting | histogram |
+//	+------+----+------------+---------------+-------+-------+---------+-----------+
+//
+//	start    startedAt
+//	waiting  waitingForNativeSince
 func (s scrapedState) encode() []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.lastHistogram.sizeHint()), scrapedVersion), uint64(s.lastPointAt))
 	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.valuesIngestedSince))
@@ -205,11 +216,13 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 	return s, true, nil
 }
 
-// A process may expose the same histogram in both classic and native form. Both forms have the same
-// key and share one checkpoint, which holds the counts of the active form. Totals are compared
-// across forms, so each value is counted once when the active form changes. The native form is
-// finer, and becomes active immediately. A classic point may simply have overtaken the native point
-// of the same scrape, so the classic form becomes active only after native points have stopped.
+// A process may expose the same histogram in both classic and native form. Both forms share one key
+// and one checkpoint, and only one form is ingested at a time. When the stream switches forms, it
+// subtracts the total counts, so each value is counted once.
+//
+// The native form is finer, so the stream switches to it immediately. The stream switches to the
+// classic form only after native points have stopped, because a classic point may merely have
+// overtaken the native point of the same scrape.
 
 // nativeTimeout is how long classic points are ignored after the native points of the same
 // histogram stop. With a shorter timeout, a lagging remote-write shard causes values to be counted
@@ -247,10 +260,9 @@ func isIngestingNativeForm(body []byte) bool {
 	return exists && !s.lastHistogram.isExplicit() && s.waitingForNativeSince == 0
 }
 
-// waitForNativePoint handles a histogram that Prometheus sends in both classic and native form. It
-// reports whether the classic point p must be ignored, because a native point may still deliver the
-// same values. If so, the caller must store next as the checkpoint. The point must not be older
-// than the checkpoint s.
+// waitForNativePoint reports whether the classic point p must be ignored, because the same values
+// may still arrive as a native histogram. If so, the caller must store the returned state as the
+// checkpoint. The point must not be older than the checkpoint s.
 func (s scrapedState) waitForNativePoint(p Point, all histogram) (next scrapedState, wait bool) {
 	switch {
 	case s.lastHistogram.isExplicit():
@@ -258,9 +270,9 @@ func (s scrapedState) waitForNativePoint(p Point, all histogram) (next scrapedSt
 	case p.At == s.lastPointAt:
 		return s, true
 	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.startTimeShowsRestart(p)):
-		// The classic point shows that the process has restarted. Record the restart at once,
-		// without waiting for a native point. By the end of that wait, the counts might have
-		// reached their old level and would hide the restart.
+		// The classic point shows that the process has restarted. Record the restart now, and do
+		// not wait for a native point. By then the counts might have regained their old level,
+		// which would hide the restart.
 		empty, _ := newHistogram(Point{}) // building an empty histogram cannot fail
 		return scrapedState{lastPointAt: p.At - 1, valuesIngestedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplicaHash: p.Replica, waitingForNativeSince: p.At, lastHistogram: empty}, true
 	case s.waitingForNativeSince != 0:
@@ -272,8 +284,9 @@ func (s scrapedState) waitForNativePoint(p Point, all histogram) (next scrapedSt
 	return s, true
 }
 
-// chooseFinerHistogram chooses the histogram to keep in the checkpoint when p adds no values. The
-// point may be classic while the checkpoint is native, or the reverse.
+// chooseFinerHistogram picks the histogram to keep in the checkpoint when p adds no values: the
+// stored histogram, or the point's histogram (all). One may be classic and the other native. The
+// second result is true if the checkpoint is worth rewriting.
 func (s scrapedState) chooseFinerHistogram(p Point, all histogram) (best histogram, better bool) {
 	switch {
 	case s.lastHistogram.isExplicit() == all.isExplicit():
@@ -284,10 +297,10 @@ func (s scrapedState) chooseFinerHistogram(p Point, all histogram) (best histogr
 	return all, true
 }
 
-// mayLackNonFiniteValues reports whether p may have fewer values than the checkpoint although the
-// process has not restarted. That can happen if the checkpoint is classic and p is native, because
-// only the classic form counts infinite and NaN values in its buckets. A missing sum shows that p
-// had such values.
+// mayLackNonFiniteValues reports whether a drop in the counts may be due to infinite or NaN values,
+// and not to a restart. Only the buckets of a classic histogram count such values. So the counts
+// drop when a native point p follows a classic checkpoint. A point that had such values is
+// recognised by its missing sum.
 func (s scrapedState) mayLackNonFiniteValues(p Point) bool {
 	return s.lastHistogram.isExplicit() && p.Explicit == nil && p.Histogram.Sum == nil
 }

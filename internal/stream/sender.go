@@ -26,12 +26,12 @@ type senderRecord struct {
 	firstPointAt     int64
 	firstReplicaHash uint64 // Prometheus replica that sent the first point
 
-	// evictionWatermarkAtCreation is the cluster's watermark at the time when this record was
+	// watermarkAtCreation is the cluster's watermark at the time when this record was
 	// created. The watermark is the time of the newest point of any stream whose checkpoint has
 	// been evicted.
-	evictionWatermarkAtCreation int64
-	newestEvictedPointAt        int64 // time of the newest point of this sender's evicted streams, or 0
-	lastRestartAt               int64 // time of the newest point that revealed a restart of the process, or 0
+	watermarkAtCreation  int64
+	newestEvictedPointAt int64 // time of the newest point of this sender's evicted streams, or 0
+	lastRestartAt        int64 // time of the newest point that revealed a restart of the process, or 0
 
 	attributeHashes []uint32
 }
@@ -39,7 +39,7 @@ type senderRecord struct {
 // possibleDuplicateCutoff returns the time up to which a point of a stream without a checkpoint may
 // be a duplicate. Such a point may have been ingested before the stream's checkpoint was evicted.
 func (s *senderRecord) possibleDuplicateCutoff() int64 {
-	return max(s.evictionWatermarkAtCreation, s.newestEvictedPointAt)
+	return max(s.watermarkAtCreation, s.newestEvictedPointAt)
 }
 
 // SenderKey returns the key of a sender's record.
@@ -55,15 +55,15 @@ const senderKeySuffix = "\xffsender\xff"
 func IsSenderKey(k Key) bool { return string(k[8:]) == senderKeySuffix }
 
 // encode returns the stored form of the record. The four times are uvarints: firstPointAt,
-// evictionWatermarkAtCreation, newestEvictedPointAt and lastRestartAt.
+// watermarkAtCreation, newestEvictedPointAt and lastRestartAt.
 //
 //	0      1
 //	+------+---------------+-------+-----------+---------+---------+-----------------------+
-//	| 0x51 | replica, 8 BE | first | watermark | removed | restart | attributes, 4 BE each |
+//	| 0x51 | replica, 8 BE | first | watermark | evicted | restart | attributes, 4 BE each |
 //	+------+---------------+-------+-----------+---------+---------+-----------------------+
 func (s *senderRecord) encode() []byte {
 	b := binary.BigEndian.AppendUint64([]byte{senderVersion}, s.firstReplicaHash)
-	for _, t := range []int64{s.firstPointAt, s.evictionWatermarkAtCreation, s.newestEvictedPointAt, s.lastRestartAt} {
+	for _, t := range []int64{s.firstPointAt, s.watermarkAtCreation, s.newestEvictedPointAt, s.lastRestartAt} {
 		b = binary.AppendUvarint(b, uint64(t))
 	}
 	for _, a := range s.attributeHashes {
@@ -75,7 +75,7 @@ func (s *senderRecord) encode() []byte {
 func decodeSender(b []byte) (senderRecord, error) {
 	r := newDecoder(b)
 	r.failUnless(r.Byte("version") == senderVersion)
-	s := senderRecord{firstReplicaHash: r.Uint64("replica"), firstPointAt: r.readTime(0), evictionWatermarkAtCreation: r.readTime(0), newestEvictedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
+	s := senderRecord{firstReplicaHash: r.Uint64("replica"), firstPointAt: r.readTime(0), watermarkAtCreation: r.readTime(0), newestEvictedPointAt: r.readTime(0), lastRestartAt: r.readTime(0)}
 	for r.Err == nil && len(r.Rest) > 0 {
 		a, n := r.readUint32(), len(s.attributeHashes)
 		r.failUnless(n < MaxSenderAttributes && (n == 0 || s.attributeHashes[n-1] < a))

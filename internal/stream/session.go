@@ -10,30 +10,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// ErrDeferred means that the outcome for a stream depends on a change that the same
-// Session has made. The caller commits that change, and retries in a new Session.
+// ErrDeferred means that a stream cannot be processed until an earlier change of the Session is
+// committed. The caller commits that change, and retries the stream in a new Session.
 var ErrDeferred = errors.New("stream: deferred until earlier changes are committed")
 
 // Identity holds the hashes that identify a stream. They locate the stream's own checkpoint, and
 // the checkpoints of related streams. DESIGN.md lists the inputs of each hash.
 type Identity struct {
 	Key Key
-	// LegacyKey is the key that the stream has at cluster format 1. It may equal Key.
+	// LegacyKey is the key of the stream's checkpoint at cluster format 1. It may equal the field
+	// Key.
 	LegacyKey Key
 	Sender    *Sender
 
-	// Group is a hash of a cumulative stream's metric name and, for OTLP, its start time. It links
-	// the streams of one sender that differ only in their labels. It is 0 for a stream that is not
-	// cumulative.
+	// Group is the same for all streams of a sender that differ only in their labels. It is a hash
+	// of the metric name and, for OTLP, the start time. It is 0 unless the stream is cumulative.
 	Group uint32
 
-	// Family is a hash of the stream's identity that omits the sender's attributes, except for the
-	// service name and instance ID. It is 0 if unused. The hash finds the stream's checkpoint after
-	// the sender has gained or lost attributes. BareFamily is the same hash computed without the
-	// sender's instance ID.
+	// Family is a hash that finds the stream's checkpoint after the sender has gained or lost
+	// attributes. It covers the stream's identity, but of the sender's attributes only the service
+	// name and the instance ID. BareFamily also leaves out the instance ID. Each is 0 if unused.
 	Family, BareFamily uint64
 
-	isForOverlappingPoint bool // true for an identity returned by SideStream
+	// true if the stream only holds one delta point that overlapped the points of another process
+	isSideStream bool
 }
 
 // SideStream returns the identity of an extra stream for a single delta point with the given start
@@ -42,7 +42,7 @@ type Identity struct {
 func (id Identity) SideStream(start int64) Identity {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(start)))
 	copy(id.Key[4:], sum[:])
-	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isForOverlappingPoint: true}
+	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isSideStream: true}
 }
 
 // Ref identifies a stream that Store.StreamGroup or Store.StreamFamily has found.
@@ -51,13 +51,13 @@ type Ref struct {
 	Sender uint64
 }
 
-// Store is a Session's view of the replicated state. Successive calls may see different log
-// indexes, because every Change carries its own preconditions.
+// Store is a Session's view of the replicated state. Its calls need not see a consistent snapshot,
+// because each Change is committed by compare-and-swap.
 type Store interface {
 	// Read returns the value of each key, or nil for a key that does not exist.
 	Read(keys []Key) ([][]byte, error)
-	// StreamGroup returns at most limit streams with the given sender and Identity.Group, and the
-	// total number of such streams.
+	// StreamGroup finds the streams of one sender that have the given Identity.Group, and so differ
+	// only in their labels. It returns up to limit of them, and their total number.
 	StreamGroup(sender uint64, group uint32, limit int) ([]Ref, int)
 	// StreamFamily returns at most limit streams with the given Identity.Family, and the total
 	// number of such streams.
@@ -67,7 +67,7 @@ type Store interface {
 	ForgottenMs() int64
 }
 
-// Write is a compare-and-swap that replaces the value Before under Key with After. An empty value
+// Write is a compare-and-swap: if Key has the value Before, it gets the value After. An empty value
 // means that the key does not exist.
 type Write struct {
 	Key           Key
@@ -83,9 +83,9 @@ type Change struct {
 	// Sender, if not nil, is a compare-and-swap that updates the sender's record. Unlike a
 	// checkpoint write, it also succeeds if the record already has the new value.
 	Sender *Write
-	// Family, if not 0, makes the commit conditional: it succeeds only if exactly FamilySize stored
-	// streams have this hash as their Identity.Family. This detects a concurrent request that
-	// creates the same stream with other sender attributes.
+	// Family and FamilySize detect a concurrent request that creates the same stream with other
+	// sender attributes. If Family is not 0, the commit succeeds only if exactly FamilySize stored
+	// streams have it as their Identity.Family.
 	Family     uint64
 	FamilySize int
 }
@@ -98,9 +98,9 @@ type Session struct {
 	now              time.Time
 	lastPointAtByKey map[Key]int64 // newest point time of each stream in the request
 
-	sendersByID                  map[uint64]*cachedSender
-	sameNameStreamsByKey         map[sameNameStreamsKey]*sameNameStreams
-	newStreamSendersByFamilyHash map[uint64][]*Sender // senders of the streams created in this session, keyed by Identity.Family
+	sendersByID            map[uint64]*cachedSender
+	sameNameStreamsByKey   map[sameNameStreamsKey]*sameNameStreams
+	newSendersByFamilyHash map[uint64][]*Sender // senders of the streams created in this session, keyed by Identity.Family
 
 	binBuffer binBuffer
 }
@@ -112,12 +112,12 @@ type cachedSender struct {
 	lastWrite Write
 }
 
-// NewSession returns a Session that reads from store. lastPointAtByKey holds the time of each
-// stream's newest point in the request.
+// NewSession returns a Session that reads from store. The map gives the time of the newest point of
+// each stream in the request.
 func NewSession(store Store, now time.Time, lastPointAtByKey map[Key]int64) *Session {
 	return &Session{
 		store: store, now: now, lastPointAtByKey: lastPointAtByKey,
-		sendersByID: make(map[uint64]*cachedSender), sameNameStreamsByKey: make(map[sameNameStreamsKey]*sameNameStreams), newStreamSendersByFamilyHash: make(map[uint64][]*Sender),
+		sendersByID: make(map[uint64]*cachedSender), sameNameStreamsByKey: make(map[sameNameStreamsKey]*sameNameStreams), newSendersByFamilyHash: make(map[uint64][]*Sender),
 	}
 }
 
@@ -142,7 +142,7 @@ func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 	}
 	c := &cachedSender{isStored: value != nil, lastWrite: Write{Key: key, Before: value, After: value}}
 	if !c.isStored {
-		c.evictionWatermarkAtCreation = s.store.ForgottenMs() * int64(time.Millisecond)
+		c.watermarkAtCreation = s.store.ForgottenMs() * int64(time.Millisecond)
 	} else if c.senderRecord, err = decodeSender(value); err != nil {
 		return nil, err
 	}
@@ -160,9 +160,8 @@ func (c *cachedSender) prepareWrite() *Write {
 	return &w
 }
 
-// Forget notes in a sender's record that one of its streams is about to be evicted. If the sender
-// later resends that stream's points, they are then not ingested again. lastMs is the time of the
-// stream's newest point.
+// Forget updates a sender's record before one of its streams is evicted, so that retries of the
+// stream's points are not ingested again. lastMs is the time of the stream's newest point.
 func (s *Session) Forget(sender uint64, lastMs int64) error {
 	c, err := s.loadSender(sender)
 	if err == nil {
@@ -188,11 +187,11 @@ type Stream struct {
 	storedCheckpoint []byte
 	state            streamState
 
-	// deleteOldCheckpoint is set if the stream has taken over a checkpoint that was stored under
+	// oldCheckpointRemoval is set if the stream has taken over a checkpoint that was stored under
 	// another key. The write removes the checkpoint from that key.
-	deleteOldCheckpoint *Write
-	// numStreamsInFamily is set for a new stream. It counts the stored streams that differ from it
-	// only in their sender's attributes, and so have the same Identity.Family.
+	oldCheckpointRemoval *Write
+	// numStreamsInFamily is the number of stored streams that differ from this one only in their
+	// sender's attributes. It is set only for a new stream.
 	numStreamsInFamily int
 }
 
@@ -201,7 +200,7 @@ type streamState struct {
 	Header
 	checkpointBody []byte
 
-	firstAppliedPoint pointTimeAndReplica // timestamp and replica of the first point that changed the checkpoint
+	firstAppliedPoint pointTimeAndReplica // the first point that changed the checkpoint since Session.Open
 	lastRestartAt     int64               // time of the newest point that revealed a restart
 }
 
@@ -216,8 +215,8 @@ type Result struct {
 	Verdict Verdict
 	// NewValues holds the new values if the verdict is Counted.
 	NewValues *sketch.Sketch
-	// Baseline says why the point's values were not ingested. It is set only if the verdict is
-	// Baseline.
+	// Baseline is the reason why the point's values were not ingested. The field is meaningful only
+	// if Verdict is Baseline.
 	Baseline Cause
 	// Invalid is the reason why the point is invalid, or nil. If it is set, the other fields are
 	// meaningless.
@@ -226,9 +225,9 @@ type Result struct {
 	nextState streamState
 }
 
-// Open prepares a Stream for applying points. The argument stored is the stream's checkpoint, or
-// nil for a new stream, and first is the stream's first point in the request. Any error is
-// ErrDeferred, ErrCorrupt or an error from the Store.
+// Open prepares a Stream for applying points. It takes the stream's stored checkpoint, which is nil
+// for a new stream, and the stream's first point in the request. Any error is ErrDeferred,
+// ErrCorrupt or an error from the Store.
 func (s *Session) Open(id Identity, stored []byte, first Point) (Stream, error) {
 	st := Stream{session: s, id: id, storedCheckpoint: stored}
 	if st.state.Header, st.state.checkpointBody = Split(stored); stored != nil {
@@ -266,9 +265,9 @@ func (st *Stream) Next(p Point) (Result, error) {
 		n.firstAppliedPoint = pointTimeAndReplica{p.At, p.Replica}
 	}
 	switch {
-	case st.id.isForOverlappingPoint:
-		// Mark the stream as ended. It was created for a single delta point that overlapped another
-		// process's points, and gets no further points.
+	case st.id.isSideStream:
+		// This stream exists only for one delta point that overlapped the points of another
+		// process. It gets no further points, so mark it as ended.
 		n.EndedMs = n.LastMs
 	case n.EndedMs < ceilMs(p.At):
 		n.EndedMs = 0
@@ -307,8 +306,8 @@ func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 	switch {
 	case p.Replica != 0:
 		if ceilMs(p.At) == st.state.EndedMs {
-			// A stale marker ended the native form of the histogram in this same scrape. Clear the
-			// flag, so that the classic point is ingested without waiting for a native point.
+			// A stale marker in this same scrape has ended the native histogram, so no native point
+			// will follow. Clear p.Classic to ingest the classic point without waiting.
 			p.Classic = false
 		}
 		var restarted bool
@@ -338,8 +337,7 @@ func (r *Result) recordInvalidPointError(err error) error {
 func (st *Stream) Change() (Change, error) {
 	s, state := st.session, st.state
 	old, oldBody := Split(st.storedCheckpoint)
-	// The stream is new, or its checkpoint is from cluster format 1, so the checkpoint names no
-	// sender yet.
+	// A checkpoint names no sender if the stream is new, or if it was written at cluster format 1.
 	isUnlinked := old.Sender == 0
 	unchanged := bytes.Equal(state.checkpointBody, oldBody) && state.EndedMs == old.EndedMs
 	if state.checkpointBody == nil || unchanged && !isUnlinked || isUnlinked && state.firstAppliedPoint.timestamp == 0 {
@@ -349,16 +347,15 @@ func (st *Stream) Change() (Change, error) {
 		state.LastMs = ceilMs(lastPointTime(state.checkpointBody))
 	}
 	state.Sender, state.Group = st.id.Sender.ID, st.id.Group
-	// Update the Family hash, by which the checkpoint is found after the sender's attributes
-	// change. But keep the old hash if the sender has merely gained an instance ID. Otherwise a
-	// later point without the ID would not find the checkpoint, and its values would be ingested
-	// again.
+	// The Family hash finds the checkpoint after the sender's attributes change. Update it, unless
+	// the sender has only gained an instance ID. In that case, a later point without the ID must
+	// still find the checkpoint, or its values would be ingested again.
 	if state.Family == 0 || state.Family != st.id.BareFamily {
 		state.Family = st.id.Family
 	}
 	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: state.encodeWithBody(state.checkpointBody)}}}
-	if st.deleteOldCheckpoint != nil {
-		c.Writes = append(c.Writes, *st.deleteOldCheckpoint)
+	if st.oldCheckpointRemoval != nil {
+		c.Writes = append(c.Writes, *st.oldCheckpointRemoval)
 	}
 	if st.storedCheckpoint == nil {
 		if err := st.addNewStreamToSession(&c); err != nil {
@@ -383,13 +380,13 @@ func (st *Stream) Change() (Change, error) {
 // addNewStreamToSession makes a new checkpoint visible to the streams that the session opens later.
 func (st *Stream) addNewStreamToSession(c *Change) error {
 	s := st.session
-	if f := st.id.Family; f != 0 && st.deleteOldCheckpoint == nil {
-		// Make the commit conditional on the number of similar streams. Otherwise two concurrent
-		// requests could each create this stream, with different sender attributes.
-		if size := st.numStreamsInFamily + len(s.newStreamSendersByFamilyHash[f]); size < maxSerializedFamilySize {
+	if f := st.id.Family; f != 0 && st.oldCheckpointRemoval == nil {
+		// Two concurrent requests could each create this stream, with different sender attributes.
+		// To prevent that, commit only if the number of streams with this Family hash is unchanged.
+		if size := st.numStreamsInFamily + len(s.newSendersByFamilyHash[f]); size < maxGuardedFamilySize {
 			c.Family, c.FamilySize = f, size
 		}
-		s.newStreamSendersByFamilyHash[f] = append(s.newStreamSendersByFamilyHash[f], st.id.Sender)
+		s.newSendersByFamilyHash[f] = append(s.newSendersByFamilyHash[f], st.id.Sender)
 	}
 	if st.id.Group == 0 {
 		return nil

@@ -273,7 +273,7 @@ const (
 func TestCheckpoint_BytesArePinned(t *testing.T) {
 	segments := encodeIngestedIntervals([]ingestedInterval{{interval{0, 10}, true}, {interval{12, 17}, false}})
 	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.encodeWithBody(segments)
-	sender := senderRecord{firstReplicaHash: 1, firstPointAt: 2, evictionWatermarkAtCreation: 3, newestEvictedPointAt: 4, lastRestartAt: 5, attributeHashes: []uint32{6, 7}}
+	sender := senderRecord{firstReplicaHash: 1, firstPointAt: 2, watermarkAtCreation: 3, newestEvictedPointAt: 4, lastRestartAt: 5, attributeHashes: []uint32{6, 7}}
 	if got := hex.EncodeToString(checkpoint); got != pinnedCheckpoint {
 		t.Errorf("checkpoint = %s, want %s", got, pinnedCheckpoint)
 	}

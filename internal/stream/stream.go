@@ -24,10 +24,10 @@ import (
 )
 
 const (
-	// MaxStartAge is the maximum age of a cumulative stream's start time at which its first point
-	// is counted in full. The values of a first point are stored at the time of the point, so a
-	// larger limit would record old values as new. A smaller limit would lose the values that a
-	// process measured before it reached the cluster.
+	// MaxStartAge is how long after its start a cumulative stream still counts as new, so that its
+	// first point is ingested in full. All values of a first point are stored at the time of that
+	// point. A larger limit would therefore record old values as new. A smaller limit would lose
+	// the values that a process measured before it reached the cluster.
 	MaxStartAge = 10 * time.Minute
 
 	// Refresh is the interval at which the checkpoint of a cumulative stream is rewritten while its
@@ -64,13 +64,13 @@ type Point struct {
 	// histogram may be delayed, skipped or lost.
 	Appeared int64
 
-	// Provisional marks a point of a classic histogram whose buckets have not all arrived. Such a
-	// point never adds values. It can only set or refine a baseline, and only if it comes from the
-	// target's first scrape of that metric name.
+	// Provisional marks an early copy of a classic histogram's point, made before all its buckets
+	// have arrived. Such a point never adds values. It sets or refines the baseline if it comes
+	// from the target's first scrape of the metric name, and is otherwise ignored.
 	Provisional bool
 
-	// CoarseClock is true if the sender's clock is so coarse that Start may equal At for new values.
-	// Without it, a cumulative point with Start equal to At has an unknown start time.
+	// CoarseClock is true if the sender's clock is so coarse that a new stream may have Start ==
+	// At. Normally, Start == At in a cumulative point means that the start time is unknown.
 	CoarseClock bool
 
 	// End is true if the point is an end marker: it has no values, and declares the end of its
@@ -91,9 +91,9 @@ type Point struct {
 	Value *sketch.Number
 }
 
-// Flat converts the point for a cluster below cluster format 3, by removing its sum and zero
-// threshold. It returns false if the point cannot be converted. That is the case if it has explicit
-// buckets, or if its zero bucket has values and a threshold above 2^-128.
+// Flat returns the point without its sum and zero threshold, which cluster formats 1 and 2 cannot
+// store. It returns false if those formats cannot store the point's values either: explicit
+// buckets, or a non-empty zero bucket with a threshold above 2^-128.
 func (p Point) Flat() (Point, bool) {
 	h := &p.Histogram
 	ok := p.Explicit == nil && (h.Zeros == 0 || h.ZeroThreshold <= maxZeroThreshold)
@@ -105,7 +105,7 @@ func (p Point) Flat() (Point, bool) {
 type Verdict uint8
 
 const (
-	// Counted means that the point adds values.
+	// Counted means that the point has new values, which are ingested.
 	Counted Verdict = iota
 
 	// Repeated means that all values of the point were already counted, or that the point has no
@@ -120,8 +120,9 @@ const (
 	// Its values are not counted, but the increase in later points is.
 	Baseline
 
-	// Conflict means that only some of the point's values may have been counted already, so the
-	// point is rejected. The usual cause is two processes that send under one identity.
+	// Conflict means that the point is rejected, because its new values cannot be separated from
+	// values that may already have been counted. The usual cause is two processes that send under
+	// one identity.
 	Conflict
 
 	// Superseded means that the point is ignored because the same values arrive from a preferred
@@ -145,13 +146,13 @@ func (v Verdict) String() string {
 // Next applies a point by the rules of cluster format 1, which stores one checkpoint per key and no
 // sender records. Later formats use a Session.
 //
-// checkpoint is the value that the previous call returned as next, or nil for a new stream. Next
-// returns the point's new values, with precision sketch.MaxPrecision, and the checkpoint to commit
-// with them. adds is nil unless the verdict is Counted. If nothing needs to be written, next is
-// checkpoint itself.
+// Pass the checkpoint that the previous call returned, or nil for a new stream. Next returns the
+// point's new values, and the checkpoint to commit with them. The values have precision
+// sketch.MaxPrecision, and are nil unless the verdict is Counted. If nothing needs to be written,
+// Next returns the given checkpoint.
 //
 // An error other than ErrCorrupt means that the point is invalid. Nothing is counted in that case,
-// and checkpoint remains valid.
+// and the given checkpoint remains valid.
 //
 // A stream is either cumulative, scraped or delta. Callers must use a different key for each kind:
 // Next returns an error if the point and the checkpoint are of different kinds.

@@ -43,9 +43,9 @@ func binEdges(index int32, scale int) (lower, upper float64) {
 
 // alignZeroThresholds converts two histograms to a common zero threshold.
 func alignZeroThresholds(a, b histogram) (histogram, histogram) {
-	// Raise the lower threshold until both are equal. Raising can overshoot to the next bin edge,
-	// so it may have to be repeated. The loop ends within three iterations, because every edge of
-	// the coarser histogram is also an edge of the finer one.
+	// Raise the lower threshold until both are equal. A threshold may overshoot to the next bin
+	// edge, and the other threshold must then follow. The loop ends within three iterations,
+	// because the finer histogram has every edge of the coarser histogram.
 	for a.zeroThreshold != b.zeroThreshold {
 		if a.zeroThreshold < b.zeroThreshold {
 			a = a.raiseZeroThreshold(b.zeroThreshold)
