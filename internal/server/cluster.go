@@ -72,7 +72,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackEntryKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
+		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
 	}
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
@@ -125,7 +125,7 @@ func alarmsToProto(list []raftfsm.Alarm) []*dmtv1.AlarmDetail {
 	return out
 }
 
-func heldBackEntryKindsToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
+func heldBackKindsToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 	out := make([]*dmtv1.HeldBack, len(list))
 	for i, h := range list {
 		out[i] = &dmtv1.HeldBack{Entry: h.Entry, Members: h.Members}

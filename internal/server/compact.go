@@ -56,8 +56,9 @@ func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.Compact
 	return connect.NewResponse(res), nil
 }
 
-// findOrStartCompaction returns the compaction with the given run number. If run is 0, it returns
-// the running compaction, or starts a new compaction if none is running.
+// findOrStartCompaction returns the compaction that a Compact request refers to. A client that
+// polls passes the compaction's number as run. The number 0 selects the running compaction, and
+// starts one if necessary.
 func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	t := &s.compactions
 	t.mu.Lock()
@@ -94,7 +95,7 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 // wait blocks until the running compaction has finished. The server must be shutting down, so that
 // no new compaction can start.
 func (t *compactionTracker) wait() {
-	t.mu.Lock() // Take the lock first, in case findOrStartCompaction is just adding a compaction to t.running.
+	t.mu.Lock() // The lock keeps findOrStartCompaction from adding to the WaitGroup during Wait.
 	defer t.mu.Unlock()
 	t.running.Wait()
 }

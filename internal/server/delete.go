@@ -14,9 +14,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Delete permanently deletes values of a metric. If forwarding retries the request, the delete
-// covers the values ingested up to the last attempt, and the response reports the total of all
-// attempts.
+// Delete permanently deletes values of a metric.
+//
+// The member may retry the delete, for example during an election. Each attempt deletes the values
+// ingested so far, and the response reports the total of all attempts.
 func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {

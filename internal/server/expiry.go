@@ -14,15 +14,15 @@ import (
 const (
 	alarmExpiry = "expiry"
 
-	// A token or certificate raises the expiry alarm in the last fifth of its lifetime, but at most
-	// maxExpiryLead before it expires. An earlier alarm would precede automatic renewal, which
-	// commonly starts with a third of the lifetime left.
+	// A token or certificate raises the expiry alarm when a fifth of its lifetime is left. The
+	// alarm comes no earlier than maxExpiryLead before the expiry. Automatic renewal commonly
+	// starts with a third of the lifetime left, so it normally prevents the alarm.
 	expiryLeadDivisor = 5
 	maxExpiryLead     = 14 * 24 * time.Hour
 
-	// issuerExpiryLead is the advance warning for a CA that expires before the member's
-	// certificate. It is longer than maxExpiryLead because renewing the certificate does not help,
-	// and every client may need a new CA file.
+	// issuerExpiryLead is how early the alarm warns of an expiring CA. It applies if the CA expires
+	// before the member's certificate. Replacing a CA needs more time than renewing a certificate,
+	// because every client may need a new CA file.
 	issuerExpiryLead = 30 * 24 * time.Hour
 )
 

@@ -46,8 +46,8 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 		connect.WithCompressMinBytes(minCompressBytes),
 		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
 			if spec.Procedure == dmtv1connect.TrackerBackupProcedure {
-				// Do not compress backups. Sketches are already dense, so compression costs 20
-				// times the CPU time and saves only a seventh of the bytes.
+				// Do not compress backups. Their sketches are already compact: compression saves
+				// only a seventh of the bytes, and takes 20 times as much CPU time.
 				return []connect.HandlerOption{connect.WithCompressMinBytes(math.MaxInt)}
 			}
 			return nil

@@ -15,9 +15,9 @@ import (
 // to the response.
 const maxSettledProducers = 4096
 
-// Settled returns, for each given producer, the sequence numbers that the deduplication table
-// records as resolved. The read is linearizable, so it includes every batch that was acknowledged
-// before the request.
+// Settled reports which batches of the given producers the cluster has already processed. It
+// returns their sequence numbers from the deduplication table. The read is linearizable, so it
+// includes every batch that was acknowledged before the request.
 func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
 	requested := req.Msg.GetProducers()
 	if n := len(requested); n > maxSettledProducers {

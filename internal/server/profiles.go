@@ -10,13 +10,12 @@ import (
 
 const pprofPath = "/debug/pprof/"
 
-// newPprofHandler returns the handler of /debug/pprof/, which "go tool pprof" reads. Profiling
-// slows the member and reveals its code and command line, so the route is for admins only.
+// newPprofHandler returns the handler of /debug/pprof/. The route is for admins only, because
+// profiling slows the member and reveals its code and command line. The redact function hides the
+// credentials in the command line.
 //
-// The caller chooses the duration of a profile. Package pprof extends the write deadline by that
-// duration, provided that every wrapper of the http.ResponseWriter has an Unwrap method.
-//
-// The command line passes through redact, because it may contain the credentials of another system.
+// Package pprof extends the write deadline by the requested duration of a profile. For that, every
+// wrapper of the http.ResponseWriter needs an Unwrap method.
 func newPprofHandler(redact func(string) string) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)

@@ -15,8 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Quarantine excludes values from queries, or releases them. If forwarding retries the request, the
-// response describes the attempt that took effect.
+// Quarantine hides values from queries, or makes hidden values visible again. The member may retry
+// the change, for example during an election. The response then describes the attempt that took
+// effect.
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
 	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {

@@ -117,12 +117,8 @@ func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
 	return sketches
 }
 
-// flattenSketches converts layered sketches to unlayered sketches (encoding 1), for a client that
-// supports only that encoding.
-//
-// If a sketch cannot be converted, the error has the code Unimplemented. Old clients report that
-// code as a rejection even in the middle of a stream, but would mistake most other codes for an
-// outage.
+// flattenSketches converts layered sketches to the older encoding without layers, for clients that
+// read only that encoding.
 func flattenSketches(sketches []*dmtv1.BucketSketch) error {
 	for _, m := range sketches {
 		if h, err := sketch.ReadHeader(m.GetSketch()); err != nil || !h.Layered {
@@ -134,6 +130,8 @@ func flattenSketches(sketches []*dmtv1.BucketSketch) error {
 		}
 		flat, err := s.Flatten()
 		if err != nil {
+			// Old clients treat the code Unimplemented as a rejection, even in the middle of a
+			// stream. They would mistake most other codes for an outage.
 			return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonClientTooOld, "max_encoding", fmt.Sprint(api.LayeredEncoding)),
 				"update the client: it reads only sketch encoding 1, which cannot hold the histogram buckets of %s, node %s, at %s",
 				m.GetMetric(), m.GetNode(), window.FormatTime(m.GetStart()))
@@ -143,8 +141,8 @@ func flattenSketches(sketches []*dmtv1.BucketSketch) error {
 	return nil
 }
 
-// listRequest holds the consistency options that all requests to list metrics, nodes or quarantines
-// share.
+// listRequest is a request to list metrics, nodes or quarantines. Its methods return the options
+// for read consistency.
 type listRequest interface {
 	GetRead() string
 	GetMaxStaleness() string

@@ -20,9 +20,9 @@ func withRejectionSource(next http.Handler) http.Handler {
 	})
 }
 
-// ignoreMemberRejections excludes requests from other members from the rejection metrics and log.
-// The member that the client called reports those rejections. This middleware must follow
-// authorisation, so that a failed attempt to act as a member is reported.
+// ignoreMemberRejections keeps requests from other members out of the rejection metrics and log. A
+// rejection is reported only by the member that the client called. This middleware must run after
+// authorisation, so that a client that poses as a member is still reported.
 func ignoreMemberRejections(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if route.FromContext(r.Context()).Permission == route.Member || api.IsForwarded(r.Header) {

@@ -31,7 +31,8 @@ func (l *streamingRPCLimiter) acquire(limit int64, noun string) error {
 		return nil
 	}
 	l.release()
-	// The error has no retry delay, because another member may have capacity now.
+	// The error suggests no delay before a retry, because the client can try another member at
+	// once.
 	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(limit)), "%d %s are open on this member, which is the limit; try another member", limit, noun)
 }
 
@@ -73,9 +74,9 @@ func withStreamDeadlines(next http.Handler) http.Handler {
 	})
 }
 
-// streamRequestBody clears the read deadline once the whole request has been read. net/http keeps
-// reading from the connection to detect a disconnect, and the deadline would make that read end the
-// RPC.
+// streamRequestBody is the request body of a streaming RPC. It clears the connection's read
+// deadline when the body has been read. Otherwise the deadline would end the RPC, because net/http
+// keeps reading to detect a disconnect.
 type streamRequestBody struct {
 	io.ReadCloser
 	responseController *http.ResponseController

@@ -14,15 +14,16 @@ import (
 // PlainRefused.
 type PlainText string
 
-// Values of Options.PlainText.
+// These are the policies for unencrypted connections, as set in Options.PlainText.
 const (
 	PlainRefused  PlainText = "refuse" // reject plain text; this is the default
 	PlainAccepted PlainText = "accept" // accept plain-text connections, but use TLS to dial other members
 	PlainDialed   PlainText = "dial"   // accept plain-text connections, and dial other members in plain text
 )
 
-// tlsPolicy decides which connections use TLS. A member with both certificates and a member secret
-// is migrating to certificates, and keeps requiring TLS from other members throughout.
+// tlsPolicy decides which connections use TLS. A member has both certificates and a member secret
+// while it migrates from the secret to certificates. During the migration, it still requires TLS
+// from other members.
 type tlsPolicy struct {
 	// TLS identities from certificate files and from the member secret; nil if not configured
 	certificates, memberSecret *certs.Identity
@@ -103,8 +104,9 @@ func (s *Server) hasUnprotectedMemberRoutes() bool {
 	return !s.tlsPolicy.requiresMemberTLS() && s.auth.HasTokens()
 }
 
-// warnIfMemberRoutesUnprotected logs unprotectedMembersWarning once if members are not
-// authenticated: at startup if the cluster has tokens, or else when the first token appears.
+// warnIfMemberRoutesUnprotected warns that clients need tokens while members need no credentials.
+// It waits until the cluster has a token, and then logs the warning once. It returns at once if
+// members must use TLS.
 func (s *Server) warnIfMemberRoutesUnprotected() {
 	if s.tlsPolicy.requiresMemberTLS() {
 		return

@@ -46,8 +46,8 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 // SetToken creates a token, or rotates its secret. Repeating the request with the same secret
 // changes nothing.
 func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
-	// Before cluster format 1, check the token's expiry on this member, because the leader may run
-	// an older release without that check.
+	// An expired token must not be rotated. In a cluster below format 1, the leader may run an
+	// older release that lacks this check, so check here too.
 	if req.Msg.GetRotate() && !s.raftNode.FormatEnabled(storage.ClusterFormat1) {
 		list := s.raftNode.Store().Tokens()
 		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {

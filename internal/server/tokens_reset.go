@@ -67,8 +67,8 @@ func (s *Server) applyPendingTokenReset(dir string) error {
 	return tokens.EndReset(dir)
 }
 
-// ResetToken creates the admin token that an operator has requested in the calling member's data
-// directory. It replaces any token of the same name, and succeeds only on the leader.
+// ResetToken creates an admin token, replacing any token of the same name. Another member calls it
+// after finding an operator's reset request in its data directory. It succeeds only on the leader.
 func (p peerService) ResetToken(ctx context.Context, req *connect.Request[dmtv1.PeerResetTokenRequest]) (*connect.Response[dmtv1.PeerResetTokenResponse], error) {
 	_, err := p.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: req.Msg.GetName(), Role: tokens.RoleAdmin}, SecretSha256: req.Msg.GetSecretSha256()}, true)
 	if err != nil {

@@ -50,17 +50,17 @@ type queryWatch struct {
 	metric          window.Metric // empty if the query selects several metrics
 	pollInterval    time.Duration
 	minAppliedIndex uint64 // a result is sent only if its applied log index is at least this high
-	// clientHasInitialResult is true if a client resumes a watch of a fixed time window. The client
-	// then already has the result as of minAppliedIndex.
+	// clientHasInitialResult is true if the client has reconnected to a watch whose time window
+	// does not move. The client still has the result for log index minAppliedIndex.
 	clientHasInitialResult bool
 
 	send func(*dmtv1.WatchResponse) error
 
-	lastResult                 *dmtv1.QueryResponse
-	lastChangeIndex            uint64 // log index of the metric's last change that lastResult includes
-	lastQueryAt                time.Time
-	lastSentAt                 time.Time
-	clientMayHaveMissedResults bool // the client may have missed results, so the next result is marked with Gap
+	lastResult            *dmtv1.QueryResponse
+	lastChangeIndex       uint64 // lastResult includes the metric's changes up to this log index
+	lastQueryAt           time.Time
+	lastSentAt            time.Time
+	mayHaveSkippedResults bool // the client may have missed results, so the next result is marked with Gap
 }
 
 func (s *Server) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
@@ -84,7 +84,7 @@ func (s *Server) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
 		w.metric = metric
 	}
 	w.clientHasInitialResult = w.minAppliedIndex > 0 && !moving
-	w.clientMayHaveMissedResults = w.minAppliedIndex > 0
+	w.mayHaveSkippedResults = w.minAppliedIndex > 0
 	return w, nil
 }
 
@@ -123,8 +123,8 @@ func (w *queryWatch) poll(ctx context.Context) error {
 	return nil
 }
 
-// rerunQuery evaluates the query, and sends the result if it has changed. The result includes all
-// changes up to the log index changedIndex.
+// rerunQuery runs the watched query again, and sends the result if it has changed. The argument
+// changedIndex is the log index of the metric's latest change.
 func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	w.lastQueryAt = time.Now()
 	res, err := w.server.Query(ctx, connect.NewRequest(w.query))
@@ -135,14 +135,14 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 	case err != nil:
 		return err
 	case res.Msg.GetAppliedIndex() < w.minAppliedIndex:
-		return nil // this member lags behind the member that sent the client's previous result
+		return nil // the client already has a newer result, from another member
 	}
 	same := false
 	if w.lastResult != nil {
 		same = api.SameAnswer(w.lastResult, res.Msg)
 	} else if w.clientHasInitialResult {
-		// Look up the log index of the metric's last change again. This member may have applied
-		// further changes while the query waited for it to catch up, and the result includes them.
+		// The metric may have changed again while the query waited for this member to catch up. The
+		// result includes that change, so read the index of the latest change again.
 		if changedIndex, err = w.server.raftNode.Store().ChangedAt(w.metric); err != nil {
 			return err
 		}
@@ -152,7 +152,7 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 	if same {
 		return nil
 	}
-	return w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.clientMayHaveMissedResults})
+	return w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.mayHaveSkippedResults})
 }
 
 // sendAndDetectSlowClient sends a message. If sending takes longer than the watch interval, the
@@ -164,10 +164,10 @@ func (w *queryWatch) sendAndDetectSlowClient(m *dmtv1.WatchResponse) error {
 	}
 	w.lastSentAt = time.Now()
 	if m.Answer != nil {
-		w.clientMayHaveMissedResults = false
+		w.mayHaveSkippedResults = false
 	}
 	if w.lastSentAt.Sub(began) > w.pollInterval {
-		w.clientMayHaveMissedResults = true
+		w.mayHaveSkippedResults = true
 	}
 	return nil
 }

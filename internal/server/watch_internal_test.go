@@ -22,7 +22,7 @@ func TestWatch_MarksAGapAfterASlowSend(t *testing.T) {
 			return nil
 		}}
 		for _, takes = range []time.Duration{0, 900 * time.Millisecond, 3 * time.Second, 0, 0} {
-			if err := w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: &dmtv1.QueryResponse{}, Gap: w.clientMayHaveMissedResults}); err != nil {
+			if err := w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: &dmtv1.QueryResponse{}, Gap: w.mayHaveSkippedResults}); err != nil {
 				t.Fatal(err)
 			}
 		}

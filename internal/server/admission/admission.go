@@ -37,7 +37,7 @@ import (
 // argument. Larger limits absorb longer bursts, but add no throughput, because all writes wait for
 // the same Raft log.
 const (
-	maxInFlight = 4096 // concurrent requests; each holds a body chunk, a goroutine stack and its header
+	maxInFlight = 4096 // concurrent requests; each needs memory for its headers, a stack and 16 KiB of body
 
 	bufferBudget     = 48 << 20 // bytes of buffered request bodies; requests from members may use 50 % more
 	smallWriteBudget = 32 << 20 // bytes for decoded writes below LargeWriteBytes, including forwarded writes
@@ -86,12 +86,12 @@ func (c *Controller) InFlight() (requests, bytes int64) {
 		c.largeWriteMemory.loadUsedBytes() + c.largeReadMemory.loadUsedBytes() + c.pointMemory.loadUsedBytes()
 }
 
-// Wrap applies admission control to all routes except those of kind Control and Probe. It
-// decompresses gzip bodies before they reach the handler.
+// Wrap applies admission control to the requests that next serves. It buffers each body and
+// decompresses gzip. Routes of kind Control and Probe are exempt.
 //
-// Requests to public and bidirectional routes are counted but not buffered, so that a caller
-// without credentials cannot fill the buffers. The handlers of these routes must accept only small
-// messages.
+// The bodies of public routes are not buffered, so that a caller without credentials cannot fill
+// the buffers. The bodies of bidirectional streams are not buffered either. The handlers of both
+// must accept only small messages.
 func (c *Controller) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch route.FromContext(r.Context()).Kind {
@@ -104,11 +104,11 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &requestAdmissionState{controller: c, responseWriter: w, arrivedAt: time.Now()}
+	t := &requestResources{controller: c, responseWriter: w, arrivedAt: time.Now()}
 	defer t.release()
 	// WithContext copies r, so net/http keeps the original body, which it needs to close the
 	// connection cleanly.
-	r = r.WithContext(context.WithValue(r.Context(), resourcesContextKey{}, t))
+	r = r.WithContext(context.WithValue(r.Context(), requestResourcesKey{}, t))
 	if r.ContentLength != 0 {
 		r.Body = http.MaxBytesReader(w, r.Body, maxDrainBytes)
 	}
@@ -141,8 +141,8 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 	next.ServeHTTP(w, r)
 }
 
-// requestAdmissionState holds the buffer and the memory reservations of one request.
-type requestAdmissionState struct {
+// requestResources holds the buffer and the memory reservations of one request.
+type requestResources struct {
 	controller           *Controller
 	responseWriter       http.ResponseWriter
 	arrivedAt            time.Time
@@ -151,11 +151,11 @@ type requestAdmissionState struct {
 	memoryReservation    *Reservation
 }
 
-type resourcesContextKey struct{}
+type requestResourcesKey struct{}
 
 // admit buffers and decompresses the body of r, reserves memory for decoding it, and replaces
 // r.Body. It returns a *connect.Error for overload, and another error type for an invalid body.
-func (res *requestAdmissionState) admit(r *http.Request) error {
+func (res *requestResources) admit(r *http.Request) error {
 	if r.Method == http.MethodGet && r.URL.RawQuery != "" {
 		// Connect accepts a message in the URL, and no handler reads the body of a GET.
 		query := r.URL.Query()
@@ -184,7 +184,7 @@ func (res *requestAdmissionState) admit(r *http.Request) error {
 }
 
 // bufferBody reads a body of at most limit bytes into memory.
-func (res *requestAdmissionState) bufferBody(r *http.Request, limit int64) error {
+func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 	res.body = bodyBuffer{allRequestsBufferedBytes: &res.controller.bufferedBytes, allRequestsLimitBytes: res.controller.maxBufferedBytes}
 	if isFromMember(r) {
 		// Requests from members get a higher limit, so that the leader's own clients cannot lock
@@ -208,7 +208,7 @@ func (res *requestAdmissionState) bufferBody(r *http.Request, limit int64) error
 }
 
 // reserveCapacity waits until there is capacity to decompress and decode a message of size bytes.
-func (res *requestAdmissionState) reserveCapacity(r *http.Request, size int64) error {
+func (res *requestResources) reserveCapacity(r *http.Request, size int64) error {
 	c := res.controller
 	memory := &c.largeWriteMemory
 	switch {
@@ -233,7 +233,7 @@ func (res *requestAdmissionState) reserveCapacity(r *http.Request, size int64) e
 	return nil
 }
 
-func (res *requestAdmissionState) releaseCapacity() {
+func (res *requestResources) releaseCapacity() {
 	res.memoryReservation.Release()
 	if res.releaseWriteCapacity != nil {
 		res.releaseWriteCapacity()
@@ -242,15 +242,16 @@ func (res *requestAdmissionState) releaseCapacity() {
 }
 
 // release frees all resources. It is idempotent.
-func (res *requestAdmissionState) release() {
+func (res *requestResources) release() {
 	res.body.free()
 	res.releaseCapacity()
 }
 
-// ReservePoints waits until the request in ctx may allocate size bytes for decoded points. The
-// caller must release the reservation.
+// ReservePoints reserves memory for the decoded points of an OTLP or remote write request. It waits
+// for free memory, and returns an overload error after memoryWaitTimeout. The caller must release
+// the reservation.
 func ReservePoints(ctx context.Context, size int64) (r *Reservation, err error) {
-	if t, ok := ctx.Value(resourcesContextKey{}).(*requestAdmissionState); ok {
+	if t, ok := ctx.Value(requestResourcesKey{}).(*requestResources); ok {
 		if r = t.controller.pointMemory.reserve(ctx, size, memoryWaitTimeout); r == nil {
 			return nil, errOverloaded(shortRetryDelay, "no memory is free to decode the points")
 		}

@@ -8,17 +8,16 @@ import (
 	"connectrpc.com/connect"
 )
 
-// maxRejectionDelay limits how long an overloaded member holds a write before it sends the
-// rejection, measured from the write's arrival. A longer delay slows down retries. It must stay
-// well below the 10 s timeout of OpenTelemetry SDKs, which send no timeout header.
+// maxRejectionDelay limits how long an overloaded member delays the rejection of a write, counted
+// from the write's arrival. A longer delay slows down retries more. OpenTelemetry SDKs time out
+// after 10 s and send no timeout header, so the delay must be well below 10 s.
 const maxRejectionDelay = 3 * time.Second
 
-// rejectWrite returns the overload error for a large write, after a delay.
+// rejectWrite returns the overload error for a large write. It waits before returning, to slow down
+// clients that retry at once. Their retries would take CPU time from the admitted writes.
 //
-// Receiving a body only to reject it takes CPU time from the admitted writes. The member therefore
-// waits for the first part of the retry delay itself, before it responds. That slows down clients
-// that retry at once, and adds no delay for clients that honour Retry-After.
-func (res *requestAdmissionState) rejectWrite(r *http.Request, size int64) *connect.Error {
+// The wait is subtracted from Retry-After, so clients that honour that header lose no time.
+func (res *requestResources) rejectWrite(r *http.Request, size int64) *connect.Error {
 	res.release()
 	c := res.controller
 	delay, limit := c.writeLimiter.scheduleRetry(size), maxRejectionDelay
@@ -26,8 +25,8 @@ func (res *requestAdmissionState) rejectWrite(r *http.Request, size int64) *conn
 		limit = min(limit, timeout-timeout/10) // respond before the client's timeout
 	}
 	responseDelay := min(delay-shortRetryDelay, limit-time.Since(res.arrivedAt))
-	// Delay the response only while at most half of the request limit is in use, so that delayed
-	// rejections cannot lock out other requests.
+	// A delayed rejection still counts as a request in flight. Skip the delay when more than half
+	// of maxRequests is in use, so that other requests are not locked out.
 	if responseDelay > 0 && c.requestCount.Load() <= c.maxRequests/2 {
 		select {
 		case <-time.After(responseDelay):

@@ -41,10 +41,10 @@ type bodyBuffer struct {
 	chunks                []*bodyChunk
 	sizeBytes, readOffset int64
 
-	// allRequestsBufferedBytes, if not nil, counts the buffered bytes of all requests, which must
-	// not exceed allRequestsLimitBytes.
-	allRequestsBufferedBytes                        *atomic.Int64
-	allRequestsLimitBytes, bytesCountedAgainstLimit int64
+	// allRequestsBufferedBytes is a counter that the buffers of all requests share. It must not
+	// exceed allRequestsLimitBytes. If it is nil, there is no shared limit.
+	allRequestsBufferedBytes                    *atomic.Int64
+	allRequestsLimitBytes, sharedLimitUsedBytes int64
 }
 
 // fillFrom appends the content of r to the buffer. It fails with errTooLong if the size exceeds
@@ -54,7 +54,7 @@ func (b *bodyBuffer) fillFrom(r io.Reader, limit int64) error {
 	for {
 		if b.sizeBytes == int64(len(b.chunks))*chunkBytes {
 			if b.allRequestsBufferedBytes != nil && b.sizeBytes > 0 {
-				b.bytesCountedAgainstLimit += chunkBytes
+				b.sharedLimitUsedBytes += chunkBytes
 				if b.allRequestsBufferedBytes.Add(chunkBytes) > b.allRequestsLimitBytes {
 					return errBuffersFull
 				}
@@ -87,11 +87,11 @@ type stallTimeoutReader struct {
 }
 
 func (r stallTimeoutReader) Read(p []byte) (int, error) {
-	if r.buffer.bytesCountedAgainstLimit == 0 {
+	if r.buffer.sharedLimitUsedBytes == 0 {
 		return r.body.Read(p)
 	}
-	// Use a timer, because setting a read deadline for each read would override the deadline of the
-	// whole request.
+	// Detect a stalled client with a timer. Setting a deadline for each read would override the
+	// deadline of the whole request.
 	aborted := make(chan error, 1)
 	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(r.responseWriter).SetReadDeadline(time.Now()) })
 	n, err := r.body.Read(p)
@@ -133,10 +133,10 @@ func (b *bodyBuffer) free() {
 	for _, c := range b.chunks {
 		chunkPool.Put(c)
 	}
-	if b.bytesCountedAgainstLimit > 0 {
-		b.allRequestsBufferedBytes.Add(-b.bytesCountedAgainstLimit)
+	if b.sharedLimitUsedBytes > 0 {
+		b.allRequestsBufferedBytes.Add(-b.sharedLimitUsedBytes)
 	}
-	b.chunks, b.sizeBytes, b.readOffset, b.bytesCountedAgainstLimit = nil, 0, 0, 0
+	b.chunks, b.sizeBytes, b.readOffset, b.sharedLimitUsedBytes = nil, 0, 0, 0
 }
 
 // bodyErrorToConnect converts an error from receiving or decompressing a body to a Connect error.

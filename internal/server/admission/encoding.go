@@ -26,7 +26,7 @@ const (
 
 // bodyEncoding describes the framing and compression of a request body.
 type bodyEncoding struct {
-	envelopeSizeBytes int64 // envelopeBytes if the protocol has an envelope, otherwise 0
+	envelopeSizeBytes int64 // size of the prefix before each gRPC or Connect stream message; 0 for other protocols
 	compression       string
 }
 
@@ -51,9 +51,9 @@ func (e bodyEncoding) isGzip(b *bodyBuffer) bool {
 	return e.compression == "gzip" && b.sizeBytes > e.envelopeSizeBytes && (e.envelopeSizeBytes == 0 || b.chunks[0][0] == compressedFlag)
 }
 
-// declaredDecompressedSize returns the decompressed size that the body b declares, capped at
-// api.MaxRequestBytes. Snappy enforces its declared size. The size in a gzip trailer can be too
-// low, because it covers only the last of several concatenated gzip streams.
+// declaredDecompressedSize returns the size that a body claims to have after decompression, capped
+// at api.MaxRequestBytes. The claim is reliable for snappy, whose decoder enforces it. For gzip it
+// can be too low: a body may consist of several gzip streams, and only the last one's size is read.
 func (e bodyEncoding) declaredDecompressedSize(b *bodyBuffer) int64 {
 	var size uint64
 	var field [binary.MaxVarintLen64]byte

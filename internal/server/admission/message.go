@@ -44,7 +44,7 @@ func ShrinkToDecoded(ctx context.Context, size, elements int) {
 }
 
 func shrinkReservation(ctx context.Context, size int64) {
-	if t, ok := ctx.Value(resourcesContextKey{}).(*requestAdmissionState); ok {
+	if t, ok := ctx.Value(requestResourcesKey{}).(*requestResources); ok {
 		t.memoryReservation.Shrink(size)
 	}
 }
@@ -52,8 +52,8 @@ func shrinkReservation(ctx context.Context, size int64) {
 // WithSizeLimit limits RPC messages to api.MaxRequestBytes.
 func WithSizeLimit() connect.HandlerOption { return connect.WithReadMaxBytes(api.MaxRequestBytes) }
 
-// WithPublicSizeLimit limits the message size, before and after decompression, of public RPCs,
-// which bypass the memory budgets.
+// WithPublicSizeLimit sets a small message size limit for RPCs that need no token. Those RPCs
+// bypass the memory budgets. The limit applies both before and after decompression.
 func WithPublicSizeLimit() connect.HandlerOption {
 	return connect.WithReadMaxBytes(maxPublicMessageBytes)
 }
@@ -83,10 +83,8 @@ func (shrinkReservationInterceptor) WrapStreamingHandler(next connect.StreamingH
 	}
 }
 
-// reservationShrinkingConn releases most of a streaming RPC's reserved memory once the request is
-// decoded, because the RPC may last for days. It keeps only the encoded size of the request. The
-// decoded lists of a request need no reservation: a request with very long lists is invalid, and
-// its RPC ends at once.
+// reservationShrinkingConn shrinks the memory reservation of a streaming RPC once the request is
+// decoded. Such an RPC may last for days, and must not keep the full reservation for so long.
 type reservationShrinkingConn struct {
 	connect.StreamingHandlerConn
 	ctx context.Context //nolint:containedctx // scoped to one RPC
@@ -95,6 +93,8 @@ type reservationShrinkingConn struct {
 func (c reservationShrinkingConn) Receive(v any) error {
 	err := c.StreamingHandlerConn.Receive(v)
 	if m, ok := v.(proto.Message); ok && err == nil {
+		// Keep only the encoded size. Long lists take far more memory once decoded, but a request
+		// with very long lists is invalid, so its RPC ends at once.
 		shrinkReservation(c.ctx, int64(proto.Size(m)))
 	}
 	return err

@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	// maxWriteCapacity and minWriteCapacity bound the write limiter's capacity, in decompressed
-	// bytes of large writes in progress. Above the maximum, writes would only queue on the leader.
-	// Below the minimum, the Raft log would be idle.
+	// The write limiter's capacity stays between minWriteCapacity and maxWriteCapacity. The
+	// capacity is the total decompressed size of the large writes that may run at once. With more
+	// capacity, writes would only queue on the leader. With less, the Raft log would be idle.
 	maxWriteCapacity = 4 << 20
 	minWriteCapacity = 256 << 10
 
@@ -29,9 +29,9 @@ const (
 	maxRetryDelay = 30 * time.Second
 )
 
-// writeLimiter limits concurrent large writes to the amount that the Raft log commits within
-// targetWriteLatency. Further writes queue, still compressed. Writes that time out in the queue are
-// rejected with staggered retry delays.
+// writeLimiter limits how many bytes of large writes run at once. It adapts the limit so that a
+// write commits within targetWriteLatency. Further writes wait in a queue, still compressed. A
+// write that waits too long is rejected with a retry delay.
 //
 // Each member limits its own clients. The leader does not limit forwarded writes again.
 type writeLimiter struct {
@@ -65,9 +65,9 @@ func (l *writeLimiter) adaptCapacity(size int64, took time.Duration, abandoned b
 	l.meanLatency += (took - l.meanLatency) / 8
 	switch {
 	case took > targetWriteLatency:
-		// Shrink the capacity in proportion to this write's size. If all writes in progress take
-		// equally long, their adjustments together multiply the capacity by
-		// targetWriteLatency/took.
+		// The write was too slow, so shrink the capacity. Each write scales only its own bytes of
+		// the capacity. If all running writes take twice the target latency, they together halve
+		// the capacity.
 		l.capacityBytes = max(minWriteCapacity, l.capacityBytes-size+int64(float64(size)*float64(targetWriteLatency)/float64(took)))
 	case l.usedBytes >= l.capacityBytes && !abandoned:
 		// Grow the capacity only while it is fully used. A fast write at low load does not show

@@ -41,17 +41,19 @@ type auditLog struct {
 // denialLoggerContextKey is the context key of the logging function that AuditDenial calls.
 type denialLoggerContextKey struct{}
 
-// AuditDenial writes an audit log entry when a handler denies all or part of a request that has
-// passed authorisation. The reason is a constant such as api.ReasonLimited. An RPC handler that
-// returns the denial as an error need not call AuditDenial, because the audit interceptor logs that
-// error.
+// AuditDenial logs that a handler has denied all or part of an authorised request. The reason is a
+// constant such as api.ReasonLimited.
+//
+// An RPC handler need not call AuditDenial if it returns the denial as an error. The audit
+// interceptor logs such errors.
 func AuditDenial(ctx context.Context, reason string) {
 	if log, ok := ctx.Value(denialLoggerContextKey{}).(func(string)); ok {
 		log(reason)
 	}
 }
 
-// withDenialLogger returns a context in which AuditDenial logs denials of r.
+// withDenialLogger prepares a request's context for AuditDenial, which logs the request r and its
+// caller c.
 func (a *auditLog) withDenialLogger(ctx context.Context, r *http.Request, c *Caller) context.Context {
 	return context.WithValue(ctx, denialLoggerContextKey{}, func(reason string) { a.logDenial(r, c, connect.CodePermissionDenied, reason) })
 }
@@ -108,8 +110,9 @@ func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err
 // backups, which expose all data. A forwarded RPC is audited by the follower, not by the leader.
 func isAuditedAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 	permission := route.FromContext(ctx).Permission
-	// Join is an administrative RPC, although it arrives on a member route. It is the only RPC of
-	// the public Tracker service that members send without the forwarded header.
+	// The second condition matches the Join RPC, which is administrative although it arrives on a
+	// member route. All other Tracker RPCs on member routes are forwarded requests, which the next
+	// line excludes.
 	administrative := permission == route.Admin || permission == route.Member && strings.HasPrefix(spec.Procedure, "/"+dmtv1connect.TrackerName)
 	return administrative && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }

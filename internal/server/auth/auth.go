@@ -140,8 +140,8 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 		if c.Scoped {
 			ctx = storage.VisibleNames(ctx, c.allowedMetrics.Match)
 		}
-		// reauthorizeStream gets a clone of the request, because handlers modify the request's
-		// header.
+		// A streaming RPC is reauthorised while it runs. The goroutine gets a clone of the request,
+		// because handlers modify the request's header.
 		if rt.Kind == route.ServerStream {
 			var cancel context.CancelCauseFunc
 			ctx, cancel = context.WithCancelCause(ctx)
@@ -152,7 +152,8 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 	})
 }
 
-// reauthorizeStream cancels a streaming RPC when its caller loses the permission.
+// reauthorizeStream checks the caller of a streaming RPC again every recheckInterval. It cancels
+// the RPC if the check fails, for example because the token was revoked.
 func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, permission route.Permission, cancel context.CancelCauseFunc) {
 	tick := time.NewTicker(recheckInterval)
 	defer tick.Stop()
@@ -204,8 +205,8 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 		}
 	}
 	allowsAnonymous := r.TLS == nil || len(r.TLS.PeerCertificates) > 0
-	// Wait until this member has the cluster's current tokens. Routes that are open to any role
-	// skip the wait while the member has no tokens, so that Status works during startup.
+	// Wait until this member has the cluster's current tokens. One exception lets Status work
+	// during startup: a member without tokens serves route.AnyRole routes at once.
 	if len(list) > 0 || permission != route.AnyRole || !allowsAnonymous {
 		var err error
 		if list, err = a.waitForTokens(r); err != nil {
@@ -266,9 +267,9 @@ func tokenSecretOf(r *http.Request) string {
 	return strings.TrimSpace(password)
 }
 
-// checkOrigin guards against other sites that are open in the user's browser. It rejects
-// cross-origin changes (CSRF). For requests that need no credentials, which includes member routes
-// without TLS, it also rejects unknown host names (DNS rebinding).
+// checkOrigin rejects requests that a malicious web site makes through the user's browser. It
+// rejects cross-origin changes, to prevent CSRF. If a request needs no credentials, it also rejects
+// unknown host names, to prevent DNS rebinding. Member routes without TLS need no credentials.
 func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 	if err := a.crossOriginProtection.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "request from a web page of another site: %v", err)

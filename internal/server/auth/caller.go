@@ -18,8 +18,8 @@ import (
 type Caller struct {
 	Name string // token name, or common name of the certificate
 	role string
-	// clusterHasNoTokens reports whether anonymous access is still allowed. It is nil for a caller
-	// with credentials.
+	// clusterHasNoTokens is set only for an anonymous caller. That caller's access ends once the
+	// function returns false.
 	clusterHasNoTokens           func() bool
 	Scoped                       bool // the token is limited to some metrics or nodes
 	allowedMetrics, allowedNodes window.NodeMatcher

@@ -14,11 +14,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// requiredPermission returns the permission that r requires, which is normally the permission of
-// its route. During an upgrade, members of earlier releases join and forward through public routes,
-// and those requests require route.Member instead.
+// requiredPermission returns the permission that a request needs. That is normally the permission
+// of its route.
 func (a *Authorizer) requiredPermission(r *http.Request) route.Permission {
 	rt := route.FromContext(r.Context())
+	// Members of earlier releases join and forward requests through the public routes. During an
+	// upgrade, authorise those requests as if they had arrived on a member route.
 	claimsMember := api.IsForwarded(r.Header) || rt.Pattern == dmtv1connect.TrackerJoinProcedure
 	if rt.AtLeader && claimsMember && tokenSecretOf(r) == "" && !a.cfg.Node.FormatEnabled(storage.ClusterFormat1) {
 		if _, err := a.identifyMember(r); err == nil {
@@ -37,8 +38,9 @@ func (a *Authorizer) authorizeMember(r *http.Request) (*Caller, error) {
 	return c, err
 }
 
-// identifyMember returns the caller of a member route. It fails if r lacks the credentials that the
-// cluster requires of members, or came through a proxy although the cluster has tokens.
+// identifyMember checks that a request comes from another member, and returns that caller. The
+// request must have the credentials that the cluster requires of members. If the cluster has
+// tokens, a plain-text request must also not have come through a proxy.
 func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
 	name := clientCertificateName(r)
 	deny := func(format string, args ...any) (*Caller, error) {

@@ -37,8 +37,9 @@ func (a *Authorizer) SyncTokens(ctx context.Context) {
 	}
 }
 
-// leaderHasNoTokens reports whether neither this member nor the leader has tokens.
-// Catching up can take long, and a cluster without tokens need not wait for it.
+// leaderHasNoTokens reports whether the cluster has no tokens, by checking this member and then
+// asking the leader. If it has none, requests need not wait for this member to catch up, which can
+// take long.
 func (a *Authorizer) leaderHasNoTokens(ctx context.Context, leader string) bool {
 	if leader == a.cfg.Node.Address() || a.HasTokens() {
 		return false

@@ -69,10 +69,11 @@ func (f *Forwarder) Leader() *Leader { return f.leaderTracker.currentLeader() }
 // TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
 type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
 
-// AtLeader runs req on the leader: it calls local if this member leads, and forwards req with
-// remote otherwise. It retries during an election, and returns errors as *connect.Error.
+// AtLeader runs a request on the leader. On the leader itself, it calls the function local. On a
+// follower, it forwards the request with the RPC method remote. It retries during an election, and
+// returns errors as *connect.Error.
 //
-// The request must be safe to repeat. Retries are marked as such, so that the leader can report the
+// The request must be safe to repeat. A retry carries a flag, so that the leader can report the
 // effect of an earlier attempt.
 func AtLeader[Req, Res any](
 	ctx context.Context, f *Forwarder, req *connect.Request[Req],
@@ -102,8 +103,8 @@ func AtLeader[Req, Res any](
 	return connect.NewResponse(res), nil
 }
 
-// Attempt runs req on the leader once. A request that is already forwarded fails
-// unless this member leads.
+// Attempt runs a request on the leader, without retries. A request is never forwarded twice: if
+// forwarded is true and this member is not the leader, Attempt returns rpcerr.ErrNotLeader.
 func Attempt[Req, Res any](
 	ctx context.Context, f *Forwarder, forwarded bool, req *Req,
 	local func(context.Context, *Req) (*Res, error),

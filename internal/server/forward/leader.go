@@ -12,20 +12,21 @@ type Leader struct {
 	ID, Address string
 	Since       time.Time
 
-	// Changed is cancelled when a newer view replaces this one.
+	// Changed is cancelled when the leader changes, which makes this value outdated.
 	Changed       context.Context
 	signalChanged context.CancelFunc
 }
 
-// leaderTracker publishes the current Leader.
+// leaderTracker follows leader changes, so that requests can look up the leader or wait for a new
+// one.
 type leaderTracker struct {
 	current atomic.Pointer[Leader]
 	stop    context.CancelFunc
 	wg      sync.WaitGroup
 }
 
-// startLeaderTracker starts a goroutine that calls leader and publishes each new result. The
-// changed function returns a channel that is closed when the leader may have changed.
+// startLeaderTracker starts a goroutine that follows leader changes. The first argument returns the
+// current leader. The second returns a channel that is closed when the leader may have changed.
 func startLeaderTracker(leader func() (id, address string), changed func() <-chan struct{}) *leaderTracker {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &leaderTracker{stop: stop}

@@ -109,8 +109,8 @@ func NotFound(w http.ResponseWriter, r *http.Request) {
 		"path: nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(trackerMethodNames(), ", ")))
 }
 
-// RequirePost rejects methods other than POST. The error describes the expected
-// payload, for users who try the URL in a browser.
+// RequirePost rejects methods other than POST. The argument payload describes the body that the
+// endpoint expects. It appears in the error, for users who try the URL in a browser.
 func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
@@ -122,8 +122,9 @@ func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 	}
 }
 
-// jsonError is the body of an error response. Connect clients read code, message and
-// details. The other fields repeat the detail for plain HTTP clients.
+// jsonError is the body of an error response. Connect clients read the fields Code, Message and
+// Details. Details is encoded as protobuf, so the other fields repeat its content for plain HTTP
+// clients.
 type jsonError struct {
 	Code         string            `json:"code"`
 	Message      string            `json:"message"`

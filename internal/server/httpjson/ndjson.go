@@ -53,7 +53,8 @@ type ndjsonWriter struct {
 	bodyStarted    bool   // part of the response body has been written
 }
 
-// WriteHeader defers status 200, because the stream may still begin with an error.
+// WriteHeader sends every status except 200. Status 200 is sent with the first line of the body,
+// because until then the RPC may still fail with another status.
 func (w *ndjsonWriter) WriteHeader(status int) {
 	if status != http.StatusOK {
 		w.ResponseWriter.WriteHeader(status)

@@ -15,9 +15,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// IngestBatches stores batches of sketches, each exactly once. After a general error (unavailable,
-// overload), any of the batches may be stored, and the client resends them all. After an error that
-// names one batch, the outcome of the other batches is unknown.
+// IngestBatches stores batches of sketches, each exactly once.
+//
+// After an error, some of the batches may be stored. That holds even if the error names only one
+// batch. The client resends all batches after a temporary error, such as overload.
 func (in *Ingester) IngestBatches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	if err := validate.CheckShape(req.Msg); err != nil {
 		return nil, err
@@ -108,8 +109,8 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 		switch o.Status {
 		case storage.Applied:
 		case storage.Duplicate:
-			// The batch is a retry, and its first commit decided which entries were rejected. The
-			// cluster stores only how many were, so the response cannot list them.
+			// The batch was already committed. The cluster remembers how many of its entries were
+			// rejected then, but not which ones, so the response lists no entries.
 			r.Status, r.Refused = dmtv1.BatchResult_DUPLICATE, nil
 		default:
 			return nil, errorForOutcome(o, validate.BatchField(i))

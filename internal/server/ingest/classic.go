@@ -16,9 +16,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The leader assembles classic histograms from their series in memory. If a request delivers the
-// last series of a scrape, that scrape is committed before the response is sent. A background loop
-// commits the scrapes whose wait for further series has ended.
+// A classic histogram arrives as many series, possibly in several requests. The leader collects the
+// series of each scrape in memory. A request that completes a scrape commits that scrape before it
+// responds. A background loop commits the other scrapes once they have waited long enough.
 
 // assemblyInterval is how often the background loop commits classic histograms. A longer interval
 // delays waiting scrapes; a shorter one makes smaller log entries.
@@ -26,8 +26,8 @@ const assemblyInterval = time.Second
 
 var errFutureSample = intake.NewRejection("bad_time", "the sample's timestamp is in the future")
 
-// commitRemoteWrite stores the native histograms of a request, and the classic histograms whose
-// last series the request delivers.
+// commitRemoteWrite stores the histograms of a remote write request. Native histograms are
+// committed at once. A classic histogram is committed if this request completes its series.
 func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points []intake.Point, report *remoteWriteReport) error {
 	input := report.classicSamples
 	input.Samples = in.dropRejectedSamples(token, input.Samples, report.Report)
@@ -43,9 +43,8 @@ func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points 
 	return api.Error(connect.CodeUnavailable, detail, "too many scrapes of a classic histogram wait for their other series; send the request again")
 }
 
-// dropRejectedSamples rejects the samples that the token may not write. It also rejects samples
-// from the future, which would make all later samples of their histogram appear late. It reuses the
-// slice.
+// dropRejectedSamples removes the samples that must not be stored, and records them in report. It
+// modifies the slice in place.
 func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample, report *remotewrite.Report) []assembly.Sample {
 	allowed := func(*assembly.Series) bool { return true }
 	if token != "" {
@@ -59,7 +58,7 @@ func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample,
 		switch {
 		case !allowed(s.Series):
 			report.RejectSample(&s, errOutOfScope)
-		case s.At > newest:
+		case s.At > newest: // a future sample would make all later samples of its histogram appear late
 			report.RejectSample(&s, errFutureSample)
 		default:
 			return false
@@ -86,8 +85,9 @@ func (in *Ingester) readStoredLayouts(ctx context.Context, keys []stream.Key) (m
 	return layouts, nil
 }
 
-// commitAssembledHistograms commits the assembled histograms in b together with points. After a
-// retryable error, the assembler keeps b for another attempt.
+// commitAssembledHistograms commits the classic histograms in b. It commits the request's native
+// histograms, given as points, along with them. After a retryable error, the assembler keeps b for
+// another attempt.
 func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string, points []intake.Point, b *assembly.Batch, report Report) error {
 	retry := true // stays true after a panic, so that the assembler keeps the batch
 	defer func() { in.assembler.Finish(b, retry) }()
@@ -124,9 +124,9 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 	}
 }
 
-// commitDueScrapes commits the classic histogram scrapes whose wait for further series has ended.
-// Rejections are logged, because no sender is waiting for a response. A sender sees such an error
-// only if a later request completes a scrape that is rejected for the same reason.
+// commitDueScrapes commits the scrapes of classic histograms that have waited long enough for
+// further series. No sender is waiting for a response, so rejections are logged instead. A sender
+// learns of the problem only if one of its later requests is rejected for the same reason.
 func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *logRateLimiter) error {
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}

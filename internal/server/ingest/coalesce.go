@@ -42,11 +42,11 @@ type coalescer struct {
 	ctx        context.Context // cancelled by close
 	stop       context.CancelFunc
 
-	mu                   sync.Mutex // guards the fields below
-	queue                []*queuedRequests
-	isCollectingRequests bool // a sending goroutine has started, but has not yet taken its requests from the queue
-	callsInFlight        int  // number of running sendQueuedRequests goroutines
-	closed               bool
+	mu                 sync.Mutex // guards the fields below
+	queue              []*queuedRequests
+	isNextGroupForming bool // a sending goroutine has started, but has not yet taken its requests from the queue
+	callsInFlight      int  // number of running sendQueuedRequests goroutines
+	closed             bool
 
 	callGoroutines sync.WaitGroup
 }
@@ -91,7 +91,9 @@ func (c *coalescer) close() {
 	c.callGoroutines.Wait()
 }
 
-// ingest makes one attempt for req, within forward.AttemptTimeout.
+// ingest makes one attempt to ingest a request, within forward.AttemptTimeout. A small request is
+// sent in a group with concurrent requests. If another request may have made the group fail, this
+// request is sent again alone.
 func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	began, reqs := time.Now(), []*dmtv1.IngestRequest{req}
 	if size := estimateRequestBytes(req); size < maxCoalescedBytes {
@@ -115,7 +117,7 @@ func (c *coalescer) ingestGroup(ctx context.Context, reqs []*dmtv1.IngestRequest
 	return c.enqueueAndWait(ctx, w)
 }
 
-// enqueueAndWait queues w and waits for its results.
+// enqueueAndWait adds requests to the queue, and waits until their results arrive or ctx ends.
 func (c *coalescer) enqueueAndWait(ctx context.Context, w *queuedRequests) []requestResult {
 	w.isAnonymous, w.callerDone, w.results = forward.IsAnonymous(ctx), ctx.Done(), make(chan []requestResult, 1)
 	if !c.enqueue(w) {
@@ -157,8 +159,8 @@ func (c *coalescer) enqueue(w *queuedRequests) bool {
 // earlier goroutine is about to take them, or if maxConcurrentCalls goroutines are running. The
 // caller holds mu.
 func (c *coalescer) maybeStartSending() {
-	if len(c.queue) > 0 && !c.isCollectingRequests && c.callsInFlight < maxConcurrentCalls {
-		c.isCollectingRequests = true
+	if len(c.queue) > 0 && !c.isNextGroupForming && c.callsInFlight < maxConcurrentCalls {
+		c.isNextGroupForming = true
 		c.callsInFlight++
 		c.callGoroutines.Go(c.sendQueuedRequests)
 	}
@@ -170,7 +172,7 @@ func (c *coalescer) sendQueuedRequests() {
 		time.Sleep(c.lingerTime)
 	}
 	if group := c.dequeueRequestsToSend(); group != nil {
-		c.sendGroupAndDeliverResults(group)
+		c.sendGroup(group)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -207,14 +209,14 @@ func (c *coalescer) dequeueRequestsToSend() (group []*queuedRequests) {
 	if len(c.queue) == 0 {
 		c.queue = nil // release the queue's backing array, which a burst of requests may have enlarged
 	}
-	c.isCollectingRequests = false
+	c.isNextGroupForming = false
 	c.maybeStartSending()
 	return group
 }
 
-// sendGroupAndDeliverResults sends a group and distributes the results to its waiting callers.
-func (c *coalescer) sendGroupAndDeliverResults(group []*queuedRequests) {
-	// the deadline counts from the oldest request of the group
+// sendGroup sends a group and distributes the results to its waiting callers.
+func (c *coalescer) sendGroup(group []*queuedRequests) {
+	// The timeout started when the group's oldest request was queued.
 	ctx, cancel := context.WithDeadline(c.ctx, group[0].queuedAt.Add(forward.AttemptTimeout))
 	defer cancel()
 	ended := make(chan struct{})

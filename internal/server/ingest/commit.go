@@ -15,12 +15,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// commit is the only path by which values enter the Raft log. It enforces the cardinality limits,
-// proposes the batches and records the ingest metrics. It runs on the leader.
+// commit writes batches to the Raft log, and returns one outcome per batch. All values enter the
+// log through commit, on the leader. It enforces the cardinality limits, records rejected entries
+// in their batch, and updates the ingest metrics.
 //
-// The batches must either all belong to producers or all belong to metric streams. commit returns
-// one outcome per batch, and records in each batch the entries that a limit has rejected. The field
-// function returns the name of batch i for error messages.
+// One call must not mix the batches of producers with the batches of metric streams. For error
+// messages, field(i) returns the name of batch i.
 func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
 	if len(batches) == 0 {
 		return nil, nil
@@ -37,7 +37,7 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err := in.raftNode.Coarsen(ctx, coarse); err != nil {
 		return nil, makeFormatErrorRetryable(err)
 	}
-	release, err := in.evictStreamsAndReserveCapacity(ctx, batches, field)
+	release, err := in.reserveCapacity(ctx, batches, field)
 	if err != nil {
 		return nil, err
 	}
@@ -67,8 +67,8 @@ func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*valid
 		}
 		list[i] = b.Data
 		if b.RejectedEarlier > 0 {
-			// The batch was salvaged, and its first commit rejected some entries. Their indexes are
-			// no longer known, so store no list of rejected entries.
+			// The original commit of this salvaged batch rejected some entries, whose indexes are
+			// no longer known. The list of rejected entries would be incomplete, so omit it.
 			list[i].RefusedEntries = nil
 		}
 	}
@@ -79,8 +79,8 @@ func (in *Ingester) proposeProducerBatches(ctx context.Context, batches []*valid
 	return outcomes, err
 }
 
-// proposeStreamBatches proposes the batches of metric streams. Batches that are rejected or change
-// nothing stay out of the log. Every batch that leaves its checkpoint unchanged gets the outcome
+// proposeStreamBatches proposes the batches of metric streams to Raft. It skips a batch that was
+// rejected or has nothing to store. A batch that changes no checkpoint gets the outcome
 // storage.Duplicate.
 func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	outcomes := make([]storage.Outcome, len(batches))
@@ -113,7 +113,7 @@ func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.
 	var c metrics.Commit
 	for i, b := range batches {
 		switch status := outcomes[i].Status; {
-		case status == storage.Moved: // a checkpoint conflict is retried, and the retry is counted instead
+		case status == storage.Moved: // the checkpoint changed concurrently; only the retry of the batch is counted
 		case status == storage.Applied:
 			c.Applied++
 			c.Sketches += len(b.Data.Deltas)
@@ -139,7 +139,8 @@ func (in *Ingester) observeCommit(batches []*validate.Batch, outcomes []storage.
 // acknowledged writes.
 func (in *Ingester) detectLostWrites(batches []*validate.Batch, outcomes []storage.Outcome) {
 	for i, batch := range batches {
-		// Skip a producer that has expired from the deduplication table: its absence is not a loss.
+		// Skip a producer that has expired from the deduplication table. Its batches are missing
+		// from the table although they were not lost.
 		if batch.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
 			in.raftNode.Acknowledged(batch.Data.Producer, batch.Acked)
 		}

@@ -27,9 +27,10 @@ const (
 	maxExpiredPerScan = 1 << 20
 )
 
-// evictStreamsAndReserveCapacity evicts ended or silent streams if the new streams in batches would
-// exceed the stream limit, and then calls Limiter.Reserve.
-func (in *Ingester) evictStreamsAndReserveCapacity(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
+// reserveCapacity reserves capacity for batches under the cardinality limits, by calling
+// Limiter.Reserve. If new streams would exceed the stream limit, it first evicts streams that have
+// ended or gone silent.
+func (in *Ingester) reserveCapacity(ctx context.Context, batches []*validate.Batch, field func(int) string) (release func(bool), err error) {
 	store := in.raftNode.Store()
 	newStreamCount, newestMs := validate.CountNewStreams(batches)
 	if newStreamCount == 0 {

@@ -57,7 +57,7 @@ func (in *Ingester) IngestForwardedBatches(ctx context.Context, req *connect.Req
 	}
 	for _, r := range reqs {
 		if err := validate.CheckShape(r); err != nil {
-			return nil, err // fail the whole group, because the follower should have rejected this request
+			return nil, err // followers run this check before forwarding, so failing the whole group is acceptable
 		}
 	}
 	if !in.raftNode.IsLeader() {
@@ -75,7 +75,7 @@ func (in *Ingester) resultToProto(result requestResult) *dmtv1.PeerIngestAnswer 
 		return &dmtv1.PeerIngestAnswer{Response: result.response}
 	}
 	err := in.errMapper.ConnectError(result.err)
-	detail, _ := api.FromError(err) // detail is nil if the error has no detail
+	detail, _ := api.FromError(err) // nil if the error has no api.ErrorDetail
 	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: result.retryWithoutCoalescing}
 }
 

@@ -67,7 +67,7 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	}
 	b.SeenMs = in.raftNode.ClockMs()
 	add := in.addValuesWithSequenceNumber
-	if req.GetCaller() == "" && !in.needsProducerPerRequestID(req) {
+	if req.GetCaller() == "" && !in.needsLegacyProducer(req) {
 		add = in.addValuesWithRequestID
 	}
 	status, err := add(ctx, req, b)
@@ -77,19 +77,17 @@ func (in *Ingester) addWithIdempotencyKey(ctx context.Context, req *dmtv1.AddVal
 	return &dmtv1.AddValuesResponse{Count: v.valueCount(), Duplicate: status == storage.Duplicate}, nil
 }
 
-// needsProducerPerRequestID reports whether a request ID must be stored as a producer of its own,
-// as older releases did, instead of in the table of request IDs. That is necessary if the ID is
-// already stored as a producer, or if some member does not support the table.
-func (in *Ingester) needsProducerPerRequestID(req *dmtv1.AddValuesRequest) bool {
+// needsLegacyProducer reports whether a request ID must be deduplicated as in older releases. They
+// store each request ID as a producer of its own, and have no table of request IDs.
+func (in *Ingester) needsLegacyProducer(req *dmtv1.AddValuesRequest) bool {
 	switch {
 	case in.raftNode.Store().KnowsProducer(producerIDFromRequestID(req)):
-		return true
+		return true // an earlier attempt stored the ID as a producer
 	case in.raftNode.SharesRequests():
 		return false
 	}
-	// Some member does not support the table of request IDs. But an earlier attempt of this request
-	// may have used the table before that member was detected, and a retry must then use the table
-	// too.
+	// Some member does not support the table of request IDs. Use the table anyway if it already
+	// holds this ID, from an attempt made before that member was detected.
 	status := in.raftNode.Store().PlaceRequest(requestIDTableKey(req)).Status
 	return status != storage.Duplicate && status != storage.Conflict
 }
@@ -100,9 +98,9 @@ func requestIDTableKey(req *dmtv1.AddValuesRequest) storage.RequestName {
 	return storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
 }
 
-// addValuesWithSequenceNumber commits a request as a batch with a producer ID and a sequence
-// number. The producer ID is a hash of the caller name. If the request has no caller name, it is a
-// hash of the request ID.
+// addValuesWithSequenceNumber commits an AddValues request that is deduplicated like a client's
+// batch, by producer ID and sequence number. The producer ID is a hash of the request's "caller"
+// field, or of its request ID if that field is empty.
 func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	producerField, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducerID(req), req.GetNumber(), hashSeriesAndValues(req); req.GetCaller() == "" {
@@ -115,7 +113,8 @@ func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.
 	return outcomes[0].Status, addValuesOutcomeError(outcomes[0], field)
 }
 
-// addValuesWithRequestID commits a request in a free slot of the table of request IDs.
+// addValuesWithRequestID commits an AddValues request that is deduplicated by its request ID. The
+// ID is recorded in a free slot of the cluster's table of request IDs.
 func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
 	key := requestIDTableKey(req)
@@ -144,16 +143,15 @@ func (in *Ingester) addValuesWithRequestID(ctx context.Context, req *dmtv1.AddVa
 		case storage.Applied, storage.Duplicate, storage.TotalOverflow:
 			return o.Status, addValuesOutcomeError(o, "request_id")
 		}
-		// The commit failed, because another request took the chosen slot in the table of request
-		// IDs, or because the slot expired. Loop to choose a new slot.
+		// The slot was taken by another request or has expired. Try again with a new slot.
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
 	}
 }
 
-// reasonMaxRequests is the error reason for a request ID that exceeds storage.MaxRequests or
-// maxIDsPerNode.
+// reasonMaxRequests is the error reason for too many request IDs. The limits are
+// storage.MaxRequests for the cluster and maxIDsPerNode for one node.
 const reasonMaxRequests = "max_requests"
 
 func errTooManyRequestIDs(source string, limit int) error {
@@ -192,8 +190,8 @@ func (q *requestIDQuota) allow(node string, clockMs int64) bool {
 	return true
 }
 
-// addValuesOutcomeError returns the error for a permanently rejected batch, worded for the caller
-// of AddValues, or nil.
+// addValuesOutcomeError converts the outcome of a commit to an error for the client of AddValues.
+// It returns nil unless the batch was permanently rejected.
 func addValuesOutcomeError(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
 		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
@@ -219,15 +217,15 @@ func appendLengthPrefixed(b []byte, texts ...string) []byte {
 	return b
 }
 
-// producerIDFromRequestID returns the producer ID of a request ID in the legacy scheme of one
-// producer per ID.
+// producerIDFromRequestID derives a producer ID from a request ID. Older releases deduplicate a
+// request this way, by giving it a producer of its own.
 func producerIDFromRequestID(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	sum := sha256.Sum256(appendLengthPrefixed(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
 	return storage.ProducerID(sum[:])
 }
 
-// callerProducerID derives a producer ID from the request's caller name. It hashes four strings,
-// whereas the producer ID of a request ID hashes three, so the two kinds of ID cannot collide.
+// callerProducerID derives a producer ID from the request's "caller" field. It hashes four strings
+// and producerIDFromRequestID hashes three, so their IDs cannot collide.
 func callerProducerID(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	sum := sha256.Sum256(appendLengthPrefixed(nil, req.GetCaller(), "", "", "caller"))
 	return storage.ProducerID(sum[:])
@@ -239,9 +237,9 @@ func hashValues(req *dmtv1.AddValuesRequest) uint64 {
 	return truncatedSHA256(appendValues(make([]byte, 0, 8*(len(req.GetValues())+len(req.GetFloats()))+64), req))
 }
 
-// hashSeriesAndValues hashes the metric, node and values of a request, to detect a sequence number
-// that is reused with different content. The metric and node are included because a caller name,
-// unlike a request ID, is not scoped to them.
+// hashSeriesAndValues hashes the metric, node and values of a request. The hash detects a client
+// that reuses a sequence number for different content. One client may write to many series, so
+// hashing only the values would not be enough.
 func hashSeriesAndValues(req *dmtv1.AddValuesRequest) uint64 {
 	return truncatedSHA256(appendValues(appendLengthPrefixed(nil, req.GetMetric(), req.GetNode()), req))
 }

@@ -24,10 +24,9 @@ import (
 // stream's points are processed again.
 
 const (
-	// maxCommitBytes is the size at which the streams of a request are split into several log
-	// entries. The request size does not bound the entry size, because a small point can have a
-	// large checkpoint. Larger entries delay all other writes, and smaller entries cost more
-	// fsyncs.
+	// maxCommitBytes is the target size of a log entry. A request with more data is split into
+	// several entries. Even a small request can exceed it, because a small point can have a large
+	// checkpoint. Larger entries delay all other writes, and smaller entries cost more fsyncs.
 	maxCommitBytes = 2 << 20
 
 	// streamOverheadBytes is the approximate size of a stream's batch in the log, excluding its
@@ -50,10 +49,10 @@ var (
 
 // streamUpdate holds the points of one metric stream in one request.
 type streamUpdate struct {
-	points                   []intake.Point
-	singlePointOutcomeBuffer [1]pointOutcome // backing array for the outcomes field in the usual case of a single point
+	points         []intake.Point
+	outcomesBuffer [1]pointOutcome // backing array for the outcomes field in the usual case of a single point
 
-	// prepareBatch sets the fields below for each attempt.
+	// The fields below are rebuilt for each attempt to commit the points.
 	batch    validate.Batch
 	outcomes []pointOutcome // the outcome of each point, which may change until the batch is committed
 }
@@ -72,8 +71,8 @@ type pointCommitter struct {
 	ingester *Ingester
 	report   Report
 
-	usesLegacyFormat bool // the cluster has not reached storage.ClusterFormat2
-	pendingUpdates   []*streamUpdate
+	isBelowClusterFormat2 bool // the cluster format is below 2, so streams are stored as in older releases
+	pendingUpdates        []*streamUpdate
 	*commitBuffers
 }
 
@@ -100,13 +99,15 @@ func (b *commitBuffers) release() {
 	commitBufferPool.Put(b)
 }
 
-// commitPoints stores points on the leader, and passes the outcome of each point to report.
+// commitPoints stores points on the leader, and records the outcome of each point in the Report.
 //
-// If the sender's token is limited to some metrics or nodes, token is its name; otherwise token is
-// empty. The optional map newestByStream gives the time of the newest sample of further streams,
-// which have no element in points; see stream.NewSession.
+// The argument token names the sender's token if that token is limited to some metrics or nodes.
+// Otherwise it is empty.
+//
+// A request may also have samples of streams that have no point yet. The optional map
+// newestByStream holds the time of each such stream's newest sample.
 func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, newestByStream map[stream.Key]int64, report Report) error {
-	c := pointCommitter{ingester: in, report: report, usesLegacyFormat: !in.raftNode.FormatEnabled(storage.ClusterFormat2)}
+	c := pointCommitter{ingester: in, report: report, isBelowClusterFormat2: !in.raftNode.FormatEnabled(storage.ClusterFormat2)}
 	c.commitBuffers = commitBufferPool.Get().(*commitBuffers)
 	defer c.release()
 	maps.Copy(c.newestPointTimeByStream, newestByStream)
@@ -125,7 +126,7 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	}
 	c.enqueueByStream(points)
 	for len(c.pendingUpdates) > 0 {
-		if c.usesLegacyFormat && in.raftNode.FormatEnabled(storage.ClusterFormat2) {
+		if c.isBelowClusterFormat2 && in.raftNode.FormatEnabled(storage.ClusterFormat2) {
 			c.rekeyAfterFormatUpgrade()
 		}
 		if err := c.commitNextLogEntry(ctx); err != nil {
@@ -137,20 +138,17 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 
 // checkpointKey returns the key of the checkpoint of p's stream.
 func (c *pointCommitter) checkpointKey(p *intake.Point) stream.Key {
-	if c.usesLegacyFormat {
+	if c.isBelowClusterFormat2 {
 		return p.Stream.LegacyKey
 	}
 	return p.Stream.Key
 }
 
-// enqueueByStream groups points by stream, and appends one update per stream to pendingUpdates. It
-// sorts the updates by the time of their first point, oldest first. In that order, package stream
-// learns that a sender already existed before it sees the sender's later streams, and so recognises
-// them as new.
+// enqueueByStream groups points by stream, and appends one update per stream to pendingUpdates.
 func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 	defer clear(c.updatesByStream)
-	// Growing c.updates may move it to a new array. That is safe, because the pointers in
-	// pendingUpdates keep the old array alive.
+	// pendingUpdates points into the array of c.updates, which Grow may replace. Those pointers
+	// stay valid, because they keep the old array alive.
 	c.updates = slices.Grow(c.updates, len(points))
 	c.pendingUpdates = slices.Grow(c.pendingUpdates, len(points))
 	for i := range points {
@@ -161,12 +159,14 @@ func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 		} else {
 			c.updates = append(c.updates, streamUpdate{points: points[i : i+1 : i+1]})
 			u = &c.updates[len(c.updates)-1]
-			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.singlePointOutcomeBuffer[:], u, append(c.pendingUpdates, u)
+			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.outcomesBuffer[:], u, append(c.pendingUpdates, u)
 		}
 		if !p.End {
 			c.newestPointTimeByStream[key] = max(c.newestPointTimeByStream[key], p.At)
 		}
 	}
+	// Process the oldest streams first. Package stream then already knows a sender when it sees that
+	// sender's later streams, and so recognises them as new.
 	slices.SortStableFunc(c.pendingUpdates, func(a, b *streamUpdate) int { return cmp.Compare(a.points[0].At, b.points[0].At) })
 }
 
@@ -177,7 +177,7 @@ func (c *pointCommitter) rekeyAfterFormatUpgrade() {
 	for _, u := range c.pendingUpdates {
 		points = append(points, u.points...)
 	}
-	c.usesLegacyFormat, c.pendingUpdates = false, nil
+	c.isBelowClusterFormat2, c.pendingUpdates = false, nil
 	c.enqueueByStream(points)
 }
 
@@ -215,11 +215,11 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 	return nil
 }
 
-// prepareNextLogEntry takes updates from pendingUpdates and builds their batches from the current
-// checkpoints, until the batches reach maxCommitBytes.
+// prepareNextLogEntry removes as many updates from pendingUpdates as fit into one log entry, and
+// returns them. It builds the batch of each update from the stream's current checkpoint.
 func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
 	if err := c.ingester.raftNode.Admits(); err != nil {
-		return nil, err // fail early if commit would reject the write anyway
+		return nil, err // the member accepts no writes now, so skip the work of building the batches
 	}
 	validator, err := c.ingester.newValidator()
 	if err != nil {
@@ -242,7 +242,7 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 			return nil, err
 		}
 		for i, u := range group {
-			if c.usesLegacyFormat {
+			if c.isBelowClusterFormat2 {
 				err = u.prepareFormat1Batch(c.ingester, &validator, checkpoints[i], now)
 			} else {
 				err = u.prepareBatch(c.ingester, &validator, checkpoints[i], session)
@@ -260,13 +260,13 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 		}
 	}
 	c.pendingUpdates = append(deferred, c.pendingUpdates...)
-	// If the log entry holds too many values, fail with a permanent error. Such an entry might
-	// never pass the rate limit on values, and its sender would retry forever.
+	// Reject an entry with too many values permanently. The rate limit on values might never admit
+	// it, and the sender would retry forever.
 	return prepared, validate.CheckValueCount(values, "body")
 }
 
-// prepareBatch builds the update's batch: the values that its points add to the stored checkpoint,
-// and the new checkpoint.
+// prepareBatch builds the batch for one stream. It compares the points with the stored checkpoint
+// to find the new values. The batch holds those values and the new checkpoint.
 func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored storage.Mark, session *stream.Session) error {
 	u.reset()
 	st, err := session.Open(u.points[0].Stream, stored.Value, u.points[0].Point)
@@ -315,14 +315,14 @@ func (u *streamUpdate) reset() {
 	clear(u.outcomes)
 }
 
-// bucketStartOf returns the start of the last base bucket that overlaps the interval (p.Start,
-// p.At].
+// bucketStartOf returns the start of the base bucket that receives a point's values. That is the
+// bucket of the last instant before the point's timestamp.
 func bucketStartOf(v *validate.Validator, p intake.Point) int64 {
 	return v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
 }
 
-// addPointResult records the result of point i, and adds its values to the batch. It returns false
-// if the point is rejected and must leave the checkpoint unchanged.
+// addPointResult adds the new values of point i to the batch, and records the point's outcome. It
+// returns false if the point is rejected. The caller must then not advance the checkpoint.
 func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric window.Metric, r stream.Result) (bool, error) {
 	p := u.points[i]
 	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid}
@@ -360,9 +360,8 @@ func (u *streamUpdate) rejectPoint(i int, rejection *intake.Rejection) {
 	u.batch.CountRejected(rejection.Reason)
 }
 
-// setCheckpoints adds the given checkpoint writes to the batch, or rejects the batch if a
-// checkpoint is too large. The argument stored is the stream's current checkpoint, which the first
-// write replaces. Passing it avoids hashing that checkpoint again.
+// setCheckpoints adds checkpoint writes to the batch. It rejects the batch if a checkpoint is too
+// large.
 func (u *streamUpdate) setCheckpoints(stored storage.Mark, writes ...stream.Write) {
 	for i := range writes {
 		if len(writes[i].After) > storage.MaxMarkBytes {
@@ -371,6 +370,7 @@ func (u *streamUpdate) setCheckpoints(stored storage.Mark, writes ...stream.Writ
 			return
 		}
 		if i == 0 {
+			// The first write replaces the stored checkpoint. Reuse its hash instead of computing it.
 			stored.Value = writes[i].After
 			u.batch.Checkpoints = append(u.batch.Checkpoints, stored)
 		} else {
@@ -405,9 +405,9 @@ func (u *streamUpdate) estimateLogBytes() int {
 	return size
 }
 
-// reportOutcomes reports the outcomes of the points of a committed update. It returns the points
-// that come from a concurrent sender of the same stream. Those points must be committed again,
-// under a separate stream key.
+// reportOutcomes records the outcome of each point after a commit. If two senders write to the same
+// stream at once, it returns the second sender's points instead. It gives those points a stream of
+// their own, and the caller must commit them again.
 func (c *pointCommitter) reportOutcomes(u *streamUpdate) (concurrent []intake.Point) {
 	var batchRejection *intake.Rejection
 	if u.batch.Rejected() {
@@ -431,7 +431,8 @@ func (c *pointCommitter) reportOutcomes(u *streamUpdate) (concurrent []intake.Po
 	return concurrent
 }
 
-// streamStore implements stream.Store with the context of one request.
+// streamStore adapts a storage.DB to the interface stream.Store. Its reads use the context of one
+// request.
 type streamStore struct {
 	ctx context.Context
 	*storage.DB

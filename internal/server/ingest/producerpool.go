@@ -45,9 +45,9 @@ func (p *producerPool) get() *pooledProducer {
 	return fresh
 }
 
-// put returns a producer to the pool. If resolved is false, the outcome of the producer's last
-// batch is unknown. The producer is then discarded, because that sequence number may still be
-// committed.
+// put returns a producer to the pool after use. Pass false for resolved if the producer's last
+// batch may still be committed. The producer is then discarded, because its next sequence number is
+// uncertain.
 func (p *producerPool) put(used *pooledProducer, resolved bool) {
 	if !resolved {
 		return

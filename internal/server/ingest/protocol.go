@@ -36,8 +36,8 @@ type Protocol struct {
 	// Decode returns the points of a payload. It must allocate no more memory than
 	// intake.MaxEstimate returns for the payload's size. It runs on the leader.
 	Decode func(Payload) ([]intake.Point, Report, error)
-	// Respond writes the response, given the body that Report.Finish returned. If it returns an
-	// error, it must write nothing; the error goes to WriteError.
+	// Respond writes the response after a commit. The argument body is the result of Report.Finish.
+	// If Respond returns an error, it must have written nothing; WriteError then writes that error.
 	Respond func(w http.ResponseWriter, r *http.Request, body []byte) error
 	// WriteError writes an error response, with a status that makes the sender retry only temporary
 	// errors.
@@ -53,8 +53,8 @@ type Payload struct {
 	Buffers *intake.Buffers
 }
 
-// Report receives the outcome of each point of a request exactly once. Markers for the end of a
-// stream are not reported.
+// Report collects the outcomes of a request's points, and builds the response from them. It
+// receives each point exactly once, except for points that only mark the end of a stream.
 type Report interface {
 	// Reject records a rejected point.
 	Reject(intake.Point, *intake.Rejection)
@@ -67,7 +67,8 @@ type Report interface {
 	Finish() []byte
 }
 
-// HTTPHandler registers p and returns its handler. Call it before serving requests.
+// HTTPHandler returns the HTTP handler for a protocol. It also registers the protocol for forwarded
+// requests, so call it before serving.
 func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 	in.protocolsByName[p.Name] = p
 	serve := func(w http.ResponseWriter, r *http.Request) error {
@@ -92,8 +93,9 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 	})
 }
 
-// GRPCHandler registers p and returns its handler for a unary RPC, whose request
-// message is the payload. Call it before serving requests.
+// GRPCHandler returns the handler for a protocol that uses a unary RPC. The encoded request message
+// is the protocol's payload. GRPCHandler also registers the protocol for forwarded requests, so
+// call it before serving.
 func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect.HandlerOption) http.Handler {
 	in.protocolsByName[p.Name] = p
 	// Decoding into an empty message keeps the whole payload as unknown fields, byte for byte.
@@ -150,8 +152,8 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: this member's release does not support the ingest protocol %.40q", name)
 	}
 	// Wait until the leader has applied all committed entries, so that its checkpoints are current.
-	// The compare-and-swap at commit does not always catch an outdated checkpoint: a point that
-	// adds nothing to the checkpoint is acknowledged without any commit.
+	// A point that adds no values is acknowledged without a commit, so no compare-and-swap would
+	// catch an outdated checkpoint.
 	if err := in.raftNode.WaitLeading(ctx); err != nil {
 		return nil, err
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 )
 
-// The leader decides which parts of a write to reject. The member that the client called records
-// those rejections from the leader's response, so they are counted once even if forwarding was
-// retried.
+// The leader decides which parts of a write to reject, and lists them in its response. Only the
+// member that the client called counts and logs them. A rejection is thus counted once, even if the
+// write was forwarded several times.
 
 func rejectionsToProto(summaries intake.RejectionSummaries) []*dmtv1.PeerRefusal {
 	const maxTextBytes = 1 << 10

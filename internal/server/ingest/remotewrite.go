@@ -43,8 +43,9 @@ var writtenCountHeaders = [...]string{
 	"X-Prometheus-Remote-Write-Exemplars-Written",
 }
 
-// RemoteWriteHandler registers both versions of Prometheus' remote write, and returns a
-// handler that selects one by Content-Type. Call it before serving requests.
+// RemoteWriteHandler returns the handler for Prometheus remote write 1.0 and 2.0. The Content-Type
+// of a request selects the version. It also registers both versions for forwarded requests, so call
+// it before serving.
 func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 	logLimiter := &logRateLimiter{}
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
@@ -103,8 +104,8 @@ func (in *Ingester) readRemoteWriteV2(r *http.Request) (Payload, error) {
 	return p, err
 }
 
-// writeRemoteWriteV2Response writes the response, given the body that remoteWriteReport.Finish
-// returned.
+// writeRemoteWriteV2Response responds to a remote write 2.0 request. The argument body comes from
+// remoteWriteReport.Finish, and begins with the counts for the response headers.
 func writeRemoteWriteV2Response(w http.ResponseWriter, r *http.Request, body []byte) error {
 	result := binread.Reader{Rest: body}
 	for _, name := range writtenCountHeaders {
@@ -116,8 +117,8 @@ func writeRemoteWriteV2Response(w http.ResponseWriter, r *http.Request, body []b
 	return writeRemoteWriteResponse(w, r, result.Rest)
 }
 
-// writeRemoteWriteResponse writes status 204, or returns an error if histograms were rejected,
-// because remote write has no partial success.
+// writeRemoteWriteResponse responds to a remote write with status 204. If any histogram was
+// rejected, it returns an error instead, because the protocol has no partial success.
 func writeRemoteWriteResponse(w http.ResponseWriter, _ *http.Request, rejected []byte) error {
 	if len(rejected) > 0 {
 		return api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", rejected)
@@ -221,8 +222,8 @@ type remoteWriteReport struct {
 	logLimiter *logRateLimiter
 }
 
-// Finish returns the description of the rejected histograms, if any. For version 2.0, the values of
-// writtenCountHeaders precede the text as uvarints.
+// Finish returns a text that describes the rejected histograms, if any. For remote write 2.0, three
+// uvarints precede the text. They count the stored samples, histograms and exemplars:
 //
 //	+---------+------------+-----------+------+
 //	| samples | histograms | exemplars | text |
@@ -250,8 +251,8 @@ type logRateLimiter struct {
 	nextAllowedAt map[string]time.Time
 }
 
-// allow reports whether message may be logged now. If so, it suppresses the message for the
-// following interval.
+// allow reports whether a message may be logged now. It returns true at most once per interval for
+// each message.
 func (l *logRateLimiter) allow(message string, interval time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -17,9 +17,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// IngestSalvagedStreams resubmits salvaged metric streams. It commits the values of each stream
-// whose stored checkpoint has the hash that the request expects. For the other streams, it returns
-// the current checkpoint.
+// IngestSalvagedStreams stores metric streams that were salvaged from a stopped member. The request
+// gives the hash of the checkpoint that each stream should have now. If the hash matches, the
+// stream's values are committed. Otherwise the response has the stream's current checkpoint.
 func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is limited to some metrics or nodes, so it cannot resubmit streams", c.Name)
@@ -46,8 +46,8 @@ func (in *Ingester) IngestSalvagedStreams(ctx context.Context, req *connect.Requ
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
 				"%s.memory: checkpoint has %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
 		}
-		// Reject an unreadable checkpoint, because it would fail every later request with a point
-		// of this stream.
+		// Reject an unreadable checkpoint. If it were stored, every later request for this stream
+		// would fail.
 		if len(e.GetMemory()) > 0 && stream.Check(e.GetMemory()) != nil {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not a valid stream checkpoint for this release", field)
 		}
@@ -105,9 +105,9 @@ func (in *Ingester) commitSalvagedStreams(ctx context.Context, req *dmtv1.HandIn
 		switch o.Status {
 		case storage.Applied:
 			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Rejections}
-		// The stream's checkpoint is not the expected one. An earlier attempt of this request may
-		// have committed the stream. That attempt would have rejected the same entries as this one,
-		// so report them.
+		// The stream's checkpoint has changed, perhaps because an earlier attempt of this request
+		// committed the stream. Report the rejected entries anyway, since that attempt would have
+		// rejected the same ones.
 		case storage.Moved:
 			res.Streams[indexes[k]].Refused = list[k].Rejections
 		default:
@@ -129,9 +129,8 @@ func (in *Ingester) addCurrentCheckpoints(ctx context.Context, req *dmtv1.HandIn
 	if err := in.raftNode.WaitLeading(ctx); err != nil {
 		return err
 	}
-	// The response holds the checkpoints and MarksKnownFrom, the time before which checkpoints may
-	// have expired. Read the checkpoints first. If one expires between the two reads,
-	// MarksKnownFrom then already accounts for it.
+	// Read the checkpoints before KnownFromMs, the time up to which checkpoints may have expired.
+	// In this order, KnownFromMs accounts for every checkpoint that the first read found missing.
 	checkpoints, err := in.raftNode.Store().Marks(ctx, keys)
 	if err != nil {
 		return err

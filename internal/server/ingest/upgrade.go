@@ -20,8 +20,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// upgradeRetryDelay is the retry delay for a write that needs a newer cluster format. A longer
-// delay holds back the values after the upgrade; a shorter one causes more futile requests.
+// upgradeRetryDelay is how long a client waits before it retries a write that needs a newer cluster
+// format. With a longer delay, the values arrive later once the upgrade is done. A shorter delay
+// causes more futile requests.
 const upgradeRetryDelay = 5 * time.Second
 
 // makeFormatErrorRetryable converts a *raftfsm.FormatError to a retryable error, because senders
@@ -70,8 +71,8 @@ func (in *Ingester) checkEntriesSupported(req *dmtv1.IngestRequest) error {
 	return nil
 }
 
-// checkSalvagedSupported rejects salvaged streams with a checkpoint or a sketch that not all
-// members can read yet.
+// checkSalvagedSupported checks that all members can read the checkpoints and sketches of salvaged
+// streams. It returns a retryable error while some member's release is too old.
 func (in *Ingester) checkSalvagedSupported(req *dmtv1.HandInStreamsRequest) error {
 	for _, s := range req.GetStreams() {
 		err := in.raftNode.CheckCheckpoint(s.GetMemory())
@@ -91,17 +92,18 @@ func (in *Ingester) CheckMetric(m window.Metric) error {
 	return makeFormatErrorRetryable(in.raftNode.CheckMetric(string(m)))
 }
 
-// errMetricTooLongForOldMembers rejects a point whose metric exceeds the limits of older releases.
-// The rejection is permanent, as in those releases, because retries would block all other points of
-// the sender until the upgrade is complete.
+// errMetricTooLongForOldMembers rejects a point during an upgrade, if its metric is too long for
+// older releases. The rejection is permanent, as in those releases. Retries would block the
+// sender's other points until the upgrade is complete.
 var errMetricTooLongForOldMembers = intake.NewRejection(api.ReasonMemberTooOld, "metrics with more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
 
 // errLayeredPointUnsupported rejects a point that needs a layered sketch during an upgrade. The
 // rejection is permanent, so that retries do not block the sender's other points.
 var errLayeredPointUnsupported = intake.NewRejection(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
 
-// flattenPoints converts points to the unlayered form that a cluster below storage.ClusterFormat3
-// stores, and rejects the points that have no such form. It reuses the slice.
+// flattenPoints converts points to sketches without layers, for a cluster below
+// storage.ClusterFormat3. It rejects and removes the points that cannot be converted. It modifies
+// the slice in place.
 func flattenPoints(points []intake.Point, report Report) []intake.Point {
 	kept := points[:0]
 	for _, p := range points {
@@ -115,8 +117,9 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 	return kept
 }
 
-// prepareFormat1Batch builds the update's batch for a cluster below storage.ClusterFormat2. Like
-// older releases, it stores no resource labels, end markers or sender records.
+// prepareFormat1Batch replaces prepareBatch while the cluster is below storage.ClusterFormat2. Like
+// older releases, it stores no resource labels, and records neither senders nor the end of a
+// stream.
 func (u *streamUpdate) prepareFormat1Batch(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
 	u.reset()
 	checkpoint := stored.Value

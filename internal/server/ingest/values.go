@@ -121,11 +121,11 @@ func (v *validatedValues) toBatch(validator validate.Validator) (storage.Batch, 
 	return storage.Batch{Deltas: []storage.Delta{{Metric: string(v.metric), Node: v.node, Start: start, Sketch: b, Count: sk.Count()}}}, nil
 }
 
-// addWithoutIdempotencyKey stores the values of a request that has no idempotency key. It borrows a
-// producer ID from the member's pool, so that the member's own retries are deduplicated.
+// addWithoutIdempotencyKey stores the values of a request that has no idempotency key. It sends
+// them under a producer ID from a pool, so that this member's own retries are deduplicated.
 //
-// If atProducerLimit is true, the cluster's limit on producers is reached and nothing was stored.
-// The caller can then store the values under a request ID instead.
+// The result atProducerLimit is true if nothing was stored because the cluster has too many
+// producers. The caller can then store the values under a request ID instead.
 func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedValues) (atProducerLimit bool, err error) {
 	validator, err := in.newValidator()
 	if err != nil {
@@ -148,9 +148,9 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 		return in.submitRequest(ctx, req, false)
 	})
 	if err := in.errMapper.Map(err); err != nil {
-		// Set atProducerLimit, which promises that nothing was stored, only if there was a single
-		// attempt. With several attempts, an earlier one may have been committed although the
-		// limiter has not seen it yet.
+		// atProducerLimit promises that nothing was stored, which is certain only after a single
+		// attempt. An earlier attempt may have been committed without the limiter having seen it
+		// yet.
 		d, ok := api.FromError(err)
 		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, rewordErrorForAddValues(err)
 	}
@@ -158,7 +158,7 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 	switch r := res.GetResults()[0]; {
 	case len(r.GetRefused()) > 0:
 		return false, rejectedValuesError(r.GetRefused()[0])
-	// The batch was rejected in an earlier attempt, whose response with the reason was lost. Send
+	// An earlier attempt was rejected, but its response was lost, so the reason is unknown. Send
 	// the values again as a new batch to get the reason.
 	case r.GetRefusedCount() > 0:
 		return in.addWithoutIdempotencyKey(ctx, v)
@@ -166,15 +166,15 @@ func (in *Ingester) addWithoutIdempotencyKey(ctx context.Context, v *validatedVa
 	return false, nil
 }
 
-// rewordErrorForAddValues rewords an error that names the internal batch, which the client of
-// AddValues has never seen.
+// rewordErrorForAddValues makes an error refer to the request's "values" field instead of a batch.
+// AddValues builds a batch internally, which would mean nothing to its client.
 func rewordErrorForAddValues(err error) error {
 	d, ok := api.FromError(err)
 	if !ok || !strings.HasPrefix(d.GetField(), "batches") {
 		return err
 	}
 	var wire *connect.Error
-	errors.As(err, &wire) // always succeeds, because only a *connect.Error has a detail
+	errors.As(err, &wire) // always succeeds: api.FromError has just found a *connect.Error in err
 	message := strings.ReplaceAll(strings.TrimPrefix(wire.Message(), d.GetField()+": "), "producers", "clients")
 	return api.Error(wire.Code(), api.ErrorDetail{Reason: d.GetReason(), Field: "values", Limit: d.GetLimit(), Leader: d.GetLeader(), RetryAfterMs: d.GetRetryAfterMs()},
 		"values: %s", message)

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// DefaultMaxConnections is the default limit on client connections. That many connections take
-	// 160 MiB, at about 20 KiB of buffers and stack each. The default is lowered to half the limit
-	// on open files if that is less.
+	// DefaultMaxConnections is the default limit on client connections. Each takes about 20 KiB of
+	// buffers and stack, or 160 MiB in total. The default never exceeds half of the process's limit
+	// on open files.
 	DefaultMaxConnections = 8192
 
 	// maxMemberConns bounds the member connections that are exempt from the client limits. A member
@@ -24,8 +24,9 @@ const (
 	// without TLS any client can claim to be a member.
 	maxMemberConns = 1024
 
-	// maxOverflowConns is the number of connections that are accepted beyond the limit, so that
-	// their first request can show whether they come from a member.
+	// maxOverflowConns is how many connections may be accepted beyond the connection limit. Members
+	// are exempt from that limit, but a connection is recognised as a member's only by its first
+	// request.
 	maxOverflowConns = 64
 )
 
@@ -49,7 +50,7 @@ type connLimiter struct {
 // hostConns holds the connections of one host.
 type hostConns struct {
 	openCount int
-	idleConns *list.List // idle *trackedConn values, longest idle first
+	idleConns *list.List // the host's idle connections, as *trackedConn; the longest idle is at the front
 }
 
 // trackedConn is a connection that a connLimiter counts.

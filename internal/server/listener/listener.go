@@ -34,8 +34,9 @@ type Config struct {
 	MaxConnections, MaxConnectionsPerAddress int
 }
 
-// Listener is a net.Listener with connection limits and optional TLS. The
-// http.Server that serves it must use its ConnState, ConnContext and Wrap.
+// Listener is a net.Listener with connection limits and optional TLS. For the limits to work, the
+// http.Server must use the methods ConnState and ConnContext as its hooks, and its handler must
+// pass through the method Wrap.
 type Listener struct {
 	net.Listener
 	advertiseAddr string
@@ -113,8 +114,8 @@ func bindSocket(ctx context.Context, cfg Config) (net.Listener, string, error) {
 	return l, advertise, nil
 }
 
-// advertisedAddress returns the address that clients and members dial. It rejects a bound address
-// that cfg does not permit.
+// advertisedAddress returns the address that clients and members should dial. It fails if the
+// socket's address is not loopback and cfg.AllowRemote is false.
 func advertisedAddress(bound net.Addr, cfg Config) (string, error) {
 	tcp, ok := bound.(*net.TCPAddr)
 	if ok && !tcp.IP.IsLoopback() && !cfg.AllowRemote {

@@ -48,7 +48,7 @@ type Metrics struct {
 	rejectedSketches       *prometheus.CounterVec // label: reason
 	otlpPoints             *prometheus.CounterVec // label: outcome
 	remoteWriteHistograms  *prometheus.CounterVec // label: outcome
-	remoteWriteIgnored     *prometheus.CounterVec // label: kind
+	ignoredRemoteWriteData *prometheus.CounterVec // label: kind
 	classicAssemblyEvents  *prometheus.CounterVec // label: event
 	assemblyBytes          prometheus.Gauge
 	baselinePoints         *prometheus.CounterVec // label: cause
@@ -113,7 +113,7 @@ func New() *Metrics {
 	m.baselinePoints = counters("dmt_stream_baselines_total", "First points of cumulative streams whose values this member did not ingest as the leader, by cause.", "cause")
 	m.droppedLivenessReports = counter("dmt_stream_reports_dropped_total", "Liveness reports (points without new values) of new series that this member dropped as the leader, at a limit on metrics, nodes or series.")
 	m.evictedStreams = counter("dmt_streams_forgotten_total", "Expired, ended or silent metric streams that this member has evicted as the leader.")
-	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "Remote write data other than histograms that this member has accepted and ignored as the leader, by kind. The kind float_histogram covers all results of recording rules.", "kind")
+	m.ignoredRemoteWriteData = counters("dmt_remote_write_ignored_total", "Remote write data other than histograms that this member has accepted and ignored as the leader, by kind. The kind float_histogram covers all results of recording rules.", "kind")
 	m.classicAssemblyEvents = counters("dmt_remote_write_assembly_total", "Events in the assembly of classic histograms on this member as the leader.", "event")
 	m.assemblyBytes = prometheus.NewGauge(prometheus.GaugeOpts{Name: "dmt_remote_write_assembly_bytes", Help: "Estimated memory for the assembly of classic histograms."})
 	m.registry.MustRegister(m.assemblyBytes)
@@ -144,7 +144,7 @@ func New() *Metrics {
 		m.classicAssemblyEvents.WithLabelValues(e.String())
 	}
 	for k := range remotewrite.Kinds {
-		m.remoteWriteIgnored.WithLabelValues(k.String())
+		m.ignoredRemoteWriteData.WithLabelValues(k.String())
 	}
 	for _, r := range []window.Read{window.Linearizable, window.Leader, window.Stale} {
 		m.queryDuration.WithLabelValues(r.String())
@@ -197,7 +197,7 @@ func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {
 	}
 	m.remoteWriteHistograms.WithLabelValues("refused").Add(float64(r.RejectedCount))
 	for kind, n := range r.Ignored {
-		m.remoteWriteIgnored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
+		m.ignoredRemoteWriteData.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
 	}
 }
 

@@ -11,12 +11,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// maxProbeResponseBytes bounds how much of the response to the OPTIONS request of hasMemberRoutes
-// is read and discarded, which lets the connection be reused.
+// maxProbeResponseBytes limits how much of a response body hasMemberRoutes reads. The body is read
+// only so that the connection can be reused.
 const maxProbeResponseBytes = 4 << 10
 
-// memberRouteHTTPClient sends Tracker RPCs to another member under api.MemberPrefix. If that member
-// runs an earlier release without those routes, memberRouteHTTPClient uses the public routes.
+// memberRouteHTTPClient forwards public RPCs to another member. It normally uses the member routes,
+// whose paths begin with api.MemberPrefix. Earlier releases lack those routes, so for them it uses
+// the public paths.
 type memberRouteHTTPClient struct{ pool *Pool }
 
 // Do implements connect.HTTPClient.
@@ -34,11 +35,11 @@ func (c memberRouteHTTPClient) Do(r *http.Request) (*http.Response, error) {
 	return c.pool.httpClient.Do(r)
 }
 
-// hasMemberRoutes sends an OPTIONS request to find out whether the target of r has member routes.
-// Sending r itself is unreliable: a server that leaves a large body unread resets the connection,
-// which can lose its 404. The result is not cached, because members change their release during an
-// upgrade.
+// hasMemberRoutes reports whether the member that r is addressed to serves the paths under
+// api.MemberPrefix. The result is not cached, because that member may be upgraded at any time.
 func (c memberRouteHTTPClient) hasMemberRoutes(r *http.Request) (bool, error) {
+	// Probe with an empty OPTIONS request. If r itself were sent, the server might reset the
+	// connection because of the unread body, and its 404 could be lost.
 	target := *r.URL
 	target.Path = api.MemberPrefix + dmtv1connect.TrackerStatusProcedure
 	probe, err := http.NewRequestWithContext(r.Context(), http.MethodOptions, target.String(), http.NoBody)
@@ -53,8 +54,8 @@ func (c memberRouteHTTPClient) hasMemberRoutes(r *http.Request) (bool, error) {
 	return res.StatusCode != http.StatusNotFound, errors.Join(err, res.Body.Close())
 }
 
-// allHaveMemberRoutes reports whether the cluster format guarantees that all members have member
-// routes.
+// allHaveMemberRoutes reports whether every member is known to serve the paths under
+// api.MemberPrefix. That is so from cluster format 1 on.
 func (p *Pool) allHaveMemberRoutes() bool {
 	select {
 	case <-p.localNodeAttached:

@@ -21,9 +21,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// Pool holds the RPC clients for other members, which share one keep-alive transport. The transport
-// uses HTTP/1.1, where a timeout closes the connection. With HTTP/2, later attempts would reuse a
-// connection that silently drops packets, and time out too.
+// Pool holds the RPC clients for other members. All clients share one HTTP/1.1 transport, which
+// closes a connection when a request times out. HTTP/2 would keep using a dead connection, so
+// retries would time out too.
 type Pool struct {
 	log               *slog.Logger
 	httpClient        *http.Client
@@ -73,7 +73,7 @@ func (p *Pool) Attach(node *raftfsm.Node) {
 // Close closes idle connections.
 func (p *Pool) Close() { p.httpClient.CloseIdleConnections() }
 
-// Clients returns the clients of a member.
+// Clients returns the RPC clients for calling the member at address.
 func (p *Pool) Clients(address string) (*Clients, error) {
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		return nil, fmt.Errorf("parse member address %q: %w", address, err)

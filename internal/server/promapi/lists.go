@@ -55,12 +55,12 @@ func (p *apiRequest) mergeWithUpstream(path string, local []string) (dataWriter,
 
 func (p *apiRequest) sortedListResponse(list []string) dataWriter {
 	list = sortedSet(append([]string{}, list...))
-	return textData(jsonText(list[:p.applyListLimit(len(list))]))
+	return jsonTextWriter(jsonText(list[:p.applyListLimit(len(list))]))
 }
 
-// collectForEachStorageFilter calls list for each storage filter of the request's selectors, and
-// concatenates the results.
-func (p *apiRequest) collectForEachStorageFilter(list func(*selectorWithFilter, storage.Filter) ([]string, error)) (all []string, _ error) {
+// collectPerFilter converts the request's selectors to storage filters, and calls a listing
+// function with each filter. It returns the concatenated results.
+func (p *apiRequest) collectPerFilter(list func(*selectorWithFilter, storage.Filter) ([]string, error)) (all []string, _ error) {
 	branches, err := p.selectorsWithFilters()
 	if err != nil {
 		return nil, err
@@ -82,13 +82,13 @@ func (p *apiRequest) collectForEachStorageFilter(list func(*selectorWithFilter, 
 }
 
 func (p *apiRequest) labelNames() (dataWriter, error) {
-	own, err := p.collectForEachStorageFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
+	own, err := p.collectPerFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
 		stored, err := p.reader.LabelNames(p.ctx, f)
 		if err != nil {
 			return nil, err
 		}
-		// No label names were found. Either no metric matches, and the list is empty, or the
-		// matching metrics have no labels.
+		// Even a metric without stored labels has __name__ and the node labels. Return an empty
+		// list only if no metric matches.
 		if len(stored) == 0 {
 			if names, err := p.reader.Names(p.ctx, f); err != nil || len(names) == 0 {
 				return nil, err
@@ -119,16 +119,16 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 	var err error
 	switch label {
 	case promql.LeLabel:
-		return p.listLeValues(path)
+		return p.listBucketEdges(path)
 	case promql.NameLabel:
 		own, err = p.metricNames()
 	default:
-		own, err = p.collectForEachStorageFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
+		own, err = p.collectPerFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
 			interpretations := promql.InterpretationsOf(label)
 			if label == promql.NodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
-				// A query of "up", or of all metrics including the upstream's, expects "node" to be
-				// the Kubernetes label. List only the values of the stored label, and omit dmt's
-				// node IDs.
+				// The label "node" can mean dmt's node ID or a stored label from Kubernetes.
+				// Dashboards that query "up", or all of the upstream's metrics, expect the
+				// Kubernetes label. Keep only that meaning.
 				interpretations = interpretations[:1]
 			}
 			return p.listLabelValues(f, interpretations)
@@ -140,8 +140,9 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 	return p.mergeWithUpstream(path, own)
 }
 
-// listLabelValues lists the values of a PromQL label. Each interpretation maps the label to a
-// stored label or to the node ID.
+// listLabelValues lists the values of a PromQL label. Such a label can stand for a stored label or
+// for the node ID. The argument interpretations lists the possible meanings, and the result has the
+// values of all of them.
 func (p *apiRequest) listLabelValues(f storage.Filter, interpretations []promql.LabelInterpretation) (all []string, _ error) {
 	for _, interpretation := range interpretations {
 		f := withConditions(f, interpretation.Where...)
@@ -150,9 +151,9 @@ func (p *apiRequest) listLabelValues(f storage.Filter, interpretations []promql.
 		if interpretation.Stored == "" {
 			values, err = p.reader.NodeIDs(p.ctx, f)
 		} else {
-			// Add a node filter that accepts every node. Any node filter makes the store list only
-			// the values of series that exist in the requested span, which is also how node IDs are
-			// listed.
+			// List only the instances that have a series in the requested span, as for node IDs.
+			// The store checks that only if there is a node filter, so add one that accepts every
+			// node.
 			if interpretation.Stored == promql.InstanceLabel && f.Node == nil {
 				f.Node = func(string) bool { return true }
 			}
@@ -174,15 +175,15 @@ func (p *apiRequest) metricNames() ([]string, error) {
 	names, err := p.metricNamesMatchedByAny(branches, "")
 	list := make([]string, len(names))
 	for i, n := range names {
-		list[i] = n.shownName
+		list[i] = n.promQLName
 	}
 	return list, err
 }
 
-// listLeValues lists the values of the label le, for dashboard variables. It prefers the upstream's
+// listBucketEdges lists the values of the label le, for dashboard variables. It prefers the upstream's
 // bucket edges, because dmt can evaluate a query for any edge, while the upstream can use only the
 // edges that it stores.
-func (p *apiRequest) listLeValues(path string) (dataWriter, error) {
+func (p *apiRequest) listBucketEdges(path string) (dataWriter, error) {
 	own, err := p.localBucketEdges()
 	if err != nil {
 		return nil, err
@@ -246,7 +247,7 @@ func (p *apiRequest) metadata() (dataWriter, error) {
 	all := make(map[string]json.RawMessage)
 	for _, n := range names {
 		if !n.hasClassicSuffix || onlyName != "" {
-			all[n.shownName] = json.RawMessage(jsonText([]metricMetadata{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
+			all[n.promQLName] = json.RawMessage(jsonText([]metricMetadata{{Type: "histogram", Unit: promql.UnitName(n.unit)}}))
 		}
 	}
 	var fromUpstream map[string]json.RawMessage
@@ -255,5 +256,5 @@ func (p *apiRequest) metadata() (dataWriter, error) {
 	for _, name := range slices.Sorted(maps.Keys(all))[min(len(all), p.listLimit()):] {
 		delete(all, name)
 	}
-	return textData(jsonText(all)), err
+	return jsonTextWriter(jsonText(all)), err
 }

@@ -77,12 +77,12 @@ type dataWriter func(*bufio.Writer)
 
 type endpointFunc func(*apiRequest) (dataWriter, error)
 
-func textData(s string) dataWriter { return func(w *bufio.Writer) { _, _ = w.WriteString(s) } }
+func jsonTextWriter(s string) dataWriter { return func(w *bufio.Writer) { _, _ = w.WriteString(s) } }
 
-func rawJSONData(b json.RawMessage) dataWriter { return func(w *bufio.Writer) { _, _ = w.Write(b) } }
+func rawJSONWriter(b json.RawMessage) dataWriter { return func(w *bufio.Writer) { _, _ = w.Write(b) } }
 
 func constantEndpoint(s string) endpointFunc {
-	return func(*apiRequest) (dataWriter, error) { return textData(s), nil }
+	return func(*apiRequest) (dataWriter, error) { return jsonTextWriter(s), nil }
 }
 
 // Routes returns the routes of the Prometheus query API. upstreamClient may be nil.
@@ -128,19 +128,20 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 	to, end := route.Compress(w, r)
 	defer end()
 	b := bufio.NewWriter(to)
-	textData(`{"status":"success","data":`)(b)
+	jsonTextWriter(`{"status":"success","data":`)(b)
 	write(b)
 	if len(notes.Warnings) > 0 {
-		textData(`,"warnings":` + jsonText(notes.Warnings))(b)
+		jsonTextWriter(`,"warnings":` + jsonText(notes.Warnings))(b)
 	}
 	if len(notes.Infos) > 0 {
-		textData(`,"infos":` + jsonText(notes.Infos))(b)
+		jsonTextWriter(`,"infos":` + jsonText(notes.Infos))(b)
 	}
-	textData("}\n")(b)
+	jsonTextWriter("}\n")(b)
 	_ = b.Flush() // fails only if the client has disconnected
 }
 
-// callEndpoint parses the common parameters, waits for the requested read level, and runs e.
+// callEndpoint runs an endpoint of the API. It first parses the common parameters, and waits until
+// this member is as up to date as the parameter "read" requires.
 func (h *handler) callEndpoint(r *http.Request, path string, e endpointFunc) (dataWriter, promql.Notes, error) {
 	if h.upstream != nil && upstream.IsForwarded(r) {
 		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,

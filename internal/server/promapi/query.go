@@ -47,7 +47,7 @@ func (p *apiRequest) rangeQuery() (dataWriter, error) {
 
 func (p *apiRequest) formatQuery() (dataWriter, error) {
 	formatted, err := promql.Format(p.form.Get("query"))
-	return textData(jsonText(formatted)), err
+	return jsonTextWriter(jsonText(formatted)), err
 }
 
 func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) {
@@ -68,7 +68,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 		return nil, err
 	}
 	if p.Merge(r.Notes); r.Raw != nil {
-		return rawJSONData(r.Raw), nil
+		return rawJSONWriter(r.Raw), nil
 	}
 	switch value := r.Value.(type) {
 	case prom.Vector:

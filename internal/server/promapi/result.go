@@ -94,7 +94,8 @@ type resultWriter struct {
 
 func (w *resultWriter) writeText(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
 
-// beginSeries writes the start of a series object: its labels and the key of the given field.
+// beginSeries opens the JSON object of a series. It writes the labels, and then a key such as
+// "values", which the argument field names.
 func (w *resultWriter) beginSeries(all labels.Labels, field string) {
 	w.writeText(`{"metric":{`)
 	comma := ""

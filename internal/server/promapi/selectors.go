@@ -10,13 +10,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// This file translates the parameters match[], start and end into storage filters. A metric is
-// listed both under its stored name and under that name with a unit suffix. The store indexes only
-// the stored name, so conditions on names are evaluated in this file.
+// This file translates the parameters match[], start and end into storage filters.
+//
+// PromQL knows a metric by its stored name, such as x, and also with a unit suffix, such as
+// x_seconds. The store indexes only stored names, so this file evaluates the conditions on names
+// itself.
 
-// selectorWithFilter is a match[] selector together with one storage filter derived from it. A
-// selector needs several filters if one of its label names is ambiguous, such as "node"; see
-// promql.Branch.
+// selectorWithFilter pairs a match[] selector with one of its storage filters. A selector has
+// several filters if it uses a label with several meanings. For example, "node" can be the node ID
+// or a stored label.
 type selectorWithFilter struct {
 	promql.Selector
 	selectorIndex int // index of the selector among the request's match[] parameters
@@ -56,8 +58,9 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 	return list, nil
 }
 
-// parseSelector parses a match[] selector. If there is no upstream, it warns about an unknown
-// metric, and treats "up" as matching all metrics.
+// parseSelector parses a match[] selector. If an upstream Prometheus is configured, it does nothing
+// else. Otherwise it warns if the metric is unknown. The exception is "up", which then selects all
+// metrics.
 func (p *apiRequest) parseSelector(text string) (sel promql.Selector, isUpSelector bool, err error) {
 	if sel, err = promql.ParseSelector(text); err != nil || sel.Name() == "" || p.upstream != nil {
 		return sel, false, err
@@ -98,14 +101,15 @@ func withConditions(f storage.Filter, conditions ...promql.Condition) storage.Fi
 type matchedMetricName struct {
 	*selectorWithFilter
 	storedName string
-	// the unit that a suffix such as _seconds selects; empty if the shown name has no such suffix
+	// the unit that promQLName has as a suffix, as in x_seconds; empty if there is none
 	unit             string
-	shownName        string
-	hasClassicSuffix bool // the shown name ends in _bucket, _count or _sum
+	promQLName       string
+	hasClassicSuffix bool // promQLName ends in _bucket, _count or _sum, like a classic histogram's series
 }
 
-// metricNamesMatchedByAny returns the metric names that any of the selectors match, ordered by
-// selector and then by stored name. If onlyName is not empty, all other names are omitted.
+// metricNamesMatchedByAny returns the metric names that any of the selectors match. A non-empty
+// onlyName restricts the result to that PromQL name. The result is ordered by selector, and then by
+// stored name.
 func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onlyName string) ([]matchedMetricName, error) {
 	var all []matchedMetricName
 	for _, s := range branches {
@@ -119,7 +123,7 @@ func (p *apiRequest) metricNamesMatchedByAny(branches []*selectorWithFilter, onl
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return onlyName != "" && n.shownName != onlyName })...)
+		all = append(all, slices.DeleteFunc(names, func(n matchedMetricName) bool { return onlyName != "" && n.promQLName != onlyName })...)
 	}
 	return all, nil
 }
@@ -168,9 +172,10 @@ type metricNamesFilter struct {
 	matchByStoredName map[string]*matchedMetricName
 }
 
-// buildMetricNameFilters returns one storage filter for each combination of selector and unit in
-// names. If a filter covers several shown names of one stored metric, only the first is kept.
-func buildMetricNameFilters(names []matchedMetricName) []*metricNamesFilter {
+// filtersForNames builds the storage filters that select the given metric names. Names with the
+// same selector and unit share a filter. Each filter records only the first PromQL name of a stored
+// metric.
+func filtersForNames(names []matchedMetricName) []*metricNamesFilter {
 	type key struct {
 		*selectorWithFilter
 		unit string
@@ -193,15 +198,15 @@ func buildMetricNameFilters(names []matchedMetricName) []*metricNamesFilter {
 	return groups
 }
 
-// storageFiltersFor returns the storage filters that together select all series matched by s. It
-// covers matches by the stored metric name, and by that name with a suffix such as _seconds.
+// storageFiltersFor returns the storage filters that together select the series of a selector. The
+// selector may name a metric with or without a suffix such as _seconds.
 func (p *apiRequest) storageFiltersFor(s *selectorWithFilter) ([]storage.Filter, error) {
 	if s.AnyName() {
 		return []storage.Filter{s.storageFilter}, nil
 	}
 	names, err := p.metricNamesMatchedBy(s)
 	var filters []storage.Filter
-	for _, g := range buildMetricNameFilters(names) {
+	for _, g := range filtersForNames(names) {
 		filters = append(filters, g.storageFilter)
 	}
 	return filters, err

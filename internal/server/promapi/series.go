@@ -13,9 +13,9 @@ import (
 // labelSet holds the labels of a series, including __name__.
 type labelSet map[string]string
 
-// listSeries serves the series endpoint. If both dmt and the upstream have a metric name, only the
-// upstream's series of that name are listed. dmt's series would be duplicates that differ only in
-// the extra labels for the node.
+// listSeries serves /api/v1/series, which lists the series of both dmt and the upstream Prometheus.
+// If both have a metric name, it omits dmt's series of that name. They would duplicate the
+// upstream's series, apart from the labels for the node.
 func (p *apiRequest) listSeries() (dataWriter, error) {
 	if len(p.form["match[]"]) == 0 {
 		return nil, badRequestErrorf("match[]: at least one selector is required")
@@ -36,7 +36,7 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	for _, s := range others {
 		upstreamNames[s[promql.NameLabel]] = true
 	}
-	own, err := p.firstNMatchingSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return upstreamNames[n.shownName] }), p.listLimit()+1)
+	own, err := p.firstSeries(slices.DeleteFunc(names, func(n matchedMetricName) bool { return upstreamNames[n.promQLName] }), p.listLimit()+1)
 	if err != nil {
 		return nil, err
 	}
@@ -50,8 +50,8 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	return func(w *bufio.Writer) { writeSeries(w, own, others[:n-len(own)]) }, nil
 }
 
-// syntheticUpSeries returns one "up" series for each job and instance that the selectors for "up"
-// match.
+// syntheticUpSeries makes up series of the metric "up", which dmt does not store but dashboards
+// query. It returns one series for each job and instance that a selector for "up" matches.
 func (p *apiRequest) syntheticUpSeries(branches []*selectorWithFilter) ([]labelSet, error) {
 	const jobLabel = "job"
 	var list []labelSet
@@ -83,42 +83,42 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorWithFilter) ([]labelS
 	return list, nil
 }
 
-// seriesWithShownName is a stored series together with the metric name under which the API lists
-// it, such as x or x_seconds_bucket.
-type seriesWithShownName struct {
+// namedSeries is a stored series together with the metric name under which the API lists it, such
+// as x or x_seconds_bucket.
+type namedSeries struct {
 	storage.Series
 	name *matchedMetricName
 }
 
-// compareSeries orders series by metric, then by unit suffix, selector and node. If a series is
-// listed both with and without a unit suffix, the name without the suffix comes first.
-func compareSeries(a, b seriesWithShownName) int {
+// compareSeries orders series by metric, unit suffix, selector and node, in that order. A name
+// without a unit suffix sorts first.
+func compareSeries(a, b namedSeries) int {
 	return cmp.Or(strings.Compare(string(a.Metric), string(b.Metric)), strings.Compare(a.name.unit, b.name.unit),
 		a.name.selectorIndex-b.name.selectorIndex, strings.Compare(a.Node, b.Node))
 }
 
-// firstNMatchingSeries returns at most n distinct series whose metric name is in names, in the
-// order of compareSeries.
-func (p *apiRequest) firstNMatchingSeries(names []matchedMetricName, n int) ([]seriesWithShownName, error) {
+// firstSeries returns the first n series of the given metrics, sorted by compareSeries and without
+// duplicates.
+func (p *apiRequest) firstSeries(names []matchedMetricName, n int) ([]namedSeries, error) {
 	type key struct {
 		storage.Series
-		shownName string
+		promQLName string
 	}
-	var list []seriesWithShownName
-	for _, group := range buildMetricNameFilters(names) {
+	var list []namedSeries
+	for _, group := range filtersForNames(names) {
 		found, err := p.reader.FirstSeries(p.ctx, group.storageFilter, n)
 		if err != nil {
 			return nil, err
 		}
 		merge := len(list) > 0
 		for _, s := range found {
-			list = append(list, seriesWithShownName{s, group.matchByStoredName[s.Metric.Name()]})
+			list = append(list, namedSeries{s, group.matchByStoredName[s.Metric.Name()]})
 		}
 		if merge {
 			slices.SortFunc(list, compareSeries)
 			listed := make(map[key]bool, len(list))
-			list = slices.DeleteFunc(list, func(s seriesWithShownName) bool {
-				k := key{s.Series, s.name.shownName}
+			list = slices.DeleteFunc(list, func(s namedSeries) bool {
+				k := key{s.Series, s.name.promQLName}
 				again := listed[k]
 				listed[k] = true
 				return again
@@ -131,16 +131,16 @@ func (p *apiRequest) firstNMatchingSeries(names []matchedMetricName, n int) ([]s
 
 // writeSeries writes a JSON array with one object per series. Each object has the series' labels,
 // sorted by name.
-func writeSeries(to *bufio.Writer, own []seriesWithShownName, others []labelSet) {
-	// The JSON of a metric's labels is built once, with a NUL byte in place of the node ID. This
-	// marker finds those places. It cannot occur inside a label value, because JSON escapes quotes
-	// there.
+func writeSeries(to *bufio.Writer, own []namedSeries, others []labelSet) {
+	// All series of a metric have the same JSON except for the node ID. The JSON is therefore built
+	// once, with a NUL byte as a placeholder for the ID. The marker matches that placeholder. It
+	// cannot match inside a label value, where JSON escapes quotes.
 	const marker = `":"\u0000"`
 	w := resultWriter{Writer: to}
 	w.writeText("[")
 	comma := ""
-	// jsonParts holds the JSON of the current metric's labels, split wherever the node ID must be
-	// inserted.
+	// jsonParts is the JSON of the current metric's labels, split at the placeholders for the node
+	// ID.
 	var jsonParts []string
 	for i, s := range own {
 		if i == 0 || s.Metric != own[i-1].Metric || s.name != own[i-1].name {
@@ -148,7 +148,7 @@ func writeSeries(to *bufio.Writer, own []seriesWithShownName, others []labelSet)
 			for _, name := range nodeNames {
 				labels[name] = "\x00"
 			}
-			labels[promql.NameLabel] = s.name.shownName
+			labels[promql.NameLabel] = s.name.promQLName
 			jsonParts = strings.Split(jsonText(labels), marker)
 		}
 		w.writeText(comma + strings.Join(jsonParts, `":`+jsonText(s.Node)))

@@ -49,21 +49,22 @@ func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at pr
 	return res.Data, promql.Notes{Warnings: res.Warnings, Infos: res.Infos}, err
 }
 
-// upstreamOnlyEndpoint returns an endpoint that forwards to the upstream. Without an upstream, it
-// responds with emptyJSON.
+// upstreamOnlyEndpoint returns an endpoint that forwards the named parameters to the upstream
+// Prometheus and relays its data. If no upstream is configured, the endpoint's data is emptyJSON.
 func upstreamOnlyEndpoint(path, emptyJSON string, parameters ...string) endpointFunc {
 	return func(p *apiRequest) (dataWriter, error) {
 		if p.upstream == nil {
-			return textData(emptyJSON), nil
+			return jsonTextWriter(emptyJSON), nil
 		}
 		res, err := p.upstream.Call(p.ctx, path, p.pickParameters(parameters...))
 		p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
-		return rawJSONData(res.Data), err
+		return rawJSONWriter(res.Data), err
 	}
 }
 
-// fetchUpstreamList decodes the upstream's entries into list. It does nothing if there is no
-// upstream. If hasLocalEntries is true, a failure only adds a warning.
+// fetchUpstreamList fetches a list from the upstream Prometheus, if one is configured, and decodes
+// it into the argument list. If dmt has entries of its own to return, as hasLocalEntries indicates,
+// a failed call only adds a warning.
 func (p *apiRequest) fetchUpstreamList(path string, hasLocalEntries bool, list any, parameters ...string) error {
 	if p.upstream == nil {
 		return nil

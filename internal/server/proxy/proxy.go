@@ -44,12 +44,12 @@ func (t Trusted) contains(ip netip.Addr) bool {
 // trusted proxy.
 func (t Trusted) ClientAddress(r *http.Request) string {
 	client := r.RemoteAddr
-	if len(t) == 0 || !t.contains(parseHop(client)) {
+	if len(t) == 0 || !t.contains(parseAddress(client)) {
 		return client
 	}
 	hops := strings.Split(strings.Join(r.Header.Values("X-Forwarded-For"), ","), ",")
 	for _, hop := range slices.Backward(hops) {
-		ip := parseHop(hop)
+		ip := parseAddress(hop)
 		if !ip.IsValid() {
 			break
 		}
@@ -60,8 +60,8 @@ func (t Trusted) ClientAddress(r *http.Request) string {
 	return client
 }
 
-// parseHop parses an IP address with an optional port. It returns the zero Addr for any other text.
-func parseHop(text string) netip.Addr {
+// parseAddress parses an IP address with an optional port. It returns the zero Addr for any other text.
+func parseAddress(text string) netip.Addr {
 	text = strings.TrimSpace(text)
 	if ip, err := netip.ParseAddr(text); err == nil {
 		return ip.Unmap().WithZone("")
@@ -75,16 +75,16 @@ func parseHop(text string) netip.Addr {
 // proxyHeaders are the headers that common proxies add, in addition to X-Forwarded-*.
 var proxyHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
 
-// Evidence describes the evidence that r came through a proxy and not directly from a member, or
-// returns "" if there is no evidence. Members always use persistent HTTP/1.1 connections, so any
-// other kind of connection counts as evidence. That rule detects nginx, which by default adds no
-// header.
+// Evidence returns a sign that a request came through a proxy, such as "proxy headers". It returns
+// "" if the request may have come directly from a member.
 func Evidence(r *http.Request) string {
 	for name := range r.Header {
 		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(proxyHeaders, name) {
 			return "proxy headers"
 		}
 	}
+	// Members always use persistent HTTP/1.1 connections. This check detects nginx, which by default
+	// adds no header.
 	switch {
 	case r.ProtoMajor != 1 || r.ProtoMinor != 1:
 		return r.Proto

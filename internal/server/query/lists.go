@@ -15,11 +15,11 @@ type Freshness struct {
 	MaxStaleness time.Duration // maximum time since the last contact with the leader; 0 means no limit
 }
 
-// Stale accepts the local state as it is, for example after CatchUp.
+// Stale reads this member's state without contacting the leader. Use it after CatchUp, for example.
 var Stale = Freshness{Level: window.Stale}
 
-// runListRead calls list with the required freshness, and returns its result and the log index of
-// the state that it read.
+// runListRead runs a listing function on state that is as up to date as f requires. It returns the
+// function's result, and the log index of the state.
 func runListRead[T any](ctx context.Context, r *Reader, f Freshness, list func(context.Context, window.Read) (T, uint64, error)) (T, uint64, error) {
 	var index uint64
 	res, err := runRead(ctx, r, func(ctx context.Context) (res T, err error) {
@@ -43,12 +43,13 @@ func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector)
 	})
 }
 
-// SearchMetrics lists the first limit matching metrics of the local state, and counts all matches
-// by name. A limit of 0 lists all matches.
+// SearchMetrics returns the metrics that the function match accepts, and the number of matches for
+// each metric name. A positive limit truncates the list, but not the counts. It reads local state
+// without contacting the leader.
 func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
 	c := auth.CallerOf(ctx)
-	// The context may already hide the metrics that the caller's token may not see. storage.Visible
-	// replaces that filter, so the new filter must check the token too.
+	// storage.Visible replaces the context's filter, which hides the metrics outside the caller's
+	// scope. The new filter must therefore check the scope too.
 	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && match(m) })
 	if limit > 0 {
 		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {
@@ -72,41 +73,41 @@ func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) (
 	})
 }
 
-// Names returns the metric names that match f, each with its units. It reads this member's store
-// without contacting the leader; see storage.DB.Names.
+// Names returns the metric names that match f, each with its units. It reads local state without
+// contacting the leader.
 func (r *Reader) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) (map[string][]string, error) { return r.raftNode.Store().Names(ctx, f) })
 }
 
-// LabelNames returns the label names of the metrics that match f. It reads this member's store
-// without contacting the leader; see storage.DB.LabelNames.
+// LabelNames returns the label names of the metrics that match f. It reads local state without
+// contacting the leader.
 func (r *Reader) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().LabelNames(ctx, f) })
 }
 
-// LabelValues returns the values of a label in the metrics that match f. It reads this member's
-// store without contacting the leader; see storage.DB.LabelValues.
+// LabelValues returns the values that a label has in the metrics that match f. It reads local state
+// without contacting the leader.
 func (r *Reader) LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().LabelValues(ctx, f, label) })
 }
 
-// NodeIDs returns the nodes of the series that match f. It reads this member's store without
-// contacting the leader; see storage.DB.NodeIDs.
+// NodeIDs returns the nodes of the series that match f. It reads local state without contacting the
+// leader.
 func (r *Reader) NodeIDs(ctx context.Context, f storage.Filter) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().NodeIDs(ctx, f) })
 }
 
-// FirstSeries returns at most limit series that match f. It reads this member's store without
-// contacting the leader; see storage.DB.FirstSeries.
+// FirstSeries returns the series that match f, sorted by metric and node. The list is truncated at
+// the limit. It reads local state without contacting the leader.
 func (r *Reader) FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.Series, error) {
 		return r.raftNode.Store().FirstSeries(ctx, f, limit)
 	})
 }
 
-// LiveGroups groups the series that match f by labels, and optionally by node. It returns the time
-// spans in which each group had a live series. It reads this member's store without contacting the
-// leader; see storage.DB.LiveGroups.
+// LiveGroups returns the time spans in which groups of series were live. It groups the series that
+// match f by the labels in groupBy, and also by node if byNode is true. It reads local state
+// without contacting the leader.
 func (r *Reader) LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.LiveGroup, error) {
 		return r.raftNode.Store().LiveGroups(ctx, f, groupBy, byNode)
@@ -124,8 +125,9 @@ func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.
 	return rules, index, err
 }
 
-// MatchNodes returns the nodes that each name or pattern in texts would select in a delete or
-// quarantine. It ignores the caller's scope, so it is only for admins. The read is linearizable.
+// MatchNodes previews which nodes a delete or quarantine would select. It returns the matches of
+// each given node name or pattern. It ignores the limits of the caller's token, so it is only for
+// admins. The read is linearizable.
 func (r *Reader) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]window.NodeMatch, error) {
 		return r.raftNode.MatchNodes(ctx, sel, syntax, texts)

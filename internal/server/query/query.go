@@ -28,7 +28,8 @@ type Reader struct {
 	observeQuery Observer
 }
 
-// Observer is called for each successful query that merges sketches.
+// Observer records metrics about a query. It is called after each successful query that merges
+// sketches.
 type Observer func(level window.Read, rowsMerged int, took time.Duration)
 
 // NewReader returns a Reader of node's state.
@@ -48,17 +49,19 @@ func (r *Reader) Tiers() (window.Tiers, error) {
 	return cluster.Tiers, nil
 }
 
-// runRead calls read, and retries it during an election. It then reauthorises the caller, because
-// catching up may have applied the cluster's first token.
+// runRead runs a read operation, and retries it during an election.
 func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (T, error)) (T, error) {
 	res, err := forward.Retry(ctx, r.forwarder, false, read)
 	if err == nil {
+		// The member may have received the cluster's first token during the read, which ends
+		// anonymous access.
 		err = auth.CallerOf(ctx).Recheck()
 	}
 	return res, err
 }
 
-// selfValidatingQuery is a query type that validates itself; see window.Query.Check.
+// selfValidatingQuery is a query, such as window.Query, whose Check method returns a validated
+// copy.
 type selfValidatingQuery[Q any] interface {
 	Check(now time.Time, base window.Width) (Q, error)
 }
@@ -110,20 +113,18 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 	return res, err
 }
 
-// Unmatched returns the node names and patterns in q that match no node in this member's store; see
-// storage.DB.UnmatchedNodes. The caller sets hasData if it knows that q has results, which can save
-// the search.
+// Unmatched returns the node names and patterns in q that match no node on this member. If the
+// caller knows that q has results, passing true for hasData can avoid the search.
 func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error) {
 	if hasData && len(q.Nodes) == 1 {
-		// The query has results, so its only node pattern must match a node. Do not check that
-		// pattern.
+		// The query has results and only one node pattern, so that pattern must match.
 		q.Nodes = nil
 	}
 	return r.raftNode.Store().UnmatchedNodes(ctx, q)
 }
 
-// QueryStream evaluates q, and passes each part of the result to send as soon as it is computed,
-// together with the validated query.
+// QueryStream evaluates q and streams the result. It calls the function send with the validated
+// query and each part of the result, as soon as that part is computed.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
 	began, merged := time.Now(), 0
 	err := runStreamingQuery(ctx, r, q, now, r.raftNode.QueryStream, func(q window.Query, part window.Answer) (err error) {
@@ -142,7 +143,8 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 	return err
 }
 
-// QueryWindows evaluates q on the local state: see storage.DB.QueryWindows.
+// QueryWindows evaluates a query over several windows, and streams the results to the callback,
+// which must not block or retain them. It reads local state without contacting the leader.
 func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
 	began, merged := time.Now(), 0
 	err := r.raftNode.Store().QueryWindows(ctx, q, func(part storage.WindowsPart) error {
@@ -156,20 +158,20 @@ func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, send 
 	return auth.CallerOf(ctx).Recheck()
 }
 
-// SomeNodeIDs returns a sample of at most limit nodes that match f. It reads this member's store
-// without contacting the leader; see storage.DB.SomeNodeIDs.
+// SomeNodeIDs returns nodes that match f, in no order. It stops when it has found as many as the
+// limit allows. It reads local state without contacting the leader.
 func (r *Reader) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().SomeNodeIDs(ctx, f, limit) })
 }
 
-// FirstValue returns a lower bound on the time of the oldest matching value in the local state: see
-// storage.DB.FirstValue.
+// FirstValue returns a time at or before the oldest value of the metrics that match f. It reads
+// local state without contacting the leader.
 func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
 	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.raftNode.Store().FirstValue(ctx, f) })
 }
 
-// Sketches passes the stored rows that q selects to send, and returns the log index of the state
-// that it has read.
+// Sketches streams the stored rows that q selects to a callback. It returns the log index of the
+// state that it read.
 func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
 		index, err = r.raftNode.Sketches(ctx, q, send)
@@ -179,7 +181,8 @@ func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, se
 	return index, err
 }
 
-// Outliers returns the q.Top nodes that move the fleet's median the most.
+// Outliers returns the nodes that shift the median of all nodes the most. q.Top limits their
+// number.
 func (r *Reader) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
 	return r.queryOutliers(ctx, q, now, 0)
 }
@@ -207,11 +210,12 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 // catchUpTimeout is how long a page or dashboard waits for a leader. Most elections take less time.
 const catchUpTimeout = 3 * time.Second
 
-// CatchUp waits until this member is as up to date as the consistency level in read requires. The
-// many queries of one web page or dashboard panel can then skip that wait, and use stale reads.
+// CatchUp waits until this member is up to date. A web page or dashboard panel calls it once, and
+// then runs its many queries as stale reads.
 //
-// If read is empty and the member cannot catch up, CatchUp does not fail. It returns a notice for
-// the user that states how old the data is.
+// The argument read is the consistency level that the user requested, or "" for the default. With
+// the default, a member that cannot catch up returns no error. It returns a notice that states how
+// old the data is.
 func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
 	level, err := window.ParseRead(read)
 	if err != nil {

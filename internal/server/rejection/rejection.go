@@ -75,13 +75,13 @@ func RecordError(ctx context.Context, err error) {
 	}
 }
 
-// RecordPoints records points or sketches that were rejected individually. If the request also
-// fails, the reasons of the points are reported instead of the reason of the request's error.
+// RecordPoints records points or sketches that were rejected individually. If the whole request
+// fails too, only these rejections are reported.
 func RecordPoints(ctx context.Context, points intake.RejectionSummary) {
 	requestRejectionsFromContext(ctx).rejectedPoints.Add(points)
 }
 
-// Labels classifies a rejection. The number of distinct values is bounded.
+// Labels holds the metric labels of a rejection. Each label has a bounded number of values.
 type Labels struct {
 	Protocol, Reason string
 	Write            bool
@@ -102,8 +102,9 @@ type logRateState struct {
 	suppressedCount int
 }
 
-// NewReporter returns a Reporter that calls count once for each rejection reason of a request.
-// points is 0 if the request was rejected whole.
+// NewReporter returns a Reporter that updates metrics through the callback count. The callback runs
+// once per request and rejection reason. It receives the number of rejected points, or 0 if the
+// whole request was rejected.
 func NewReporter(log *slog.Logger, count func(l Labels, points uint64)) *Reporter {
 	return &Reporter{log: log, countRejection: count, seenReasons: make(map[string]bool), logStateByLabels: make(map[Labels]logRateState)}
 }
@@ -125,7 +126,8 @@ func (p *Reporter) ReportHandshake(client net.Addr, err error) {
 	p.countAndLog("", Source{Protocol: "tls", Client: client.String()}, intake.RejectionSummary{Reason: "handshake", Message: err.Error()})
 }
 
-// rejections returns the rejections of a finished request, one for each reason.
+// rejections summarises why a finished request, or some of its points, was rejected. It returns one
+// summary per reason.
 func (r *requestRejections) rejections(response *statusRecorder) intake.RejectionSummaries {
 	switch {
 	case r.ignored:
@@ -134,7 +136,7 @@ func (r *requestRejections) rejections(response *statusRecorder) intake.Rejectio
 	case r.err != nil:
 		// CodeCanceled means that the client has disconnected, which is not a rejection
 		if code := connect.CodeOf(r.err); code != connect.CodeCanceled {
-			detail, _ := api.FromError(r.err) // detail is nil if the error has no detail
+			detail, _ := api.FromError(r.err) // nil if the error has no api.ErrorDetail
 			return intake.RejectionSummaries{{Reason: cmp.Or(detail.GetReason(), code.String()), Message: r.err.Error()}}
 		}
 	case !r.source.Probe:

@@ -15,14 +15,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// WithRetryHints returns err with its retry delay in the standard forms: Retry-After, and RetryInfo
-// if the request uses gRPC. OTLP exporters drop their data after RESOURCE_EXHAUSTED without
-// RetryInfo. A permanent error is returned unchanged.
+// WithRetryHints adds the standard retry hints to a retryable error: the Retry-After header, and
+// for gRPC a RetryInfo detail. Without RetryInfo, OTLP exporters drop their data after
+// RESOURCE_EXHAUSTED. A permanent error is returned unchanged.
 //
-// The member that responds to the client adds the hints, because an error from the leader arrives
-// over another protocol, and possibly from an older release.
+// Call it on the member that responds to the client. The leader cannot add the hints, because a
+// forwarded request uses another protocol, and the leader may run an older release.
 func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
-	detail, _ := api.FromError(err) // detail is nil if the error has no detail
+	detail, _ := api.FromError(err) // nil if the error has no api.ErrorDetail
 	ms := detail.GetRetryAfterMs()
 	if ms <= 0 {
 		if err.Code() != connect.CodeUnavailable {

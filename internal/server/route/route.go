@@ -35,14 +35,16 @@ type Kind uint8
 const (
 	// Unary is an ordinary request under admission control.
 	Unary Kind = iota
-	// Ingest is a write. Admission control also applies its write limiter, and the latency is
-	// recorded as write latency.
+	// Ingest is a route that stores values. Its large requests must pass the write limiter, and its
+	// latency counts as write latency.
 	Ingest
-	// ServerStream has a deadline per message, and is reauthorised while it runs.
+	// ServerStream is an RPC that streams its response. It has a deadline for each message, and its
+	// caller's token is checked again while it runs.
 	ServerStream
 	// BidiStream may respond before its body ends, so the body is never buffered.
 	BidiStream
-	// Page accepts the login cookie in place of an Authorization header.
+	// Page is a page of the web UI. It accepts the login cookie in place of an Authorization
+	// header.
 	Page
 	// Control bypasses admission control, because an overloaded member must still receive Raft
 	// messages and serve profiles.
@@ -65,8 +67,9 @@ type Route struct {
 	// AtLeader marks a public RPC that members forward to the leader. The RPC is also served under
 	// api.MemberPrefix, for calls from members.
 	AtLeader bool
-	// Diagnostic marks a route that shows the health of the cluster and no stored values. Such a
-	// route is authorised by the last known tokens, so that it works during an outage.
+	// Diagnostic marks a route that shows the health of the cluster but no stored values. The
+	// member authorises it even if its token list may be outdated, so that the route works during
+	// an outage.
 	Diagnostic bool
 	// Protocol names the endpoint's protocol in metrics and logs.
 	Protocol string
@@ -87,10 +90,11 @@ func (rt *Route) acceptsMethod(method string) bool {
 // Middleware wraps the handler of every route.
 type Middleware func(next http.Handler) http.Handler
 
-// NewMux returns a handler that serves routes through middleware; the first middleware is the
-// outermost. A path without a route goes directly to notFound. A request with an unlisted method
-// goes to notFound after the middleware. NewMux panics if a route lacks a permission or conflicts
-// with another route.
+// NewMux returns a handler that serves the routes. Each request passes through the middleware in
+// the given order. NewMux panics if a route has no permission or conflicts with another route.
+//
+// The handler notFound serves unknown paths, without middleware. It also serves requests whose
+// method the route does not accept, after the middleware.
 func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", notFound)
@@ -143,7 +147,8 @@ func IsPageView(r *http.Request) bool {
 
 type clientAddressContextKey struct{}
 
-// WithClientAddress returns middleware that stores the result of address for ClientAddress.
+// WithClientAddress returns middleware that determines each request's client address with the given
+// function. Handlers read the address by calling ClientAddress.
 func WithClientAddress(address func(*http.Request) string) Middleware {
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

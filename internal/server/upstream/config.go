@@ -172,7 +172,8 @@ func (c Config) CheckNotSelf(addresses ...string) error {
 	return nil
 }
 
-// pointsAtOwnHost reports whether dialling host connects to a listener on ownHost.
+// pointsAtOwnHost reports whether the upstream's host name refers to this member, which listens on
+// ownHost.
 func pointsAtOwnHost(host, ownHost string) bool {
 	normalize := func(h string) string {
 		if h = strings.TrimSuffix(strings.ToLower(h), "."); h == "localhost" {

@@ -67,8 +67,8 @@ type credentialLoader struct {
 	isReloadFailing bool // the last reload failed, and its error was logged
 }
 
-// currentCredentials returns the credentials, reloading the files if reloadInterval has passed. The
-// first call of load must have succeeded.
+// currentCredentials returns the credentials for the next call. It reloads their files at most once
+// per reloadInterval. The credentials must have been loaded successfully once before.
 func (l *credentialLoader) currentCredentials() *credentials {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -47,13 +47,13 @@ type responseEnvelope struct {
 	ErrorType string          `json:"errorType"`
 	Error     string          `json:"error"`
 
-	// Decoding into an array discards further elements without allocating them.
+	// These are arrays so that the decoder drops elements beyond maxNotes without allocating them.
 	Warnings [maxNotes]string `json:"warnings"`
 	Infos    [maxNotes]string `json:"infos"`
 }
 
-// decodeResponse interprets an HTTP response from the upstream. Its error is an *Error. Every text
-// from the upstream except Data is passed through redact.
+// decodeResponse converts an HTTP response from the upstream to a Response or an *Error. It calls
+// redact to hide secrets in error messages, warnings and infos, but not in the data.
 func decodeResponse(status int, header http.Header, body []byte, redact func(string) string) (Response, error) {
 	statusText := strings.TrimSpace(fmt.Sprintf("HTTP %d %s", status, http.StatusText(status)))
 	switch {
@@ -77,7 +77,7 @@ func decodeResponse(status int, header http.Header, body []byte, redact func(str
 	case e.Data == nil:
 		e.Data = json.RawMessage("null")
 	}
-	return Response{Data: e.Data, Warnings: sanitiseNotes(e.Warnings[:], redact), Infos: sanitiseNotes(e.Infos[:], redact)}, nil
+	return Response{Data: e.Data, Warnings: sanitiseMessages(e.Warnings[:], redact), Infos: sanitiseMessages(e.Infos[:], redact)}, nil
 }
 
 // apiError converts an error response in the format of the Prometheus API. It classifies by HTTP
@@ -139,7 +139,7 @@ func describeLocation(header http.Header, redact func(string) string) string {
 	return ", a redirect to " + truncateText(redact(target.String()), maxExcerptBytes)
 }
 
-func sanitiseNotes(notes []string, redact func(string) string) (cleaned []string) {
+func sanitiseMessages(notes []string, redact func(string) string) (cleaned []string) {
 	for _, note := range notes {
 		if note != "" {
 			cleaned = append(cleaned, truncateText(redact(note), maxMessageBytes))

@@ -73,10 +73,10 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Message }
 
-// Result classifies a call for metrics.
+// Result is the outcome of a call to the upstream, as a label value for metrics.
 type Result string
 
-// The results of a call.
+// These are the possible outcomes of a call to the upstream.
 const (
 	ResultOK          Result = "ok"
 	ResultBadQuery    Result = "bad_query"
@@ -111,8 +111,8 @@ type Client struct {
 	// a large response.
 	queuedOrRunningCallSlots, runningCallSlots, largeResponseSlots chan struct{}
 
-	cancelledOnCloseCtx context.Context
-	cancelCalls         context.CancelFunc
+	closeCtx    context.Context
+	cancelCalls context.CancelFunc
 }
 
 // New checks cfg and reads the credential files. It does not contact the upstream.
@@ -138,7 +138,7 @@ func New(cfg Config) (*Client, error) {
 		baseURL: strings.TrimRight(u.String(), "/"), timeout: cmp.Or(cfg.Timeout, DefaultTimeout), observeCall: cfg.Observe, credentials: loader,
 		queuedOrRunningCallSlots: make(chan struct{}, maxConcurrentCalls+maxQueuedCalls), runningCallSlots: make(chan struct{}, maxConcurrentCalls), largeResponseSlots: make(chan struct{}, maxLargeReads),
 	}
-	c.cancelledOnCloseCtx, c.cancelCalls = context.WithCancel(context.Background())
+	c.closeCtx, c.cancelCalls = context.WithCancel(context.Background())
 	return c, nil
 }
 
@@ -162,7 +162,7 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 	defer cancel()
 	bounded, abort := context.WithCancelCause(bounded)
 	defer abort(nil)
-	defer context.AfterFunc(c.cancelledOnCloseCtx, func() { abort(errClosed) })()
+	defer context.AfterFunc(c.closeCtx, func() { abort(errClosed) })()
 
 	creds := c.credentials.currentCredentials()
 	res, err := c.sendAndDecode(bounded, creds, path, form)
@@ -184,7 +184,7 @@ func (c *Client) Call(ctx context.Context, path string, form url.Values) (Respon
 }
 
 func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path string, form url.Values) (Response, error) {
-	if c.cancelledOnCloseCtx.Err() != nil {
+	if c.closeCtx.Err() != nil {
 		return Response{}, errClosed
 	}
 	select {
@@ -224,7 +224,8 @@ func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path str
 	return decodeResponse(res.StatusCode, res.Header, body.Bytes(), creds.redactSecrets)
 }
 
-// decodeLargeResponse reads and decodes the rest of a response whose body began with head.
+// decodeLargeResponse finishes reading a large response, and decodes it. The argument head is the
+// part of the body that was already read.
 func decodeLargeResponse(res *http.Response, head []byte, redact func(string) string) (Response, error) {
 	body, err := io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(head), res.Body), maxResponseBytes+1))
 	switch {
@@ -270,8 +271,8 @@ func (c *Client) newRequest(ctx context.Context, header http.Header, path string
 	req.Header = header.Clone()
 	if method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		// A nil Idempotency-Key is not sent, but lets net/http retry the POST if the upstream has
-		// closed an idle connection.
+		// With this header, net/http retries the POST if the upstream has closed an idle
+		// connection. The nil value keeps the header from being sent.
 		req.Header["Idempotency-Key"] = nil
 	}
 	return req, nil
@@ -290,7 +291,7 @@ func (c *Client) classifyError(err error) (Result, *Error) {
 	case errors.Is(err, errTimeout):
 		return ResultTimeout, timeoutError(fmt.Sprintf(
 			"no complete response within %v; check its load, narrow the query, or raise --prometheus-upstream-timeout", c.timeout))
-	case !errors.As(err, &e): // the only remaining error is errClosed
+	case !errors.As(err, &e): // err must be errClosed: all other errors are handled above or are an *Error
 		return ResultUnavailable, unavailableError("the request was aborted because this member is stopping; retry")
 	case e.Type == errorTypeTimeout:
 		return ResultTimeout, e

@@ -12,7 +12,7 @@ import (
 // Batch holds validated data that may enter the log, and the entries that were rejected.
 type Batch struct {
 	Data   storage.Batch
-	Coarse []storage.Coarse // spans of the deltas that are wider than a base bucket
+	Coarse []storage.Coarse // time spans of the batch's coarse values
 
 	// Rejections is sorted by entry index. Only the first api.MaxRefusalsExplained elements have a
 	// message.
@@ -23,19 +23,18 @@ type Batch struct {
 	// Atomic means that rejecting one entry rejects the whole batch.
 	Atomic bool
 
-	// Stream means that the batch belongs to a metric stream. It is deduplicated
-	// by a compare-and-swap of Checkpoints instead of a producer's sequence number.
+	// Stream is true if the batch belongs to a metric stream. Such a batch has no producer. It is
+	// deduplicated by a compare-and-swap of the stream's checkpoints.
 	Stream      bool
 	Checkpoints []storage.Mark
 
-	// StreamFields holds further data for the batch of a metric stream, such as the sender's record
-	// and liveness reports. It is used from cluster format 2 on. Leave its fields Marks and Deltas
-	// unset: they are copied from Checkpoints and Data when the batch is proposed.
+	// StreamFields holds the sender's record and the liveness reports of a stream's batch, from
+	// cluster format 2 on. Leave StreamFields.Marks and StreamFields.Deltas unset. They are filled
+	// in when the batch is proposed.
 	StreamFields storage.Marked
 
-	// Acked is the sequence number up to which the producer has seen acknowledgements, or 0.
-	// PreviousIncarnation holds the ID and acknowledged sequence number of the client's previous
-	// producer.
+	// Acked is the sequence number up to which the producer's batches were acknowledged, or 0.
+	// PreviousIncarnation is the same information for the client's previous producer ID.
 	Acked               uint64
 	PreviousIncarnation *dmtv1.Acknowledged
 }
@@ -43,8 +42,8 @@ type Batch struct {
 // Rejected reports whether the whole batch is rejected.
 func (b *Batch) Rejected() bool { return b.Atomic && len(b.Rejections) > 0 }
 
-// RejectAll rejects every delta of an atomic batch. A batch without deltas, such as the baseline of
-// a stream, gets one rejection.
+// RejectAll rejects every delta of a batch that has Atomic set. It records one rejection even if
+// the batch has no deltas, as with the baseline of a stream.
 func (b *Batch) RejectAll(reason, message string) {
 	for i := range max(1, len(b.Data.Deltas)) {
 		b.rejectEntry(&dmtv1.Refusal{Entry: uint32(i), Reason: reason, Message: message})
@@ -61,7 +60,7 @@ func (b *Batch) CountRejected(reason string) {
 }
 
 // createsNewStream reports whether the batch stores the first checkpoint of a new metric stream. A
-// batch with two checkpoints moves an existing stream to another key, and so starts no stream.
+// batch with two checkpoints does not: it moves an existing stream to another key.
 func (b *Batch) createsNewStream() bool {
 	return len(b.Checkpoints) == 1 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }

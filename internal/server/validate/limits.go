@@ -20,13 +20,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Limits bounds the cardinality of the cluster's state. 0 selects the default, and a negative
-// number disables the limit. The leader enforces its own settings, so all members should have the
-// same limits.
+// Limits bounds the cardinality of the cluster's state. In each field, 0 selects the default and a
+// negative number disables the limit. The leader enforces its own settings, so all members should
+// have the same limits.
 //
-// At a limit, existing series continue. A sketch of a new metric, node or series is rejected and
-// the rest of its batch is stored. A batch of a new producer or metric stream is rejected whole. A
-// liveness report of a new series is dropped: see ReserveReports.
+// At a limit, existing series continue, but additions fail as follows:
+//   - A sketch for a new metric, node or series is rejected. The rest of its batch is stored.
+//   - A batch from a new producer or metric stream is rejected whole.
+//   - A liveness report for a new series is dropped.
 type Limits struct {
 	Producers int64 // maximum entries in the deduplication table
 	Metrics   int64 // maximum live metrics; see storage.Census
@@ -40,9 +41,9 @@ const (
 	// memory, and add 2 to 4 s to each flush. Each client incarnation and each named AddValues
 	// caller counts as a producer for a week.
 	DefaultMaxProducers = 1_000_000
-	// DefaultMaxMetrics is the default limit on metrics, where each label set counts as one metric.
-	// A single metric name may use four fifths of the limit, or 200,000 label sets. That is twice
-	// what a million series need if ten pods share each label set.
+	// DefaultMaxMetrics is the default limit on metrics. Each label set counts as one metric. A
+	// single metric name may have four fifths of them, or 200,000. For comparison, a million series
+	// with ten pods per label set need 100,000.
 	DefaultMaxMetrics = 250_000
 	// DefaultMaxNodes is the default limit on nodes, and the largest fleet that a cluster is
 	// designed for.
@@ -50,22 +51,24 @@ const (
 	// DefaultMaxSeries is the default limit on series. It bounds the rows in one base bucket.
 	DefaultMaxSeries = 5_000_000
 	// DefaultMaxStreams is the default limit on metric streams. It is enough for a million live
-	// streams plus their replacements, in case all pods restart without marking their streams as
-	// ended. It bounds the index of checkpoints in memory, and the checkpoints that a flush writes
-	// (BenchmarkMarked in storage).
+	// streams to be replaced at once, as when all pods restart without ending their streams. The
+	// limit bounds the memory for the checkpoint index and the work of a flush (BenchmarkMarked in
+	// storage).
 	DefaultMaxStreams = 2_000_000
 )
 
-// These constants configure a token bucket that limits the rate of ingested values. The limit is
-// needed because a cluster can count only 2^62 values in its lifetime, while a sketch of a few
-// hundred bytes can claim 2^40 values.
-//
-// At maxValuesPerSecond, the count overflows after eight years. That rate exceeds 100,000 sketches
-// a second with 100,000 values each. maxValueBurst permits backfills with large weights, and must
-// be at least maxBatchValues.
+// These constants limit the rate of ingested values, with a token bucket. A cluster can count only
+// 2^62 values in its lifetime, and a single small sketch can claim 2^40. Without the limit, a
+// faulty client could soon overflow the count.
 const (
-	maxBatchValues     uint64 = 16 * sketch.MaxCount // a batch may hold at most 2^44 values
-	maxValueBurst      uint64 = 1 << 46
+	maxBatchValues uint64 = 16 * sketch.MaxCount // a batch may hold at most 2^44 values
+
+	// maxValueBurst is the size of the token bucket. It permits backfills with large weights, and
+	// must be at least maxBatchValues.
+	maxValueBurst uint64 = 1 << 46
+
+	// maxValuesPerSecond is enough for 100,000 sketches a second with 100,000 values each. At this
+	// rate, the cluster's count of values overflows after eight years.
 	maxValuesPerSecond uint64 = 1 << 34
 )
 
@@ -103,14 +106,14 @@ type Limiter struct {
 	now    func() time.Time
 
 	mu sync.Mutex // guards the fields below
-	// Requests in flight reserve capacity for their new producers, metrics, nodes, series and
-	// streams. A request far below the limits reserves a cheap worst-case estimate, in
-	// reservedWorstCaseCounts.
-	reservedWorstCaseCounts limitCounts
-	// capacity reserved by requests near a limit, whose entries were looked up one by one
-	reservedExactCounts limitCounts
-	lastRefillAt        time.Time // time of the last refill of valueRateTokens
-	valueRateTokens     uint64    // tokens left in the token bucket that limits the rate of values
+	// reservedWorstCase is the capacity reserved by requests far below the limits. To save lookups,
+	// such a request assumes that all its metrics, nodes and series are new.
+	reservedWorstCase limitCounts
+	// reservedExact is the capacity reserved by requests near a limit. Such a request looks up each
+	// entry, and reserves only what is really new.
+	reservedExact   limitCounts
+	lastRefillAt    time.Time // time of the last refill of valueRateTokens
+	valueRateTokens uint64    // number of values that the rate limit allows now
 
 	reportsMu                 sync.Mutex  // guards reservedByLivenessReports; never held together with mu
 	reservedByLivenessReports limitCounts // capacity reserved for the new series in uncommitted liveness reports
@@ -148,27 +151,28 @@ type State interface {
 	MostLabelled() (name string, metrics int)
 }
 
-// usageWithoutEvictableStreams returns how much of each cardinality limit is used, for the status
-// output and for alarms. It does not count the streams that could be evicted to make room for new
-// streams.
-func usageWithoutEvictableStreams(s State) limitCounts {
+// reportedUsage returns how much of each cardinality limit is used, for the status output and for
+// alarms. It does not count the streams that could be evicted to make room for new streams.
+func reportedUsage(s State) limitCounts {
 	c := usageFromCensus(s, s.Census())
 	c[streamLimit] = int64(s.LiveStreams())
 	return c
 }
 
-// usageAt returns how much of each cardinality limit is used, counting the metrics, nodes and
-// series that are live from the viewpoint of a value with timestamp t. The usage never grows with
-// t.
+// usageAt returns how much of each cardinality limit is used. It counts the metrics, nodes and
+// series that are live at time t. A later time never gives a higher usage.
 func usageAt(s State, t int64) limitCounts { return usageFromCensus(s, s.CensusAt(t)) }
 
 func usageFromCensus(s State, c storage.Census) limitCounts {
 	return limitCounts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series), int64(s.MarkCount())}
 }
 
-// Reserve reserves capacity for the producers, metrics, nodes, series and streams that batches add,
-// and rejects the entries that would exceed a limit. field names batch i in errors. The caller must
-// call release after the commit, with mayBeStored false if the commit certainly stored nothing.
+// Reserve checks batches against the cardinality limits. It rejects the entries that would exceed a
+// limit, and reserves capacity for the rest. For error messages, field(i) returns the name of batch
+// i.
+//
+// The caller must call release after the commit. It passes false only if the commit certainly
+// stored nothing.
 func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) string) (release func(mayBeStored bool), err error) {
 	var values uint64
 	for i, b := range batches {
@@ -201,26 +205,26 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 		}
 	}
 	if l.isFarBelowLimits(usage, upper) {
-		l.reservedWorstCaseCounts = l.reservedWorstCaseCounts.plus(upper)
+		l.reservedWorstCase = l.reservedWorstCase.plus(upper)
 		return func(mayBeStored bool) {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.reservedWorstCaseCounts = l.reservedWorstCaseCounts.minus(upper)
+			l.reservedWorstCase = l.reservedWorstCase.minus(upper)
 			refund(mayBeStored)
 		}, nil
 	}
-	r := perEntryLimitCheck{storedState: state, limits: l.limits, reservedByOtherRequests: l.reservedWorstCaseCounts.plus(l.reservedExactCounts), newItemKeys: make(map[string]bool), usageByTime: make(map[int64]limitCounts)}
+	r := perEntryLimitCheck{storedState: state, limits: l.limits, reservedByOtherRequests: l.reservedWorstCase.plus(l.reservedExact), createdNames: make(map[string]bool), usageByTime: make(map[int64]limitCounts)}
 	for i, b := range batches {
 		if err := r.checkBatch(b, field(i)); err != nil {
 			refund(false)
 			return nil, err
 		}
 	}
-	l.reservedExactCounts = l.reservedExactCounts.plus(r.addedCardinality)
+	l.reservedExact = l.reservedExact.plus(r.addedCardinality)
 	return func(mayBeStored bool) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.reservedExactCounts = l.reservedExactCounts.minus(r.addedCardinality)
+		l.reservedExact = l.reservedExact.minus(r.addedCardinality)
 		refund(mayBeStored)
 	}, nil
 }
@@ -246,13 +250,14 @@ func CheckValueCount(n uint64, field string) error {
 		"%s.entries: %d values in one batch, at most %d are accepted", field, n, maxBatchValues)
 }
 
-// isFarBelowLimits reports whether a request is so far below the limits that its entries need not
-// be looked up one by one. The argument upper is the most that the request can add. All such
-// requests together may reserve only half of the free capacity, which leaves the rest for requests
-// that are checked entry by entry. The caller holds mu.
+// isFarBelowLimits reports whether a request can skip the lookup of each entry, because it fits
+// even in the worst case. The argument upper is the most that the request can add. The caller holds
+// mu.
 func (l *Limiter) isFarBelowLimits(usage, upper limitCounts) bool {
 	for k := range numLimitKinds {
-		if upper[k] > 0 && usage[k]+l.reservedExactCounts[k]+2*(l.reservedWorstCaseCounts[k]+upper[k]) > l.limits[k] {
+		// Worst-case reservations may take only half of the free capacity. The other half is left
+		// for requests that are checked entry by entry.
+		if upper[k] > 0 && usage[k]+l.reservedExact[k]+2*(l.reservedWorstCase[k]+upper[k]) > l.limits[k] {
 			return false
 		}
 	}
@@ -304,26 +309,26 @@ type perEntryLimitCheck struct {
 	storedState             State
 	limits                  limitCounts
 	reservedByOtherRequests limitCounts           // capacity that other requests have reserved
-	usageByTime             map[int64]limitCounts // cached results of usageAt, keyed by the timestamp of the data
-	// newItemTimesByLimit holds one timestamp for each metric, node and series that this request
-	// creates: the time of its data. Each list is in ascending order.
-	newItemTimesByLimit [numLimitKinds][]int64
+	usageByTime             map[int64]limitCounts // cache of the method usageAt, keyed by its argument
+	// createdDataTimes has one list each for the metrics, nodes and series that this request
+	// creates. A list holds the timestamps of their data, in ascending order.
+	createdDataTimes [numLimitKinds][]int64
 	// how many producers, metrics, nodes, series and streams this request has created so far
 	addedCardinality limitCounts
-	// newItemKeys is the set of producers, metrics, nodes and series that this request creates.
-	// Each key is a letter for the kind of item, followed by the item's name.
-	newItemKeys map[string]bool
+	// createdNames is the set of producers, metrics, nodes and series that this request creates.
+	// Each name has a one-letter prefix for its kind, such as "m" for a metric.
+	createdNames map[string]bool
 }
 
-// checkBatch applies all cardinality limits to b. At the stream limit, it rejects a batch that
-// creates a new stream. Salvaged streams, recognised by b.Atomic being false, may exceed the stream
-// limit, because they restore writes that the cluster has already acknowledged.
+// checkBatch applies all cardinality limits to a batch.
 func (c *perEntryLimitCheck) checkBatch(b *Batch, field string) error {
 	if err := c.checkProducer(b, field); err != nil {
 		return err
 	}
+	// The batch of a salvaged stream is not atomic. It may exceed the stream limit, because it
+	// restores writes that the cluster has already acknowledged.
 	if b.Atomic && b.createsNewStream() && !c.hasCapacity(streamLimit) {
-		rejection := c.newLimitReachedRejection(streamLimit)
+		rejection := c.limitRejection(streamLimit)
 		b.RejectAll(rejection.Reason, rejection.Message)
 		return nil
 	}
@@ -334,7 +339,7 @@ func (c *perEntryLimitCheck) checkBatch(b *Batch, field string) error {
 	return nil
 }
 
-func (c *perEntryLimitCheck) newLimitReachedRejection(k limitKind) *dmtv1.Refusal {
+func (c *perEntryLimitCheck) limitRejection(k limitKind) *dmtv1.Refusal {
 	return &dmtv1.Refusal{Reason: k.errorReason(), Message: fmt.Sprintf(
 		"the cluster has reached its limit on %s (%s: %d); existing ones are still accepted", limitNames[k], k.errorReason(), c.limits[k])}
 }
@@ -342,7 +347,7 @@ func (c *perEntryLimitCheck) newLimitReachedRejection(k limitKind) *dmtv1.Refusa
 // checkProducer rejects a new producer at the limit.
 func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 	id := b.Data.Producer
-	if b.Stream || id.SharedByRequests() || c.storedState.KnowsProducer(id) || c.newItemKeys["p"+string(id[:])] {
+	if b.Stream || id.SharedByRequests() || c.storedState.KnowsProducer(id) || c.createdNames["p"+string(id[:])] {
 		return nil
 	}
 	if !c.hasCapacity(producerLimit) {
@@ -364,8 +369,8 @@ func (c *perEntryLimitCheck) checkProducer(b *Batch, field string) error {
 // checkDelta returns the reason for rejecting d, or nil.
 func (c *perEntryLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	metric, node, series := c.storedState.Knows(d.Metric, d.Node)
-	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !c.newItemKeys["m"+d.Metric] {
-		if limit := c.limits[metricLimit] / 5 * alarmThresholdFifths; int64(c.storedState.LabelledAt(name, d.Start))+c.countNewItemsLiveAt(metricLimit, d.Start) >= limit && limit > 0 {
+	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !c.createdNames["m"+d.Metric] {
+		if limit := c.limits[metricLimit] / 5 * thresholdFifths; int64(c.storedState.LabelledAt(name, d.Start))+c.countCreatedLiveAt(metricLimit, d.Start) >= limit && limit > 0 {
 			return &dmtv1.Refusal{Reason: metricLimit.errorReason(), Message: fmt.Sprintf(
 				"%s has %d label sets, and the rest of the limit of %d metrics is reserved for other names: check for a label that holds a path or an ID", name, limit, c.limits[metricLimit])}
 		}
@@ -373,16 +378,16 @@ func (c *perEntryLimitCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	isNew := [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: !series}
 	keys := [numLimitKinds]string{metricLimit: "m" + d.Metric, nodeLimit: "n" + d.Node, seriesLimit: "s" + d.Metric + "\x00" + d.Node}
 	for k := metricLimit; k <= seriesLimit; k++ {
-		isNew[k] = isNew[k] && !c.newItemKeys[keys[k]]
-		if isNew[k] && !c.hasCapacityForDataAt(k, d.Start) {
-			return c.newLimitReachedRejection(k)
+		isNew[k] = isNew[k] && !c.createdNames[keys[k]]
+		if isNew[k] && !c.hasCapacityAt(k, d.Start) {
+			return c.limitRejection(k)
 		}
 	}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if isNew[k] {
 			c.countTowardsLimit(k, keys[k])
-			at, _ := slices.BinarySearch(c.newItemTimesByLimit[k], d.Start+1)
-			c.newItemTimesByLimit[k] = slices.Insert(c.newItemTimesByLimit[k], at, d.Start)
+			at, _ := slices.BinarySearch(c.createdDataTimes[k], d.Start+1)
+			c.createdDataTimes[k] = slices.Insert(c.createdDataTimes[k], at, d.Start)
 		}
 	}
 	return nil
@@ -393,14 +398,14 @@ func (c *perEntryLimitCheck) hasCapacity(k limitKind) bool {
 	return c.usageAt(window.MaxTime)[k]+c.addedCardinality[k] < c.limits[k]
 }
 
-// hasCapacityForDataAt reports whether limit k leaves room for one more metric, node or series
-// whose data has the timestamp t.
-func (c *perEntryLimitCheck) hasCapacityForDataAt(k limitKind, t int64) bool {
-	return c.usageAt(t)[k]+c.countNewItemsLiveAt(k, t) < c.limits[k]
+// hasCapacityAt reports whether one more metric, node or series fits under limit k. The time t is
+// the timestamp of the new data.
+func (c *perEntryLimitCheck) hasCapacityAt(k limitKind, t int64) bool {
+	return c.usageAt(t)[k]+c.countCreatedLiveAt(k, t) < c.limits[k]
 }
 
-// usageAt returns how much of each limit is taken, either by stored data or by the reservations of
-// other requests. Which stored series count as live depends on t, the timestamp of the new data.
+// usageAt returns how much of each limit is taken at time t. It adds the reservations of other
+// requests to the stored metrics, nodes and series that are live then.
 func (c *perEntryLimitCheck) usageAt(t int64) limitCounts {
 	usage, ok := c.usageByTime[t]
 	if !ok {
@@ -410,15 +415,15 @@ func (c *perEntryLimitCheck) usageAt(t int64) limitCounts {
 	return usage
 }
 
-// countNewItemsLiveAt returns how many of the metrics, nodes or series that this request has
-// created are still live at time t. The limit k selects the kind of item.
-func (c *perEntryLimitCheck) countNewItemsLiveAt(k limitKind, t int64) int64 {
-	older, _ := slices.BinarySearch(c.newItemTimesByLimit[k], storage.AliveFrom(t))
-	return int64(len(c.newItemTimesByLimit[k]) - older)
+// countCreatedLiveAt counts the metrics, nodes or series that this request has created, as k
+// selects. It omits those whose data is too old to be live at time t.
+func (c *perEntryLimitCheck) countCreatedLiveAt(k limitKind, t int64) int64 {
+	older, _ := slices.BinarySearch(c.createdDataTimes[k], storage.AliveFrom(t))
+	return int64(len(c.createdDataTimes[k]) - older)
 }
 
 func (c *perEntryLimitCheck) countTowardsLimit(k limitKind, key string) {
-	c.newItemKeys[key] = true
+	c.createdNames[key] = true
 	c.addedCardinality[k]++
 }
 
@@ -432,15 +437,15 @@ func IsLimit(reason string) bool {
 	return false
 }
 
-// alarmThresholdFifths sets the alarm threshold: an alarm is raised when four fifths of a
-// cardinality limit are used. The label sets of a single metric name may also use only four fifths
-// of the metric limit.
-const alarmThresholdFifths = 4
+// thresholdFifths is a fraction of a limit, in fifths. An alarm is raised when that fraction of any
+// cardinality limit is used. It is also the fraction of the metric limit that a single metric name
+// may use.
+const thresholdFifths = 4
 
 // Alarms returns an alarm for each limit that is nearly reached.
 func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
-	for k, n := range usageWithoutEvictableStreams(s) {
-		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmThresholdFifths) {
+	for k, n := range reportedUsage(s) {
+		if limit := l.limits[k]; n >= limit-limit/5*(5-thresholdFifths) {
 			text := fmt.Sprintf("%d %s of at most %d: new ones are rejected at the limit; see --max-%s of dmt serve", n, limitNames[k], limit, limitNames[k])
 			if name, labelSets := s.MostLabelled(); limitKind(k) == metricLimit && labelSets > 1 {
 				text += fmt.Sprintf("; %d of them are label sets of %s, which \"dmt delete %s\" deletes", labelSets, name, shell.Quote(name+"{*}"))
@@ -453,7 +458,7 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 
 // Usage returns each limit with its current usage. A disabled limit is reported as 0.
 func (l *Limiter) Usage(s State) []*dmtv1.Limit {
-	usage := usageWithoutEvictableStreams(s)
+	usage := reportedUsage(s)
 	list := make([]*dmtv1.Limit, numLimitKinds)
 	for k := range numLimitKinds {
 		list[k] = &dmtv1.Limit{Name: limitNames[k], Used: uint64(usage[k])}
@@ -464,13 +469,13 @@ func (l *Limiter) Usage(s State) []*dmtv1.Limit {
 	return list
 }
 
-// extraEvictionDivisor makes each eviction remove extra streams: one hundredth of the stream limit
-// more than necessary. Removing more streams makes evictions rarer, but drops checkpoints sooner.
+// extraEvictionDivisor makes each eviction free an extra hundredth of the stream limit. Freeing
+// more makes evictions rarer, but drops checkpoints sooner.
 const extraEvictionDivisor = 100
 
-// CountNewStreams returns how many of the batches create a stream, and the time of those streams'
-// newest point in Unix milliseconds. It ignores streams whose checkpoint names no sender, because
-// they may not evict other streams at the stream limit.
+// CountNewStreams counts the new streams in batches that may evict other streams at the stream
+// limit. A stream may do so only if its checkpoint records a sender. The result newestMs is the
+// time of the newest point of the counted streams, in Unix milliseconds.
 func CountNewStreams(batches []*Batch) (n int, newestMs int64) {
 	for _, b := range batches {
 		if !b.createsNewStream() {
@@ -483,12 +488,13 @@ func CountNewStreams(batches []*Batch) (n int, newestMs int64) {
 	return n, newestMs
 }
 
-// ExcessStreams returns how many streams to evict so that n new streams fit, or 0.
+// ExcessStreams returns how many streams must be evicted to make room for n new streams. It returns
+// 0 if they already fit.
 func (l *Limiter) ExcessStreams(s State, n int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	limit := l.limits[streamLimit]
-	excess := int64(s.MarkCount()+n) + l.reservedWorstCaseCounts[streamLimit] + l.reservedExactCounts[streamLimit] - limit
+	excess := int64(s.MarkCount()+n) + l.reservedWorstCase[streamLimit] + l.reservedExact[streamLimit] - limit
 	if excess <= 0 {
 		return 0
 	}

@@ -7,12 +7,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A liveness report can create a metric, a node and a series that have no values. Reports and
-// values are therefore checked against the cardinality limits separately.
+// A liveness report can add a series to the catalogue, with its metric and node, although the
+// series has no values. Such series must not use up the capacity for values, so the two are checked
+// against the cardinality limits separately.
 //
-// A report is accepted while the number of all series in the catalogue is below the limit. Values
-// are checked only against the census, and ignore the capacity that reports have reserved. So a
-// report never causes values to be rejected, and the catalogue can grow to twice the limits.
+// Reports are checked against all series in the catalogue. Values are checked only against the
+// census, and ignore the reservations of reports. The catalogue can therefore grow to twice the
+// limits.
 
 // ReportState is the part of a storage.DB that ReserveReports reads.
 type ReportState interface {
@@ -25,8 +26,7 @@ type ReportState interface {
 // removes the reports that would exceed a limit, and returns their number. It never rejects values.
 // The caller must call release after the commit.
 func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release func(), dropped int) {
-	// The check is created on the first new series. Usually all reported series exist, and it stays
-	// nil.
+	// c stays nil until a report names a new series, which is rare.
 	var c *livenessReportLimitCheck
 	for _, b := range batches {
 		if b.Rejected() {
@@ -41,7 +41,7 @@ func (l *Limiter) ReserveReports(state ReportState, batches []*Batch) (release f
 				return false
 			}
 			if c == nil {
-				c = &livenessReportLimitCheck{Limiter: l, storedState: state, createdMetricsNodesAndSeries: make(map[[2]string]bool)}
+				c = &livenessReportLimitCheck{Limiter: l, storedState: state, createdNames: make(map[[2]string]bool)}
 			}
 			if c.reserveForLivenessReport(r, [numLimitKinds]bool{metricLimit: !metric, nodeLimit: !node, seriesLimit: true}) {
 				return false
@@ -62,9 +62,9 @@ type livenessReportLimitCheck struct {
 	*Limiter
 	storedState      ReportState
 	addedCardinality limitCounts
-	// createdMetricsNodesAndSeries is the set of items that this request creates. A metric has the
+	// createdNames is the set of items that this request creates. A metric has the
 	// key {metric, ""}, a node has {"", node}, and a series has {metric, node}.
-	createdMetricsNodesAndSeries map[[2]string]bool
+	createdNames map[[2]string]bool
 }
 
 // reserveForLivenessReport reserves capacity for the metric, node and series that a liveness report
@@ -73,12 +73,13 @@ func (c *livenessReportLimitCheck) reserveForLivenessReport(r storage.SeriesRepo
 	keys := [numLimitKinds][2]string{metricLimit: {r.Metric, ""}, nodeLimit: {"", r.Node}, seriesLimit: {r.Metric, r.Node}}
 	var adds limitCounts
 	for k := metricLimit; k <= seriesLimit; k++ {
-		if isNew[k] && !c.createdMetricsNodesAndSeries[keys[k]] {
+		if isNew[k] && !c.createdNames[keys[k]] {
 			adds[k] = 1
 		}
 	}
-	// Hold the lock while reading the stored counts. A request releases its reservation only after
-	// its reports are applied, so each new series is then counted either as stored or as reserved.
+	// Read the stored counts under the lock, so that no new series is missed. Another request's
+	// series is then either still reserved or already stored, because reservations are released
+	// only after the commit.
 	c.reportsMu.Lock()
 	defer c.reportsMu.Unlock()
 	t := c.storedState.Tracked()
@@ -94,7 +95,7 @@ func (c *livenessReportLimitCheck) reserveForLivenessReport(r storage.SeriesRepo
 	}
 	for k := metricLimit; k <= seriesLimit; k++ {
 		if adds[k] > 0 {
-			c.createdMetricsNodesAndSeries[keys[k]] = true
+			c.createdNames[keys[k]] = true
 		}
 	}
 	c.reservedByLivenessReports, c.addedCardinality = c.reservedByLivenessReports.plus(adds), c.addedCardinality.plus(adds)
@@ -103,7 +104,7 @@ func (c *livenessReportLimitCheck) reserveForLivenessReport(r storage.SeriesRepo
 
 // maxLabelSetsPerName returns how many label sets one metric name may have.
 func (c *livenessReportLimitCheck) maxLabelSetsPerName() int64 {
-	return c.limits[metricLimit] / 5 * alarmThresholdFifths
+	return c.limits[metricLimit] / 5 * thresholdFifths
 }
 
 func (c *livenessReportLimitCheck) release() {

@@ -114,7 +114,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 			return release, err
 		}
 		check := func() {
-			for k, n := range usageWithoutEvictableStreams(state) {
+			for k, n := range reportedUsage(state) {
 				if n > c.limits[k] {
 					t.Fatalf("%d %s, at most %d", n, limitNames[k], c.limits[k])
 				}
@@ -154,13 +154,13 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		for _, f := range flights {
 			f.release(false)
 		}
-		if c.reservedWorstCaseCounts != (limitCounts{}) || c.reservedExactCounts != (limitCounts{}) {
-			t.Fatalf("no request is in flight, but %v and %v are reserved", c.reservedWorstCaseCounts, c.reservedExactCounts)
+		if c.reservedWorstCase != (limitCounts{}) || c.reservedExact != (limitCounts{}) {
+			t.Fatalf("no request is in flight, but %v and %v are reserved", c.reservedWorstCase, c.reservedExact)
 		}
 		// With nothing in flight, each limit can be filled exactly.
 		for i := range 40 {
 			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
-			usage := usageWithoutEvictableStreams(state)
+			usage := reportedUsage(state)
 			hasCapacity := usage[metricLimit] < l.Metrics && usage[nodeLimit] < l.Nodes && usage[seriesLimit] < l.Series
 			release, err := c.Reserve(state, []*Batch{b}, BatchField)
 			if (err == nil) != (usage[producerLimit] < l.Producers) {

@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	// minEntriesToMerge is the smallest number of sketches of one metric and bucket that the leader
-	// merges during validation. The merged sketch enters the log, which saves every member from
-	// merging them. Encoding and decoding the merged sketch costs about as much as merging ten
-	// sketches.
+	// The leader merges a batch's sketches of one metric and bucket if there are at least
+	// minEntriesToMerge of them. It logs the merged sketch too, so that the members need not each
+	// repeat the merge. Fewer sketches are not worth it: encoding and decoding the merged sketch
+	// costs about as much as ten merges.
 	minEntriesToMerge = 32
 
-	// maxMergedSketchesPerBatch bounds the number of merged sketches of a batch, and thus their
-	// memory.
+	// maxMergedSketchesPerBatch limits for how many combinations of metric and bucket a batch gets
+	// a merged sketch. It bounds the memory of validation.
 	maxMergedSketchesPerBatch = 8
 )
 
 // batchSketchMerger merges the sketches of a batch by metric and bucket while they are validated.
 type batchSketchMerger struct {
-	// mergedSketchIndexByEntry maps each entry of the batch to the index of the merged sketch that
-	// includes it, or to -1 if the entry is not merged with others.
-	mergedSketchIndexByEntry []int8
+	// mergedIndexByEntry has one element per entry of the batch: the index in mergedSketches of the
+	// sketch that the entry is merged into, or -1.
+	mergedIndexByEntry []int8
 
 	mu             sync.Mutex // guards mergedSketches
 	mergedSketches []mergedBucketSketch
@@ -35,7 +35,8 @@ type batchSketchMerger struct {
 // whatever their node.
 type mergedBucketSketch struct {
 	firstBatchEntryIndex, batchEntryCount int
-	sketchAccumulator                     *sketch.Accumulator // nil until a validation worker has added its partial sketch
+	// the merged sketch; nil until the first validation goroutine has finished its part
+	sketchAccumulator *sketch.Accumulator
 }
 
 var accumulatorPool = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
@@ -65,17 +66,17 @@ func newBatchSketchMerger(entries []*dmtv1.Entry) *batchSketchMerger {
 		}
 		found[b].batchEntryCount++
 	}
-	s := &batchSketchMerger{mergedSketchIndexByEntry: make([]int8, len(entries))}
+	s := &batchSketchMerger{mergedIndexByEntry: make([]int8, len(entries))}
 	for i, e := range entries {
 		b := found[metricAndBucket{e.GetMetric(), e.GetStart()}]
-		s.mergedSketchIndexByEntry[i] = -1
+		s.mergedIndexByEntry[i] = -1
 		switch {
 		case b.batchEntryCount < minEntriesToMerge || b.firstBatchEntryIndex == i && len(s.mergedSketches) == maxMergedSketchesPerBatch:
 		case b.firstBatchEntryIndex == i:
-			s.mergedSketchIndexByEntry[i] = int8(len(s.mergedSketches))
+			s.mergedIndexByEntry[i] = int8(len(s.mergedSketches))
 			s.mergedSketches = append(s.mergedSketches, *b)
 		default:
-			s.mergedSketchIndexByEntry[i] = s.mergedSketchIndexByEntry[b.firstBatchEntryIndex]
+			s.mergedIndexByEntry[i] = s.mergedIndexByEntry[b.firstBatchEntryIndex]
 		}
 	}
 	if len(s.mergedSketches) == 0 {
@@ -95,18 +96,18 @@ type workerSketchMerger struct {
 // accumulatorForEntry returns the accumulator into which the sketch of the given batch entry must
 // be merged. It returns nil if the entry is not merged with others.
 func (s *workerSketchMerger) accumulatorForEntry(entry int) *sketch.Accumulator {
-	if s.batchSketchMerger == nil || s.mergedSketchIndexByEntry[entry] < 0 {
+	if s.batchSketchMerger == nil || s.mergedIndexByEntry[entry] < 0 {
 		return nil
 	}
-	acc := &s.sketchAccumulators[s.mergedSketchIndexByEntry[entry]]
+	acc := &s.sketchAccumulators[s.mergedIndexByEntry[entry]]
 	if *acc == nil {
 		*acc = newAccumulator(s.precision)
 	}
 	return *acc
 }
 
-// mergeIntoBatch adds the sketches that this validation goroutine has merged to the results for the
-// whole batch.
+// mergeIntoBatch combines this goroutine's merged sketches with those of the batch's other
+// validation goroutines.
 func (s *workerSketchMerger) mergeIntoBatch() {
 	if s.batchSketchMerger == nil {
 		return
@@ -125,10 +126,11 @@ func (s *workerSketchMerger) mergeIntoBatch() {
 	}
 }
 
-// encodeMergedSketches returns one merged sketch per metric and time bucket, for the log entry. It
-// leaves out a merged sketch that would not equal the sum of the logged deltas. That happens if the
-// bucket's entries were rejected, if they spell the metric in different ways, or if validation
-// re-encoded one of their sketches.
+// encodeMergedSketches encodes the merged sketches for the log entry. Each must equal the merge of
+// the logged deltas of its metric and bucket. A merged sketch is therefore omitted if its entries:
+//   - were rejected,
+//   - spell the metric in different ways, or
+//   - include a sketch that validation has re-encoded.
 func (s *batchSketchMerger) encodeMergedSketches(entries []*dmtv1.Entry, deltas []storage.Delta, rejections []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil

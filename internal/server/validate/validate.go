@@ -29,8 +29,9 @@ import (
 // entry takes 1 to 6 µs, and starting and awaiting a goroutine takes about 1 µs.
 const minEntriesPerWorker = 64
 
-// maxInlineBytes is the total sketch size at which a batch must wait for a worker slot, even if it
-// has few entries. Validating that many bytes takes up to a millisecond.
+// maxInlineBytes limits the sketch bytes that a request validates on its own goroutine. A larger
+// batch waits for a validation worker, even if it has few entries. Validating that many bytes takes
+// up to a millisecond.
 const maxInlineBytes = 16 << 10
 
 // Validator checks batches against a snapshot of the cluster's settings and log
@@ -40,9 +41,10 @@ type Validator struct {
 	Precision int
 	Tiers     window.Tiers
 
-	// A bucket is accepted if its start, in Unix seconds, is between OldestStart and
-	// newestAllowedBucketStart, inclusive.
-	clockUnixSeconds                      int64 // the log clock
+	clockUnixSeconds int64 // the log clock
+
+	// OldestStart and newestAllowedBucketStart are the earliest and latest start of a bucket that is
+	// accepted, in Unix seconds.
 	OldestStart, newestAllowedBucketStart int64
 	// ClockUnsynced is true if the log clock has not been synchronised since the last election.
 	// After an outage, the log clock may then still be far behind.
@@ -108,8 +110,9 @@ func CheckShape(req *dmtv1.IngestRequest) error {
 // BatchField returns the field path of batch i of a request, for errors.
 func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 
-// Check validates b, which is batch n of its request. An error rejects the whole batch. Entries
-// outside the accepted time range cause no error; they are listed in Rejections.
+// Check validates a batch. The number n is the batch's index in its request, for error messages. An
+// error rejects the whole batch. An entry that is too old or too new causes no error, and is listed
+// in the result's Rejections.
 func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, error) {
 	if id := b.GetClusterId(); id != "" && id != v.ClusterID {
 		field := BatchField(n) + ".cluster_id"
@@ -153,8 +156,8 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 		if rejections[i] == nil {
 			batch.Data.Deltas = append(batch.Data.Deltas, deltas[i])
 			if w := window.Width(entries[i].GetWidthS()); w > v.Tiers.Base() {
-				// The coarse span is rounded outwards to multiples of w. It covers two buckets of
-				// that width if start is not such a multiple.
+				// Record the span of this coarse value, rounded outwards to buckets of width w. If
+				// start is not aligned to w, the span covers two such buckets.
 				start := deltas[i].Start
 				batch.Coarse = append(batch.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
 			}
@@ -170,12 +173,12 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 // would delay Raft's goroutines and cause missed heartbeats.
 var workerSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
-// forEachChunkInParallel splits the indexes of entries into one chunk per core, and calls f for
-// each chunk. It returns the error of the first failing chunk, so that the same input always yields
-// the same error.
+// forEachChunkInParallel splits entries into at most one chunk per core, and calls f with the index
+// range of each chunk. If several chunks fail, it returns the first chunk's error, so the result is
+// deterministic.
 //
-// It stops waiting for a worker slot when ctx ends. Otherwise an overloaded leader would spend its
-// time on requests whose clients have already given up.
+// It stops waiting for a free worker when ctx ends, so that an overloaded leader skips the requests
+// whose clients have given up.
 func forEachChunkInParallel(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) error) error {
 	n, size := len(entries), 0
 	for _, e := range entries {
@@ -237,10 +240,11 @@ func withEntryPath(err error, field string, i int) error {
 	return api.Error(fe.code, api.Detail(fe.errorReason, path+"."+fe.fieldName, fe.violatedLimit), "%s.%s: %v", path, fe.fieldName, fe.err)
 }
 
-// checkEntry validates one entry of a batch. It returns an error for a malformed entry, and a
-// rejection for a well-formed entry whose time is out of range. If the entry's metric equals
-// parsedMetric, usually the metric of the previous entry, it is not parsed again. If acc is not
-// nil, the entry's sketch is merged into it.
+// checkEntry validates one entry of a batch. A malformed entry causes an error. An entry that is
+// too old or too new causes a rejection. If acc is not nil, the entry's sketch is merged into it.
+//
+// The argument parsedMetric is a metric known to be valid, usually the previous entry's. An equal
+// metric is not parsed again.
 func (v *Validator) checkEntry(e *dmtv1.Entry, parsedMetric window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
 	if e == nil {
 		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("the batch entry is empty")}
@@ -269,8 +273,9 @@ func (v *Validator) checkEntry(e *dmtv1.Entry, parsedMetric window.Metric, acc *
 	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: encoded, Count: count}, rejection, nil
 }
 
-// checkSketch fully decodes a sketch, and returns its encoding for the log. No later stage
-// validates the sketch. acc receives the sketch as it was sent.
+// checkSketch validates a sketch, and returns its encoding for the log and its number of values. It
+// decodes the whole sketch, because no later stage validates it. If acc is not nil, the original
+// sketch is merged into acc.
 func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []byte, count uint64, err error) {
 	fail := func(code connect.Code, reason, limit string, err error) ([]byte, uint64, error) {
 		return nil, 0, &fieldError{code, reason, "sketch", limit, err}
@@ -309,9 +314,10 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []by
 	return encoded, h.Count, err
 }
 
-// Encode returns the encoding of s for the log, and may modify s. If s is coarser than the
-// cluster's precision, it becomes a layered sketch, provided that all members support layers.
-// Without layers, s would lower the resolution of every sketch that it is merged with.
+// Encode returns the encoding of a sketch for the log. It may modify the sketch.
+//
+// A coarse sketch would lower the resolution of every sketch that it is merged with. Encode
+// therefore converts it to a layered sketch, if all members support layers.
 func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
 	if s.Coarsen(v.Precision); v.supportsLayers {
 		s.Separate()
@@ -319,8 +325,9 @@ func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
 	return s.AppendBinary(make([]byte, 0, 64+2*s.NumBins()))
 }
 
-// checkBucketStart returns an error if start is not the start of a bucket, and a rejection if the
-// bucket is outside the accepted time range.
+// checkBucketStart validates the start time of an entry's bucket. It returns an error if the time
+// is invalid or not aligned to a base bucket. It returns a rejection if the bucket is too old or
+// too new.
 func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
 	base := v.Tiers.Base()
 	if start < window.MinTime || start > window.MaxTime {
@@ -334,11 +341,12 @@ func (v *Validator) checkBucketStart(start int64) (*dmtv1.Refusal, error) {
 	return v.CheckTime(start)
 }
 
-// errClockUnsynced wraps raftfsm.ErrNoLeader, so that the request is retried. After an outage,
-// current data appears to be from the future until the log clock has caught up.
+// errClockUnsynced is returned for data that seems too new while the log clock is catching up after
+// an outage. It wraps raftfsm.ErrNoLeader, so that the request is retried.
 var errClockUnsynced = fmt.Errorf("%w has synchronised the log clock yet", raftfsm.ErrNoLeader)
 
-// CheckTime returns a rejection if the bucket at start is too old or too new, and nil otherwise.
+// CheckTime checks the start time of a bucket, in Unix seconds. It returns a rejection if the
+// bucket is too old or too new, and nil otherwise.
 func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
 	switch {
@@ -353,8 +361,8 @@ func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 	return nil, nil
 }
 
-// timeUnitHint returns a hint for an error message if start looks like a current time in milli-,
-// micro- or nanoseconds, and "" otherwise.
+// timeUnitHint detects a timestamp that was sent in milliseconds, microseconds or nanoseconds
+// instead of seconds. It returns a hint to append to the error message, or "".
 func timeUnitHint(start, clock int64) string {
 	const year = 366 * 24 * 3600
 	for _, unit := range []struct {
@@ -368,11 +376,12 @@ func timeUnitHint(start, clock int64) string {
 	return ""
 }
 
-// HashEntries returns 64 bits of a SHA-256 of the entries as sent, including rejected entries. A
-// retry thus has the same hash at any time and in any encoding. In the hashed bytes, each len is a
-// uvarint and start is a big-endian int64:
+// HashEntries returns 64 bits of the SHA-256 of a batch's entries. It hashes the entries as the
+// client sent them, including rejected ones, so a retry always has the same hash.
 //
-//	| len | metric | len | node | start | len | sketch | …
+// Each entry is hashed as follows, where len is a uvarint and start is a big-endian int64:
+//
+//	| len | metric | len | node | start | len | sketch |
 func HashEntries(entries []*dmtv1.Entry) uint64 {
 	h := sha256.New()
 	scratch := make([]byte, 0, 256)

@@ -36,10 +36,11 @@ type filterView struct {
 	Clear   string     // URL of the page without the conditions on this label
 	Values  []pageLink // one link per label value, which filters the page by that value
 	Total   int        // number of values that the label has
-	Omitted int        // number of values that match the search but are not listed
+	Omitted int        // number of matching label values that do not fit in the menu
 
-	Search []formField // hidden inputs of the menu's search form; nil if the menu is short and needs no search
-	Find   string      // text in the menu's search field
+	// hidden fields of the form that searches the label's values; nil if the menu needs no search
+	Search []formField
+	Find   string // text in the menu's search field
 }
 
 type formField struct{ Name, Value string }
@@ -65,9 +66,8 @@ func conditionsOf(sel window.Selector) []labelConditionWithText {
 	return list
 }
 
-// wildcardSelector builds a selector for the metrics of a name that meet conditions and have the
-// given labels, regardless of their other labels. It returns "" if the selector would exceed a
-// limit.
+// wildcardSelector returns a selector such as name{job="a",*}, whose star allows any other labels.
+// It includes the given conditions and labels. It returns "" if the selector would exceed a limit.
 func wildcardSelector(name string, conditions []labelConditionWithText, labels ...window.Label) string {
 	var texts []string
 	for _, c := range conditions {
@@ -93,8 +93,8 @@ func storageFilter(name string, conditions []labelConditionWithText, span window
 	return f
 }
 
-// trimResourcePrefix returns a label name without the resource prefix, unless the result would
-// collide with an ordinary label in stored.
+// trimResourcePrefix removes the prefix __res_ from a label name, for display. It keeps the prefix
+// if the short name is invalid, or is already among the stored label names.
 func trimResourcePrefix(name string, stored []string) string {
 	short := strings.TrimPrefix(name, window.ResourcePrefix)
 	if _, err := window.ParseMetric(short); err != nil || slices.Contains(stored, short) {
@@ -103,10 +103,9 @@ func trimResourcePrefix(name string, stored []string) string {
 	return short
 }
 
-// buildFilterMenus returns the menus with which the user filters the metric page. There is one menu
-// for each label of the selected metrics or of the selector. Each menu offers the label values that
-// have data in span, given the filters on the other labels. After an error it returns no menus,
-// because the page is useful without them.
+// buildFilterMenus returns the filter menus of the metric page, one per label. A menu offers the
+// label's values that have data in the window and meet the filters on the other labels. After an
+// error it returns no menus, because the page is useful without them.
 func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window.Span, find formField) []filterView {
 	sel, err := api.SelectorFromProto(form.Get("metric"))
 	if err != nil {
@@ -149,8 +148,8 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 	return menus
 }
 
-// setLabelValueLinks sets the links of a menu. own holds the selector's conditions on the menu's
-// label, and others holds the remaining conditions.
+// setLabelValueLinks fills a menu with one link per label value. The page's selector is passed in
+// two parts: the conditions on this menu's label in own, and all other conditions in others.
 func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, others []labelConditionWithText, values []string) {
 	var current []string
 	for _, c := range own {

@@ -17,9 +17,10 @@ import (
 
 // metricGraphs holds the two charts of the metric page, which have the same time steps.
 type metricGraphs struct {
-	series                plot.Series
-	heatmap               *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
-	daysAlignedToUTCUntil int64         // Unix time up to which day-long steps follow UTC instead of the page's time zone
+	series  plot.Series
+	heatmap *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
+	// before this Unix time, the chart's days begin at midnight UTC, not at local midnight
+	utcDaysUntil int64
 }
 
 // queryGraphs runs the queries for the median chart and, if withHeatmap is true, the heat map. By
@@ -61,7 +62,7 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 	if g.series, err = plot.SeriesOf(res, window.Width(q.Step/time.Second)); err != nil {
 		return g, err
 	}
-	g.series.Zone, g.series.Unit, g.daysAlignedToUTCUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
+	g.series.Zone, g.series.Unit, g.utcDaysUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
 	if withHeatmap {
 		if heat, err := rows.Heatmap(res, g.series); err == nil { // on an error, show the page without the heat map
 			g.heatmap = &heat

@@ -54,8 +54,7 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 	if err != nil || len(variants) < 2 {
 		return nil, err
 	}
-	// The selector names one value for each of these labels, so grouping by them would give a
-	// single group.
+	// The selector fixes the values of these labels, so grouping by them would give a single group.
 	fixed := own.Short().Labels()
 	for _, m := range variants {
 		for _, l := range m.Metric.Short().Labels() {
@@ -127,9 +126,9 @@ func groupLink(form url.Values, labels []window.Label) string {
 	if m, isSingleMetric := sel.Metric(); !isSingleMetric {
 		selector = wildcardSelector(sel.Name(), conditionsOf(sel), labels...)
 	} else {
-		// The selector names a single metric, so the rows of the group table differ only in
-		// resource labels. To select the row that lacks a resource label, the link must give the
-		// label's name with its __res_ prefix.
+		// The selector names a single metric, so the groups differ only in resource labels. An
+		// empty value means that the group lacks the label. A selector can express that only with
+		// the label's full name, including the prefix __res_.
 		all := m.Labels()
 		for _, l := range labels {
 			if l.Value == "" && !l.IsResource() {

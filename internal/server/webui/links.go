@@ -60,9 +60,9 @@ func windowLinks(form url.Values) []pageLink {
 	return links
 }
 
-// panAndZoomLinks returns the links that pan and zoom the window span. Zooming in centres on
-// marked, the part of the window that the user has selected, unless marked is empty. No link leads
-// to a window that ends in the future.
+// panAndZoomLinks returns the links Earlier, Later, Zoom in and Zoom out for a window. If the user
+// has marked a part of the window, Zoom in centres on that part. No link leads to a window that
+// ends in the future.
 func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
 	length := span.Seconds()
 	middle := span.From + length/2

@@ -44,22 +44,23 @@ type metricView struct {
 	Found     *dataOutsideWindowView // links to the metric's data at other times; set only if the window is empty
 
 	Count, NodeCount, From, To, Min, Max string
-	// Bounds is true if the minimum or maximum is not exact. Min and Max then describe
-	// bounds.
-	Bounds      bool
-	Wide        string    // explanation of wide certified intervals; empty if all intervals are narrow
-	Marked      *pageLink // link that deselects the time range marked in the chart; nil if no range is marked
-	Estimates   []quantileRow
-	Missing     *missingNodesView // nil if no nodes are expected
-	Compared    *nodesView
-	Picture     template.HTML
-	Heatmap     template.HTML // SVG of the heat map; empty if the result has no histogram
-	Step        string        // duration of one time step in the charts
-	Unit        plot.Unit
-	By          string // group-by labels from the URL
-	Labels      []pageLink
-	Groups      *groupsView
-	UTCUntil    string // time until which the chart's days follow UTC, not the page's time zone; may be empty
+	// Bounds is true if the exact minimum or maximum is unknown. The fields Min and Max then show
+	// bounds instead.
+	Bounds    bool
+	Wide      string    // explanation of wide certified intervals; empty if all intervals are narrow
+	Marked    *pageLink // link that deselects the time range marked in the chart; nil if no range is marked
+	Estimates []quantileRow
+	Missing   *missingNodesView // nodes that have stopped reporting; nil if no node reported before the window
+	Compared  *nodesView
+	Picture   template.HTML
+	Heatmap   template.HTML // SVG of the heat map; empty if the result has no histogram
+	Step      string        // duration of one time step in the charts
+	Unit      plot.Unit
+	By        string // group-by labels from the URL
+	Labels    []pageLink
+	Groups    *groupsView
+	// before this time, the chart's days begin at midnight UTC, not at local midnight; may be empty
+	UTCUntil    string
 	PictureLink string
 }
 
@@ -74,8 +75,8 @@ const medianChartHeight, heatmapHeight = 250, 440
 // than maxAutoCompareNodes nodes.
 const compareAllParam = "compare"
 
-// pageTitleOf returns the page title for a selector. For a single metric it uses the short form,
-// window.Metric.Short.
+// pageTitleOf returns the page title for a selector. For a single metric, it omits the prefix of
+// resource labels.
 func pageTitleOf(selector string) string {
 	if m, err := window.ParseMetric(selector); err == nil && m.Short() != m {
 		return string(m.Short())
@@ -186,15 +187,15 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err := ui.fillSummary(ctx, v, form, tableQuery, compare); err != nil {
 		return err
 	}
-	v.lengthenAutoRefreshIfSlow(time.Since(began))
+	v.throttleAutoRefresh(time.Since(began))
 	return nil
 }
 
 // drawGraphs renders the median chart and the heat map with aligned time axes.
 func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
 	v.Step, v.Unit = g.series.Step.String(), g.series.Unit
-	if g.daysAlignedToUTCUntil != 0 {
-		v.UTCUntil = formatPageTime(g.daysAlignedToUTCUntil, v.zone)
+	if g.utcDaysUntil != 0 {
+		v.UTCUntil = formatPageTime(g.utcDaysUntil, v.zone)
 	}
 	o := plot.SVGOptions{Fluid: true, Height: medianChartHeight, Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == ""}
 	if g.heatmap != nil {
@@ -206,8 +207,8 @@ func (v *metricView) drawGraphs(g metricGraphs, marked window.Span) {
 	v.Picture = template.HTML(g.series.SVG(o))
 }
 
-// fillSummary fills in the tables of quantiles, groups and nodes with the results of tableQuery. It
-// builds their links from the URL parameters in form.
+// fillSummary runs tableQuery, and fills in the page's tables of quantiles, groups and nodes. Links
+// in the tables keep the page's URL parameters, which form holds.
 func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, tableQuery *dmtv1.QueryRequest, compare bool) error {
 	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
 	res, err := ui.runQuery(ctx, tableQuery)

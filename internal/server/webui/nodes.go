@@ -31,7 +31,7 @@ const (
 // the window.
 type missingNodesView struct {
 	Missing, Expected int
-	From, To          string // the time span before the window; nodes that reported in it are expected
+	From, To          string // the span before the window; a node with values in it is expected in the window too
 	Nodes             []missingNodeRow
 	Omitted           int    // number of missing nodes that are not listed
 	Values            string // estimate of how many values the missing nodes would have sent; empty if unknown
@@ -40,8 +40,8 @@ type missingNodesView struct {
 
 type missingNodeRow struct{ Node, LastSeen string }
 
-// newMissingNodesView builds the view from a completeness report. It returns nil if no nodes are
-// expected.
+// newMissingNodesView builds the table of missing nodes for a query result. It returns nil if no
+// node reported before the window.
 func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNodesView {
 	if c == nil || c.Expected == 0 {
 		return nil
@@ -79,7 +79,7 @@ type nodeRow struct {
 	Count, Share, Median, Within, Shift, ShiftWithin, Distance string
 }
 
-// compareNodes builds the table of nodes for q.
+// compareNodes builds the table that ranks the nodes of a query by their effect on the median.
 func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
 	now := ui.Reader.Now()
 	parsed, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
@@ -125,12 +125,11 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	return v
 }
 
-// nodeParameter returns a value for the URL parameter "node" that selects exactly the given node.
-// The server reads that parameter as a glob pattern, so a name with * or ? is escaped.
-//
-// A name whose only special characters are [ and \ is not escaped. The server reads such a name
-// literally if the node exists, and the escaped form could be the name of another node.
+// nodeParameter returns the value of the URL parameter "node" that selects exactly one node. The
+// parameter is a glob pattern, so a name with * or ? is escaped.
 func nodeParameter(id string) string {
+	// Do not escape a name such as worker[1]. The server reads it literally if the node exists, and
+	// the escaped form could be the name of another node.
 	if window.AmbiguousNode(id) {
 		return id
 	}

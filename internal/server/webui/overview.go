@@ -33,11 +33,12 @@ const (
 // overviewView is the template data for the start page.
 type overviewView struct {
 	layoutView
-	Alarms            []string // active alarms, each with its details
-	Search            string
-	Sort              string
-	Name              string // metric name whose label sets the table lists; empty if the table lists metric names
-	AllNames          string // URL that leads from one metric name's label sets back to all names of the search
+	Alarms []string // active alarms, each with its details
+	Search string
+	Sort   string
+	Name   string // metric name whose label sets the table lists; empty if the table lists metric names
+	// URL of the link back to the list of metric names, shown when the table lists label sets
+	AllNames          string
 	Problem           string // error message if the search is invalid
 	Columns           []columnHeader
 	Metrics           []metricTableRow
@@ -49,8 +50,9 @@ type overviewView struct {
 
 type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
 
-// metricSummary holds the counts of one label set, or the sum over several label sets of one name.
-// For a sum, Metric is just the name, and Nodes is the largest node count of any of the label sets.
+// metricSummary is the data for one row of the table of metrics. A row is either one label set, or
+// all label sets of a name added up. In the second case, Metric is the bare name, and Nodes is the
+// maximum over the label sets.
 type metricSummary struct {
 	storage.MetricInfo
 	labelSetCount int
@@ -94,7 +96,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	if n := status.FailuresTolerated; n != nil {
 		data.FailuresTolerated = int(*n)
 	}
-	data.lengthenAutoRefreshIfSlow(time.Since(began))
+	data.throttleAutoRefresh(time.Since(began))
 	return renderTemplate("overview.html", data)
 }
 
@@ -188,8 +190,8 @@ func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows
 	return rows, total, nil
 }
 
-// sumCountsByMetricName returns one table row per metric name, with the value counts of the name's
-// label sets in list added up. The map sets gives the names, each with its number of label sets.
+// sumCountsByMetricName adds up the value counts of the label sets of each metric name. It returns
+// one table row per key of sets, which maps each name to its number of label sets.
 func sumCountsByMetricName(list []storage.MetricInfo, sets map[string]int) []metricSummary {
 	sums := make(map[string]storage.MetricInfo, len(sets))
 	for _, m := range list {

@@ -19,8 +19,8 @@ type columnHeader struct {
 	Number bool
 }
 
-// sortTable sorts list by the column whose sortKey is by, in reverse if by starts with a minus
-// sign. It returns the column headers.
+// sortTable sorts the rows of a table, and returns its column headers. The argument by is the
+// sortKey of the column to sort by. A leading minus sign reverses the order.
 func sortTable[T any](list []T, columns []columnSpec[T], by string, link func(by string) string) []columnHeader {
 	by, reverse := strings.CutPrefix(by, "-")
 	headers := make([]columnHeader, len(columns))

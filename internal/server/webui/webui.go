@@ -182,9 +182,9 @@ func (ui *UI) newLayout(title string) layoutView {
 	return layoutView{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
 }
 
-// lengthenAutoRefreshIfSlow lengthens the refresh interval of a slow page, so that an open tab
+// throttleAutoRefresh lengthens the refresh interval of a slow page, so that an open tab
 // cannot keep the member busy.
-func (v *layoutView) lengthenAutoRefreshIfSlow(took time.Duration) {
+func (v *layoutView) throttleAutoRefresh(took time.Duration) {
 	if v.Refresh > 0 {
 		v.Refresh = min(max(v.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
 	}
@@ -210,7 +210,7 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if err != nil {
 		return nil, err
 	}
-	if notice != "" { // fail on stale data, because an image cannot display the notice
+	if notice != "" { // the data may be outdated, and an image has no place for that notice, so fail
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
 	}
 	g, err := ui.queryGraphs(ctx, form, false)
@@ -221,7 +221,7 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 }
 
 // queryFromForm builds a page's query from its URL parameters. The query is a stale read, because
-// CatchUp has already waited for the requested read level.
+// the page has already called CatchUp to bring this member up to date.
 func queryFromForm(form url.Values) *dmtv1.QueryRequest {
 	q := &dmtv1.QueryRequest{
 		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
