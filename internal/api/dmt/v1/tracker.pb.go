@@ -8970,7 +8970,8 @@ type HelloResponse struct {
 	History string `protobuf:"bytes,20,opt,name=history,proto3" json:"history,omitempty"`
 	// The incarnation ID of the responding process: 16 hex digits.
 	Life string `protobuf:"bytes,21,opt,name=life,proto3" json:"life,omitempty"`
-	// The last log entry that the responding member knows to be committed.
+	// The last log entry that the responding member knows to be committed, but at most the entry at
+	// the caller's index, so that the caller can compare the two.
 	Committed *EntryMark `protobuf:"bytes,22,opt,name=committed,proto3" json:"committed,omitempty"`
 	// The responding member's log or state is not empty.
 	HoldsData     bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
