@@ -22,15 +22,17 @@ type Backup struct {
 	Size      int64     // file size in bytes
 }
 
-// Backup writes a member's state file to w. The file contains all writes acknowledged before the
-// call. With window.Stale it contains that member's current state instead, which works without a
-// quorum. The member keeps serving queries and writes meanwhile. "dmt restore" creates a cluster
-// from the file.
+// Backup writes a member's state file to w. "dmt restore" creates a cluster from that file. The
+// member keeps serving queries and writes meanwhile.
 //
-// If begun is not nil, it is called with the description of the backup before anything is written.
+// The file contains all writes acknowledged before the call. With window.Stale it contains the
+// member's current state instead, which works without a quorum.
+//
+// The optional callback begun receives the description of the backup before anything is written.
+//
 // After an error, w may hold part of the file. Backup returns ErrUnavailable if the transfer does
 // not start within 30 s, or if the member is lost or aborts it. A member may abort a transfer
-// slower than 4 MiB/s, because that makes its file grow under load.
+// slower than 4 MiB/s, because its state file grows during a backup under load.
 func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begun func(Backup)) (Backup, error) {
 	request := &dmtv1.BackupRequest{Read: read.String()}
 	// the timeout covers only the wait for the first message, not the transfer

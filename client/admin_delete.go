@@ -23,9 +23,9 @@ type Deletion struct {
 	// Span selects values by the time of their measurement. The zero Span means all time. If all
 	// nodes are selected too, the metric itself is removed.
 	Span window.Span
-	// Outward widens Span to whole buckets of the finest tier that still has per-node data for that
-	// time. Without Outward, a span that cuts through a bucket is rejected, unless the span ends at
-	// the present.
+	// Outward widens Span to whole buckets. It uses the finest tier that still has per-node data
+	// for that time. Without Outward, a span that cuts through a bucket is rejected, unless the
+	// span ends at the present.
 	Outward bool
 }
 
@@ -37,15 +37,14 @@ type Deleted struct {
 	Aside    uint64 // number of quarantined values that were also deleted
 	Rows     uint64 // number of deleted sketches, one per node and bucket
 	Nodes    int    // number of nodes whose values were deleted
-	// Lost lists the spans in which queries over all nodes now have a coarser time resolution. A
-	// delete rebuilds the fleet rows from the node rows. Where the fine node rows have expired, it
-	// must discard the fine fleet rows.
+	// Lost lists the spans in which the delete made the time resolution of fleet rows coarser.
+	// Fleet rows are rebuilt from node rows, so they cannot stay finer than the node rows that have
+	// not expired.
 	Lost []LostResolution
 	// AppliedIndex is the log index of the delete.
 	AppliedIndex uint64
-	// Uncounted is set if the deleted values could not be counted in time, or the member that
-	// counted them restarted before it responded. Values, Rows, Nodes and Lost may then be too
-	// small.
+	// Uncounted is set if Values, Rows, Nodes and Lost may be too small. That happens if counting
+	// the deleted values took too long, or if the member restarted before it responded.
 	Uncounted bool
 	// Matches has an entry for each element of Deletion.Nodes that was interpreted as a pattern, or
 	// that matches no node of the metric.
@@ -60,13 +59,14 @@ type LostResolution struct {
 }
 
 // Delete permanently removes the selected values. Later queries behave as if the cluster had never
-// received them, and recorders do not resend them. It is not an error if no values match. If a
-// response is lost, the request is retried. The retry also deletes values that were ingested in
-// between, and the result covers all attempts.
+// received them, and recorders do not resend them. It is not an error if no values match.
 //
-// A *RefusedError with the reason "not_aligned" gives a span that can be deleted in its Limit
-// field. The reason "member_too_old" means that the members cannot distinguish a name such as
-// worker[1] from a pattern: set NodeSyntax.
+// If a response is lost, the request is retried. The retry also deletes values that were ingested
+// in between, and the result covers all attempts.
+//
+// If the span cuts through a bucket, the error is a *RefusedError with the reason "not_aligned".
+// Its Limit field suggests a valid span. If the members are too old to tell a name such as
+// worker[1] from a pattern, the reason is "member_too_old". Set NodeSyntax in that case.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	metric, err := window.ParseMetric(d.Metric)
 	if err != nil {

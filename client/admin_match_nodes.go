@@ -47,7 +47,7 @@ func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch
 
 // nodeMatchUnsupportedError returns the error for a member that does not support MatchNodes.
 func nodeMatchUnsupportedError(d Deletion) error {
-	if i := d.indexOfAmbiguousNodeName(); i >= 0 {
+	if i := d.ambiguousNodeIndex(); i >= 0 {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "node_syntax"},
 			"node_syntax: set it to literal or pattern: the member is too old to tell whether %s is a name or a pattern", d.Nodes[i])
 	}
@@ -55,23 +55,23 @@ func nodeMatchUnsupportedError(d Deletion) error {
 		"the member is too old to list the matching nodes: upgrade it")
 }
 
-// indexOfAmbiguousNodeName returns the index of the first entry of d.Nodes that could be either a
+// ambiguousNodeIndex returns the index of the first entry of d.Nodes that could be either a
 // name or a pattern, or -1.
-func (d *Deletion) indexOfAmbiguousNodeName() int {
+func (d *Deletion) ambiguousNodeIndex() int {
 	if d.NodeSyntax != window.AutoNodes {
 		return -1
 	}
 	return slices.IndexFunc(d.Nodes, window.AmbiguousNode)
 }
 
-// resolveNodePatterns rewrites d.Nodes as explicit patterns if an element, such as worker[1], could
-// be either a name or a pattern. A leader of an older release reads every element as a pattern, and
-// would otherwise delete the node worker1 instead of worker[1].
+// resolveNodePatterns protects a deletion from older leaders, which read every element of d.Nodes
+// as a pattern. Such a leader would delete the node worker1 instead of worker[1]. If any element is
+// ambiguous, all of d.Nodes is rewritten as patterns, with names escaped.
 //
-// The returned function sets Deleted.Matches for the original elements. The leader cannot set that
-// field correctly, because it sees only the rewritten elements.
+// The returned function sets Deleted.Matches for the original elements, which the leader never
+// sees.
 func (c *Client) resolveNodePatterns(ctx context.Context, d *Deletion) (report func(*Deleted), err error) {
-	if d.indexOfAmbiguousNodeName() < 0 {
+	if d.ambiguousNodeIndex() < 0 {
 		return func(*Deleted) {}, nil
 	}
 	matches, err := c.MatchNodes(ctx, *d)

@@ -11,11 +11,11 @@ import (
 
 // Quarantine selects values to exclude from queries, or to release again.
 type Quarantine struct {
-	// Deletion selects the values as for Client.Delete, but also covers values that arrive later. A
-	// span without an end stays in force until it is released. The zero Span with all nodes selects
-	// all retained per-node data and all future values.
+	// Deletion selects values as in Client.Delete. Unlike a delete, a quarantine also covers values
+	// that arrive later. If the span has no end, new values stay hidden until a release. The zero
+	// Span with all nodes selects all retained per-node data and all future values.
 	Deletion
-	// Reason and By, the name of the requester, are shown by Client.Quarantines.
+	// Reason explains the request, and By names the requester. Client.Quarantines shows both.
 	Reason, By string
 }
 
@@ -31,7 +31,7 @@ type QuarantineInfo struct {
 	Metric   window.Metric
 	Nodes    []string  // glob patterns, as for window.PatternNodes; empty means all nodes
 	From, To time.Time // span of the rule; a zero time is an open end
-	// Release is set if this rule exempts part of an earlier quarantine.
+	// Release is set if this rule makes some values of an earlier quarantine visible again.
 	Release    bool
 	Reason, By string
 	Since      time.Time
@@ -46,9 +46,9 @@ func (c *Client) Quarantine(ctx context.Context, q Quarantine) (*Quarantined, er
 	return c.sendQuarantineRequest(ctx, q, false)
 }
 
-// Release makes the selected values visible again, whichever quarantine covers them. Results over
-// all nodes are rebuilt from the remaining per-node data. If they had finer buckets than that data,
-// the finer buckets are removed and listed in Lost.
+// Release makes the selected values visible again, whichever quarantine covers them. The fleet rows
+// are rebuilt from the node rows, and may lose time resolution where fine node rows have expired.
+// The result lists such spans in Lost.
 func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error) {
 	return c.sendQuarantineRequest(ctx, q, true)
 }

@@ -108,8 +108,8 @@ func salvagedEntriesToProto(list []SalvagedSketch) []*dmtv1.Entry {
 }
 
 // SalvagedStream is one lost update of an OpenTelemetry or Prometheus stream, read from the log of
-// a stopped member. The field Memory holds the stream's checkpoint after the update. If Memory is
-// empty, HandInStreams changes nothing and only returns the cluster's checkpoint.
+// a stopped member. Its field Memory holds the stream's checkpoint after the update. To read the
+// cluster's checkpoint without changing anything, leave Memory empty.
 type SalvagedStream struct {
 	Stream   [16]byte
 	Before   uint64 // hash of the stream's checkpoint before this update
@@ -119,19 +119,20 @@ type SalvagedStream struct {
 
 // StreamMemory is the result of resubmitting a SalvagedStream.
 type StreamMemory struct {
-	// Counted reports whether the values were ingested. It is false if the hash of the cluster's
-	// checkpoint was not SalvagedStream.Before.
+	// Counted reports whether the values were ingested. It is false if the cluster's checkpoint did
+	// not match the hash in SalvagedStream.Before.
 	Counted bool
-	Memory  []byte         // the stream's current checkpoint in the cluster; set if the values were not ingested
+	Memory  []byte         // if Counted is false, the cluster's current checkpoint for the stream
 	Refused map[int]string // reasons for rejected sketches, keyed by index
 }
 
 // MaxSalvagedStreams is the maximum number of streams in one call to HandInStreams.
 const MaxSalvagedStreams = api.MaxSalvagedStreams
 
-// HandInStreams resubmits lost stream updates and returns a result for each. An update is ingested
-// only if the hash of the cluster's checkpoint equals its Before field, which prevents duplicates.
-// knownFrom is a time of the log clock: checkpoints that were written before it may have expired.
+// HandInStreams resubmits lost stream updates and returns a result for each. To prevent duplicates,
+// an update is ingested only if its Before field matches the hash of the cluster's checkpoint.
+//
+// Checkpoints written before the returned time knownFrom, on the log clock, may have expired.
 func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []SalvagedStream) (memories []StreamMemory, knownFrom time.Time, err error) {
 	request := &dmtv1.HandInStreamsRequest{ClusterId: clusterID, Streams: make([]*dmtv1.SalvagedStream, len(streams))}
 	for i := range streams {

@@ -23,9 +23,9 @@ type KeptTier struct {
 
 // Retention returns the retention of each tier, finest first.
 //
-// If the argument retention is not empty, Retention previews a call of SetRetention with that
-// argument: "standard", "forever", or one line per tier. The call would at once hide each tier's
-// data between KeptTier.WasNodeFrom and KeptTier.NodeFrom.
+// With a non-empty argument, it previews SetRetention without changing anything. The argument is
+// "standard", "forever", or one line per tier. SetRetention would at once hide each tier's data
+// between KeptTier.WasNodeFrom and KeptTier.NodeFrom.
 func (c *Client) Retention(ctx context.Context, retention string) ([]KeptTier, error) {
 	r, err := callUnary(ctx, c, (*member).Retention, &dmtv1.RetentionRequest{Retention: retention})
 	return keptTiersFromProto(r), err
@@ -62,8 +62,8 @@ func timeFromProto(t *timestamppb.Timestamp) time.Time {
 // Clock describes the log clock of a cluster and the wall clocks of its members.
 type Clock struct {
 	Log time.Time // the log clock
-	// Expiry is the time from which the retention cutoffs are computed. It normally equals Log.
-	// While Held is set, it stays at the log clock from before the jump.
+	// Expiry is the expiry clock, from which the retention cutoffs are computed. It normally equals
+	// the log clock. After a jump it is paused at its earlier value, and Held is set.
 	Expiry time.Time
 	Held   bool // the log clock has jumped, and expiry is suspended until AcceptClock
 

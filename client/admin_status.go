@@ -46,7 +46,7 @@ type Status struct {
 	// is zero without TLS.
 	CertificateEnds time.Time `json:"certificate_ends,omitzero"`
 
-	// number of quarantine rules in force, including rules that release part of a quarantine
+	// number of quarantine rules in force; a partial release is a rule too
 	Quarantines int `json:"quarantines"`
 
 	// ClusterFormat is the format that the cluster has enabled, which all members can read.
@@ -83,8 +83,8 @@ type Limit struct {
 	Limit uint64 `json:"limit,string"` // 0 means unlimited
 }
 
-// HeldBack names a kind of log entry that is disabled, and the members that do not support it or
-// have not yet reported their supported formats.
+// HeldBack describes a kind of log entry that the cluster cannot use yet. It lists the members that
+// lack support for it, or have not reported their formats.
 type HeldBack struct {
 	Entry   string   `json:"entry"`
 	Members []string `json:"members"` // member IDs

@@ -28,9 +28,9 @@ type Token struct {
 	Name string // 1 to 256 bytes of printable UTF-8, as for a node ID
 	Role string // one of the Role constants
 
-	// Metrics and Nodes restrict the token to names that match one of their patterns, such as
-	// "web-*". An empty list allows all. Metrics are matched by name, without labels. Metrics
-	// applies to the roles read and write, Nodes only to write.
+	// Metrics and Nodes hold patterns, such as "web-*", that limit the token to matching metric
+	// names and node IDs. An empty list allows all. Labels are ignored. The list Metrics restricts
+	// read and write tokens, and Nodes restricts only write tokens.
 	Metrics, Nodes []string
 
 	Created time.Time // set by the cluster; CreateToken ignores it
@@ -125,8 +125,8 @@ func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string
 	return "", err
 }
 
-// RevokeToken revokes a token at once. The cluster's last token is revoked only if last is true,
-// because the cluster then allows every request.
+// RevokeToken revokes a token at once. A cluster without tokens allows every request, so revoking
+// the only remaining token requires last to be true.
 func (c *Client) RevokeToken(ctx context.Context, name string, last bool) error {
 	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
 		return m.RevokeToken(ctx, connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: name, Last: last}))

@@ -31,9 +31,9 @@ const (
 	// cluster more time, a smaller one lets the process exit sooner.
 	defaultCloseTimeout = 30 * time.Second
 
-	// backpressureTimeout is how long AddIntAt and similar methods wait for an acknowledgement when
-	// unsent sketches take half of the memory limit. After the timeout they continue, and old
-	// values may be merged into wider buckets. The timeout is longer than an election.
+	// backpressureTimeout is how long backpressure blocks a caller while no batch completes. The
+	// caller then continues, so the client may have to merge old values into wider buckets. The
+	// timeout is longer than an election.
 	backpressureTimeout = 10 * time.Second
 
 	// jitterFraction is the largest random delay of a flush, as a fraction of its interval. A
@@ -73,9 +73,9 @@ type Options struct {
 	// recorders may use in its lifetime. The default is 10,000, a tenth of a cluster's limit for
 	// all clients. A negative value means no limit.
 	//
-	// Values of further metrics are recorded under their name with the single label
-	// overflow="true", and a warning is logged. The usual cause is a label that holds a path or an
-	// ID.
+	// Beyond the limit, a new metric keeps its name, but its labels are replaced by
+	// overflow="true". The client logs a warning. The usual cause is a label that holds a path or
+	// an ID.
 	MaxMetrics int
 
 	// Spool is a directory that keeps unacknowledged sketches across restarts; see
@@ -88,10 +88,11 @@ type Options struct {
 	// MaxPendingBytes applies. The default is MaxPendingBytes.
 	SpoolBytes int64
 
-	// SpoolAge is how long a sketch may wait in the spool before it is dropped and reported. By
-	// default, sketches that were never sent do not expire. Batches that were sent but not
-	// acknowledged then expire after 7 days, because the cluster can no longer deduplicate them. A
+	// SpoolAge is how long a sketch may wait in the spool before it is dropped and reported. A
 	// negative value disables expiry.
+	//
+	// By default, only batches that were sent but never acknowledged expire. They do so after 7
+	// days, when the cluster can no longer deduplicate them.
 	SpoolAge time.Duration
 
 	// Logger receives messages for operators, such as lost values and the reason. The default is
@@ -143,9 +144,12 @@ type Client struct {
 	//  3. sender.mu
 	//  4. clusterConn.mu
 	//
-	// flushedLocalValues.mu is acquired after Handle.mu, and Recorder.mu and trackerShard.mu after
-	// sender.drainMu. No lock is acquired while one of these three is held. The
-	// remaining mutexes, such as metricsMu and memberList.mu, are never nested.
+	// No further lock is acquired while one of the following is held:
+	//
+	//   - flushedLocalValues.mu, which is acquired after Handle.mu
+	//   - Recorder.mu or trackerShard.mu, which are acquired after sender.drainMu
+	//
+	// The remaining mutexes, such as metricsMu and memberList.mu, are never nested.
 
 	options Options
 	log     *slog.Logger

@@ -33,10 +33,10 @@ func unregisteredSources(b *testing.B) (*Recorder, *MedianTracker) {
 	b.Helper()
 	c, _, _ := newTestClient(b, Options{})
 	r := &Recorder{client: c, node: "n", handleByMetric: make(map[string]*Handle)}
-	r.recorderSendState = recorderSendState{sender: c.sender, source: r}
+	r.sourceState = sourceState{sender: c.sender, source: r}
 	t := newEmptyTracker("m")
 	t.client = c
-	t.recorderSendState = recorderSendState{sender: c.sender, source: t}
+	t.sourceState = sourceState{sender: c.sender, source: t}
 	return r, t
 }
 
@@ -201,7 +201,7 @@ func BenchmarkCollect(b *testing.B) {
 					}
 				}
 				b.StartTimer()
-				out := newDeltaList(&tr.recorderSendState)
+				out := newDeltaList(&tr.sourceState)
 				tr.drain(0, out.addSketch)
 				for _, d := range out.deltas {
 					total += len(d.encodedSketch)
@@ -246,7 +246,7 @@ func BenchmarkIdleMemory(b *testing.B) {
 				}
 				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/active")
 				drop := func(start int64) {
-					out := newDeltaList(&tr.recorderSendState)
+					out := newDeltaList(&tr.sourceState)
 					tr.drain(start, out.addSketch)
 				}
 				drop(0)

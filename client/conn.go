@@ -93,8 +93,8 @@ func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 	// a query or command returns an authorisation error to its caller, so do not log or store it
 	case p.isForeground:
 	default:
-		// Store the error separately from lastErr. Any successful request clears lastErr, but a
-		// token that may not write may still succeed in queries.
+		// Keep this error apart from lastErr, which any successful request clears. With a read-only
+		// token, queries succeed while batches keep failing.
 		if c.lastAuthErr == nil {
 			c.log.Warn("cluster denies this client write access, keeping its values and retrying", "error", err)
 		}
@@ -102,11 +102,11 @@ func (c *clusterConn) recordFailure(err error, p retryPolicy) {
 	}
 }
 
-// reportAuthError calls OnDenied after the nth authorisation error of a background request. A
-// single member may not have applied a new token yet, so OnDenied is not called until there were as
-// many errors as members.
-func (c *clusterConn) reportAuthError(err error, p retryPolicy, n int) {
-	if !p.isForeground && n >= len(c.members.members) && c.onTokenDenied != nil {
+// reportAuthError calls Options.OnDenied for an authorisation error of a background request. It
+// does nothing until the request has had as many such errors as there are members, because one
+// member may not have applied a new token yet.
+func (c *clusterConn) reportAuthError(err error, p retryPolicy, errorCount int) {
+	if !p.isForeground && errorCount >= len(c.members.members) && c.onTokenDenied != nil {
 		c.onTokenDenied(err)
 	}
 }

@@ -20,14 +20,13 @@ import (
 )
 
 const (
-	// maxDiscoveredLeaders bounds the cache of leader addresses that members have reported and that
-	// were not passed to New.
+	// maxDiscoveredLeaders bounds the cache of leader addresses that the client learns from
+	// redirects. Addresses that were passed to New do not count.
 	maxDiscoveredLeaders = 16
 
-	// preferredRetryInterval is how long a client avoids its preferred member (the first address
-	// after shuffling) once it has switched to another member. A larger value leaves clients
-	// concentrated on one member after a rolling restart; a smaller one probes a dead member more
-	// often.
+	// preferredRetryInterval is how long a client that has failed over waits before it tries its
+	// preferred member, members[0], again. A larger value leaves clients concentrated on one member
+	// after a rolling restart. A smaller one probes a dead member more often.
 	preferredRetryInterval = 5 * time.Minute
 )
 
@@ -37,24 +36,24 @@ type member struct {
 	dmtv1connect.TrackerClient
 }
 
-// memberList chooses the member for each request: the leader if a member has named it, otherwise
-// the current address until it fails, and then the next address. Any member forwards requests, so
-// using the leader is only an optimisation.
+// memberList chooses the member for each request. It uses the leader after a redirect, which is
+// only an optimisation, since any member forwards requests. Otherwise it uses one address until
+// that fails, and then the next.
 //
-// Each client shuffles its addresses. Clients with the same list therefore spread over all members,
-// also when one member fails. The first address after shuffling is the client's preferred member,
-// to which it periodically returns.
+// Each client shuffles its addresses, so that clients spread over all members, even after one
+// fails. The first address after shuffling is the client's preferred member. The client returns to
+// it periodically.
 type memberList struct {
 	scheme          string
 	newMember       func(base string) *member
 	firstConfigured *member // member at the first address passed to New, before shuffling
 	members         []*member
 
-	mu                        sync.Mutex // guards the fields below
-	currentIndex              int        // index in members of the member in use
-	leader                    *member    // leader that a member has named, used instead of members[currentIndex]; may be nil
-	returnToPreferredMemberAt time.Time  // earliest time to return to members[0], this client's preferred member
-	discoveredByAddress       map[string]*member
+	mu                  sync.Mutex // guards the fields below
+	currentIndex        int        // index in members of the member in use
+	leader              *member    // if not nil, the target of the last redirect; it overrides currentIndex
+	retryPreferredAt    time.Time  // earliest time to return to members[0], this client's preferred member
+	discoveredByAddress map[string]*member
 }
 
 func newMemberList(addrs []string, t *httpTransport) (*memberList, error) {
@@ -120,17 +119,17 @@ func (m *memberList) pickForNextAttempt() *member {
 	return m.members[m.currentIndex]
 }
 
-// pickPreferredMemberIfDue returns this client's preferred member, members[0], and true if it is
-// time to return to that member. Otherwise it returns inUse and false. Only background requests
-// call it, since the preferred member may still be down.
+// pickPreferredMemberIfDue returns the client's preferred member, members[0], if it is time to try
+// that member again. Otherwise it returns inUse. Only background requests call it, since the
+// preferred member may still be down.
 func (m *memberList) pickPreferredMemberIfDue(inUse *member) (target *member, preferred bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if m.currentIndex == 0 && m.leader == nil || now.Before(m.returnToPreferredMemberAt) {
+	if m.currentIndex == 0 && m.leader == nil || now.Before(m.retryPreferredAt) {
 		return inUse, false
 	}
-	m.returnToPreferredMemberAt = now.Add(preferredRetryInterval)
+	m.retryPreferredAt = now.Add(preferredRetryInterval)
 	return m.members[0], true
 }
 
@@ -142,19 +141,19 @@ func (m *memberList) markFailed(target *member) {
 	if target != m.leader && (m.leader != nil || target != m.members[m.currentIndex]) {
 		return // a concurrent request has already switched to another member
 	}
-	m.scheduleReturnToPreferredMember()
-	// Move on to the next member. Do so even if the failed target was a leader that the current
-	// member redirected to, because that member would redirect to it again.
+	m.schedulePreferredRetry()
+	// Advance currentIndex even if the failed target was the leader. Otherwise the current member
+	// would redirect the client to the same leader again.
 	m.leader = nil
 	m.currentIndex = (m.currentIndex + 1) % len(m.members)
 }
 
-// scheduleReturnToPreferredMember must be called before the client switches members. If the client
-// is leaving its preferred member, members[0], it sets the time at which to try that member again.
-// The caller holds m.mu.
-func (m *memberList) scheduleReturnToPreferredMember() {
+// schedulePreferredRetry sets the time at which to try the preferred member, members[0], again. It
+// must be called before the client switches members, and has an effect only if members[0] is in
+// use. The caller holds m.mu.
+func (m *memberList) schedulePreferredRetry() {
 	if m.currentIndex == 0 && m.leader == nil {
-		m.returnToPreferredMemberAt = time.Now().Add(preferredRetryInterval)
+		m.retryPreferredAt = time.Now().Add(preferredRetryInterval)
 	}
 }
 
@@ -167,16 +166,16 @@ func (m *memberList) switchTo(target *member) {
 	}
 }
 
-// followLeader directs further requests to address, which the member from has reported as the
-// leader's. It returns false if the address is invalid, or if the member has named itself.
-func (m *memberList) followLeader(from *member, address string) bool {
+// followLeader sends further requests to the leader address that a member has reported. It returns
+// false if the address is invalid or is the reporting member's own.
+func (m *memberList) followLeader(reporter *member, address string) bool {
 	base, err := baseURL(m.scheme, address)
-	if err != nil || base == from.baseURL {
+	if err != nil || base == reporter.baseURL {
 		return false
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.scheduleReturnToPreferredMember()
+	m.schedulePreferredRetry()
 	for _, e := range m.members {
 		if e.baseURL == base {
 			m.leader = e
@@ -218,7 +217,7 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 	if o.HTTPClient != nil {
 		return &httpTransport{httpClient: o.HTTPClient, scheme: scheme, token: token}
 	}
-	timestamped := &http.Transport{
+	transport := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
 		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 		MaxIdleConnsPerHost:   o.MaxInFlight + 2,
@@ -227,8 +226,8 @@ func newHTTPTransport(o *Options, token *tokenCredential) *httpTransport {
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
 	}
-	return &httpTransport{scheme: scheme, token: token, ownedTransport: timestamped, httpClient: &http.Client{
-		Transport: timestamped,
+	return &httpTransport{scheme: scheme, token: token, ownedTransport: transport, httpClient: &http.Client{
+		Transport: transport,
 		// Members never redirect, so a redirect must come from some other server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
@@ -241,7 +240,7 @@ func (t *httpTransport) Do(r *http.Request) (*http.Response, error) {
 			t.bytesSent.Add(uint64(r.ContentLength))
 		}
 	}
-	if began, ok := r.Context().Value(firstAttemptTimeContextKey{}).(time.Time); ok {
+	if began, ok := r.Context().Value(firstAttemptTimeKey{}).(time.Time); ok {
 		api.SetRepeated(r.Header, time.Since(began))
 	}
 	if secret := t.token.currentSecret(); secret != "" {

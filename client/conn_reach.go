@@ -24,9 +24,9 @@ const (
 	// queried too. A member that is powered off delays a command by this much.
 	hedgeDelay = 100 * time.Millisecond
 
-	// leaderStatusTimeout is how long to wait for a status response that names a leader, after one
-	// member has responded that it knows no leader. The timeout exceeds the one second for which a
-	// member waits for its leader.
+	// leaderStatusTimeout is how long to wait for other members' status after one member reports
+	// that it has no leader. It exceeds the one second that a member waits for a leader before it
+	// responds.
 	leaderStatusTimeout = 1500 * time.Millisecond
 )
 
@@ -75,13 +75,10 @@ func isTLSError(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.Is(err, http.ErrSchemeMismatch)
 }
 
-// fetchStatusFromAnyMember requests the cluster status, starting with the member in the argument
-// first. If that member is slow, fails or knows no leader, all other members are queried
-// concurrently. The first response that names a leader is returned, and the client switches to the
-// member that sent it.
-//
-// The other members include inUse, which may be a leader whose address was not passed to New.
-func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+// fetchStatusFromAnyMember requests the cluster status from one member. If that member is slow,
+// fails or has no leader, all other members are queried concurrently. It returns the first response
+// that names a leader, and switches the client to the member that sent it.
+func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, firstChoice, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
 	type response struct {
 		from *member
 		res  *connect.Response[dmtv1.StatusResponse]
@@ -89,6 +86,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, first, inUse
 	}
 	all := c.members.members
 	if !slices.Contains(all, inUse) {
+		// The member in use may be a leader whose address was not passed to New.
 		all = append(slices.Clip(all), inUse)
 	}
 	responses := make(chan response, len(all))
@@ -106,12 +104,12 @@ func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, first, inUse
 	}
 	queryOthers := sync.OnceFunc(func() {
 		for _, m := range all {
-			if m != first {
+			if m != firstChoice {
 				query(m)
 			}
 		}
 	})
-	query(first)
+	query(firstChoice)
 	timer := time.NewTimer(hedgeDelay)
 	defer timer.Stop()
 	var leaderless *connect.Response[dmtv1.StatusResponse]
@@ -125,7 +123,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, first, inUse
 				failure = a.err
 			case a.err != nil:
 			case a.res.Msg.GetLeaderId() != "":
-				if a.from != first {
+				if a.from != firstChoice {
 					c.members.switchTo(a.from)
 				}
 				return a.res, nil

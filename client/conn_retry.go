@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// The delay between attempts is random, from zero to a bound that doubles from backoffMin to
-	// backoffMax. The jitter spreads out the retries of clients that lost the cluster at the same
-	// moment.
+	// Retries use exponential back-off with full jitter. The longest possible delay starts at
+	// backoffMin and doubles up to backoffMax. The jitter spreads out clients that lost the cluster
+	// at the same moment.
 	backoffMin = 100 * time.Millisecond
 	backoffMax = 10 * time.Second
 
@@ -26,14 +26,14 @@ const (
 	// backoffMaxForeground bounds the back-off of a call whose caller is waiting.
 	backoffMaxForeground = time.Second
 
-	// backoffMaxWoken is the longest that a retry still waits after its back-off was cut short.
-	// Flush and the success of another request cut back-offs short.
-	backoffMaxWoken = 250 * time.Millisecond
+	// backoffMaxShortened bounds the remaining wait of a retry whose back-off is cut short. That
+	// happens on Flush, and when another request succeeds.
+	backoffMaxShortened = 250 * time.Millisecond
 )
 
-// firstAttemptTimeContextKey is the context key for the start time of a call's first attempt.
+// firstAttemptTimeKey is the context key for the start time of a call's first attempt.
 // Retries send the elapsed time to the member in a header.
-type firstAttemptTimeContextKey struct{}
+type firstAttemptTimeKey struct{}
 
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
@@ -41,8 +41,8 @@ var errOutcomeUnknown = errors.New("gave up")
 // retryPolicy controls how a call is retried. The zero value suits background requests, which are
 // retried until they succeed or are rejected.
 type retryPolicy struct {
-	// isForeground marks a query or command, whose caller is waiting. Its back-off is short, and
-	// its attempt timeout doubles after each timeout.
+	// isForeground marks a query or command, whose caller is waiting. Such a call has a short
+	// back-off, and allows more time per attempt after a timeout.
 	isForeground             bool
 	retryPermanentRejections bool  // keep retrying even if the cluster rejects the request permanently
 	maybeApplied             *bool // if not nil, set when a failed attempt may have taken effect
@@ -104,8 +104,8 @@ type retrier struct {
 	redirectCount int // number of redirects to the leader since the last back-off
 }
 
-// attemptContext returns the context for attempt number try. If a caller is waiting, the attempt
-// timeout doubles after each of the first three timeouts.
+// attemptContext returns the context for one attempt, with its timeout. For a query or command,
+// each attempt that times out doubles the timeout, at most three times.
 func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
 	timeout := r.conn.attemptTimeout
 	if r.policy.isForeground {
@@ -113,18 +113,16 @@ func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context,
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	if r.policy.isForeground && try > 0 {
-		ctx = context.WithValue(ctx, firstAttemptTimeContextKey{}, r.firstAttemptAt)
+		ctx = context.WithValue(ctx, firstAttemptTimeKey{}, r.firstAttemptAt)
 	}
 	return ctx, cancel
 }
 
-// shouldStop reports whether err is the final result of the call. An error that may be specific to
-// one member is counted, and becomes final once it has occurred as often as there are members.
+// shouldStop reports whether the call should return err instead of retrying.
 func (r *retrier) shouldStop(err error, decision retryDecision) bool {
 	final := decision.kind == failureRejected
-	// Some errors may affect only one member: it may belong to another cluster, run another version
-	// or hold a corrupt record. Give up on such an error only after as many attempts as there are
-	// members.
+	// This error may affect only one member, which could belong to another cluster, run another
+	// version or hold a corrupt record. So allow as many such errors as there are members.
 	if decision.reason == api.ReasonClusterID || r.policy.isForeground && isMemberSpecificError(err) {
 		r.memberErrorCount++
 		final = r.memberErrorCount >= len(r.conn.members.members)
@@ -164,7 +162,7 @@ func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryN
 	if !isConnectError(err) {
 		return false
 	}
-	// The other members may be up, so back off only once per round over all members.
+	// Another member may be up, so back off only after all members have been tried.
 	r.connectErrorCount++
 	return r.connectErrorCount%len(members.members) != 0
 }
@@ -197,8 +195,8 @@ func (p retryPolicy) recordMaybeApplied(decision retryDecision) {
 	}
 }
 
-// backOff sleeps after the failed attempt number try, for at least the delay that the cluster
-// requested.
+// backOff sleeps between two attempts. The sleep grows with the number of attempts, and lasts at
+// least as long as the cluster requested.
 func (c *clusterConn) backOff(ctx context.Context, p retryPolicy, try int, decision retryDecision) {
 	most, least := backoffMax, decision.retryAfter
 	switch {
@@ -224,7 +222,7 @@ func (c *clusterConn) backOff(ctx context.Context, p retryPolicy, try int, decis
 		return
 	case <-wake:
 	}
-	short := time.NewTimer(time.Duration(c.randomFloat() * float64(backoffMaxWoken)))
+	short := time.NewTimer(time.Duration(c.randomFloat() * float64(backoffMaxShortened)))
 	defer short.Stop()
 	select {
 	case <-timer.C:

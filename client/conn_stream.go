@@ -66,9 +66,9 @@ func (r *responseStream[M]) close() {
 	}
 }
 
-// truncatedStreamError returns the error for a response stream that ended early. The argument after
-// describes the data received so far, such as "3 results".
-func truncatedStreamError(ctx context.Context, after string, err error) error {
+// truncatedStreamError returns the error for a response stream that ended early. receivedSoFar is a
+// phrase for the message, such as "3 results".
+func truncatedStreamError(ctx context.Context, receivedSoFar string, err error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return context.Cause(ctx)
@@ -78,5 +78,5 @@ func truncatedStreamError(ctx context.Context, after string, err error) error {
 	case connect.IsWireError(err) && isMemberSpecificError(err):
 		return rpcErrorToClientError(err)
 	}
-	return fmt.Errorf("%w: the response stream ended early, after %s: %w", ErrUnavailable, after, err)
+	return fmt.Errorf("%w: the response stream ended early, after %s: %w", ErrUnavailable, receivedSoFar, err)
 }

@@ -60,9 +60,9 @@ type RefusedError struct {
 	Limit   string // the accepted range or limit, if there is one
 	Message string // human-readable explanation
 
-	// Sketches and Values are the numbers of rejected sketches and of the values in them. Both are
-	// 0 for a query or command. Values is also 0 if the cluster no longer knows which sketches of a
-	// batch it rejected.
+	// Sketches is the number of rejected sketches, and Values is the number of values in them. Both
+	// are 0 for a query or command. Values is also 0 if it is unknown which sketches of a batch
+	// were rejected.
 	Sketches, Values uint64
 }
 
@@ -122,10 +122,9 @@ func pluralise(n uint64, noun string) string {
 // Unwrap returns the cause.
 func (e *UnsentError) Unwrap() error { return e.Err }
 
-// NotLeaderError is wrapped by ErrUnavailable or an *UnsentError when the last member tried was not
-// the leader and could not forward the request. Either an election is in progress or most members
-// are down. The client follows redirects to the leader automatically, so the caller can only wait
-// and retry.
+// NotLeaderError reports that the last member tried could not forward the request to a leader.
+// Either an election is in progress or most members are down, so the caller can only wait and
+// retry. It is wrapped by ErrUnavailable or an *UnsentError.
 type NotLeaderError struct {
 	Leader string // the leader's address as last known to that member, or empty
 	Err    error  // the error that the member returned
@@ -189,9 +188,9 @@ type retryDecision struct {
 	retryAfter    time.Duration // minimum delay before a retry
 }
 
-// classifyError derives a retryDecision from the error of an attempt. Unless the error is an
-// explicit rejection, the request may have taken effect, because the response may have been lost on
-// its way to the client or to a forwarding follower.
+// classifyError derives a retryDecision from the error of an attempt. Only an explicit rejection
+// proves that the request had no effect. With any other error, the request may have succeeded and
+// only its response been lost.
 func classifyError(err error) retryDecision {
 	var decision retryDecision
 	if d, ok := api.FromError(err); ok {

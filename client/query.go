@@ -78,9 +78,8 @@ func checkQueryFullySupported(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) e
 	return checkBinsIncludeUpperEdge(q, res.GetResults())
 }
 
-// checkBinsIncludeUpperEdge returns an error if the query asked for histogram bins that include
-// their upper edge, but the member ignored that. A member of an old version always includes the
-// lower edge instead.
+// checkBinsIncludeUpperEdge returns an error if the member ignored a request for right-closed
+// histogram bins. Old versions support only left-closed bins.
 func checkBinsIncludeUpperEdge(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
 	if q.GetClosed() != window.ClosedRight.String() || len(results) == 0 {
 		return nil

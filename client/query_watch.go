@@ -24,9 +24,9 @@ type WatchOptions struct {
 	// Every is the minimum time between two updates, from 100 ms to 1 h. The default is 1 s.
 	Every time.Duration
 
-	// After resumes an earlier watch. Set it to the AppliedIndex of the last update received; no
-	// older result is returned. If the query's span has two fixed ends, the first update comes only
-	// when the result has changed or the member has restarted.
+	// After resumes an earlier watch. Set it to the AppliedIndex of the last update received, and
+	// no older result is returned. A resumed watch of a fixed span yields nothing until the result
+	// changes or the member restarts.
 	After uint64
 }
 
@@ -43,12 +43,14 @@ type Update struct {
 var errWatchEnded = errors.New("client: the member ended the watch")
 
 // Watch runs a query, yields its result, and yields a new result whenever it changes. A window that
-// is relative to the present moves with time. Watch runs until the caller leaves the loop or ctx
-// ends; in the latter case the last element is the error of ctx.
+// is relative to the present moves with time. Watch yields nothing while the metric is unknown or
+// the window has no data.
 //
-// A slow consumer gets only the latest result, marked with Gap, and never an older state after a
-// newer one. Watch fails over silently when a member or the leader is lost. It yields nothing while
-// the metric is unknown or the window has no data. A *RefusedError or ErrClosed ends the watch.
+// A slow consumer gets only the latest result, marked with Gap. Results never go back to an older
+// state. Watch fails over silently when a member or the leader is lost.
+//
+// Watch runs until the caller leaves the loop or it yields an error. The error is a *RefusedError,
+// ErrClosed or the error of ctx.
 func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		request, err := newWatchRequest(q, o)
@@ -61,7 +63,7 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		defer c.sender.onShutdown(func() { cancel(ErrClosed) })()
-		box := latestWatchUpdateBuffer{ready: make(chan struct{}, 1)}
+		box := latestUpdateBuffer{ready: make(chan struct{}, 1)}
 		w := watchState{request: request, publish: box.put}
 		following.Go(func() { box.close(c.conn.runWatch(ctx, &w)) })
 		for {
@@ -171,8 +173,8 @@ func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 	return nil
 }
 
-// latestWatchUpdateBuffer holds the latest update for a consumer that may be slow.
-type latestWatchUpdateBuffer struct {
+// latestUpdateBuffer holds the latest update for a consumer that may be slow.
+type latestUpdateBuffer struct {
 	ready chan struct{} // signalled when latest or err is set
 
 	mu     sync.Mutex // guards the fields below
@@ -180,7 +182,7 @@ type latestWatchUpdateBuffer struct {
 	err    error      // error that ended the watch
 }
 
-func (s *latestWatchUpdateBuffer) put(u Update) {
+func (s *latestUpdateBuffer) put(u Update) {
 	s.mu.Lock()
 	u.Gap = u.Gap || s.latest != nil
 	s.latest = &u
@@ -188,14 +190,14 @@ func (s *latestWatchUpdateBuffer) put(u Update) {
 	s.wake()
 }
 
-func (s *latestWatchUpdateBuffer) close(err error) {
+func (s *latestUpdateBuffer) close(err error) {
 	s.mu.Lock()
 	s.err = err
 	s.mu.Unlock()
 	s.wake()
 }
 
-func (s *latestWatchUpdateBuffer) wake() {
+func (s *latestUpdateBuffer) wake() {
 	select {
 	case s.ready <- struct{}{}:
 	default: // a signal is already pending
@@ -204,7 +206,7 @@ func (s *latestWatchUpdateBuffer) wake() {
 
 // receive waits for the next update. After the last update it returns the error that ended the
 // watch.
-func (s *latestWatchUpdateBuffer) receive() (Update, error) {
+func (s *latestUpdateBuffer) receive() (Update, error) {
 	for {
 		s.mu.Lock()
 		u, err := s.latest, s.err

@@ -41,7 +41,7 @@ func TestWatch_SkipsDuplicateAndOlderResults(t *testing.T) {
 func TestLatestUpdateSlot_HoldsTheLatest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		box := latestWatchUpdateBuffer{ready: make(chan struct{}, 1)}
+		box := latestUpdateBuffer{ready: make(chan struct{}, 1)}
 		end := errors.New("end")
 		go func() {
 			for i := range uint64(10) {

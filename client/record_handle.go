@@ -9,9 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// bucketSeconds is the width of the client's buckets, and of the finest tier that a cluster can
-// have. If the cluster's finest tier is wider, start times are rounded down again when a batch is
-// built.
+// bucketSeconds is the width of the client's buckets. No cluster has narrower buckets. If a
+// cluster's base buckets are wider, the client aligns its start times to them when it builds a
+// batch.
 const bucketSeconds = 10
 
 // tallyThreshold is the number of AddInt calls in one bucket after which a handle switches to
@@ -19,37 +19,39 @@ const bucketSeconds = 10
 // which is not worthwhile for fewer values.
 const tallyThreshold = 4096
 
-// Handle records the values of one metric on one node. It is safe for concurrent use, and does not
-// allocate once it has seen the range of its values.
+// Handle records the values of one metric on one node. It is safe for concurrent use. Recording does
+// not allocate once the handle's sketch covers the range of the values.
 //
 // At high rates AddInt is lock-free, so goroutines that record different values do not block each
 // other. Each value lands in exactly one bucket, even if the bucket ends concurrently.
 //
 // A value goes into the current bucket, which a background goroutine advances every ten seconds.
-// Reading the clock for each value would cost several times as much as recording it. AddIntAt and
-// AddAt take a timestamp from the caller instead.
+// This avoids reading the clock, which costs several times as much as recording a value. AddIntAt
+// and AddAt take a timestamp from the caller instead.
 type Handle struct {
 	// lockFreeCounters counts integers without a lock. It is nil while the rate of values is low.
-	// It is replaced under mu, after the old sketch.Tally was closed. An Add on the closed Tally
-	// fails, so a goroutine that races with the replacement records its value under the lock
-	// instead.
+	//
+	// To replace it, hold mu and close the old sketch.Tally first. A concurrent Add on the old
+	// Tally then fails, and AddInt falls back to the lock.
 	lockFreeCounters atomic.Pointer[sketch.Tally]
 
-	mu                  sync.Mutex // guards the fields from currentBucketValues to isSketchMemoryReleased
+	mu                  sync.Mutex // guards the fields below, except recorder and metric
 	currentBucketValues sketch.Recorder
-	// number of AddInt calls in the current bucket before the handle switched to lock-free counters
-	addIntCallsUnderLock uint64
-	timestampedBuckets   timestampedBucketSet // buckets of values that came with a timestamp
-	// the current call has added buckets to the send queue, so it must wait after unlocking if the
-	// queue is too full
-	mustWaitForQueueCapacity bool
+	// number of AddInt calls in the current bucket that took the lock; at tallyThreshold, the
+	// handle switches to lock-free counters
+	lockedAddCount     uint64
+	timestampedBuckets timestampedBucketSet // buckets of values that came with a timestamp
+	// set when an Add method has queued data for sending; after unlocking, that method waits if the
+	// send queue is too full
+	needsBackpressure bool
 
-	valuesFlushedByLocals []*flushedLocalValues // one entry per Local of this handle
+	// values flushed by the handle's Local buffers; one entry per buffer
+	flushedValues []*flushedLocalValues
 
 	// rejectErr is set if the metric or node ID is invalid or the recorder is closed. All values
 	// are then rejected with it.
-	rejectErr              *RefusedError
-	isSketchMemoryReleased bool // the handle was idle, so the memory of currentBucketValues has been released
+	rejectErr      *RefusedError
+	sketchReleased bool // the handle was idle, so the memory of currentBucketValues has been released
 
 	recorder *Recorder
 	metric   window.Metric
@@ -73,22 +75,22 @@ func (h *Handle) addUnderLock(v int64) {
 	h.currentBucketValues.AddInt(v)
 	if t := h.lockFreeCounters.Load(); t != nil {
 		t.Widen(v, &h.currentBucketValues)
-	} else if h.addIntCallsUnderLock++; h.addIntCallsUnderLock >= tallyThreshold {
+	} else if h.lockedAddCount++; h.lockedAddCount >= tallyThreshold {
 		h.lockFreeCounters.Store(new(sketch.Tally))
 	}
 	h.mu.Unlock()
 }
 
-// mergeAndRemoveLockFreeCounters moves the values that were counted without a lock into
+// drainLockFreeCounters moves the values that were counted without a lock into
 // h.currentBucketValues. It removes the lock-free counters from the handle, and returns them. The
 // caller holds h.mu.
-func (h *Handle) mergeAndRemoveLockFreeCounters() *sketch.Tally {
+func (h *Handle) drainLockFreeCounters() *sketch.Tally {
 	t := h.lockFreeCounters.Load()
 	if t != nil {
 		t.Close(&h.currentBucketValues)
 		h.lockFreeCounters.Store(nil)
 	}
-	h.addIntCallsUnderLock = 0
+	h.lockedAddCount = 0
 	return t
 }
 
@@ -213,18 +215,18 @@ func (h *Handle) drain(start int64, emit sketchConsumer) {
 	h.mu.Lock()
 	timestamped := h.detachTimestampedBuckets()
 	var s *sketch.Sketch
-	tally := h.mergeAndRemoveLockFreeCounters()
+	tally := h.drainLockFreeCounters()
 	switch n := h.currentBucketValues.Count(); {
 	case n > 0:
-		s, h.isSketchMemoryReleased = h.currentBucketValues.Drain(), false
+		s, h.sketchReleased = h.currentBucketValues.Drain(), false
 		if tally != nil && n >= tallyThreshold {
 			h.lockFreeCounters.Store(tally.Next())
 		}
-	case !h.isSketchMemoryReleased:
+	case !h.sketchReleased:
 		// The handle has been idle since it was last drained, so release the memory of its sketch.
-		h.currentBucketValues, h.isSketchMemoryReleased = sketch.Recorder{}, true
+		h.currentBucketValues, h.sketchReleased = sketch.Recorder{}, true
 	}
-	s = h.drainLocalValues(s)
+	s = h.drainFlushedValues(s)
 	h.mu.Unlock()
 
 	timestamped.drain(func(at int64, late *sketch.Sketch) {
@@ -254,8 +256,8 @@ func (h *Handle) rejectNewValues() {
 	if h.rejectErr == nil {
 		h.rejectErr = errAddedAfterClose
 	}
-	h.mergeAndRemoveLockFreeCounters()
-	for _, s := range h.valuesFlushedByLocals {
+	h.drainLockFreeCounters()
+	for _, s := range h.flushedValues {
 		s.mu.Lock()
 		s.rejectErr = h.rejectErr
 		s.mu.Unlock()
@@ -270,7 +272,7 @@ func (h *Handle) unqueuedValueCount() uint64 {
 	if t := h.lockFreeCounters.Load(); t != nil {
 		n += t.Count()
 	}
-	for _, s := range h.valuesFlushedByLocals {
+	for _, s := range h.flushedValues {
 		s.mu.Lock()
 		n += s.currentBucketValues.Count()
 		s.mu.Unlock()

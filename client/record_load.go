@@ -16,9 +16,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A Load divides its input into chunks of loadChunkValues values, and builds the sketches of one
-// chunk at a time. An added sketch counts as loadSketchWeight values, so a chunk holds at most
-// 1,000 added sketches.
+// A Load reads its input in chunks of loadChunkValues values, and sends each chunk as one or more
+// batches. An input sketch counts as loadSketchWeight values.
 //
 // These constants must not change. They determine the content of each batch, and the cluster
 // identifies a batch only by its sequence number. A load resumed with other constants could
@@ -30,18 +29,18 @@ const (
 
 // LoadOptions configure a Load. The zero value suits most uses.
 type LoadOptions struct {
-	// Timeout bounds the time in which the cluster acknowledges no batch of the Load.
-	// A single batch may take longer while others get through. If a busy cluster requests
-	// a retry delay, the longest such delay is added once. The default is 30 s.
+	// Timeout is how long the Load waits for the next acknowledgement before it fails. An
+	// acknowledgement of any batch restarts the timeout. If a busy cluster requests retry delays,
+	// the longest one extends the timeout. The default is 30 s.
 	Timeout time.Duration
 
 	// OnWait, if not nil, is called at most once a second while a method of the Load waits for a
 	// cluster that is busy or does not respond. It runs on the goroutine of that method.
 	OnWait func(LoadWait)
 
-	// OnRefused, if not nil, is called with the positions of values that the cluster rejected for
-	// one reason, such as "too_old" or "too_new". The first value added has position 0, and a
-	// sketch takes one position. It is called from within the methods of the Load.
+	// OnRefused, if not nil, is called when the cluster rejects values. It receives a reason, such
+	// as "too_old", and the positions of those values in the input. Positions start at 0, and each
+	// added value or sketch takes one. It is called from within the methods of the Load.
 	OnRefused func(reason string, positions []uint64)
 }
 
@@ -57,10 +56,10 @@ type LoadStats struct {
 // Load is an idempotent, resumable import of a fixed sequence of values, such as the rows of a
 // file. The values are ingested once, however often the import runs.
 //
-// The ID of a load identifies its values; a hash of the values with their metrics and nodes is a
-// good choice. To resume an interrupted load, create a Load with the same ID and add the same
-// values in the same order. Values that the cluster already has are not sent again. The cluster
-// remembers a load for a week after its last batch.
+// The caller gives each load an ID. A hash of the values, metrics and nodes is a good choice. To
+// resume an interrupted load, create a Load with the same ID and add the same values in the same
+// order. Values that the cluster already has are not sent again. The cluster remembers a load for a
+// week after its last batch.
 //
 // A Load is not safe for concurrent use.
 type Load struct {
@@ -68,22 +67,21 @@ type Load struct {
 	options    LoadOptions
 	producerID [16]byte
 
-	clusterID                string
-	precision                int // the cluster's sketch precision
-	baseWidth                window.Width
-	clusterClockMs           int64
-	earlierRunSentThroughSeq uint64 // the cluster has all batches up to this sequence number from an earlier run
+	clusterID      string
+	precision      int // the cluster's sketch precision
+	baseWidth      window.Width
+	clusterClockMs int64
+	// batches up to this sequence number are skipped, because an earlier run sent them
+	resumeAfterSeq uint64
 
-	firstUnbatchedInputIndex uint64 // position in the whole input of the first value or sketch that is not yet in a batch
-	entryIndexByRow          map[loadRowKey]uint32
-	// sketches of the input that is not yet in a batch: one per metric, node and bucket, in order
-	// of first use
+	chunkStartPosition uint64 // position in the input at which the current chunk of unsent input begins
+	entryIndexByRow    map[loadRowKey]uint32
+	// sketches built from the unsent input, one per metric, node and bucket, in order of creation
 	chunkEntries []loadEntry
-	// for each value or sketch that is not yet in a batch, the index of its entry in chunkEntries
-	entryIndexByUnbatchedInput []uint32
-	// amount of input that is not yet in a batch; a value counts as 1, and a sketch as
-	// loadSketchWeight
-	unbatchedInputSize int
+	// element i is the index in chunkEntries of the sketch that received the ith unsent input item
+	entryIndexByInput []uint32
+	// size of the unsent input; a value counts as 1, and a sketch as loadSketchWeight
+	chunkSize int
 
 	lastSeq         uint64
 	batchesInFlight []*loadBatch // batches being sent, oldest first
@@ -134,13 +132,13 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 		entryIndexByRow: make(map[loadRowKey]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
 	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, callTimeout))
-	l.earlierRunSentThroughSeq, err = l.fetchProcessedThroughSeq(ctx)
+	l.resumeAfterSeq, err = l.fetchProcessedSeq(ctx)
 	return l, err
 }
 
-// fetchProcessedThroughSeq returns the sequence number up to which the cluster has processed all
+// fetchProcessedSeq returns the sequence number up to which the cluster has processed all
 // batches of the load.
-func (l *Load) fetchProcessedThroughSeq(ctx context.Context) (uint64, error) {
+func (l *Load) fetchProcessedSeq(ctx context.Context) (uint64, error) {
 	s, err := l.client.Settled(ctx, [][16]byte{l.producerID})
 	if err != nil {
 		return 0, err
@@ -149,7 +147,7 @@ func (l *Load) fetchProcessedThroughSeq(ctx context.Context) (uint64, error) {
 }
 
 // Resumed reports whether an earlier run had already sent part of the load.
-func (l *Load) Resumed() bool { return l.earlierRunSentThroughSeq > 0 }
+func (l *Load) Resumed() bool { return l.resumeAfterSeq > 0 }
 
 // Stats returns the outcomes so far. It excludes values that are still buffered or in flight.
 func (l *Load) Stats() LoadStats { return l.stats }
@@ -188,9 +186,9 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 // same way as AddInt. It accepts the sketches that Client.Sketches returns, and neither modifies
 // nor retains s.
 //
-// If a bucket receives no other values, the cluster normally stores s byte for byte. But it reduces
-// a sketch that is more precise than the cluster, and it may store a less precise sketch as a
-// layered sketch.
+// If the bucket receives no other values and s has the cluster's precision, the cluster normally
+// stores s byte for byte. A more precise sketch is reduced to that precision. A less precise sketch
+// may be stored as a layered sketch.
 func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time, width time.Duration, s *sketch.Sketch) error {
 	row := loadRowKey{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
 	if row.width <= int64(l.baseWidth) {
@@ -204,16 +202,16 @@ func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time,
 	if exceedsMaxCount(s.Count(), e.mergedValues.Count()) {
 		return maxCountError(s.Count())
 	}
-	// Merge keeps the lower of the two precisions, so merge a shallow copy of s whose precision is
-	// raised to the maximum.
+	// Merge keeps the lower of two precisions. To keep s from lowering the result's, merge a
+	// shallow copy of s that has the maximum precision.
 	fine := *s
 	fine.Refine(sketch.MaxPrecision)
 	e.mergedValues.Merge(&fine)
 	return l.recordAddedInput(ctx, i, loadSketchWeight)
 }
 
-// entryIndex returns the index in l.chunkEntries for row, adding an entry if necessary. row.start
-// may be any time within the bucket.
+// entryIndex returns the index in l.chunkEntries of the sketch for a series and bucket, and creates
+// the sketch if necessary. row.start may be any time within the bucket.
 func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 	if l.err != nil {
 		return 0, l.err
@@ -240,11 +238,11 @@ func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 	return i, nil
 }
 
-// recordAddedInput records that the value or sketch just added went into chunkEntries[entry]. Once
-// enough input has accumulated, it sends that input as batches.
+// recordAddedInput is called after each added value or sketch. It remembers which element of
+// chunkEntries received the input, and sends the unsent input once there is enough of it.
 func (l *Load) recordAddedInput(ctx context.Context, entry uint32, size int) error {
-	l.entryIndexByUnbatchedInput = append(l.entryIndexByUnbatchedInput, entry)
-	if l.unbatchedInputSize += size; l.unbatchedInputSize < loadChunkValues {
+	l.entryIndexByInput = append(l.entryIndexByInput, entry)
+	if l.chunkSize += size; l.chunkSize < loadChunkValues {
 		return nil
 	}
 	return l.sendChunk(ctx)
@@ -263,15 +261,14 @@ func (l *Load) Finish(ctx context.Context) error {
 	return l.awaitBatches(0)
 }
 
-// sendChunk encodes the input that was added since the last call, and sends it in one or more
-// batches.
+// sendChunk encodes all unsent input, and sends it in one or more batches.
 func (l *Load) sendChunk(ctx context.Context) error {
 	if l.err = context.Cause(ctx); l.err != nil {
 		return l.awaitBatches(0)
 	}
 	positions := make([][]uint64, len(l.chunkEntries))
-	for i, entry := range l.entryIndexByUnbatchedInput {
-		positions[entry] = append(positions[entry], l.firstUnbatchedInputIndex+uint64(i))
+	for i, entry := range l.entryIndexByInput {
+		positions[entry] = append(positions[entry], l.chunkStartPosition+uint64(i))
 	}
 	first, bytes := 0, 0
 	for i := range l.chunkEntries {
@@ -292,15 +289,15 @@ func (l *Load) sendChunk(ctx context.Context) error {
 			return err
 		}
 	}
-	l.firstUnbatchedInputIndex += uint64(len(l.entryIndexByUnbatchedInput))
+	l.chunkStartPosition += uint64(len(l.entryIndexByInput))
 	clear(l.entryIndexByRow)
-	l.chunkEntries, l.entryIndexByUnbatchedInput, l.unbatchedInputSize = nil, l.entryIndexByUnbatchedInput[:0], 0
+	l.chunkEntries, l.entryIndexByInput, l.chunkSize = nil, l.entryIndexByInput[:0], 0
 	return nil
 }
 
 func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
 	l.lastSeq++
-	if l.lastSeq <= l.earlierRunSentThroughSeq {
+	if l.lastSeq <= l.resumeAfterSeq {
 		for i := range entries {
 			l.stats.Known += entries[i].mergedValues.Count()
 		}
@@ -320,10 +317,11 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	return l.startBatch(ctx, b)
 }
 
-// Mark makes the cluster remember the given IDs as producers for a week, without ingesting any
-// values. Client.Settled then lists them. A caller can use such an ID to record a fact about a
-// load, such as its completion. Mark first waits for the batches in flight. None of the IDs may
-// belong to a Load with values.
+// Mark stores flags in the cluster, for example to record that a load is complete. Each flag is a
+// producer ID, which the cluster remembers for a week and Client.Settled lists. No values are
+// ingested.
+//
+// Mark first waits for the batches in flight. None of the IDs may belong to a Load with values.
 func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 	if err := l.awaitBatches(0); err != nil || len(ids) == 0 {
 		return err
@@ -333,8 +331,8 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 		return err
 	}
 	for _, id := range ids {
-		// Use a new sequence number. The cluster would treat an old number as a duplicate, and
-		// would not restart the week for which it remembers the producer.
+		// Use a new sequence number, so that the cluster remembers the producer for another week. A
+		// duplicate batch would not extend that time.
 		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
 		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
 			break
@@ -395,7 +393,7 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 	err = rpcErrorToClientError(err)
 	if rejection := (*RefusedError)(nil); errors.As(err, &rejection) && rejection.Reason == api.ReasonTooOldToDeduplicate {
 		// A concurrent run of the same load may already have sent this batch.
-		if low, fetchErr := l.fetchProcessedThroughSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
+		if low, fetchErr := l.fetchProcessedSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
 			return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE}, nil
 		}
 	}

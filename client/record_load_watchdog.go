@@ -15,22 +15,21 @@ const (
 	// loadWaitReportInterval is the minimum time between two calls of LoadOptions.OnWait.
 	loadWaitReportInterval = time.Second
 
-	// loadMaxRetryDelay is the most by which a Load extends its timeout when a member asks it to
-	// retry later. Members ask for delays of at most half this value. A larger value lets a faulty
-	// server stall a load for longer.
+	// loadMaxRetryDelay caps the extension of a Load's timeout when a member requests a retry
+	// delay. Members request at most half this value. A larger value lets a faulty server stall a
+	// load for longer.
 	loadMaxRetryDelay = time.Minute
 
-	// loadAbortGracePeriod is how long the batches in flight may continue after one has failed or the
-	// client was closed. A larger value delays the error. With a smaller one, LoadStats misses more
-	// batches that the cluster has ingested.
+	// loadAbortGracePeriod is how long a Load still waits for its batches in flight after a batch
+	// fails or the client is closed. A larger value delays the error. A smaller one leaves more
+	// ingested batches out of LoadStats.
 	loadAbortGracePeriod = time.Second
 )
 
 // LoadWait describes a Load that is waiting for the cluster. It is passed to LoadOptions.OnWait.
 type LoadWait struct {
-	// Acknowledged is the number of values in the batches that the cluster has acknowledged to this
-	// Load. Unlike Load.Stats, it includes batches that were acknowledged while an earlier batch is
-	// still in flight.
+	// Acknowledged is the number of values in all batches acknowledged so far. Load.Stats may lag
+	// behind it, because Stats counts batches only in the order in which they were sent.
 	Acknowledged uint64
 
 	// Stalled is the time since the last acknowledgement, or since the Load began to
@@ -44,15 +43,15 @@ type LoadWait struct {
 	Busy bool
 }
 
-// loadWatchdog aborts the batches of a Load when no batch makes progress.
+// loadWatchdog aborts a Load when none of its batches makes progress.
 //
-// The batches in flight compete for the same capacity, so one batch may be rejected many times
-// while the load advances. The batches therefore share one deadline:
+// One batch may be rejected many times while the others advance, because all compete for the
+// cluster's capacity. The batches therefore share one deadline:
 //
 //	last acknowledgement + timeout + longest retry delay requested since then
 //
-// The last term lets a batch wait for a retry delay that exceeds the timeout. The term is a maximum
-// and not a sum, so that a cluster that rejects everything still ends the load.
+// Adding the retry delay lets a batch wait longer than the timeout if the cluster requests it. Only
+// the longest delay is added, so that the load still ends if the cluster rejects everything.
 type loadWatchdog struct {
 	timeout    time.Duration
 	ctx        context.Context // cancelled when the load fails, with the error as its cause
@@ -60,18 +59,18 @@ type loadWatchdog struct {
 
 	mu sync.Mutex
 	// fires when no batch has been acknowledged for too long; runs only while batches are in flight
-	timer          *time.Timer
-	inFlightCount  int
-	ackedValues    uint64
-	lastProgressAt time.Time // time of the last acknowledgement, or of the first batch after a pause
-	// time added to the timeout: the longest retry delay that the cluster has requested since the
-	// last progress
-	longestRequestedRetryDelay time.Duration
-	retryAt                    time.Time // time at which the latest retry delay that the cluster requested ends
-	lastErr                    error     // error of the last failed attempt
-	lastErrAt                  time.Time
-	// error with which the load fails once the batches in flight have had loadAbortGracePeriod to
-	// finish
+	timer         *time.Timer
+	inFlightCount int
+	ackedValues   uint64
+	// time of the last acknowledgement, or when sending resumed after no batch was in flight
+	lastProgressAt time.Time
+	// longest retry delay that the cluster has requested since lastProgressAt; it extends the
+	// timeout
+	longestRetryDelay time.Duration
+	retryAt           time.Time // time by which all retry delays that the cluster requested have passed
+	lastErr           error     // error of the last failed attempt
+	lastErrAt         time.Time
+	// error passed to abort; the load fails with it after loadAbortGracePeriod
 	abortErr error
 }
 
@@ -87,7 +86,7 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.inFlightCount++; w.inFlightCount == 1 {
-		w.lastProgressAt, w.longestRequestedRetryDelay = time.Now(), 0
+		w.lastProgressAt, w.longestRetryDelay = time.Now(), 0
 		wait := w.timeout
 		if w.abortErr != nil { // The load is already being aborted, so give this batch only a short time to finish.
 			wait = loadAbortGracePeriod
@@ -114,9 +113,9 @@ func (w *loadWatchdog) recordAck(values uint64) {
 	defer w.mu.Unlock()
 	w.ackedValues += values
 	w.lastProgressAt = time.Now()
-	// restart the timeout, but keep extending it by the rest of a retry delay that other batches
-	// are still waiting for
-	w.longestRequestedRetryDelay = max(0, w.retryAt.Sub(w.lastProgressAt))
+	// Other batches may still be waiting out a retry delay. Add the remainder of that delay to the
+	// restarted timeout.
+	w.longestRetryDelay = max(0, w.retryAt.Sub(w.lastProgressAt))
 	w.resetTimer()
 }
 
@@ -135,7 +134,7 @@ func (w *loadWatchdog) recordFailedAttempt(err error) {
 	if at := w.lastErrAt.Add(delay); at.After(w.retryAt) {
 		w.retryAt = at
 	}
-	w.longestRequestedRetryDelay = max(w.longestRequestedRetryDelay, delay)
+	w.longestRetryDelay = max(w.longestRetryDelay, delay)
 	w.resetTimer()
 }
 
@@ -147,11 +146,12 @@ func isOverloadError(err error) bool {
 // resetTimer moves the timer to the current deadline. mu is held.
 func (w *loadWatchdog) resetTimer() {
 	if w.abortErr == nil {
-		w.timer.Reset(time.Until(w.lastProgressAt.Add(w.timeout).Add(w.longestRequestedRetryDelay)))
+		w.timer.Reset(time.Until(w.lastProgressAt.Add(w.timeout).Add(w.longestRetryDelay)))
 	}
 }
 
-// abort ends the batches in flight with err after loadAbortGracePeriod.
+// abort makes the load fail with err. It first gives the batches in flight loadAbortGracePeriod to
+// finish.
 func (w *loadWatchdog) abort(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -184,8 +184,9 @@ func (w *loadWatchdog) lastErrSince(t time.Time) error {
 	return w.lastErr
 }
 
-// waitStatus describes the current wait, for LoadOptions.OnWait. delayed is false if the load has
-// advanced without a failed attempt during the last loadWaitReportInterval.
+// waitStatus describes the current wait, for LoadOptions.OnWait. The batches in flight count as
+// delayed if an attempt has failed recently, or if none was acknowledged for
+// loadWaitReportInterval.
 func (w *loadWatchdog) waitStatus() (wait LoadWait, delayed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

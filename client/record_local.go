@@ -16,44 +16,46 @@ const localBufferLen = 128
 // safe for concurrent use: each goroutine gets its own from Handle.Local, and must close it.
 //
 // A Local buffers up to 128 values. It passes them to the Handle when the buffer is full, when the
-// first value of a new bucket is added, and on Flush or Close. A goroutine that is about to pause
-// should call Flush: buffered values are not sent, Recorder.Flush and Recorder.Close do not wait
-// for them, and they are lost if the process exits. They are always recorded in their original
-// bucket, however late they are flushed.
+// first value of a new bucket is added, and on Flush or Close. Values keep their original bucket,
+// however late they are flushed.
+//
+// A goroutine that is about to pause should call Flush. Buffered values are not sent, and are lost
+// if the process exits. Recorder.Flush and Recorder.Close do not wait for them.
 type Local struct {
-	clientBucketStart   *atomic.Int64 // points to the start time of the client's current bucket
-	bufferedBucketStart int64         // start of the bucket that the buffered values belong to
+	// start of the client's current bucket, in Unix seconds; shared with the sender
+	clientBucketStart   *atomic.Int64
+	bufferedBucketStart int64 // start of the bucket that the buffered values belong to
 	bufferedCount       int
 	buffer              [localBufferLen]int64
 	flushedValues       *flushedLocalValues
 	closed              bool
 
-	_ [64]byte // padding against false sharing between Locals
+	_ [64]byte // padding against false sharing between the buffers of different goroutines
 }
 
-// flushedLocalValues holds the values that one Local buffer has flushed, until its Handle queues
-// them for sending. It has its own lock, so that the Locals of a Handle do not contend with each
-// other.
+// flushedLocalValues holds the values that one per-goroutine buffer (a Local) has flushed, until
+// they are queued for sending. It has its own lock, so that the buffers of a Handle do not contend
+// with each other.
 type flushedLocalValues struct {
 	handle *Handle
 
-	mu                     sync.Mutex // guards the fields below; acquired after Handle.mu
-	currentBucketValues    sketch.Recorder
-	isSketchMemoryReleased bool
-	rejectErr              *RefusedError
-	closed                 bool // the Local is closed, so no more values will arrive
+	mu                  sync.Mutex // guards the fields below; acquired after Handle.mu
+	currentBucketValues sketch.Recorder
+	sketchReleased      bool
+	rejectErr           *RefusedError
+	closed              bool // the Local is closed, so no more values will arrive
 }
 
 // Local returns a new Local for the calling goroutine. The goroutine must close it; until then it
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
-	h.recorder.openLocalCount.Add(1)
+	h.recorder.openBufferCount.Add(1)
 	open := &h.recorder.sender.lockFreeOpenBucketStart
 	s := &flushedLocalValues{handle: h}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.rejectErr = h.rejectErr
-	h.valuesFlushedByLocals = append(h.valuesFlushedByLocals, s)
+	h.flushedValues = append(h.flushedValues, s)
 	return &Local{clientBucketStart: open, bufferedBucketStart: open.Load(), flushedValues: s}
 }
 
@@ -110,15 +112,15 @@ func (l *Local) Close() {
 	l.flushedValues.mu.Lock()
 	l.flushedValues.closed = true
 	l.flushedValues.mu.Unlock()
-	l.flushedValues.handle.recorder.openLocalCount.Add(-1)
+	l.flushedValues.handle.recorder.openBufferCount.Add(-1)
 }
 
-// addValues records vs in the given bucket, which is either the current bucket or one that ended
-// before the Local was flushed.
-func (s *flushedLocalValues) addValues(bucket int64, vs []int64) {
+// addValues records vs in the bucket that begins at bucketStart. That bucket may already have
+// ended, if the buffer was flushed late.
+func (s *flushedLocalValues) addValues(bucketStart int64, vs []int64) {
 	h := s.handle
 	s.mu.Lock()
-	if s.rejectErr == nil && bucket == h.recorder.sender.lockFreeOpenBucketStart.Load() {
+	if s.rejectErr == nil && bucketStart == h.recorder.sender.lockFreeOpenBucketStart.Load() {
 		s.currentBucketValues.AddInts(vs)
 		s.mu.Unlock()
 		return
@@ -129,34 +131,35 @@ func (s *flushedLocalValues) addValues(bucket int64, vs []int64) {
 		_ = h.unlockAndRejectValues(uint64(len(vs))) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
-	h.openTimestampedBucket(bucket).recorder.AddInts(vs)
+	h.openTimestampedBucket(bucketStart).recorder.AddInts(vs)
 	h.mu.Unlock()
 }
 
-// drainLocalValues merges the values that the handle's Local buffers have flushed into s, which may
-// be nil, and returns the result. It forgets the Locals that are closed. The caller holds h.mu.
-func (h *Handle) drainLocalValues(s *sketch.Sketch) *sketch.Sketch {
-	kept := h.valuesFlushedByLocals[:0]
-	for _, x := range h.valuesFlushedByLocals {
+// drainFlushedValues removes the values that the handle's Local buffers have flushed, and returns
+// them merged into s. The sketch s may be nil. Closed buffers are removed from the handle. The
+// caller holds h.mu.
+func (h *Handle) drainFlushedValues(s *sketch.Sketch) *sketch.Sketch {
+	kept := h.flushedValues[:0]
+	for _, x := range h.flushedValues {
 		x.mu.Lock()
 		switch {
 		case x.currentBucketValues.Count() > 0:
 			part := x.currentBucketValues.Drain()
-			x.isSketchMemoryReleased = false
+			x.sketchReleased = false
 			if s == nil {
 				s = part
 			} else {
 				s.Merge(part)
 			}
-		case !x.isSketchMemoryReleased:
-			x.currentBucketValues, x.isSketchMemoryReleased = sketch.Recorder{}, true
+		case !x.sketchReleased:
+			x.currentBucketValues, x.sketchReleased = sketch.Recorder{}, true
 		}
 		if !x.closed {
 			kept = append(kept, x)
 		}
 		x.mu.Unlock()
 	}
-	clear(h.valuesFlushedByLocals[len(kept):])
-	h.valuesFlushedByLocals = kept
+	clear(h.flushedValues[len(kept):])
+	h.flushedValues = kept
 	return s
 }

@@ -137,7 +137,7 @@ func TestHandle_AddsSkipsNonFiniteValues(t *testing.T) {
 func TestHotPath_AllocatesNothing(t *testing.T) {
 	c, _, _ := newTestClient(t, Options{})
 	rec := &Recorder{client: c, node: "n", handleByMetric: make(map[string]*Handle)} // not registered, so never drained
-	rec.recorderSendState = recorderSendState{sender: c.sender, source: rec}
+	rec.sourceState = sourceState{sender: c.sender, source: rec}
 	h := rec.Metric("m")
 	l := h.Local()
 	vs, fs := lognormal(1000, 1), make([]float64, 1000)

@@ -32,14 +32,14 @@ type RecorderOptions struct {
 
 // Recorder records the values of one node. It is safe for concurrent use.
 type Recorder struct {
-	recorderSendState
+	sourceState
 	client     *Client
 	node       string
 	nodeErr    *RefusedError // set if the node ID is invalid; every value is then rejected
 	optionsErr error         // errors in the RecorderOptions, reported by Err
 
-	closed         atomic.Bool // set by Close
-	openLocalCount atomic.Int64
+	closed          atomic.Bool  // set by Close
+	openBufferCount atomic.Int64 // number of Local buffers that are not yet closed
 
 	mu             sync.RWMutex // guards handleByMetric and handleList
 	handleByMetric map[string]*Handle
@@ -66,8 +66,8 @@ func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 		r.optionsErr, o.FlushEvery = joinErrors(r.optionsErr, err), 0
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, c.options.FlushEvery)
-	r.recorderSendState = recorderSendState{sender: c.sender, source: r, flushEvery: o.FlushEvery}
-	if !c.sender.registerSource(&r.recorderSendState) {
+	r.sourceState = sourceState{sender: c.sender, source: r, flushEvery: o.FlushEvery}
+	if !c.sender.registerSource(&r.sourceState) {
 		r.rejectNewValues()
 	}
 	return r
@@ -89,10 +89,11 @@ func newRefusedError(err error, reason string) *RefusedError {
 // Metric returns the handle of a metric. The argument is a name with optional labels, such as
 // latency_us{route="/cart"}. The same metric always yields the same handle.
 //
-// A handle is safe for concurrent use, but goroutines that record one metric at a very high rate
-// are faster with a Recorder each. If the metric is invalid, the handle rejects all values, which
-// Flush and Err report. Beyond Options.MaxMetrics, Metric returns the handle of the name's overflow
-// metric.
+// A handle is safe for concurrent use. At very high rates, it is faster to give each goroutine its
+// own Recorder.
+//
+// If the metric is invalid, the handle rejects all values, and Flush and Err report the loss.
+// Beyond Options.MaxMetrics, a new metric has its labels replaced by overflow="true".
 func (r *Recorder) Metric(name string) *Handle {
 	r.mu.RLock()
 	h := r.handleByMetric[name]
@@ -121,8 +122,8 @@ func (r *Recorder) Metric(name string) *Handle {
 	return h
 }
 
-// applyMetricLimit registers m and returns it. Once Options.MaxMetrics is reached, it returns a
-// metric with the label overflow="true" instead of a new metric.
+// applyMetricLimit enforces Options.MaxMetrics, and returns the metric to record to. That is
+// normally m. If m is new and the limit is reached, its labels are replaced by overflow="true".
 func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 	c.metricsMu.Lock()
 	defer c.metricsMu.Unlock()
@@ -134,8 +135,8 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 		if n == limit {
 			c.log.Warn(`too many metrics, values of new metrics are recorded with the label overflow="true"`, "limit", limit, "first", m)
 		}
-		// If even the overflow metrics have become too many, use a single overflow metric for all
-		// names.
+		// Each name has its own overflow metric, so these need a limit too. At twice the limit, all
+		// names share one metric.
 		if m = window.Metric(m.Name() + `{overflow="true"}`); n >= 2*limit {
 			m = `overflow{overflow="true"}`
 		}
@@ -220,7 +221,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 	if r.closed.Load() {
 		return ErrClosed
 	}
-	err := r.sender.flush(ctx, []*recorderSendState{&r.recorderSendState})
+	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
 	}
@@ -237,9 +238,9 @@ func (r *Recorder) Close(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
 	r.rejectNewValues()
-	err := r.sender.flush(ctx, []*recorderSendState{&r.recorderSendState})
-	r.sender.unregisterSource(&r.recorderSendState)
-	err = joinErrors(err, r.unclosedLocalsError())
+	err := r.sender.flush(ctx, []*sourceState{&r.sourceState})
+	r.sender.unregisterSource(&r.sourceState)
+	err = joinErrors(err, r.unclosedBuffersError())
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
 	}
@@ -259,18 +260,17 @@ func (r *Recorder) drain(start int64, emit sketchConsumer) {
 }
 
 // drainTimestamped removes the values that have an explicit timestamp from all handles, and passes
-// them to emit. Values that a Local buffer flushed after their bucket had ended count as such
-// values too.
+// them to emit. This includes values that a Local buffer flushed after their bucket had ended.
 func (r *Recorder) drainTimestamped(emit sketchConsumer) {
 	for _, h := range r.listHandles() {
 		h.drainTimestamped(emit)
 	}
 }
 
-// unclosedLocalsError returns an error if any Local is still open. The error cannot give the number
+// unclosedBuffersError returns an error if any Local is still open. The error cannot give the number
 // of buffered values, because only the goroutine that owns a Local may read its buffer.
-func (r *Recorder) unclosedLocalsError() error {
-	if n := r.openLocalCount.Load(); n > 0 {
+func (r *Recorder) unclosedBuffersError() error {
+	if n := r.openBufferCount.Load(); n > 0 {
 		return fmt.Errorf("client: node %q: %d Local buffers were not closed, and each may still hold up to %d unsent values", r.node, n, localBufferLen)
 	}
 	return nil
@@ -283,7 +283,7 @@ func (r *Recorder) rejectNewValues() {
 	}
 }
 
-func (r *Recorder) addUnqueuedValuesToStats(s *Stats) {
+func (r *Recorder) countUnqueuedValues(s *Stats) {
 	for _, h := range r.listHandles() {
 		s.Values += h.unqueuedValueCount()
 	}

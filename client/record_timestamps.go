@@ -15,23 +15,24 @@ import (
 // value yields fewer and fuller sketches from unordered input, and takes more memory.
 const maxTimestampedBuckets = 256
 
-// timestampedBucketBytes is the assumed memory of one bucket that a handle keeps open for values
-// with explicit timestamps. All handles together keep at most Options.MaxPendingBytes /
-// timestampedBucketBytes such buckets open.
+// timestampedBucketBytes estimates the memory of one open bucket of values with explicit
+// timestamps. The client limits the number of such buckets so that they fit into
+// Options.MaxPendingBytes. BenchmarkIdleMemory measures the figure with hundreds of values per
+// bucket.
 //
-// The figure is measured with hundreds of values per bucket (BenchmarkIdleMemory). Encoding shrinks
-// a bucket to a sixth of that. So all open buckets can be encoded at once, and still fit into the
-// half of the memory limit that backpressure keeps free.
+// Encoding shrinks a bucket to a sixth of this size. Backpressure keeps half of the memory limit
+// free, so there is enough memory to encode all open buckets at once.
 const timestampedBucketBytes = 12 << 10
 
 // AddIntAt records v in the bucket that contains t. The cluster rejects timestamps that are too old
-// or too new, which Recorder.Flush and Recorder.Err report. The zero time.Time is always rejected.
+// or too new, and Recorder.Flush and Recorder.Err report the loss. The zero time.Time is always
+// rejected.
 //
-// AddIntAt applies backpressure to bulk imports. While more than half of Options.MaxPendingBytes is
-// in use, it may block until the backlog shrinks, or until no batch has been acknowledged for 10 s.
-// So do the other methods that take a timestamp.
+// All methods that take a timestamp apply backpressure, for the sake of bulk imports. They may
+// block while more than half of Options.MaxPendingBytes is in use. They stop blocking if no batch
+// is acknowledged for 10 s.
 func (h *Handle) AddIntAt(t time.Time, v int64) {
-	if b, err := h.lockAndGetBucketForTime(t, 1); err == nil {
+	if b, err := h.lockAndGetBucket(t, 1); err == nil {
 		b.recorder.AddInt(v)
 		h.unlockAndApplyBackpressure()
 	}
@@ -42,7 +43,7 @@ func (h *Handle) AddIntNAt(t time.Time, v int64, n uint64) {
 	if n == 0 {
 		return
 	}
-	if b, err := h.lockAndGetBucketForTime(t, n); err == nil {
+	if b, err := h.lockAndGetBucket(t, n); err == nil {
 		b.recorder.AddIntN(v, n)
 		h.unlockAndApplyBackpressure()
 	}
@@ -62,7 +63,7 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 		_ = h.unlockAndRejectValuesWithError(notFiniteError(f), n) // the loss is recorded; the caller gets ErrNotFinite instead
 		return err
 	}
-	b, err := h.lockAndGetBucketForTime(t, n)
+	b, err := h.lockAndGetBucket(t, n)
 	if err != nil {
 		return err
 	}
@@ -75,19 +76,19 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 // AddAt. Use it for sketches that were built elsewhere, such as by a gateway or from a histogram
 // (sketch.Exponential, sketch.Explicit). It neither modifies nor retains s.
 //
-// A sketch whose scale is lower than the cluster's precision (see sketch.Sketch.Cap) keeps its
-// scale. Unless the sketch is layered, it also lowers the handle's other values in that bucket to
-// its scale; see sketch.Sketch.Separate. A layered sketch is only ingested once all members support
-// layered sketches.
+// If s has a lower scale than the cluster's precision (see sketch.Sketch.Cap), the handle's other
+// values in that bucket are reduced to the same scale. To avoid that, pass a layered sketch; see
+// sketch.Sketch.Separate. A layered sketch is ingested only once all members support it.
 //
-// The whole sketch is rejected if the bucket would exceed sketch.MaxCount values, or if t is zero
-// or out of range. Recorder.Flush and Recorder.Err also report the returned *RefusedError.
+// AddSketchAt returns a *RefusedError and records nothing if t is zero or out of range, or if the
+// bucket would exceed sketch.MaxCount values. Recorder.Flush and Recorder.Err also report that
+// error.
 func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	n := s.Count()
 	if n == 0 {
 		return nil
 	}
-	b, err := h.lockAndGetBucketForTime(t, n)
+	b, err := h.lockAndGetBucket(t, n)
 	if err != nil {
 		return err
 	}
@@ -99,17 +100,17 @@ func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 // unlockAndApplyBackpressure releases h.mu. If the handle has just queued its timestamped buckets
 // for sending, it then waits until the send queue has capacity.
 func (h *Handle) unlockAndApplyBackpressure() {
-	spilled := h.mustWaitForQueueCapacity
-	h.mustWaitForQueueCapacity = false
+	mustWait := h.needsBackpressure
+	h.needsBackpressure = false
 	h.mu.Unlock()
-	if spilled {
+	if mustWait {
 		h.recorder.sender.awaitMemoryCapacity()
 	}
 }
 
-// lockAndGetBucketForTime acquires h.mu and returns the bucket that contains t. If the bucket
+// lockAndGetBucket acquires h.mu and returns the bucket that contains t. If the bucket
 // cannot accept n more values, it releases h.mu, records the values as lost, and returns the error.
-func (h *Handle) lockAndGetBucketForTime(t time.Time, n uint64) (*timestampedBucket, error) {
+func (h *Handle) lockAndGetBucket(t time.Time, n uint64) (*timestampedBucket, error) {
 	start := bucketStartOf(t)
 	h.mu.Lock()
 	b, before := h.timestampedBuckets.find(start), uint64(0)
@@ -131,8 +132,8 @@ func (h *Handle) lockAndGetBucketForTime(t time.Time, n uint64) (*timestampedBuc
 	return h.openTimestampedBucket(start), nil
 }
 
-// openTimestampedBucket returns the bucket for values with a timestamp that begins at start, and
-// creates it if necessary. The caller holds h.mu.
+// openTimestampedBucket returns the bucket that begins at start, and creates it if necessary. The
+// bucket is for values with explicit timestamps. The caller holds h.mu.
 func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
 	if b := h.timestampedBuckets.find(start); b != nil {
 		return b
@@ -151,9 +152,9 @@ func (h *Handle) openTimestampedBucket(start int64) *timestampedBucket {
 // enqueueTimestampedBuckets encodes the buckets of values with a timestamp, and queues them for
 // sending. The caller holds h.mu.
 func (h *Handle) enqueueTimestampedBuckets() {
-	out := newDeltaList(&h.recorder.recorderSendState)
+	out := newDeltaList(&h.recorder.sourceState)
 	h.timestampedBuckets.drain(func(start int64, s *sketch.Sketch) { out.addSketch(h.metric, h.recorder.node, start, s) })
-	h.mustWaitForQueueCapacity = true
+	h.needsBackpressure = true
 	h.recorder.sender.enqueue(out)
 }
 
@@ -172,36 +173,35 @@ type timestampedBucketSet struct {
 	byStart  map[int64]*timestampedBucket
 	lastUsed *timestampedBucket // cache of the last lookup, since consecutive values usually share a bucket
 
-	// spareRecorders holds emptied sketch recorders for reuse. They keep their memory, which would
-	// take as long to allocate again as adding 200 values.
+	// spareRecorders holds empty sketch recorders, so that their memory can be reused. Allocating
+	// that memory again would take as long as adding 200 values.
 	spareRecorders []*sketch.Recorder
 }
 
 // timestampedBucket holds the values of one bucket that were recorded with an explicit timestamp.
 type timestampedBucket struct {
-	start                   int64 // start of the bucket, in Unix seconds
-	recorder                *sketch.Recorder
-	mergeOfImportedSketches *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
+	start          int64 // start of the bucket, in Unix seconds
+	recorder       *sketch.Recorder
+	importedSketch *sketch.Sketch // all sketches from AddSketchAt, merged into one; may be nil
 }
 
 func (b *timestampedBucket) count() uint64 {
-	if b.mergeOfImportedSketches != nil {
-		return b.mergeOfImportedSketches.Count() + b.recorder.Count()
+	if b.importedSketch != nil {
+		return b.importedSketch.Count() + b.recorder.Count()
 	}
 	return b.recorder.Count()
 }
 
 // merge adds the values of s to the bucket.
 func (b *timestampedBucket) merge(s *sketch.Sketch) {
-	if b.mergeOfImportedSketches == nil {
-		b.mergeOfImportedSketches = new(sketch.Sketch)
+	if b.importedSketch == nil {
+		b.importedSketch = new(sketch.Sketch)
 	}
-	// Merge keeps the lower of the two precisions, which could be below the cluster's. So merge a
-	// copy of s whose precision is raised to the maximum. The copy shares the bins of s, but only
-	// reads them.
+	// Merge keeps the lower of two precisions, and s may be less precise than the cluster. So merge
+	// a shallow copy of s that has the maximum precision. The shared bins are only read.
 	fine := *s
 	fine.Refine(sketch.MaxPrecision)
-	b.mergeOfImportedSketches.Merge(&fine)
+	b.importedSketch.Merge(&fine)
 }
 
 // find returns the bucket that begins at start, or nil.
@@ -233,8 +233,8 @@ func (set *timestampedBucketSet) drain(emit func(start int64, s *sketch.Sketch))
 	for _, start := range slices.Sorted(maps.Keys(set.byStart)) {
 		b := set.byStart[start]
 		s := b.recorder.Drain()
-		if b.mergeOfImportedSketches != nil {
-			s.Merge(b.mergeOfImportedSketches)
+		if b.importedSketch != nil {
+			s.Merge(b.importedSketch)
 		}
 		emit(start, s)
 		set.spareRecorders = append(set.spareRecorders, b.recorder)

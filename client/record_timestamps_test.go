@@ -51,7 +51,7 @@ func TestHandle_TimestampedValuesAreExactInAnyOrder(t *testing.T) {
 					want[start].AddInt(v)
 				}
 			}
-			out := newDeltaList(&h.recorder.recorderSendState)
+			out := newDeltaList(&h.recorder.sourceState)
 			h.drainTimestamped(out.addSketch)
 			for _, d := range append(h.recorder.deltasAwaitingFlush, append(c.sender.queue.readyDeltas, out.deltas...)...) {
 				var s sketch.Sketch

@@ -20,17 +20,17 @@ const trackerMetric = "values"
 // MedianTracker tracks the median of the values from any number of nodes, either within this
 // process or in a cluster that many processes share. It is safe for concurrent use.
 type MedianTracker struct {
-	recorderSendState // sending state; unused if the tracker has no cluster
-	ownsClient        bool
-	metric            window.Metric
-	shards            [trackerShards]trackerShard
-	shardHashSeed     maphash.Seed
-	createdAt         time.Time
-	client            *Client // client that sends the values; nil if the tracker has no cluster
+	sourceState   // sending state; unused if the tracker has no cluster
+	ownsClient    bool
+	metric        window.Metric
+	shards        [trackerShards]trackerShard
+	shardHashSeed maphash.Seed
+	createdAt     time.Time
+	client        *Client // client that sends the values; nil if the tracker has no cluster
 
-	mu                       sync.Mutex // guards the fields below
-	closed                   bool
-	lostValuesWithoutCluster lostValueTotals // all lost values; used only if the tracker has no cluster
+	mu               sync.Mutex // guards the fields below
+	closed           bool
+	standaloneLosses lostValueTotals // all lost values; used only if the tracker has no cluster
 	// lost values that Median has not reported yet; used only if the tracker has no cluster
 	unreportedLostValues lostValueTotals
 	estimateErr          error // error of the last EstimateMedian
@@ -61,14 +61,14 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 func (c *Client) MedianTracker(metric string) *MedianTracker {
 	t := newEmptyTracker(window.Metric(metric))
 	t.client = c
-	t.recorderSendState = recorderSendState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
+	t.sourceState = sourceState{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
 	if err != nil {
 		t.rejectAll(newRefusedError(err, ReasonBadMetric))
 	} else {
 		t.metric = name
 	}
-	if !c.sender.registerSource(&t.recorderSendState) {
+	if !c.sender.registerSource(&t.sourceState) {
 		t.rejectNewValues()
 	}
 	return t
@@ -132,10 +132,12 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 // precision the error is at most 0.55 %, provided that the two middle values have the same sign.
 //
 // It first waits until the cluster has ingested this tracker's values. It returns NaN if there are
-// no values, or if it gets no result within 30 s; Err then reports the failure.
+// no values. It also returns NaN if it gets no result within 30 s, and Err then reports the
+// failure.
 //
-// If other processes send coarser histograms for the same metric, the error may be larger. A median
-// above the last edge of a classic histogram is returned as that edge; Median reports the open end.
+// The error may be larger if other processes send coarser histograms for the same metric. If the
+// median lies in the +Inf bucket of a classic histogram, the result is that bucket's lower edge.
+// Use Median to detect this case.
 func (t *MedianTracker) EstimateMedian() float64 {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
@@ -163,7 +165,7 @@ func (t *MedianTracker) Median(ctx context.Context) (window.Answer, error) {
 
 func (t *MedianTracker) takeUnreportedLosses() error {
 	if t.client != nil {
-		return t.sender.takeUnreportedLosses([]*recorderSendState{&t.recorderSendState})
+		return t.sender.takeUnreportedLosses([]*sourceState{&t.sourceState})
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -182,9 +184,9 @@ func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error
 		return window.Answer{}, ErrClosed
 	}
 	if t.client == nil {
-		return t.queryLocalValues()
+		return t.queryInMemory()
 	}
-	if e := t.sender.sendAndWait(ctx, []*recorderSendState{&t.recorderSendState}); e != nil {
+	if e := t.sender.sendAndWait(ctx, []*sourceState{&t.sourceState}); e != nil {
 		return window.Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, e)
 	}
 	ans, err := t.client.Query(ctx, window.Query{Metric: t.metric})
@@ -194,8 +196,8 @@ func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error
 	return ans, err
 }
 
-// queryLocalValues computes the result for a tracker without a cluster.
-func (t *MedianTracker) queryLocalValues() (window.Answer, error) {
+// queryInMemory computes the result for a tracker without a cluster.
+func (t *MedianTracker) queryInMemory() (window.Answer, error) {
 	sum, nodes := new(sketch.Sketch), 0
 	for i := range t.shards {
 		s := &t.shards[i]
@@ -221,10 +223,10 @@ func (t *MedianTracker) queryLocalValues() (window.Answer, error) {
 // EstimateMedian. It returns nil if there are none.
 func (t *MedianTracker) Err() error {
 	t.mu.Lock()
-	err := joinErrors(t.lostValuesWithoutCluster.err(), t.estimateErr)
+	err := joinErrors(t.standaloneLosses.err(), t.estimateErr)
 	t.mu.Unlock()
 	if t.client != nil {
-		err = joinErrors(t.recorderSendState.lossesError(), err)
+		err = joinErrors(t.sourceState.lossesError(), err)
 	}
 	return err
 }
@@ -248,8 +250,8 @@ func (t *MedianTracker) Close() error {
 	if t.ownsClient {
 		return t.client.Close(ctx)
 	}
-	err := t.sender.flush(ctx, []*recorderSendState{&t.recorderSendState})
-	t.sender.unregisterSource(&t.recorderSendState)
+	err := t.sender.flush(ctx, []*sourceState{&t.sourceState})
+	t.sender.unregisterSource(&t.sourceState)
 	return err
 }
 
@@ -262,7 +264,7 @@ func (t *MedianTracker) rejectValue(e *RefusedError, nodeID string) {
 	one.Values = 1
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.lostValuesWithoutCluster.add(one)
+	t.standaloneLosses.add(one)
 	t.unreportedLostValues.add(one)
 }
 
@@ -292,7 +294,7 @@ func (t *MedianTracker) drain(start int64, emit sketchConsumer) {
 	}
 }
 
-func (t *MedianTracker) addUnqueuedValuesToStats(s *Stats) {
+func (t *MedianTracker) countUnqueuedValues(s *Stats) {
 	for i := range t.shards {
 		h := &t.shards[i]
 		h.mu.Lock()
@@ -314,8 +316,8 @@ const (
 	nodeIdleSeconds = 60
 )
 
-// trackerShard holds the part of a MedianTracker's nodes whose IDs hash to this shard. One lock
-// covers both the lookup of a node and the recording of its value.
+// trackerShard holds a subset of a MedianTracker's nodes, chosen by a hash of the node ID. One lock
+// covers both finding a node and recording its value.
 type trackerShard struct {
 	mu             sync.Mutex
 	rejectErr      *RefusedError // if set, all values are rejected with this error
@@ -330,9 +332,9 @@ type trackerShard struct {
 
 // nodeRecorder holds the current bucket of one node.
 type nodeRecorder struct {
-	currentBucketValues    sketch.Recorder
-	lastActiveBucket       int64 // start of the last bucket that held a value
-	isSketchMemoryReleased bool  // the node was idle, so the memory of currentBucketValues has been released
+	currentBucketValues sketch.Recorder
+	lastActiveBucket    int64 // start of the last bucket that held a value
+	sketchReleased      bool  // the node was idle, so the memory of currentBucketValues has been released
 }
 
 // getOrCreateNodeRecorder returns the recorder of a node, and creates it if necessary. The caller
@@ -373,11 +375,11 @@ func (s *trackerShard) drain(start int64, found []nodeSketch) []nodeSketch {
 		switch {
 		case r.currentBucketValues.Count() > 0:
 			found = append(found, nodeSketch{node, r.currentBucketValues.Drain()})
-			r.lastActiveBucket, r.isSketchMemoryReleased = start, false
+			r.lastActiveBucket, r.sketchReleased = start, false
 		case start-r.lastActiveBucket > nodeIdleSeconds:
 			delete(s.recorderByNode, node)
-		case !r.isSketchMemoryReleased && start > r.lastActiveBucket:
-			r.currentBucketValues, r.isSketchMemoryReleased = sketch.Recorder{}, true
+		case !r.sketchReleased && start > r.lastActiveBucket:
+			r.currentBucketValues, r.sketchReleased = sketch.Recorder{}, true
 		}
 	}
 	return found

@@ -37,14 +37,14 @@ type sender struct {
 	drainMu     sync.Mutex // held while values move from recorders and trackers to the send queue
 	spoolOpenMu sync.Mutex // held while the spool is being opened
 
-	sendStateOfRecoveredDeltas recorderSendState // owns the deltas that an earlier process left in the spool
+	recoveredSource sourceState // owns the deltas that an earlier process left in the spool
 
 	lockFreeOpenBucketStart atomic.Int64 // copy of openBucketStart for readers that do not hold mu
-	// number of buckets that all handles have open for values with explicit timestamps
+	// number of open buckets of values with explicit timestamps, summed over all handles
 	timestampedBucketCount atomic.Int64
 
 	mu              sync.Mutex // guards the fields below
-	sources         map[*recorderSendState]struct{}
+	sources         map[*sourceState]struct{}
 	openBucketStart int64 // start of the current bucket, in Unix seconds
 	// random factor in [0, 1) for the delay of periodic flushes; drawn anew for each bucket
 	flushJitter           float64
@@ -56,18 +56,18 @@ type sender struct {
 	producer              *producer
 	batchesInFlight       int
 	isFetchingClusterInfo bool
-	// Backpressure is off, because a caller waited for backpressureTimeout and no batch completed.
-	// It resumes when a batch completes.
+	// set if backpressure has blocked a caller for backpressureTimeout; it disables backpressure
+	// until a batch completes
 	backpressureTimedOut bool
 	batchDone            chan struct{} // closed and replaced whenever a batch completes
 	skewWarnedAt         time.Time
 	pendingDropReports   []Dropped // losses that have not been passed to OnDrop and the logger yet
-	// merges into wider buckets that have not been passed to OnCoarsen and the logger yet
-	pendingCoarsenReports   []Coarsened
-	reporterRunning         bool // a goroutine is running deliverReports
-	areLossCallbacksStopped bool // Close has made the last calls of OnDrop and OnCoarsen
-	warnedAfterClose        bool // the warning about values added after Close was logged
-	stats                   Stats
+	// reports of values moved to wider buckets, waiting for OnCoarsen and the logger
+	pendingCoarsenReports []Coarsened
+	reporterRunning       bool // a goroutine is running deliverReports
+	reportingStopped      bool // Close has made the last calls of OnDrop and OnCoarsen
+	warnedAfterClose      bool // the warning about values added after Close was logged
+	stats                 Stats
 }
 
 func newSender(conn *clusterConn, o Options) *sender {
@@ -77,11 +77,11 @@ func newSender(conn *clusterConn, o Options) *sender {
 		conn:         conn,
 		randomFloat:  rand.Float64,
 		tickerWakeup: make(chan struct{}, 1),
-		sources:      make(map[*recorderSendState]struct{}),
+		sources:      make(map[*sourceState]struct{}),
 		producer:     newProducer(),
 		batchDone:    make(chan struct{}),
 	}
-	s.sendStateOfRecoveredDeltas = recorderSendState{sender: s, source: emptyValueSource{}, flushEvery: o.FlushEvery}
+	s.recoveredSource = sourceState{sender: s, source: emptyValueSource{}, flushEvery: o.FlushEvery}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -112,7 +112,7 @@ func (s *sender) isClosed() bool {
 
 // markClosed stops new recorders and trackers from registering, and returns the registered ones. ok
 // is false if the sender was already closed.
-func (s *sender) markClosed() (sources []*recorderSendState, ok bool) {
+func (s *sender) markClosed() (sources []*sourceState, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -124,7 +124,7 @@ func (s *sender) markClosed() (sources []*recorderSendState, ok bool) {
 
 // shutdown flushes the recorders and trackers that markClosed returned, stops all goroutines and
 // closes the spool. It returns the error that Client.Close documents.
-func (s *sender) shutdown(ctx context.Context, sources []*recorderSendState) error {
+func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 	for _, a := range sources {
 		a.source.rejectNewValues()
 	}
@@ -132,7 +132,7 @@ func (s *sender) shutdown(ctx context.Context, sources []*recorderSendState) err
 	lost := s.takeUnreportedLosses(sources)
 	for _, a := range sources {
 		if r, ok := a.source.(*Recorder); ok {
-			lost = joinErrors(lost, r.unclosedLocalsError())
+			lost = joinErrors(lost, r.unclosedBuffersError())
 		}
 	}
 	s.mu.Lock()
@@ -143,7 +143,7 @@ func (s *sender) shutdown(ctx context.Context, sources []*recorderSendState) err
 	values, batches := s.abandonUnsent(spooled, unsent)
 	s.deliverReports()
 	s.mu.Lock()
-	s.areLossCallbacksStopped = true
+	s.reportingStopped = true
 	s.mu.Unlock()
 	if unsent == nil || values == 0 {
 		return joinErrors(lost, spoolErr)
@@ -165,7 +165,7 @@ func (s *sender) snapshotStats() Stats {
 	stats.PendingBytes = s.queue.pendingBytes
 	s.mu.Unlock()
 	for _, a := range sources {
-		a.source.addUnqueuedValuesToStats(&stats)
+		a.source.countUnqueuedValues(&stats)
 	}
 	stats.RawBytes = 8 * stats.Values
 	return stats

@@ -28,8 +28,8 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	b.producer.markBatchFinished(b.seq)
 	s.unspoolBatch(b)
 	s.stats.Batches++
-	// If an earlier attempt ingested the batch, the cluster reports only how many entries it
-	// rejected, not which entries.
+	// The response to a duplicate batch has the number of rejected entries, but does not identify
+	// them.
 	unidentified := int(min(res.GetRefusedCount(), uint64(len(b.deltas)))) - len(refusals)
 	if unidentified > 0 && unidentified < len(b.deltas) {
 		s.recordUnidentifiedRejections(b, unidentified)
@@ -38,11 +38,11 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	for i, d := range b.deltas {
 		s.releaseDelta(d)
 		r := refusals[i]
-		if unidentified > 0 { // the response only counts the rejected entries, but it counts all of them
+		if unidentified > 0 { // the cluster rejected every entry, but this response does not give the reasons
 			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "rejected for an unknown reason: the first response was lost"}
 		}
 		if r != nil {
-			s.recordLoss(d.recorderState, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
+			s.recordLoss(d.sourceState, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.toDropReport())
 			continue
 		}
 		s.stats.Sketches++
@@ -57,14 +57,14 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 func (s *sender) recordUnidentifiedRejections(b *batch, n int) {
 	e := RefusedError{Reason: ReasonRefused, Field: "entry", Sketches: uint64(n),
 		Message: fmt.Sprintf("%d of %d sketches of a batch were rejected, but not identified: the first response was lost", n, len(b.deltas))}
-	notified := make(map[*recorderSendState]bool)
+	notified := make(map[*sourceState]bool)
 	for _, d := range b.deltas {
 		s.releaseDelta(d)
 		s.stats.InDoubt += d.valueCount
-		if !notified[d.recorderState] {
-			notified[d.recorderState] = true
-			d.recorderState.allLosses.add(e)
-			d.recorderState.unreportedLosses.add(e)
+		if !notified[d.sourceState] {
+			notified[d.sourceState] = true
+			d.sourceState.allLosses.add(e)
+			d.sourceState.unreportedLosses.add(e)
 		}
 	}
 	s.stats.Sketches += uint64(len(b.deltas) - n)
@@ -73,15 +73,14 @@ func (s *sender) recordUnidentifiedRejections(b *batch, n int) {
 }
 
 // handleRejectedBatch handles the permanent rejection of a whole batch. In most cases it sends an
-// empty batch under the same sequence number, so that the producer's numbers have no gap. If that
-// empty batch causes a conflict, an earlier attempt to send b was ingested after all.
+// empty batch under the same sequence number, so that the producer's numbers have no gap.
 func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	decision := classifyError(cause)
 	switch decision.reason {
 	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID:
 		// The cluster no longer recognises this producer.
 		if decision.reason == api.ReasonWindow && b.maybeIngested {
-			s.resendUnderDerivedProducerID(b, cause)
+			s.resendUnderDerivedID(b, cause)
 			return
 		}
 		s.requeueUnderNewProducer(b, decision, cause)
@@ -91,7 +90,7 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 		return
 	}
 	s.mu.Lock()
-	b.wasRejectedByCluster = true
+	b.wasRejected = true
 	if s.spool != nil {
 		if _, ok := s.spool.batchesToStore[b]; ok {
 			s.spoolBatch(b)
@@ -105,11 +104,12 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 	s.sendEmptyBatch(b, decision, cause)
 }
 
-// sendEmptyBatch uses up the sequence number of the rejected batch b by sending an empty batch. It
-// then drops or requeues the deltas of b.
+// sendEmptyBatch sends an empty batch in place of the rejected batch b, to use up its sequence
+// number. It then drops or requeues the deltas of b.
 //
-// cause is the error that rejected b. It is nil if an earlier process got that error and left b in
-// the spool. All deltas are then requeued, so that the cluster reports the reason again.
+// The argument cause is the error that rejected b. It is nil if b was rejected before a restart and
+// recovered from the spool. In that case all deltas are requeued, so that the cluster reports the
+// reason again.
 func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	_, err := s.sendWithRetries(b, b.emptyProto())
 	switch {
@@ -120,16 +120,17 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
 	case classifyError(err).reason == api.ReasonConflict:
-		// An earlier attempt was ingested, but its response was lost.
+		// The sequence number is taken: an earlier attempt to send b was ingested, but its response
+		// was lost.
 		s.handleAcceptedBatch(b, &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE})
 	default:
 		s.requeueUnderNewProducer(b, classifyError(err), joinErrors(cause, err))
 	}
 }
 
-// requeueUnderNewProducer switches to a new producer ID and requeues the deltas of b. If an earlier
-// attempt to send b may have been ingested, it reports the deltas as lost instead, because
-// resending could ingest them twice.
+// requeueUnderNewProducer switches to a new producer ID and requeues the deltas of b. If b may
+// already have been ingested, resending could duplicate its values. The deltas are then reported as
+// lost instead.
 func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
 	s.replaceProducer(b, decision, cause)
 	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sendCount >= maxSendsPerDelta {
@@ -154,11 +155,10 @@ func (s *sender) replaceProducer(b *batch, decision retryDecision, cause error) 
 	s.log.Warn("starting a new producer", "error", cause)
 }
 
-// resendUnderDerivedProducerID resends b under a producer ID that is computed from its original ID
-// and sequence number (window.SecondName). It is called when the cluster has lost earlier batches
-// of the producer, and so rejects the sequence number of b. A later salvage computes the same ID,
-// so b is still ingested only once.
-func (s *sender) resendUnderDerivedProducerID(b *batch, cause error) {
+// resendUnderDerivedID resends b under its derived producer ID (window.SecondName). This is needed
+// when the cluster has lost the producer's earlier batches, and therefore rejects the sequence
+// number of b. A later salvage derives the same ID, so b is still ingested only once.
+func (s *sender) resendUnderDerivedID(b *batch, cause error) {
 	s.replaceProducer(b, classifyError(cause), cause)
 	name := window.SecondName(b.producer.id, b.seq)
 	message := b.toProto()
@@ -170,8 +170,8 @@ func (s *sender) resendUnderDerivedProducerID(b *batch, cause error) {
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
 	case classifyError(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta:
-		// A salvage has reserved the derived producer ID, and is resubmitting the batch under its
-		// original ID. The cluster accepts the original ID again, so retry under it.
+		// A salvage is resubmitting this batch and has blocked the derived producer ID. The cluster
+		// accepts the original producer ID again, so retry with that.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		b.deltas[0].sendCount++
@@ -181,8 +181,8 @@ func (s *sender) resendUnderDerivedProducerID(b *batch, cause error) {
 	}
 }
 
-// requeueValidDeltas records the deltas that caused the rejection of a batch as lost, and requeues
-// the other deltas. It is called once it is certain that the batch was not ingested.
+// requeueValidDeltas finishes a rejected batch. The deltas that caused the rejection are recorded
+// as lost, and the others are requeued. The caller must be certain that the batch was not ingested.
 func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause error) {
 	rejected := b.deltas
 	if len(b.deltas) > 0 && b.deltas[0].sendCount < maxSendsPerDelta {
@@ -191,15 +191,15 @@ func (s *sender) requeueValidDeltas(b *batch, decision retryDecision, cause erro
 		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
 			rejected = nil
 			s.mu.Lock()
-			s.queue.maxBatchBytesAfterRejection = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
+			s.queue.reducedMaxBatchBytes = max(maxBatchBytes/maxBatchShrinkFactor, b.wireBytes()/2)
 			s.mu.Unlock()
 		}
 	}
 	s.dropOrRequeueDeltas(b, rejected, decision, cause)
 }
 
-// maxBatchShrinkFactor is the largest factor by which the batch size limit shrinks when the cluster
-// or a proxy rejects batches as too large.
+// The client lowers its batch size limit when the cluster or a proxy rejects a batch as too large.
+// The limit never falls below maxBatchBytes / maxBatchShrinkFactor.
 const maxBatchShrinkFactor = 4096
 
 // isTooLarge reports whether the batch was rejected because of its size.
@@ -252,7 +252,7 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 			continue
 		}
 		s.releaseDelta(d)
-		s.recordLoss(d.recorderState, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
+		s.recordLoss(d.sourceState, RefusedError{Reason: decision.reason, Field: decision.invalidField, Limit: decision.exceededLimit, Message: message, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = append(requeued, s.queue.readyDeltas...)
 }
@@ -265,8 +265,8 @@ func (s *sender) requeueOnClose(b *batch) {
 	s.queue.readyDeltas = append(b.deltas, s.queue.readyDeltas...)
 }
 
-// abandonUnsent empties the queue during Close and returns the numbers of unacknowledged values and
-// batches. It records the values as lost unless they are in the spool.
+// abandonUnsent empties the send queue during Close. Values that are not in the spool are recorded
+// as lost. It returns the numbers of unacknowledged values and batches.
 func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batches uint64) {
 	cause := ""
 	if unsent != nil {
@@ -277,7 +277,7 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 	for a := range s.sources {
 		a.moveDeltasToSendQueue()
 	}
-	batches = s.producer.nextSeq - 1 - s.producer.allFinishedThroughSeq - uint64(len(s.producer.seqsFinishedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
+	batches = s.producer.nextSeq - 1 - s.producer.finishedThroughSeq - uint64(len(s.producer.seqsFinishedOutOfOrder)) + uint64(len(s.queue.batchesToResend))
 	for _, b := range s.queue.batchesToResend {
 		s.queue.readyDeltas = append(s.queue.readyDeltas, b.deltas...)
 	}
@@ -292,7 +292,7 @@ func (s *sender) abandonUnsent(spooled bool, unsent *UnsentError) (values, batch
 		if d.sendCount > 0 {
 			message = "not acknowledged before the client was closed: may have been counted"
 		}
-		s.recordLoss(d.recorderState, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
+		s.recordLoss(d.sourceState, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.toDropReport())
 	}
 	s.queue.readyDeltas = nil
 	return values, batches

@@ -16,11 +16,11 @@ import (
 // outage.
 const shrinkTargetFraction = 15.0 / 16
 
-// coarsenSteps lists the steps for shrinking an overfull send queue, which are applied in order
-// until the queue fits. Each step merges buckets of at least the given age into buckets of the
-// given width. Old values therefore lose time resolution before recent values; the last steps apply
-// to all ages. The widths equal the widths of the standard tiers, so each bucket lies within one
-// bucket of the next width.
+// coarsenSteps lists the steps for shrinking an overfull send queue. They are applied in order
+// until the queue fits. Each step merges the buckets older than minAgeSeconds into wider buckets,
+// so old values lose time resolution first.
+//
+// The widths match the standard tiers, so each bucket lies within one bucket of the next width.
 var coarsenSteps = [...]struct {
 	width         window.Width
 	minAgeSeconds int64
@@ -68,32 +68,31 @@ func (s *sender) enforceMemoryLimit() {
 	for ; n < len(s.queue.readyDeltas) && s.queue.pendingBytes > keep; n++ {
 		d := s.queue.readyDeltas[n]
 		s.releaseDelta(d)
-		s.recordLoss(d.recorderState, RefusedError{Reason: ReasonMemory, Sketches: 1,
+		s.recordLoss(d.sourceState, RefusedError{Reason: ReasonMemory, Sketches: 1,
 			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.toDropReport())
 	}
 	s.queue.readyDeltas = append([]*delta(nil), s.queue.readyDeltas[n:]...)
 }
 
-// mergeIntoWiderBuckets saves memory by merging queued deltas of the same series into buckets of
-// the given width. A delta that then covers several narrow buckets moves to the start of the wide
-// bucket. The result describes the values that moved.
+// mergeIntoWiderBuckets saves memory by merging the queued deltas of each series into buckets of
+// the given width. It returns a report of the values whose start time changed.
 //
-// It works from the oldest bucket up to the time until, and stops early once the unacknowledged
-// deltas take at most targetBytes. The caller holds sender.mu.
-func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes int64) (moved Coarsened) {
+// It begins with the oldest bucket, and skips buckets that start after maxStart. It stops once the
+// unacknowledged deltas fit into targetBytes. The caller holds sender.mu.
+func (s *sender) mergeIntoWiderBuckets(width window.Width, maxStart, targetBytes int64) (moved Coarsened) {
 	type key struct {
-		recorderState *recorderSendState
-		metric        window.Metric
-		node          string
-		wideStart     int64
+		sourceState *sourceState
+		metric      window.Metric
+		node        string
+		wideStart   int64
 	}
 	old := slices.Clone(s.queue.readyDeltas)
 	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.bucketStart), width.Floor(b.bucketStart)) })
 	first := make(map[key]*delta, len(old))
 	gone := make(map[*delta]bool)
 	for _, d := range old {
-		k := key{d.recorderState, d.metric, d.node, width.Floor(d.bucketStart)}
-		if s.queue.pendingBytes <= targetBytes || k.wideStart > until {
+		k := key{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart)}
+		if s.queue.pendingBytes <= targetBytes || k.wideStart > maxStart {
 			break
 		}
 		f := first[k]
@@ -103,8 +102,8 @@ func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes in
 		}
 		alone := f.valueCount
 		if !s.mergeDeltaInto(f, d) {
-			// The merged sketch would be too large. Keep both deltas, and merge this bucket's
-			// remaining deltas into the newer one.
+			// The merged sketch would be too large, so keep both deltas. Further deltas of this
+			// bucket are merged into d.
 			first[k] = d
 			continue
 		}
@@ -124,24 +123,24 @@ func (s *sender) mergeIntoWiderBuckets(width window.Width, until, targetBytes in
 	return moved
 }
 
-// add records that values were moved to the wider bucket that begins at wideStart.
+// add extends the report with values that were moved to the bucket beginning at wideStart.
 func (w *Coarsened) add(width window.Width, wideStart int64, values uint64) {
 	from, to := time.Unix(wideStart, 0).UTC(), time.Unix(wideStart+int64(width), 0).UTC()
 	if w.Values == 0 {
 		w.Width, w.From, w.To = time.Duration(width)*time.Second, from, to
 	}
-	w.To = to // calls are in ascending order of time
+	w.To = to // the caller adds buckets in time order, so this bucket ends last
 	w.Values += values
 }
 
-// mergeDeltaInto adds the values of d to f and releases d. It returns false and changes nothing if
-// the merged sketch would be too large. The caller holds sender.mu.
-func (s *sender) mergeDeltaInto(f, d *delta) bool {
-	if f.valueCount+d.valueCount > sketch.MaxCount {
+// mergeDeltaInto adds the values of src to dst and releases src. It returns false and changes
+// nothing if the merged sketch would be too large. The caller holds sender.mu.
+func (s *sender) mergeDeltaInto(dst, src *delta) bool {
+	if dst.valueCount+src.valueCount > sketch.MaxCount {
 		return false
 	}
 	var x, y sketch.Sketch
-	if x.UnmarshalBinary(f.encodedSketch) != nil || y.UnmarshalBinary(d.encodedSketch) != nil {
+	if x.UnmarshalBinary(dst.encodedSketch) != nil || y.UnmarshalBinary(src.encodedSketch) != nil {
 		return false // cannot happen, since the client encoded both sketches itself
 	}
 	x.Merge(&y)
@@ -149,13 +148,13 @@ func (s *sender) mergeDeltaInto(f, d *delta) bool {
 	if len(data) > sketch.MaxEncodedSize {
 		return false // a layered sketch can outgrow the size that the spool and the cluster accept
 	}
-	s.queue.pendingBytes += int64(len(data)) - int64(len(f.encodedSketch))
-	f.encodedSketch, f.valueCount, f.precision = data, f.valueCount+d.valueCount, uint8(x.Precision())
-	f.widenedBucketSeconds = max(f.widenedBucketSeconds, d.widenedBucketSeconds)
+	s.queue.pendingBytes += int64(len(data)) - int64(len(dst.encodedSketch))
+	dst.encodedSketch, dst.valueCount, dst.precision = data, dst.valueCount+src.valueCount, uint8(x.Precision())
+	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, src.widenedBucketSeconds)
 	// use the later time, so that the newer values do not expire from the spool early
-	f.createdUnix = max(f.createdUnix, d.createdUnix)
-	f.flushWaitGroup.pendingValueCount += d.valueCount
-	s.spoolDelta(f)
-	s.releaseDelta(d)
+	dst.createdUnix = max(dst.createdUnix, src.createdUnix)
+	dst.flushWaitGroup.pendingValueCount += src.valueCount
+	s.spoolDelta(dst)
+	s.releaseDelta(src)
 	return true
 }

@@ -23,24 +23,26 @@ const (
 	maxBatchBytes   = 1 << 20
 	maxBatchEntries = api.MaxBatchEntries
 
-	// compressMinBytes is the size from which a request is compressed. Sketches are dense, but the
-	// names in a batch repeat. At 20 to 100 MB/s, gzip saves 75 % with 10 values per sketch, 50 %
-	// with 100 and 25 % with 1,000. It adds 10 to 25 bytes to a batch of one sketch
-	// (BenchmarkCompress), and one sketch of 1,000 values is below this threshold. DESIGN.md
-	// compares gzip with zstd.
+	// compressMinBytes is the smallest request that is compressed. It is large enough to exclude a
+	// batch with one sketch of 1,000 values, which gzip would enlarge by 10 to 25 bytes.
+	//
+	// Larger batches compress well, because their names repeat. The saving is 75 % with 10 values
+	// per sketch, 50 % with 100, and 25 % with 1,000. gzip runs at 20 to 100 MB/s
+	// (BenchmarkCompress). DESIGN.md compares it with zstd.
 	compressMinBytes = 512
 
 	// maxSendsPerDelta is the maximum number of batches that one delta is put into. A delta needs a
 	// new batch when the cluster rejects its batch because of other deltas.
 	maxSendsPerDelta = 16
 
-	// clusterInfoTTL is how long the client may go without an acknowledgement before it fetches the
-	// log clock again and starts a new producer. The cluster forgets an idle producer after a week.
+	// clusterInfoTTL is how long the cached clusterInfo stays valid without an acknowledgement. The
+	// client then fetches it again and starts a new producer, because the cluster forgets an idle
+	// producer after a week.
 	clusterInfoTTL = 24 * time.Hour
 
-	// clockSkewWarningThreshold is the difference between the local clock and the log clock above
-	// which a warning is logged, at most once per skewWarningInterval. From a skew of 10 s, all
-	// values land in the wrong bucket.
+	// The client logs a warning if its clock differs from the log clock by more than
+	// clockSkewWarningThreshold. It does so at most once per skewWarningInterval. A skew of 10 s
+	// would put all values into the wrong bucket.
 	clockSkewWarningThreshold = 5 * time.Second
 	skewWarningInterval       = time.Hour
 )
@@ -69,18 +71,18 @@ type batch struct {
 	// bytes
 	encodedDeltas []record.Entry
 	maybeIngested bool // an earlier attempt may have been ingested
-	// sequence number up to which the producer's batches were acknowledged when this batch was
-	// built
+	// all of the producer's batches up to this sequence number were acknowledged before this batch
+	// was built
 	producerAckedSeq  uint64
 	lostBatchesReport *dmtv1.Acknowledged
 
 	// The remaining fields are needed only if the client has a spool.
 	createdUnix int64 // time when the batch was built, in Unix seconds
-	// The cluster rejected the batch. An empty batch is sent instead to use up its sequence number,
-	// and may already have been sent.
-	wasRejectedByCluster bool
-	mayBeInSpool         bool // the spool file may hold some version of the batch
-	isCurrentInSpool     bool // the spool file holds the current version of the batch
+	// the cluster rejected the batch; the client sends, or has sent, an empty batch to use up its
+	// sequence number
+	wasRejected      bool
+	mayBeInSpool     bool // the spool file may hold some version of the batch
+	isCurrentInSpool bool // the spool file holds the current version of the batch
 }
 
 // startQueuedBatches starts sending queued batches, up to Options.MaxInFlight at a time. The caller
@@ -121,15 +123,14 @@ func (s *sender) startQueuedBatches() {
 // sender.mu.
 func (s *sender) nextBatch() *batch {
 	if s.spool != nil && s.spool.commitErr != nil {
-		// The spool cannot be written, so deltas cannot be removed from it. Sending such deltas now
-		// would send them twice after a crash. So move the deltas that are only in memory to the
-		// front.
+		// The spool is unwritable, so a delta that is already in it would be sent again after a
+		// crash. Such deltas must wait. Move the deltas that are only in memory to the front.
 		slices.SortStableFunc(s.queue.readyDeltas, func(a, b *delta) int { return cmp.Compare(boolToInt(a.mayBeInSpool), boolToInt(b.mayBeInSpool)) })
 		if s.queue.readyDeltas[0].mayBeInSpool {
 			return nil
 		}
 	}
-	limit := s.queue.maxBatchBytesAfterRejection
+	limit := s.queue.reducedMaxBatchBytes
 	if limit == 0 {
 		limit = maxBatchBytes
 	}
@@ -167,8 +168,8 @@ func (s *sender) nextBatch() *batch {
 	return b
 }
 
-// isSendable reports whether d may be put into a batch. It is false if the spool cannot be written
-// and may hold d, because d would then be sent again after a crash.
+// isSendable reports whether d may be put into a batch. While the spool is unwritable, a delta that
+// may be in it must wait, because a restart would send that delta again.
 func (s *sender) isSendable(d *delta) bool {
 	return s.spool == nil || s.spool.commitErr == nil || !d.mayBeInSpool
 }
@@ -200,7 +201,7 @@ func (s *sender) fetchClusterInfo() {
 		s.producer = newProducer()
 		s.producer.replacedProducer = before
 	} else {
-		s.producer.mayHaveExpiredInCluster = true
+		s.producer.mayHaveExpired = true
 	}
 	s.clusterInfo = clusterInfo{
 		id:          status.Msg.GetClusterId(),
@@ -243,8 +244,9 @@ func (b *batch) emptyProto() *dmtv1.Batch {
 	}
 }
 
-// encodeAtPrecision returns the encoded sketch at no more than the given precision. Only deltas
-// that were encoded before the cluster's precision was known need re-encoding.
+// encodeAtPrecision returns the delta's encoded sketch, reduced to the given precision if
+// necessary. That is necessary only if the delta was encoded before the cluster's precision was
+// known.
 func (d *delta) encodeAtPrecision(precision int) []byte {
 	if int(d.precision) <= precision {
 		return d.encodedSketch
@@ -264,7 +266,7 @@ func (s *sender) deliverBatch(b *batch) {
 	switch {
 	case !s.awaitBatchSpooled(b):
 		s.requeueOnClose(b)
-	case b.wasRejectedByCluster:
+	case b.wasRejected:
 		s.sendEmptyBatch(b, retryDecision{}, nil)
 	default:
 		res, err := s.sendWithRetries(b, b.toProto())
@@ -286,8 +288,8 @@ func (s *sender) deliverBatch(b *batch) {
 	s.startQueuedBatches()
 }
 
-// sendWithRetries sends message, which is the batch b, or an empty batch that uses up the sequence
-// number of b. It retries until the message is acknowledged or rejected, or the client is closed.
+// sendWithRetries sends message until it is acknowledged or rejected, or the client is closed. The
+// message is either the wire form of b, or an empty batch with the sequence number of b.
 func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
 	res, err := callWithRetries(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, newIngestAttempt(request))
@@ -318,10 +320,9 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	}
 	s.clusterInfo.confirmedAt = time.Now()
 	s.warnOfClockSkew(s.clusterInfo.confirmedAt, res.GetClockMs())
-	// Responses can be reordered by seconds, so ignore a log clock that is slightly older than the
-	// cached one. If it is over an hour older, an operator has set the log clock back, so adopt it.
-	// Batches would otherwise carry a future time, and the cluster would have to remember this
-	// producer until then.
+	// Ignore a slightly older log clock, since responses can arrive out of order. A clock that is
+	// over an hour older was set back by an operator, so adopt it. Otherwise new batches would
+	// carry a future time, and the cluster would have to remember this producer until then.
 	if clockMs := res.GetClockMs(); clockMs > s.clusterInfo.clockMs || clockMs < s.clusterInfo.clockMs-time.Hour.Milliseconds() {
 		s.clusterInfo.clockMs = clockMs
 	}

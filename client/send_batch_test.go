@@ -189,8 +189,8 @@ func TestClient_FlushCutsBackoffShort(t *testing.T) {
 		w.setFaults(nil)
 		start := time.Now()
 		flush(t, c)
-		if d := time.Since(start); d > 2*backoffMaxWoken {
-			t.Errorf("Flush after an outage took %v, want at most %v", d, 2*backoffMaxWoken)
+		if d := time.Since(start); d > 2*backoffMaxShortened {
+			t.Errorf("Flush after an outage took %v, want at most %v", d, 2*backoffMaxShortened)
 		}
 		if f.valueCount("m") != 1 {
 			t.Errorf("%d values arrived, want 1", f.valueCount("m"))

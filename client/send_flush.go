@@ -8,7 +8,7 @@ import (
 
 // registerSource registers a recorder or tracker for periodic flushes, and starts the ticker
 // goroutine on first use. It returns false if the client is closed.
-func (s *sender) registerSource(a *recorderSendState) bool {
+func (s *sender) registerSource(a *sourceState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -33,7 +33,7 @@ func (s *sender) registerSource(a *recorderSendState) bool {
 
 // unregisterSource marks a closed recorder or tracker for removal once all its deltas are
 // acknowledged or lost.
-func (s *sender) unregisterSource(a *recorderSendState) {
+func (s *sender) unregisterSource(a *sourceState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.sourceClosed = true
@@ -52,8 +52,8 @@ func (s *sender) removeClosedSources() {
 
 // listSources returns the state of all registered recorders and trackers. The caller holds
 // sender.mu.
-func (s *sender) listSources() []*recorderSendState {
-	list := make([]*recorderSendState, 0, len(s.sources))
+func (s *sender) listSources() []*sourceState {
+	list := make([]*sourceState, 0, len(s.sources))
 	for a := range s.sources {
 		list = append(list, a)
 	}
@@ -106,7 +106,7 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 	s.drainMu.Lock()
 	s.mu.Lock()
 	open := s.openBucketStart
-	var due []*recorderSendState
+	var due []*sourceState
 	for a := range s.sources {
 		if !a.nextFlushAt.After(now) {
 			due = append(due, a)
@@ -117,10 +117,10 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 		if a.flushEvery < bucketSeconds*time.Second {
 			s.drainSource(a, open)
 		} else if r, ok := a.source.(*Recorder); ok {
-			// A Local buffer may have flushed values since their bucket ended. Merge those values
-			// into the deltas of that bucket, which are about to be sent.
+			// Collect values that arrived after their bucket had ended, for example from a Local
+			// buffer. They are merged into the deltas that are about to be sent.
 			out := newDeltaList(a)
-			out.hasValuesOfEndedBuckets = true
+			out.hasLateValues = true
 			r.drainTimestamped(out.addSketch)
 			s.enqueue(out)
 		}
@@ -169,15 +169,15 @@ func (s *sender) rotateBucket(start int64) {
 
 // drainSource takes all recorded values from a recorder or tracker, encodes them and queues them
 // for sending. start is the start of the current bucket. The caller holds sender.drainMu.
-func (s *sender) drainSource(a *recorderSendState, start int64) {
+func (s *sender) drainSource(a *sourceState, start int64) {
 	out := newDeltaList(a)
 	a.source.drain(start, out.addSketch)
 	s.enqueue(out)
 }
 
 // drainOpenBucket queues the values that the given recorders and trackers have recorded so far. It
-// reads the current bucket under sender.drainMu, so that the bucket cannot end in between.
-func (s *sender) drainOpenBucket(sources []*recorderSendState) {
+// holds sender.drainMu, so that the current bucket cannot change meanwhile.
+func (s *sender) drainOpenBucket(sources []*sourceState) {
 	s.drainMu.Lock()
 	defer s.drainMu.Unlock()
 	s.mu.Lock()
@@ -201,7 +201,7 @@ func (s *sender) flushAll(ctx context.Context) error {
 
 // flush sends the values of the given recorders and trackers, waits until they are acknowledged or
 // lost, and returns the losses since the last flush.
-func (s *sender) flush(ctx context.Context, sources []*recorderSendState) error {
+func (s *sender) flush(ctx context.Context, sources []*sourceState) error {
 	unsent := s.sendAndWait(ctx, sources)
 	lost := s.takeUnreportedLosses(sources)
 	if unsent == nil { // a nil *UnsentError would be a non-nil error
@@ -212,7 +212,7 @@ func (s *sender) flush(ctx context.Context, sources []*recorderSendState) error 
 
 // sendAndWait sends the values of the given recorders and trackers, and waits until they are
 // acknowledged or lost. It returns nil unless ctx ends or the client is closed first.
-func (s *sender) sendAndWait(ctx context.Context, sources []*recorderSendState) *UnsentError {
+func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *UnsentError {
 	s.drainOpenBucket(sources)
 
 	s.mu.Lock()
@@ -231,8 +231,8 @@ func (s *sender) sendAndWait(ctx context.Context, sources []*recorderSendState) 
 		select {
 		case <-e.done:
 			continue
-		// The flush is not finished. Checking this before ctx lets a finished flush succeed even if
-		// ctx has expired.
+		// Not done yet. This check comes before the wait for ctx, so that a completed flush
+		// succeeds even if ctx has expired.
 		default:
 		}
 		select {
@@ -248,7 +248,7 @@ func (s *sender) sendAndWait(ctx context.Context, sources []*recorderSendState) 
 
 // takeUnreportedLosses returns an error for the values that the given recorders and trackers have
 // lost since the last call, or nil.
-func (s *sender) takeUnreportedLosses(sources []*recorderSendState) error {
+func (s *sender) takeUnreportedLosses(sources []*sourceState) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all lostValueTotals
@@ -264,7 +264,7 @@ func (s *sender) takeUnreportedLosses(sources []*recorderSendState) error {
 
 // unsentError returns an error that sums up the unacknowledged values of the given recorders and
 // trackers.
-func (s *sender) unsentError(sources []*recorderSendState, cause error) *UnsentError {
+func (s *sender) unsentError(sources []*sourceState, cause error) *UnsentError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := &UnsentError{Batches: uint64(s.batchesInFlight), Err: cause}

@@ -15,10 +15,10 @@ const deltaOverheadBytes = 160
 // sketchConsumer receives the sketch of one series and bucket, and takes ownership of it.
 type sketchConsumer func(metric window.Metric, node string, start int64, s *sketch.Sketch)
 
-// delta is an encoded sketch of values that one recorder or tracker recorded for one series and
-// bucket. It is acknowledged, rejected or dropped as a whole.
+// delta is an encoded sketch for one series and bucket, from one recorder or tracker. It is
+// acknowledged, rejected or dropped as a whole.
 type delta struct {
-	recorderState        *recorderSendState
+	sourceState          *sourceState
 	flushWaitGroup       *flushWaitGroup
 	metric               window.Metric
 	node                 string
@@ -28,7 +28,7 @@ type delta struct {
 	encodedSketch        []byte
 
 	precision uint8
-	sendCount uint8 // number of batches that the delta has been put into
+	sendCount uint8 // number of batches that have contained this delta
 
 	// The remaining fields are needed only if the client has a spool.
 	spoolID      uint64 // key in the spool; 0 until one is assigned
@@ -48,20 +48,20 @@ func (d *delta) toDropReport() Dropped {
 // deltaList collects the sketches of one recorder or tracker and encodes them as deltas. This
 // happens before the deltas are queued, so that sender.mu is not held while encoding.
 type deltaList struct {
-	recorderState *recorderSendState
-	precision     int // precision to encode at; 0 while the cluster's precision is unknown
-	deltas        []*delta
-	// The deltas hold values that arrived after their bucket had ended. They are merged into that
-	// bucket's deltas if those are still unsent.
-	hasValuesOfEndedBuckets bool
+	sourceState *sourceState
+	precision   int // precision to encode at; 0 while the cluster's precision is unknown
+	deltas      []*delta
+	// the values arrived after their bucket had ended; enqueue merges them into any unsent deltas
+	// of that bucket
+	hasLateValues bool
 }
 
 // newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
 // sender.mu.
-func newDeltaList(a *recorderSendState) *deltaList {
+func newDeltaList(a *sourceState) *deltaList {
 	a.sender.mu.Lock()
 	defer a.sender.mu.Unlock()
-	return &deltaList{recorderState: a, precision: a.sender.clusterInfo.precision}
+	return &deltaList{sourceState: a, precision: a.sender.clusterInfo.precision}
 }
 
 func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s *sketch.Sketch) {
@@ -75,7 +75,7 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 	// AppendBinary is documented never to fail.
 	data, _ := s.AppendBinary(nil)
 	l.deltas = append(l.deltas, &delta{
-		recorderState: l.recorderState, metric: metric, node: node, bucketStart: start,
+		sourceState: l.sourceState, metric: metric, node: node, bucketStart: start,
 		valueCount: count, encodedSketch: data, precision: uint8(s.Precision()),
 	})
 }
@@ -83,24 +83,27 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 // sendQueue holds the data that is waiting to be sent, oldest first. It is guarded by sender.mu.
 type sendQueue struct {
 	readyDeltas []*delta
-	// batches that keep their sequence number, mostly from the spool; sent before readyDeltas
-	batchesToResend             []*batch
-	pendingBytes                int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
-	maxBatchBytesAfterRejection int64 // size limit of a batch after one was rejected as too large; 0 means maxBatchBytes
+	// batches to send again under their original sequence numbers, mostly from the spool; they go
+	// before readyDeltas
+	batchesToResend []*batch
+	pendingBytes    int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
+	// lowered batch size limit, set when a batch is rejected as too large; 0 means maxBatchBytes
+	reducedMaxBatchBytes int64
 }
 
-// enqueue stores new deltas until the next flush of their recorder or tracker. It sends them at
-// once if they fill a batch or the client's backlog is large.
+// enqueue accepts new deltas for sending. They normally wait for the next flush of their recorder
+// or tracker. They are sent at once if there are enough for a full batch, or if the client's
+// backlog is large.
 func (s *sender) enqueue(l *deltaList) {
 	if len(l.deltas) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := l.recorderState
+	a := l.sourceState
 	e := a.currentFlushWaitGroup()
 	now := time.Now().Unix()
-	if l.hasValuesOfEndedBuckets {
+	if l.hasLateValues {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
 	for _, d := range l.deltas {
@@ -119,7 +122,7 @@ func (s *sender) enqueue(l *deltaList) {
 		a.deltasAwaitingFlush = append(a.deltasAwaitingFlush, d)
 		a.bytesAwaitingFlush += d.memoryBytes()
 	}
-	// Also check the total backlog, since the small backlogs of many recorders add up.
+	// The last condition covers many recorders whose backlogs are small, but large in total.
 	if a.bytesAwaitingFlush >= maxBatchBytes || len(a.deltasAwaitingFlush) >= maxBatchEntries || s.queue.pendingBytes > s.memoryLimit()/4 {
 		a.moveDeltasToSendQueue()
 	}
@@ -152,9 +155,10 @@ func (s *sender) awaitMemoryCapacity() {
 	}
 }
 
-// mergeDeltasAwaitingFlush merges the deltas from index n on in deltasAwaitingFlush into earlier
-// deltas of the same series and bucket. The caller holds sender.mu.
-func (src *recorderSendState) mergeDeltasAwaitingFlush(n int) {
+// mergeDeltasAwaitingFlush merges each delta in deltasAwaitingFlush[n:] into the delta in
+// deltasAwaitingFlush[:n] with the same series and bucket, if there is one. The caller holds
+// sender.mu.
+func (src *sourceState) mergeDeltasAwaitingFlush(n int) {
 	type key struct {
 		metric window.Metric
 		node   string
@@ -186,9 +190,9 @@ func (src *recorderSendState) mergeDeltasAwaitingFlush(n int) {
 	src.deltasAwaitingFlush = kept
 }
 
-// moveDeltasToSendQueue moves the deltas that wait for this source's next flush to the send
-// queue. The caller holds sender.mu.
-func (src *recorderSendState) moveDeltasToSendQueue() {
+// moveDeltasToSendQueue moves all of deltasAwaitingFlush to the send queue. The caller holds
+// sender.mu.
+func (src *sourceState) moveDeltasToSendQueue() {
 	src.sender.queue.readyDeltas = append(src.sender.queue.readyDeltas, src.deltasAwaitingFlush...)
 	src.deltasAwaitingFlush, src.bytesAwaitingFlush = nil, 0
 }

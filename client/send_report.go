@@ -7,7 +7,7 @@ import (
 
 // queueDropReport queues d for the logger and OnDrop. The caller holds sender.mu.
 func (s *sender) queueDropReport(d Dropped) {
-	if s.areLossCallbacksStopped {
+	if s.reportingStopped {
 		return // OnDrop is not called after Close has finished; Stats and Err still show the loss
 	}
 	if n := len(s.pendingDropReports); n > 0 {
@@ -28,7 +28,7 @@ func (s *sender) queueDropReport(d Dropped) {
 // queueCoarsenReport queues w for the logger and OnCoarsen, merging it with a queued report of the
 // same width. The caller holds sender.mu.
 func (s *sender) queueCoarsenReport(w Coarsened) {
-	if s.areLossCallbacksStopped {
+	if s.reportingStopped {
 		return
 	}
 	i := slices.IndexFunc(s.pendingCoarsenReports, func(o Coarsened) bool { return o.Width == w.Width })

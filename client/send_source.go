@@ -9,22 +9,22 @@ import (
 
 // valueSource is a supplier of values to send: a Recorder or a MedianTracker.
 type valueSource interface {
-	// drain removes all recorded values from the recorder or tracker, and passes them to emit as
-	// one sketch per series and bucket. start is the start of the current bucket.
+	// drain removes all recorded values, and passes them to emit as one sketch per series and
+	// bucket. The current bucket begins at start.
 	drain(start int64, emit sketchConsumer)
 
 	// rejectNewValues makes the recorder or tracker reject all further values.
 	rejectNewValues()
 
-	// addUnqueuedValuesToStats increases s.Values by the number of recorded values that are not yet
+	// countUnqueuedValues increases s.Values by the number of recorded values that are not yet
 	// queued for sending.
-	addUnqueuedValuesToStats(s *Stats)
+	countUnqueuedValues(s *Stats)
 }
 
-// recorderSendState is the sender's state for one Recorder or MedianTracker: its unacknowledged
+// sourceState is the sender's state for one Recorder or MedianTracker: its unacknowledged
 // deltas, its lost values and its next flush time. The fields sender, source and flushEvery are
 // immutable, and sender.mu guards the other fields.
-type recorderSendState struct {
+type sourceState struct {
 	sender     *sender
 	source     valueSource
 	flushEvery time.Duration
@@ -32,8 +32,8 @@ type recorderSendState struct {
 	nextFlushAt         time.Time // time of the next periodic flush
 	deltasAwaitingFlush []*delta  // encoded deltas that enter the send queue at nextFlushAt
 	bytesAwaitingFlush  int64
-	// counts of unacknowledged deltas, one per interval between flushes, oldest first; new deltas
-	// are counted in the last
+	// one group per flush, oldest first, that counts its unacknowledged deltas; new deltas join the
+	// last group
 	flushWaitGroups  []*flushWaitGroup
 	allLosses        lostValueTotals
 	unreportedLosses lostValueTotals // losses that no Flush has returned yet
@@ -42,9 +42,9 @@ type recorderSendState struct {
 	sourceClosed bool
 }
 
-// flushWaitGroup counts the unacknowledged deltas that a recorder or tracker produced between two
-// flushes. Under steady load some deltas are always unacknowledged, so a flush cannot wait for all
-// of them. It waits only until the counts that existed when it began reach zero.
+// flushWaitGroup lets a flush wait for earlier deltas, but not for later ones. It counts the
+// unacknowledged deltas that a recorder or tracker produced between two flushes. A single counter
+// would never reach zero under steady load.
 type flushWaitGroup struct {
 	pendingDeltaCount int    // number of deltas that are not yet acknowledged or lost
 	pendingValueCount uint64 // number of values in the deltas that are not yet acknowledged or lost
@@ -60,7 +60,7 @@ func (g *flushWaitGroup) closeIfDone() {
 
 // currentFlushWaitGroup returns the flushWaitGroup that counts new deltas. It creates one for the
 // first delta after a flush.
-func (src *recorderSendState) currentFlushWaitGroup() *flushWaitGroup {
+func (src *sourceState) currentFlushWaitGroup() *flushWaitGroup {
 	if n := len(src.flushWaitGroups); n > 0 && !src.flushWaitGroups[n-1].isSealed {
 		return src.flushWaitGroups[n-1]
 	}
@@ -69,9 +69,9 @@ func (src *recorderSendState) currentFlushWaitGroup() *flushWaitGroup {
 	return e
 }
 
-// waitGroupsForFlush returns every flushWaitGroup that still has unacknowledged deltas, for a flush
-// to wait on. Deltas that are added later are counted in a new flushWaitGroup.
-func (src *recorderSendState) waitGroupsForFlush() []*flushWaitGroup {
+// waitGroupsForFlush returns the groups of unacknowledged deltas that a flush must wait for. It
+// seals the newest group, so that later deltas do not delay this flush.
+func (src *sourceState) waitGroupsForFlush() []*flushWaitGroup {
 	if n := len(src.flushWaitGroups); n > 0 && !src.flushWaitGroups[n-1].isSealed {
 		src.flushWaitGroups[n-1].isSealed = true
 		src.flushWaitGroups[n-1].closeIfDone()
@@ -82,7 +82,7 @@ func (src *recorderSendState) waitGroupsForFlush() []*flushWaitGroup {
 
 // recordLoss adds lost values to the statistics and to the losses of their recorder or tracker, and
 // queues a report for OnDrop. The caller holds sender.mu.
-func (s *sender) recordLoss(a *recorderSendState, e RefusedError, d Dropped) {
+func (s *sender) recordLoss(a *sourceState, e RefusedError, d Dropped) {
 	d.Reason = e.Reason
 	switch e.Reason {
 	case ReasonMemory, ReasonClosed, ReasonAge:
@@ -101,27 +101,27 @@ func (s *sender) recordLoss(a *recorderSendState, e RefusedError, d Dropped) {
 }
 
 // recordRejectedValues records the loss of n values that were rejected before they reached a sketch.
-func (src *recorderSendState) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
+func (src *sourceState) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
 	s := src.sender
 	s.mu.Lock()
 	s.recordLoss(src, e, Dropped{Metric: metric, Node: node, Values: n})
-	first := s.areLossCallbacksStopped && !s.warnedAfterClose
+	first := s.reportingStopped && !s.warnedAfterClose
 	s.warnedAfterClose = s.warnedAfterClose || first
 	s.mu.Unlock()
-	if first { // Close has stopped the goroutine that logs losses, so log here
+	if first { // log directly, because Close has stopped the goroutine that logs losses
 		s.log.Warn("values added after Close are lost", "first_metric", metric, "first_node", node)
 	}
 }
 
 // lossesError returns all losses so far, or nil.
-func (src *recorderSendState) lossesError() error {
+func (src *sourceState) lossesError() error {
 	src.sender.mu.Lock()
 	defer src.sender.mu.Unlock()
 	return src.allLosses.err()
 }
 
-// lostValueTotals holds the sums of lost values by reason and field. Each entry keeps the message
-// of its first loss.
+// lostValueTotals counts lost values. It has one entry for each combination of Reason and Field,
+// with the Message of the first such loss.
 type lostValueTotals []RefusedError
 
 func (l *lostValueTotals) add(e RefusedError) {

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// spoolIdleInterval is how long an acknowledged or rejected batch may stay in the spool when
-	// nothing else needs writing. A smaller value causes more commits. A larger one causes more
-	// batches to be resent after a crash, which the cluster deduplicates.
+	// spoolIdleInterval is the longest time that a finished batch stays in an otherwise idle spool.
+	// A smaller value causes more commits. With a larger one, more batches are resent after a
+	// crash, and the cluster deduplicates them.
 	spoolIdleInterval = time.Second
 
 	// The delay before retrying a failed spool write doubles from spoolRetryMin to spoolRetryMax.
@@ -24,13 +24,14 @@ const (
 	spoolRetryMax = 30 * time.Second
 )
 
-// spoolWriter mirrors the unacknowledged deltas and batches in the spool file.
+// spoolWriter keeps a copy of the unacknowledged deltas and batches in the spool file.
 //
-// A delta is in the spool from its creation until it is put into a batch, dropped or merged. A
-// batch is in the spool from before its first attempt until it is acknowledged or rejected. A
-// single commit replaces deltas with their batch. After a crash the spool therefore holds each
-// value once: in a delta that was never sent, or in a batch that is resent under its original
-// producer ID and sequence number.
+// A delta is stored from its creation until it is put into a batch, dropped or merged. A batch is
+// stored before it is first sent, and removed once it is acknowledged or rejected.
+//
+// One atomic commit replaces deltas with their batch, so after a crash the spool holds each value
+// once. A recovered delta was never sent. A recovered batch is resent under its original producer
+// ID and sequence number.
 //
 // All spooled data is also in memory. After a write error, a new file is written from memory.
 type spoolWriter struct {
@@ -77,7 +78,7 @@ func (s *sender) openSpool(dir string) error {
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Corruption) > 0 {
-		s.registerSource(&s.sendStateOfRecoveredDeltas)
+		s.registerSource(&s.recoveredSource)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,8 +115,7 @@ func (s *sender) unbatchedDeltas() func(yield func(*delta) bool) {
 	}
 }
 
-// spoolDelta schedules the current state of d to be written to the spool. The caller holds
-// sender.mu.
+// spoolDelta marks d to be written to the spool by the next commit. The caller holds sender.mu.
 func (s *sender) spoolDelta(d *delta) {
 	sp := s.spool
 	if sp == nil {
@@ -168,13 +168,13 @@ func (w *spoolWriter) requestCommit() {
 	}
 }
 
-// awaitBatchSpooled waits until b may be sent, which is normally once the spool has committed it. It
+// awaitBatchSpooled blocks until the spool has committed b, or until b may be sent without that. It
 // returns false if the client is closed first.
 func (s *sender) awaitBatchSpooled(b *batch) bool {
 	for {
 		s.mu.Lock()
 		sp := s.spool
-		if sp == nil || b.isCurrentInSpool || sp.commitErr != nil && s.removeSpooledDeltasFromBatch(b) {
+		if sp == nil || b.isCurrentInSpool || sp.commitErr != nil && s.requeueSpooledDeltas(b) {
 			s.mu.Unlock()
 			return true
 		}
@@ -192,15 +192,13 @@ func (s *sender) awaitBatchSpooled(b *batch) bool {
 	}
 }
 
-// removeSpooledDeltasFromBatch is called when the spool cannot be written, and reports whether b
-// may be sent anyway. It moves the deltas that the spool file may hold from b back to the queue,
-// because they would be sent again after a crash. The remaining deltas are only in memory, so a
-// crash can lose them but not duplicate them.
-//
-// It returns false for a rejected batch, whose sequence number may be used for an empty batch only
-// after the spool has recorded that. The caller holds sender.mu.
-func (s *sender) removeSpooledDeltasFromBatch(b *batch) bool {
-	if b.wasRejectedByCluster {
+// requeueSpooledDeltas makes b safe to send while the spool is unwritable, and reports whether it
+// succeeded. Deltas that may be in the spool file go back to the queue, because a restart would
+// send them again. The remaining deltas are only in memory, so a crash cannot duplicate them. The
+// caller holds sender.mu.
+func (s *sender) requeueSpooledDeltas(b *batch) bool {
+	if b.wasRejected {
+		// The spool must record the rejection before an empty batch reuses the sequence number.
 		return false
 	}
 	var rest []*delta
@@ -337,8 +335,8 @@ type spoolCommit struct {
 	recordsToPut []record.Record
 	keysToRemove [][]byte
 
-	// deltas lists all deltas to write. newDeltas lists those of them that no earlier commit may
-	// have written.
+	// deltas lists all deltas to write. newDeltas is the subset that is certainly not in the file
+	// yet.
 	deltas, newDeltas []*delta
 	batches           []*batch
 	removedDeltas     []*delta
@@ -349,8 +347,8 @@ func (c *spoolCommit) isEmpty() bool {
 	return !c.rewriteFile && len(c.recordsToPut) == 0 && len(c.keysToRemove) == 0
 }
 
-// beginCommit collects the changes since the last commit. It sets mayBeInSpool on the deltas and
-// batches to write right away, because even a failed commit may have reached the file. The caller
+// beginCommit collects the changes since the last commit. It marks the deltas and batches as
+// mayBeInSpool before they are written, because even a failed commit may reach the file. The caller
 // holds sender.mu.
 func (w *spoolWriter) beginCommit() *spoolCommit {
 	commit := &spoolCommit{rewriteFile: w.commitErr != nil}
@@ -399,8 +397,7 @@ func (w *spoolWriter) finishCommit(commit *spoolCommit, swapped bool, err error)
 		w.retryDelay = min(max(spoolRetryMin, 2*w.retryDelay), spoolRetryMax)
 		if !swapped {
 			for _, d := range commit.newDeltas {
-				// the failed commit left the old spool file unchanged, so this new delta is not in
-				// it
+				// the spool file was not replaced, so d never reached it
 				d.mayBeInSpool = false
 			}
 		}
@@ -431,7 +428,7 @@ func (d *delta) toRecord() *record.Delta {
 func (b *batch) toRecord() *record.Batch {
 	return &record.Batch{
 		Producer: b.producer.id, Seq: b.seq, SeenMs: b.clusterClockMs, ClusterID: b.clusterInfo.id,
-		Created: b.createdUnix, Void: b.wasRejectedByCluster, Entries: b.encodedDeltas,
+		Created: b.createdUnix, Void: b.wasRejected, Entries: b.encodedDeltas,
 	}
 }
 
@@ -440,7 +437,7 @@ func (b *batch) toRecord() *record.Batch {
 func (s *sender) recoverSpool(found record.Contents) {
 	for _, err := range found.Corruption {
 		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
-		s.recordLoss(&s.sendStateOfRecoveredDeltas, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
+		s.recordLoss(&s.recoveredSource, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}
 	sp, values := s.spool, uint64(0)
 	for _, r := range found.Records {
@@ -455,7 +452,7 @@ func (s *sender) recoverSpool(found record.Contents) {
 		case *record.Batch:
 			b := &batch{
 				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, seqsFinishedOutOfOrder: make(map[uint64]struct{})},
-				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, wasRejectedByCluster: r.Void, maybeIngested: true,
+				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, wasRejected: r.Void, maybeIngested: true,
 				clusterInfo: clusterInfo{id: r.ClusterID}, encodedDeltas: r.Entries, mayBeInSpool: true, isCurrentInSpool: true,
 			}
 			for _, e := range r.Entries {
@@ -476,9 +473,9 @@ func (s *sender) recoverSpool(found record.Contents) {
 }
 
 func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
-	a := &s.sendStateOfRecoveredDeltas
+	a := &s.recoveredSource
 	d := &delta{
-		recorderState: a, flushWaitGroup: a.currentFlushWaitGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, widenedBucketSeconds: e.Width,
+		sourceState: a, flushWaitGroup: a.currentFlushWaitGroup(), metric: window.Metric(e.Metric), node: e.Node, bucketStart: e.Start, widenedBucketSeconds: e.Width,
 		valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision), createdUnix: created,
 	}
 	d.flushWaitGroup.pendingDeltaCount++
@@ -491,9 +488,9 @@ func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
 // that an earlier process left in the spool.
 type emptyValueSource struct{}
 
-func (emptyValueSource) drain(int64, sketchConsumer)     {}
-func (emptyValueSource) rejectNewValues()                {}
-func (emptyValueSource) addUnqueuedValuesToStats(*Stats) {}
+func (emptyValueSource) drain(int64, sketchConsumer) {}
+func (emptyValueSource) rejectNewValues()            {}
+func (emptyValueSource) countUnqueuedValues(*Stats)  {}
 
 // dropExpiredSpoolData drops queued data that is older than Options.SpoolAge. It skips batches in
 // flight, which are few. The caller holds sender.mu.
@@ -505,12 +502,11 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 	oldest := now.Add(-age).Unix()
 	drop := func(d *delta, message string) {
 		s.releaseDelta(d)
-		s.recordLoss(d.recorderState, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
+		s.recordLoss(d.sourceState, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
 	}
 	ready := s.queue.readyDeltas[:0]
 	for _, d := range s.queue.readyDeltas {
-		// Unless SpoolAge is set, a delta that was never sent does not expire, because sending it
-		// late cannot cause a duplicate.
+		// By default, unsent deltas do not expire: sending them late cannot cause a duplicate.
 		if d.createdUnix >= oldest || s.options.SpoolAge == 0 {
 			ready = append(ready, d)
 			continue

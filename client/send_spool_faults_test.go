@@ -252,7 +252,7 @@ func TestSync_UsesTheBucketThatIsOpenAtTheDrain(t *testing.T) {
 	defer kill(c)
 	s, spy := c.sender, &drainSpy{}
 	s.mu.Lock() // registerSource would start the ticker, which rotates buckets itself
-	s.sources[&recorderSendState{sender: s, source: spy}] = struct{}{}
+	s.sources[&sourceState{sender: s, source: spy}] = struct{}{}
 	s.openBucketStart = 100
 	s.mu.Unlock()
 

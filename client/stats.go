@@ -18,10 +18,10 @@ type Stats struct {
 	Sketches    uint64 `json:"sketches,string"`
 	Batches     uint64 `json:"batches,string"`
 
-	// InDoubt is the number of values for which it is unknown whether they were ingested. This
-	// happens if the cluster rejects part of a batch and its response is lost. The retry's response
-	// tells how many sketches were rejected, but not which. RefusedSketches includes those
-	// sketches; AckedValues excludes the whole batch.
+	// InDoubt is the number of values that may or may not have been ingested. It grows when the
+	// cluster rejects part of a batch and the response is lost. A retry reveals how many sketches
+	// were rejected, but not which. RefusedSketches includes that number, and AckedValues excludes
+	// the whole batch.
 	InDoubt uint64 `json:"in_doubt,string"`
 
 	// BytesSent is the total body size of all ingest requests after compression, and Requests is

@@ -96,7 +96,7 @@ type member struct {
 	id              string
 	dir             string
 	link            *simulatedLink
-	join            []string
+	joinAddrs       []string
 	bootstrapExpect int
 	srv             *server.Server // nil while the member is down
 	log             *logTail
@@ -126,7 +126,7 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 	}
 	for _, m := range c.members {
 		if n > 1 {
-			m.join, m.bootstrapExpect = c.Addrs(), n
+			m.joinAddrs, m.bootstrapExpect = c.Addrs(), n
 		}
 	}
 	c.bootstrap()
@@ -135,9 +135,9 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 
 // bootstrap starts all members and waits until they are ready.
 //
-// Member 0 creates the cluster and elects itself after one election timeout. To avoid waiting for
-// the long timeout of tests, member 0 starts with the short timeout of production. It then
-// transfers leadership and restarts with the long timeout.
+// Tests use a long election timeout, which would delay the first election. So member 0 creates the
+// cluster with the short production timeout. It then transfers leadership and restarts with the
+// long timeout.
 func (c *Cluster) bootstrap() {
 	c.t.Helper()
 	for i := 1; i < len(c.members); i++ {
@@ -151,9 +151,9 @@ func (c *Cluster) bootstrap() {
 		c.waitVoter(m.id)
 	}
 	if c.timeoutScale() != c.options.Raft.TimeoutScale {
-		// Member 0 can be stopped only after it has handed over leadership. Also wait until the new
-		// leader reports every member as reachable: a member that misses its first health check
-		// counts as unreachable until the next check.
+		// Transfer leadership before stopping member 0. Then wait until the new leader reports
+		// every member as reachable. A member that misses its first health check appears
+		// unreachable until the next one.
 		c.transferLeadershipFrom(0)
 		c.waitReachable()
 		c.Stop(0)
@@ -163,8 +163,8 @@ func (c *Cluster) bootstrap() {
 	}
 }
 
-// timeoutScale returns the TimeoutScale of a member that starts now. A lone
-// member cannot lose leadership, so it needs no long timeout.
+// timeoutScale returns the factor for the Raft timeouts of a member that is about to start. A
+// single member cannot lose leadership, so it needs no long timeouts.
 func (c *Cluster) timeoutScale() float64 {
 	if c.options.Raft.TimeoutScale == 0 && !c.options.Synctest && len(c.members) > 1 {
 		return realTimeTimeoutScale
@@ -232,13 +232,15 @@ func (c *Cluster) DialContext(ctx context.Context, network, address string) (net
 	return c.network.DialContext(ctx, network, address)
 }
 
-// Add starts a new member, waits until it has joined, and returns its index. The member of a
-// cluster that was started with n = 1 keeps the production election timeout until it is restarted.
+// Add starts a new member, waits until it has joined, and returns its index.
+//
+// If the cluster was started with one member, that member keeps the short production election
+// timeout until it is restarted.
 func (c *Cluster) Add() int {
 	c.t.Helper()
 	join := c.Addrs()
 	m := c.newMember()
-	m.join = join
+	m.joinAddrs = join
 	i := len(c.members) - 1
 	c.Restart(i)
 	c.waitReady(i)
@@ -291,7 +293,7 @@ func (c *Cluster) startMember(i int, timeoutScale float64) {
 	}
 	raft := c.options.Raft
 	raft.TimeoutScale = timeoutScale
-	raft.Dir, raft.ID, raft.Join, raft.BootstrapExpect = m.dir, m.id, m.join, m.bootstrapExpect
+	raft.Dir, raft.ID, raft.Join, raft.BootstrapExpect = m.dir, m.id, m.joinAddrs, m.bootstrapExpect
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	srv, err := server.Start(ctx, server.Options{

@@ -186,7 +186,7 @@ func (c *stallingConn) resetWhenPartitionEnds() {
 	case <-c.link.linkUpChan():
 	case <-c.link.done:
 	}
-	c.reset() // send a TCP reset, as a host does for a connection that it closed during the partition
+	c.reset() // the connection was closed during the partition, so a real host would now send a TCP reset
 }
 
 // reset closes the connection with a TCP reset. The peer sees an error rather than EOF, as if the

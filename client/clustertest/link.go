@@ -22,12 +22,12 @@ type simulatedLink struct {
 	listener net.Listener
 	wg       sync.WaitGroup // counts the accept loop and the per-connection goroutines
 
-	mu                sync.Mutex    // guards the fields below
-	closedWhileLinkUp chan struct{} // closed while the link is up; replaced by an open channel during a partition
-	partitioned       bool
-	done              chan struct{}   // closed when the test ends
-	activeListener    *serverListener // listener of the running server; nil while the member is down
-	conns             map[*stallingConn]struct{}
+	mu             sync.Mutex    // guards the fields below
+	linkUp         chan struct{} // closed while the link is up; replaced by an open channel during a partition
+	partitioned    bool
+	done           chan struct{}   // closed when the test ends
+	activeListener *serverListener // listener of the running server; nil while the member is down
+	conns          map[*stallingConn]struct{}
 }
 
 // newSimulatedLink returns a link that listens on a free port of n.
@@ -36,8 +36,8 @@ func newSimulatedLink(n network) (*simulatedLink, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &simulatedLink{network: n, listener: listener, closedWhileLinkUp: make(chan struct{}), done: make(chan struct{}), conns: make(map[*stallingConn]struct{})}
-	close(l.closedWhileLinkUp)
+	l := &simulatedLink{network: n, listener: listener, linkUp: make(chan struct{}), done: make(chan struct{}), conns: make(map[*stallingConn]struct{})}
+	close(l.linkUp)
 	l.wg.Go(l.acceptLoop)
 	return l, nil
 }
@@ -56,10 +56,9 @@ func (l *simulatedLink) acceptLoop() {
 	}
 }
 
-// passConnToMember passes an accepted connection to the member once the link is up, or resets it if the
-// member is down. During a partition the peer gets no response: the kernel has accepted the
-// connection, but the member does not see it. If the peer gives up before the link is healed, the
-// member never sees it.
+// passConnToMember hands an accepted connection to the member, or resets it if the member is down.
+// During a partition it first waits for the link to heal. If the peer disconnects meanwhile, the
+// member never sees the connection.
 func (l *simulatedLink) passConnToMember(c *stallingConn) {
 	if !c.awaitLinkAndPeer() {
 		return // the peer has disconnected
@@ -83,7 +82,7 @@ func (l *simulatedLink) passConnToMember(c *stallingConn) {
 func (l *simulatedLink) linkUpChan() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.closedWhileLinkUp
+	return l.linkUp
 }
 
 // trackConn wraps nc and registers it as a connection of the member.
@@ -128,7 +127,7 @@ func (l *simulatedLink) partition() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.partitioned {
-		l.partitioned, l.closedWhileLinkUp = true, make(chan struct{})
+		l.partitioned, l.linkUp = true, make(chan struct{})
 	}
 }
 
@@ -137,7 +136,7 @@ func (l *simulatedLink) heal() {
 	defer l.mu.Unlock()
 	if l.partitioned {
 		l.partitioned = false
-		close(l.closedWhileLinkUp)
+		close(l.linkUp)
 	}
 }
 

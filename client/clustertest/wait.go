@@ -15,14 +15,14 @@ import (
 // pollInterval is the interval at which pollUntil checks its condition.
 const pollInterval = 5 * time.Millisecond
 
-// pollUntil calls missing, which describes an unmet condition, until it returns "". After
-// waitTimeout it fails the test with the goal and the last description.
-func (c *Cluster) pollUntil(goal string, missing func() string) {
+// pollUntil calls check until it returns "". Any other result describes why the goal is not yet
+// reached. After waitTimeout, pollUntil fails the test with the goal and the last description.
+func (c *Cluster) pollUntil(goal string, check func() string) {
 	c.t.Helper()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for until := time.Now().Add(waitTimeout); ; <-tick.C {
-		m := missing()
+		m := check()
 		if m == "" {
 			return
 		}
@@ -52,8 +52,8 @@ func (c *Cluster) waitReady(i int) {
 	}
 }
 
-// waitVoter waits until every reachable member lists the member id as a voter. Until then the other
-// members would not vote for that member, so the loss of the leader could block elections.
+// waitVoter waits until every reachable member lists the given member as a voter. Before that, the
+// others would not vote for it, so losing the leader could block elections.
 func (c *Cluster) waitVoter(id string) {
 	c.t.Helper()
 	isVoter := func(m raftfsm.Member) bool { return m.ID == id && m.Voter }

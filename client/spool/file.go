@@ -69,8 +69,8 @@ func openSpoolFile(dir string) (*spoolFile, record.Contents, error) {
 	}
 }
 
-// preserveCorruptFile links the corrupt spool file to DamagedName, so that it survives its
-// replacement.
+// preserveCorruptFile keeps the corrupt spool file for inspection, as a hard link named
+// DamagedName. The spool file itself is replaced afterwards.
 func (f *spoolFile) preserveCorruptFile() error {
 	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("spool: %w", err)

@@ -103,8 +103,8 @@ func (d *Delta) Key() []byte { return binary.BigEndian.AppendUint64([]byte{delta
 //
 //	zigzag start | uvarint length, metric | uvarint length, node | uvarint length, sketch
 //
-// In version 2, each entry ends with its width as a uvarint. If all widths are 0, version 1 is
-// written, which every release can read.
+// Version 2 appends the bucket width to each entry, as a uvarint. It is used only if some width is
+// not 0, because every release can read version 1.
 func (d *Delta) AppendValue(b []byte) []byte {
 	from := len(b)
 	v := formatVersionFor(d.Entry)
@@ -204,7 +204,7 @@ func Decode(key, value []byte) (Record, error) {
 	default:
 		return nil, fmt.Errorf("%w: invalid spool record key %x", ErrDamaged, key)
 	}
-	if r.version == version2 && !r.sawEntryWithBucketWidth {
+	if r.version == version2 && !r.sawBucketWidth {
 		r.Fail("version 2 record has no entry with a width")
 	}
 	if err := r.Done(); err != nil {
@@ -216,8 +216,8 @@ func Decode(key, value []byte) (Record, error) {
 // recordReader decodes the value of a record.
 type recordReader struct {
 	binread.Reader
-	version                 byte
-	sawEntryWithBucketWidth bool // at least one entry read so far has a bucket width, which requires record version 2
+	version        byte
+	sawBucketWidth bool // at least one entry read so far has a bucket width, which requires record version 2
 }
 
 func (r *recordReader) readBatch(x *Batch) {
@@ -247,7 +247,7 @@ func (r *recordReader) readEntry() Entry {
 		if w > uint64(window.Day) {
 			r.Fail("width %d s exceeds one day", w)
 		}
-		e.Width, r.sawEntryWithBucketWidth = int64(w), r.sawEntryWithBucketWidth || w > 0
+		e.Width, r.sawBucketWidth = int64(w), r.sawBucketWidth || w > 0
 	}
 	if r.Err != nil {
 		return e
