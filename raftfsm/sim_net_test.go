@@ -224,7 +224,7 @@ type simPeers struct {
 var errSimLost = errors.New("lost on the way")
 
 // simRoundTrip delivers a request to a member and returns its response.
-func simRoundTrip[T any](ctx context.Context, p simPeers, to string, rpcCtx func(*Node) (T, error)) (T, error) {
+func simRoundTrip[T any](ctx context.Context, p simPeers, to string, call func(*Node) (T, error)) (T, error) {
 	type result struct {
 		answer T
 		err    error
@@ -240,7 +240,7 @@ func simRoundTrip[T any](ctx context.Context, p simPeers, to string, rpcCtx func
 		p.net.mu.Unlock()
 		r := result{err: errSimLost}
 		if n := node(); n != nil {
-			r.answer, r.err = rpcCtx(n)
+			r.answer, r.err = call(n)
 		}
 		if p.net.carry(to, p.from, back) {
 			done <- r

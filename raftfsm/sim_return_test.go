@@ -244,7 +244,7 @@ func (s *sim) rejoin(members ...*simMember) {
 }
 
 // tryMembers calls a function on each running member until it succeeds, and returns the last error.
-func (s *sim) tryMembers(rpcCtx func(context.Context, *Node) error) error {
+func (s *sim) tryMembers(call func(context.Context, *Node) error) error {
 	err := errors.New("no member runs")
 	for _, m := range s.members {
 		n := m.running()
@@ -252,7 +252,7 @@ func (s *sim) tryMembers(rpcCtx func(context.Context, *Node) error) error {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		err = rpcCtx(ctx, n)
+		err = call(ctx, n)
 		cancel()
 		if err == nil || errors.Is(err, ErrUnknownMember) {
 			return err

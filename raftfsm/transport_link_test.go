@@ -59,12 +59,12 @@ func (p delayedPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, er
 	return callDelayed(ctx, p, addr, p.Peers.ReadIndex)
 }
 
-func callDelayed[T any](ctx context.Context, p delayedPeers, addr string, rpcCtx func(context.Context, string) (T, error)) (T, error) {
+func callDelayed[T any](ctx context.Context, p delayedPeers, addr string, call func(context.Context, string) (T, error)) (T, error) {
 	select {
 	case <-time.After(p.links.delay(addr, 0)):
 	case <-ctx.Done():
 	}
-	return rpcCtx(ctx, addr)
+	return call(ctx, addr)
 }
 
 // awaitCatchUp waits until a member has reached the leader's current applied index, and returns the

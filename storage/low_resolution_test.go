@@ -174,9 +174,9 @@ func TestCoarsened_RollingWindows(t *testing.T) {
 				want++
 			}
 		}
-		checkAlone := mustQuery(t, h.DB, window.Query{Metric: "m", Span: r.Span})
-		if r.Count != want || checkAlone.Count() != want || checkAlone.Span != r.Span {
-			t.Errorf("%v has %d values, alone, as %v, %d, want %d", r.Span, r.Count, checkAlone.Span, checkAlone.Count(), want)
+		single := mustQuery(t, h.DB, window.Query{Metric: "m", Span: r.Span})
+		if r.Count != want || single.Count() != want || single.Span != r.Span {
+			t.Errorf("%v has %d values, alone, as %v, %d, want %d", r.Span, r.Count, single.Span, single.Count(), want)
 		}
 	}
 }

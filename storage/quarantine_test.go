@@ -49,13 +49,13 @@ func TestQuarantine_EqualsNeverIngested(t *testing.T) {
 	goes := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
 	later := []Delta{newDelta("m", "x", 10, 5), newDelta("m", "x", 40, 5)}
 	beside := []Delta{newDelta("m", "a", 10, 6), newDelta("m", "x", 60, 1)}
-	checkAlone := func(deltas ...[]Delta) []string {
+	expectedRows := func(deltas ...[]Delta) []string {
 		db := newDB(t)
 		mustApply(t, db, batches(2, 1000, batch(1, 1, 0, slices.Concat(deltas...)...)))
 		_, rows := splitQuarantined(t, db)
 		return rows
 	}
-	without, aside, all := checkAlone(stays, beside), checkAlone(goes, later), checkAlone(stays, goes, later, beside)
+	without, aside, all := expectedRows(stays, beside), expectedRows(goes, later), expectedRows(stays, goes, later, beside)
 	for flushes := range 16 {
 		for _, clockMs := range []int64{1000, 800_000} { // not rolled up, and rolled up in two tiers
 			db := newDB(t)

@@ -103,11 +103,11 @@ func TestHeatmap_Golden(t *testing.T) {
 
 func TestHistogram_EscapesHostileNames(t *testing.T) {
 	allowed := []string{"svg", "title", "desc", "style", "defs", "pattern", "rect", "path", "text", "g"}
-	width := []sketch.Number{float(-math.MaxFloat64), float(5e-324), sketch.Int(0), sketch.Int(math.MaxInt64), float(math.MaxFloat64)}
-	h := testHistogram(t, hostileName, window.Query{Edges: width[2:4]}, width)
+	edges := []sketch.Number{float(-math.MaxFloat64), float(5e-324), sketch.Int(0), sketch.Int(math.MaxInt64), float(math.MaxFloat64)}
+	h := testHistogram(t, hostileName, window.Query{Edges: edges[2:4]}, edges)
 	for name, svg := range map[string][]byte{
 		"histogram": h.SVG(SVGOptions{Width: 500}),
-		"wide":      testHistogram(t, hostileName, window.Query{Bins: 5}, width).SVG(SVGOptions{Width: 500}),
+		"wide":      testHistogram(t, hostileName, window.Query{Bins: 5}, edges).SVG(SVGOptions{Width: 500}),
 		"heatmap":   testHeatmap(t, hostileName, roundEdges(0, 100, 1000)).SVG(SVGOptions{Width: 500}),
 	} {
 		for _, e := range parseSVG(t, svg) {

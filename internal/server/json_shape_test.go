@@ -27,19 +27,19 @@ func TestJSON_DistributionQueries(t *testing.T) {
 			`{"stat":"trimmed:0:0.8","value":2.5,"lower":2.5,"upper":2.5,"max_relative_error":0,"exact":true}]`)
 		f(`"edges":["2","5"]`, `"histogram":{"edges":[2,5],"counts":[{"count":"1","lower":"1","upper":"1"},{"count":"3","lower":"3","upper":"3"},{"count":"1","lower":"1","upper":"1"}],`)
 		f(`"quantiles":[0.3],"method":"nearest-rank"`, `{"q":0.3,"value":2,"lower":2,"upper":2,"max_relative_error":0,"exact":true}`)
-		rejected := func(fields, field string) {
+		wantRejected := func(fields, field string) {
 			t.Helper()
 			if status, response := query(fields); status != 400 || !strings.Contains(response, `"invalid_argument"`) || !strings.Contains(response, field) {
 				t.Errorf("%s: %d %s\nwant a rejection of %s", fields, status, response, field)
 			}
 		}
-		rejected(`"at_most":[true]`, "at_most[0]: got true or false, expected a string")
-		rejected(`"at_most":["nan"]`, `at_most[0]: \"nan\"`)
-		rejected(`"edges":["5","2"]`, "edges[1]: 2 is not above the previous edge 5")
-		rejected(`"stats":["mode"]`, "stats[0]: ")
-		rejected(`"bins":1`, "bins: 1 is not in 2..1000")
-		rejected(`"bins":10,"edges":["1"]`, "bins: cannot be combined with edges")
-		rejected(`"method":"exclusive"`, "method: ")
-		rejected(`"stats":["mean"`+strings.Repeat(`,"mean"`, 32)+`]`, "stats: 33 statistics, at most 32 are allowed")
+		wantRejected(`"at_most":[true]`, "at_most[0]: got true or false, expected a string")
+		wantRejected(`"at_most":["nan"]`, `at_most[0]: \"nan\"`)
+		wantRejected(`"edges":["5","2"]`, "edges[1]: 2 is not above the previous edge 5")
+		wantRejected(`"stats":["mode"]`, "stats[0]: ")
+		wantRejected(`"bins":1`, "bins: 1 is not in 2..1000")
+		wantRejected(`"bins":10,"edges":["1"]`, "bins: cannot be combined with edges")
+		wantRejected(`"method":"exclusive"`, "method: ")
+		wantRejected(`"stats":["mean"`+strings.Repeat(`,"mean"`, 32)+`]`, "stats: 33 statistics, at most 32 are allowed")
 	})
 }

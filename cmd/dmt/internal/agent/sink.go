@@ -80,12 +80,12 @@ func (k *lineIngester) addPacket(source, text string, truncated bool) {
 		var line string
 		line, text, more = strings.Cut(text, "\n")
 		line = strings.TrimSuffix(line, "\r")
-		failure := truncated && !more
-		if line == "" && !failure {
+		isCutOff := truncated && !more
+		if line == "" && !isCutOff {
 			continue
 		}
 		err := error(errLongLine)
-		if len(line) <= maxLine && !failure {
+		if len(line) <= maxLine && !isCutOff {
 			err = k.addStatsDLine(line)
 		}
 		k.countLine(source, line, err)
