@@ -53,7 +53,7 @@ type Identity struct {
 	lastContents fileContents
 	credentials  credentials
 	reloadErr    error  // error of the last reload, or nil
-	memberHost   string // host name that the certificate must be valid for; empty for a client
+	memberHost   string // this member's host name, which its certificate must match; empty for a client
 }
 
 type fileContents struct{ cert, key, ca string }
@@ -68,7 +68,7 @@ type credentials struct {
 // since no member would accept it.
 func Open(f Files) (*Identity, error) {
 	if f.CA == "" || (f.Cert == "") != (f.Key == "") {
-		return nil, errors.New("give the CA (ca) alone, for a client with a token, or together with a certificate and its key")
+		return nil, errors.New("give the CA (ca) together with a certificate and its key; a client with a token needs only the CA")
 	}
 	id := &Identity{files: f}
 	id.parseFiles = id.parseCertificates
@@ -190,8 +190,9 @@ func (id *Identity) Err() error {
 	return id.reloadErr
 }
 
-// Chain returns the certificate of Files.Cert and its issuers. Of several valid chains
-// it returns the one that expires last. The caller must not modify it.
+// Chain returns this process's certificate, followed by its issuers up to the CA. If there are
+// several valid chains, it returns the chain that expires last. The caller must not modify the
+// result.
 func (id *Identity) Chain() []*x509.Certificate { return id.currentCredentials().chain }
 
 // Expiry returns the earliest expiry in Chain, which must not be empty.
@@ -201,9 +202,10 @@ func chainExpiry(chain []*x509.Certificate) time.Time {
 	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
 }
 
-// ServerConfig returns the TLS configuration of a member's port, given the results of Open and
-// OpenSecret. One of the two may be nil. Clients may connect without a certificate, but not with a
-// certificate from another CA.
+// ServerConfig returns the TLS configuration of a member's port. Its arguments are the identity
+// from certificate files (Open) and the identity from a member secret (OpenSecret). One of them may
+// be nil. With certificate files, a client may connect without a certificate, but not with one from
+// another CA.
 func ServerConfig(certificates, secret *Identity) *tls.Config {
 	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		id, clientAuth := certificates, tls.VerifyClientCertIfGiven

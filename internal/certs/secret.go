@@ -14,18 +14,19 @@ import (
 	"time"
 )
 
-// Members that share a secret derive the same CA and member certificate from it, and
-// then use mutual TLS like members with certificate files. The secret never crosses
-// the network, and no HTTP proxy can relay a member's identity.
+// Members that share a secret all derive the same CA and member certificate from it. They then use
+// ordinary mutual TLS. The secret therefore never crosses the network, and an HTTP proxy cannot
+// pose as a member.
 //
 //	key = Ed25519 with the seed HKDF-SHA256(secret, no salt, info = secretKeyInfo)
 //
-// The derivation and the names are part of the protocol between members.
+// This formula and the names below are part of the protocol between members.
 const (
 	secretKeyInfo = "dmt member secret v1"
 	secretCAName  = "dmt member secret"
 
-	// secretServerName is the TLS server name that selects the derived certificate.
+	// secretServerName is the TLS server name (SNI) with which a peer requests the certificate
+	// derived from the member secret.
 	secretServerName = "member.dmt.invalid"
 
 	// minSecretLength is long enough to rule out passwords. Anyone who reaches the port sees the

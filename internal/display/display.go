@@ -13,13 +13,11 @@ import (
 
 const (
 	// wideRelativeError is the relative error above which an interval counts as wide. It exceeds
-	// the error of a sketch at any supported precision. The estimate in a wide interval is rounded
-	// by at most wideRoundingTolerance.
+	// the error of a sketch at any supported precision.
 	wideRelativeError = 0.025
 
-	// wideRoundingTolerance limits how far the estimate in a wide interval may be rounded for
-	// display, relative to its value. Without this limit, any number in the interval could be
-	// shown: the estimate 1.4 in (1, 2.5] would be rounded to 1.
+	// wideRoundingTolerance is the largest relative change allowed when rounding an estimate that
+	// has a wide interval. Without this limit, the estimate 1.4 in (1, 2.5] would be shown as 1.
 	wideRoundingTolerance = 0.002
 )
 
@@ -77,8 +75,9 @@ func Between(lower, upper string, lowerExcluded bool) string {
 	return lower + " to " + upper
 }
 
-// Extremes formats the minimum and the maximum. If they are not exact, they read "at least 4" and
-// "at most 10". An unbounded extreme is formatted by Range.
+// Extremes formats the minimum and the maximum. An inexact minimum is shown as "at least 4", and an
+// inexact maximum as "at most 10". If that bound is infinite, the function Range formats the
+// interval instead.
 func Extremes(x *window.Extremes) (least, greatest string) {
 	word := func(e sketch.Estimate, open bool, bound string) string {
 		switch {
@@ -106,9 +105,9 @@ func Interval(i window.Interval) (value, lower, upper string) {
 	return Value(e), Lower(e), Upper(e)
 }
 
-// MedianBounds describes where the median could lie if the missing nodes had reported: "from 5 to
-// 10", "at or above 10", "at or below 0.005" or "anywhere". c must have bounds. number formats one
-// bound, rounded outwards.
+// MedianBounds describes where the median could lie if the missing nodes had reported. The result
+// is "from 5 to 10", "at or above 10", "at or below 0.005" or "anywhere". The completeness c must
+// include these bounds. The callback formats a bound, rounding down for -1 and up for 1.
 func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards int) string) string {
 	switch {
 	case c.OpenBelow && c.OpenAbove:

@@ -15,12 +15,12 @@ import (
 // Manual is the section of the manual on wide intervals.
 const Manual = "docs/histograms.md#narrowing-an-interval"
 
-// explicitScale is the pseudo-scale under which values in explicit buckets are counted. It sorts
-// before every real scale.
+// explicitScale stands in for the scale of histograms with explicit buckets, which have none. It
+// sorts before every real scale.
 const explicitScale = math.MinInt
 
-// Widths explains to the user why some query results have wide intervals. It records the
-// resolutions of the histograms behind those results. The zero value is ready for use.
+// Widths builds a note that explains why some query results have wide intervals. To do so, it
+// counts the values of those results by histogram scale. The zero value is ready for use.
 type Widths struct {
 	numResults, numWideResults int
 	// the counts are floats, because overlapping windows could overflow an integer
@@ -50,8 +50,8 @@ func (w *Widths) AddResults(results []window.Result) {
 	}
 }
 
-// AddCounts records results for output that shows only counts and histograms. A result whose counts
-// are all exact is not considered wide, regardless of its quantiles.
+// AddCounts is like AddResults, but ignores quantiles. It treats a result as wide only if one of
+// its counts is inexact.
 func (w *Widths) AddCounts(results []window.Result) {
 	for i := range results {
 		r := &results[i]

@@ -9,7 +9,8 @@ import (
 // initialPages is the number of pages that bbolt writes to a new file.
 const initialPages = 4
 
-// OpenBolt calls open, which opens or creates the bbolt file at path.
+// OpenBolt runs a callback that opens or creates the bbolt file at path, and cleans up if the disk
+// is full.
 //
 // If the disk fills while bbolt initialises a file, bbolt leaves a partial file that it cannot open
 // again. OpenBolt truncates that file to zero bytes, so that a later attempt can succeed.

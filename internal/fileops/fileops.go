@@ -29,12 +29,12 @@ func Size(path string) int64 {
 	return info.Size()
 }
 
-// Replace atomically creates or replaces the file at path. It passes write a
-// temporary file with the permissions perm (before the umask), which it then syncs,
-// closes and renames. After an error the old file is unchanged.
+// Replace atomically creates or replaces the file at path. The callback writes the content to a
+// temporary file, which Replace then syncs and renames. The file gets the permissions perm, less
+// the umask. After an error the old file is unchanged.
 //
-// A crash leaves either the old or the new content, and possibly a file named
-// path.*.partial. Call SyncDir afterwards if the new content must survive.
+// A crash leaves either the old or the new content, and possibly a file named path.*.partial. Call
+// SyncDir afterwards if the new content must survive.
 func Replace(path string, perm fs.FileMode, write func(*os.File) error) error {
 	// os.CreateTemp does not take permissions.
 	temp := fmt.Sprintf("%s.%d.partial", path, rand.Uint32())

@@ -15,7 +15,7 @@ func Guard(fn func() error) (err error) {
 	defer func() {
 		switch r := recover().(type) {
 		case nil:
-		case callerPanic:
+		case callbackPanic:
 			panic(r.value)
 		default:
 			err = fmt.Errorf("%w: %v", ErrPages, r)
@@ -28,15 +28,16 @@ func Guard(fn func() error) (err error) {
 // record.
 var ErrPages = errors.New("page structure")
 
-// callerPanic wraps a panic that Guard must propagate.
-type callerPanic struct{ value any }
+// callbackPanic marks a panic as coming from the caller's own code, so that Guard does not report
+// it as corruption.
+type callbackPanic struct{ value any }
 
 // Unguarded runs a callback from within Guard, and exempts it from Guard's recovery. A panic in the
 // callback is a bug, not corruption, so Guard propagates it.
 func Unguarded(fn func() error) error {
 	defer func() {
 		if r := recover(); r != nil {
-			panic(callerPanic{r})
+			panic(callbackPanic{r})
 		}
 	}()
 	return fn()

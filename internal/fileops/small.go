@@ -7,7 +7,8 @@ import (
 	"os"
 )
 
-// Limits for ReadSmall. docs/limits.md states them.
+// Size limits for user-supplied files that are read with ReadSmall. They are documented in
+// docs/limits.md.
 const (
 	// MaxSecretBytes limits a file with a token or a password, which must fit in an HTTP header.
 	MaxSecretBytes = 64 << 10

@@ -14,8 +14,9 @@ import (
 	"net"
 )
 
-// FreeAddrs returns n distinct, unbound TCP addresses. On systems that have only
-// 127.0.0.1, such as macOS, another program may still take one of them.
+// FreeAddrs returns n distinct, unused TCP addresses. It picks random IPs in 127.0.0.0/8, so that
+// other programs are unlikely to take them. Systems such as macOS have only 127.0.0.1, and lack
+// this protection.
 func FreeAddrs(n int) (addrs []string, err error) {
 	var listeners []net.Listener // kept open until the function returns, so that the ports are distinct
 	defer func() {

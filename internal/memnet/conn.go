@@ -10,9 +10,10 @@ import (
 	"time"
 )
 
-// defaultBufferBytes is the amount of unread data at which Write blocks, about as much as Linux
-// buffers on loopback. With less, writers block more often while holding a mutex, which can stop
-// the fake clock of testing/synctest. With more, tests of back pressure have to send more data.
+// defaultBufferBytes is the amount of unread data at which Write blocks. It is close to Linux's
+// buffer on loopback. A smaller buffer blocks writers more often, and a writer that blocks while
+// holding a mutex can stop synctest's fake clock. A larger buffer makes tests of back pressure send
+// more data.
 const defaultBufferBytes = 4 << 20
 
 // Conn is one end of a connection. Its methods follow those of net.TCPConn.
@@ -78,7 +79,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.isWriting {
-		c.writable.Wait() // needs no timer: the current writer returns at the same deadline
+		c.writable.Wait() // This wait needs no timeout, because the Write in progress ends at the same deadline.
 	}
 	c.isWriting = true
 	defer func() {
@@ -166,7 +167,7 @@ func isExpired(deadline time.Time) bool {
 func waitUntil(cond *sync.Cond, deadline time.Time) {
 	if !deadline.IsZero() {
 		timer := time.AfterFunc(time.Until(deadline), func() {
-			cond.L.Lock() // taking the lock ensures that Wait has begun
+			cond.L.Lock() // the lock is free only once cond.Wait has begun, so the wake-up is not lost
 			defer cond.L.Unlock()
 			cond.Broadcast()
 		})

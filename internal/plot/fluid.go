@@ -2,14 +2,16 @@ package plot
 
 import "strconv"
 
-// A fluid chart stretches to the width of its HTML container, while its text keeps a fixed size.
-// Its viewport is the plot area, and the axis labels overflow into CSS margins. Text and rectangles
-// give their x coordinate as a percentage. SVG paths do not accept percentages, so they are drawn
-// in a nested svg element that is stretched.
+// This file draws fluid charts, which stretch to the width of their HTML container while their text
+// keeps its size.
+//
+// The SVG viewport covers only the plot area, and the axis labels extend into the CSS margins. Text
+// and rectangles stretch because their x coordinates are percentages. Paths do not accept
+// percentages, so they are drawn in a nested svg element, which is stretched as a whole.
 
-// fluidWidth is the width of the coordinate system of a chart that stretches to its container
-// (SVGOptions.Fluid). Heat map cells are rounded to whole coordinates, so a smaller width makes
-// steps visibly uneven. A larger width needs more digits.
+// fluidWidth is the width, in SVG units, of a chart that stretches to fit its container. Heat map
+// cells are rounded to whole units, so a smaller value makes their widths visibly uneven. A larger
+// value makes the SVG longer.
 const fluidWidth = 1800
 
 // fluidTickSets are the sets of time labels for narrow, medium and wide screens. The media queries
@@ -31,8 +33,8 @@ func (d *svgBuilder) formatX(x float64) string {
 	return formatPixels(x)
 }
 
-// drawStretchedToWidth runs draw so that its paths stretch with the chart's container if
-// SVGOptions.Fluid is set. For a fixed-width chart it just calls draw.
+// drawStretchedToWidth makes the paths that the callback draws stretch with the chart's container.
+// For a chart of fixed width, it just runs the callback.
 func (d *svgBuilder) drawStretchedToWidth(draw func()) {
 	if d.opts.Fluid {
 		d.printf(`<svg class="dmt-stretched" viewBox="0 0 %d %d" preserveAspectRatio="none" overflow="visible">`+"\n", fluidWidth, d.opts.Height)
@@ -41,8 +43,8 @@ func (d *svgBuilder) drawStretchedToWidth(draw func()) {
 	draw()
 }
 
-// drawInLegendCoordinates runs draw with the legend's coordinate system. With SVGOptions.Fluid the
-// chart has no title, so the legend is shifted up.
+// drawInLegendCoordinates moves whatever the callback draws to the position of the legend. This is
+// needed only for a chart that stretches to its container, which has no title above the legend.
 func (d *svgBuilder) drawInLegendCoordinates(draw func()) {
 	if d.opts.Fluid {
 		d.printf(`<g transform="translate(%s -30)">`+"\n", formatPixels(-d.cssLeftMarginPixels-12))

@@ -22,8 +22,9 @@ type Heatmap struct {
 	maxValuesPerCell    uint64 // most values in any cell, at least 1
 }
 
-// HeatmapOf builds a heat map from the result of a query. The query must have a step and edges, and
-// must merge all nodes. The two unbounded outer bins are omitted if they are empty.
+// HeatmapOf builds a heat map from the result of a query. The query must request a histogram per
+// time step, with fixed edges and with all nodes merged. The rows below the first edge and above
+// the last are omitted if they are empty.
 func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 	h := Heatmap{series: Series{Metric: string(a.Metric), Span: a.Span, Step: step}, maxValuesPerCell: 1}
 	name := escapeUnprintable(string(a.Metric))
@@ -60,8 +61,8 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 	return h, nil
 }
 
-// Heatmap builds a heat map with the rows of r. The argument a must be the result of the query that
-// r.Query returned, and s must be the Series built from a.
+// Heatmap builds a heat map that has the row layout r. It needs the result of the query from
+// r.Query, and the Series built from that result.
 func (r Rows) Heatmap(a window.Answer, s Series) (Heatmap, error) {
 	h, err := HeatmapOf(a, s.Step)
 	if err != nil {

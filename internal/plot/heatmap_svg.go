@@ -18,8 +18,9 @@ const (
 	// cells of one colour are merged into a rectangle. More colours therefore make a larger file.
 	heatLevels = 24
 
-	// saturatedShare is the fraction of the cells that may exceed the top of the colour scale.
-	// Without this allowance, one spike would push all other cells into the faintest colours.
+	// saturatedShare is the fraction of the cells, the densest ones, that are ignored when choosing
+	// the top of the colour scale. Otherwise one spike would push all other cells into the faintest
+	// colours.
 	saturatedShare = 0.02
 
 	// heatGamma is the exponent that maps density to colour. At 1 the tails of the distribution
@@ -63,19 +64,17 @@ type heatCell struct {
 	density        float64 // number of values per second, divided by the cell's height
 }
 
-// cellsInColumn returns the non-empty cells of the heat map column for one time step, from bottom
-// to top. The argument bounds holds the heights of the row boundaries.
-//
-// If the heat map has a value axis, one bin of the step's sketch may span several rows. Those rows
-// are merged into one cell. To find them, the function reads Histogram.Below, which bounds the
-// number of values below each edge. It drops an edge that lies inside a bin, unless another bin
-// begins in the row above the edge.
+// cellsInColumn returns the non-empty cells of one time step, from bottom to top. The slice holds
+// the heights of the row boundaries. Rows that lie within one bin of the step's sketch become one
+// cell.
 func (h Heatmap) cellsInColumn(point int, bounds []float64) (cells []heatCell) {
 	histogram := h.histograms[point]
 	c := heatCell{}
 	for row := range h.rowCount {
 		bin := h.lowestDrawnBinIndex + row
 		c.toRow, c.valueCount = row+1, c.valueCount+histogram.Counts[bin].Value
+		// An edge inside a sketch bin has an inexact count below it. Merge the rows on both sides of such
+		// an edge, unless another sketch bin begins in the upper row.
 		if h.rowLayout.valueAxis != nil && bin > 0 && bin+1 < len(histogram.Below) {
 			if top := histogram.Below[bin]; !top.Exact() && histogram.Below[bin+1].Upper == top.Upper {
 				continue
@@ -148,11 +147,11 @@ func (h Heatmap) valueTicks(height float64) (ticks []valueTick) {
 
 // LabelWidth returns the length of the longest label on the value axis, for use in
 // SVGOptions.MinLabelWidth.
-func (h Heatmap) LabelWidth() int { return longestLabel(h.valueTicks(MaxHeight)) }
+func (h Heatmap) LabelWidth() int { return longestLabelLength(h.valueTicks(MaxHeight)) }
 
-// SVG renders the heat map as a standalone document or for embedding in HTML. All rows have the
-// same height, unless the heat map was built from Rows with a value axis. A cell's colour shows its
-// number of values relative to its area.
+// SVG renders the heat map as a standalone document or for embedding in HTML. Rows are placed on
+// the value axis if there is one, and otherwise have equal heights. A cell's colour shows its
+// density: its number of values divided by its area.
 func (h Heatmap) SVG(o SVGOptions) []byte {
 	o = o.withDefaults()
 	d := &svgBuilder{Series: h.series, opts: o}
@@ -182,8 +181,8 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	return d.Bytes()
 }
 
-// colourScaleMaxDensity returns the density at the top of the colour scale. It ignores the rows for
-// values beyond the axis, because their height is arbitrary.
+// colourScaleMaxDensity returns the cell density that gets the strongest colour. It ignores the two
+// rows for outliers, because their height, and so their density, is arbitrary.
 func (h Heatmap) colourScaleMaxDensity(cells [][]heatCell) float64 {
 	var densities []float64
 	for _, step := range cells {

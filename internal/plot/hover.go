@@ -21,10 +21,12 @@ func (d *svgBuilder) drawMarkedSpan() {
 		d.formatX(from), formatPixels(d.top), d.formatX(max(1, to-from)), formatPixels(d.bottom-d.top))
 }
 
-// drawHoverAreas adds invisible rectangles for mouse interaction. One rectangle, of class dmt-area,
-// covers the whole plot area. Each step with data gets a rectangle of class dmt-step, with a
-// tooltip. All carry their time span in Unix seconds for the web UI's script. For a heat map, the
-// attribute data-rows describes the rows, and data-cells describes the cells of a step.
+// drawHoverAreas adds invisible rectangles that provide tooltips, and data for the web UI's script:
+//
+//   - dmt-area covers the whole plot area. In a heat map, its attribute data-rows describes the rows.
+//   - dmt-step covers one time step with data. In a heat map, data-cells describes the step's cells.
+//
+// Every rectangle carries its time span in Unix seconds.
 func (d *svgBuilder) drawHoverAreas(rows string, describe func(point int) (readout, cells string)) {
 	if !d.opts.Steps {
 		return

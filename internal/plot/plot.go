@@ -96,9 +96,9 @@ func (s Series) stepIndexAt(t int64) int {
 	return int(s.stepBoundaries().Number(t) - s.stepBoundaries().Number(s.Span.From))
 }
 
-// stepIndexOf returns the index of the first step that a point covers. It uses a time in the middle
-// of that step, because the point may be aligned to UTC days rather than to the days of the zone.
+// stepIndexOf returns the index of the first time step that a point covers.
 func (s Series) stepIndexOf(p Point) int {
+	// Use the middle of the step. Its start may be UTC midnight, which is the previous day in some zones.
 	return s.stepIndexAt(p.Span.From + min(int64(s.Step), p.Span.Seconds())/2)
 }
 
@@ -131,8 +131,8 @@ func (s Series) emptySpans() []window.Span {
 	return gaps
 }
 
-// openEndHeadroom extends the value axis above an estimate that has no upper bound, as a fraction
-// of the estimate. It keeps the interval and its arrow visible.
+// openEndHeadroom is the extra space above an estimate that has no upper bound. It is a fraction of
+// the estimate, and leaves room for the arrow that marks such an estimate.
 const openEndHeadroom = 0.1
 
 // highestDrawnQuantile returns the highest quantile that is drawn: p99 if withP99 is true,
@@ -156,9 +156,9 @@ func (p Point) medianInterval() (lower, upper float64) {
 	return lower, upper
 }
 
-// unboundedQuantileNote returns a note about the lowest quantile that has no upper bound in some
-// step, or "" if all quantiles are bounded. In such steps, that quantile and all higher quantiles
-// may be drawn too low.
+// unboundedQuantileNote returns a warning that a quantile may be higher than drawn, because it has
+// no upper bound. The warning names the lowest such quantile. It is "" if all quantiles are
+// bounded.
 func (s Series) unboundedQuantileNote(withP99 bool) string {
 	names := []string{"p25", "the median", "p75", "p99"}
 	if !withP99 {

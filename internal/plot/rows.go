@@ -9,36 +9,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A heat map with fine rows needs two queries. The first query, the survey, is prepared by
-// SurveyQuery and returns a rough histogram of the whole window. RowsOf derives the value axis and
-// the row edges from that histogram. The second query counts the values of each step between those
-// edges.
+// This file chooses the rows of a heat map. A heat map takes two queries:
 //
-// Classic histograms with the same bucket edges get one row per histogram bucket. Other data gets a
-// linear or logarithmic axis. The row edges of a logarithmic axis are also edges of the sketches'
-// bins, so the counts are exact. If a step's bins are coarser than the rows, Heatmap.cellsInColumn
-// merges the rows again.
+//  1. SurveyQuery requests one rough histogram of the whole window. RowsOf chooses the rows from it.
+//  2. Rows.Query counts the values in each row, for each time step.
+//
+// Classic histograms get one row per histogram bucket, if they all have the same buckets. Other
+// data gets a linear or logarithmic axis. Logarithmic rows are aligned to the sketches' bins, so
+// that their counts are exact.
 
 const (
 	// maxHeatmapRows limits the number of rows. More rows would be thinner than three pixels in the
 	// web UI, and fewer would blur modes that are close together.
 	maxHeatmapRows = 128
 
-	// outlierShare is the fraction of the values at each end that may lie beyond the axis, in a
-	// single extra row. A larger fraction hides more of the tail. With a smaller fraction, a few
-	// extreme values squeeze all others into a few rows.
+	// outlierShare is the largest fraction of the values that may be cut off at each end of the
+	// axis. These outliers are drawn in one extra row. A larger fraction hides more of the tail.
+	// With a smaller fraction, a few extreme values squeeze all others into a few rows.
 	outlierShare = 0.001
 
-	// outlierReach sets the margin that the value axis leaves for outliers at each end. It is a
-	// fraction of the range of the remaining values.
-	outlierReach = 0.5
+	// outlierMargin is how far the axis may extend at each end to include outliers. It is a
+	// fraction of the length that the axis has without them.
+	outlierMargin = 0.5
 
 	// minLogRatio is the smallest ratio of highest to lowest value for which the axis is
 	// logarithmic. A shorter logarithmic axis would have fewer than three ticks.
 	minLogRatio = 8
 
-	// maxLinearInteger is the limit up to which integer data always gets a linear axis, with one
-	// row per integer.
+	// maxLinearInteger selects the axis for integer data. If no value exceeds it, the axis is
+	// linear, with one row per integer.
 	maxLinearInteger = 100
 )
 
@@ -47,13 +46,14 @@ type Rows struct {
 	edges      []sketch.Number
 	closedSide window.Closed
 
-	// valueAxis runs from the first edge to the last. It is nil if all rows have the same height.
+	// valueAxis gives the height of each row edge. If it is nil, all rows are equally high.
 	valueAxis       *valueAxis
 	hasOnlyIntegers bool // all values are integers, and the edges lie halfway between integers
 	hasZeroRow      bool // the lowest row of the heat map holds only values that are exactly 0
 }
 
-// SurveyQuery returns q changed to request the quantiles and rough histogram that RowsOf needs.
+// SurveyQuery turns q into the preliminary query from which RowsOf chooses a heat map's rows. It
+// requests quantiles and a rough histogram of the whole window.
 func SurveyQuery(q window.Query) window.Query {
 	// Request nearest-rank quantiles. Interpolated quantiles could be fractional even if all values
 	// are integers, which would mislead hasOnlyIntegers.
@@ -79,8 +79,8 @@ func RowsOf(survey window.Result) (Rows, bool) {
 		return Rows{edges: h.Edges, closedSide: window.ClosedRight}, true
 	}
 	first, last := h.Edges[0].Float64(), h.Edges[len(h.Edges)-1].Float64()
-	// Limit the range to the histogram's outer edges, because the minimum and maximum may be
-	// unbounded.
+	// The minimum and maximum may be unbounded, so clamp them to the histogram's first and last
+	// edge.
 	low, high := min(max(survey.Min.Float64(), first), last), max(min(survey.Max.Float64(), last), first)
 	open := survey.Extremes != nil && survey.Extremes.Max.OpenAbove && survey.Extremes.Max.Lower.Float64() > low
 	if open {
@@ -88,8 +88,8 @@ func RowsOf(survey window.Result) (Rows, bool) {
 	}
 	r := Rows{closedSide: window.ClosedRight, hasOnlyIntegers: hasOnlyIntegers(survey)}
 	edges, log := r.chooseEdges(survey, low, high)
-	// If the highest histogram bucket has no upper bound, end the axis at that bucket's lower edge.
-	// Its values are drawn in the extra row above the axis.
+	// The axis cannot show a histogram bucket that extends to +Inf. End the axis where that bucket
+	// begins, and draw its values in the row for outliers.
 	if open && edges[len(edges)-1] > high {
 		edges = append(slices.DeleteFunc(edges, func(e float64) bool { return e >= high }), high)
 	}
@@ -123,16 +123,16 @@ func (r *Rows) chooseEdges(survey window.Result, low, high float64) (edges []flo
 	return linearEdges(from, to, r.hasOnlyIntegers), false
 }
 
-// hasSharedClassicBuckets reports whether the result of a SurveyQuery covers only classic
-// histograms, and its edges are their common bucket edges.
+// hasSharedClassicBuckets reports whether all queried values came from classic histograms with the
+// same buckets.
 func hasSharedClassicBuckets(survey window.Result) bool {
 	return survey.Closed == window.ClosedRight &&
 		!slices.ContainsFunc(survey.Histogram.Below, func(r sketch.Ranks) bool { return !r.Exact() }) &&
 		!slices.ContainsFunc(survey.Resolutions, func(r sketch.Resolution) bool { return !r.Explicit })
 }
 
-// hasOnlyIntegers reports whether all values are integers of at most 2^50. A result does not state
-// this directly, but the ends of its certified intervals are integers only if all values are.
+// hasOnlyIntegers reports whether all values are integers of at most 2^50. It infers this from the
+// quantiles' bounds, which are integers only if all values are.
 func hasOnlyIntegers(survey window.Result) bool {
 	numbers := []sketch.Number{survey.Min, survey.Max}
 	for _, e := range survey.Estimates {
@@ -144,9 +144,9 @@ func hasOnlyIntegers(survey window.Result) bool {
 	})
 }
 
-// rangeWithoutOutliers returns the range [low, high], narrowed to exclude a few values that lie far
-// from all others. Values below the histogram edge with the index start are ignored. Distances are
-// measured on the axis: the function scale maps a value to the axis, and unscale maps it back.
+// rangeWithoutOutliers narrows the range [low, high] to exclude a few values that lie far from all
+// others. It ignores the values below Edges[start]. It measures distances on the chart's axis,
+// using the two functions to convert a value to an axis position and back.
 func rangeWithoutOutliers(survey window.Result, start int, low, high float64, scale, unscale func(float64) float64) (from, to float64) {
 	h := survey.Histogram
 	ignored := h.Below[start].Value
@@ -160,16 +160,16 @@ func rangeWithoutOutliers(survey window.Result, start int, low, high float64, sc
 			break
 		}
 	}
-	reach := outlierReach * (scale(to) - scale(from))
+	reach := outlierMargin * (scale(to) - scale(from))
 	if math.IsNaN(reach) {
 		return low, high
 	}
 	return max(low, min(from, unscale(scale(from)-reach))), min(high, max(to, unscale(scale(to)+reach)))
 }
 
-// exponentialBinEdges returns the upper edges of the exponential bins from just below low up to the
-// bin that contains high. It uses the finest scale that needs at most maxHeatmapRows rows. It
-// returns nil near the limits of float64, where no such bins exist.
+// exponentialBinEdges returns row edges that cover low to high and coincide with the edges of
+// sketch bins. It uses the finest scale that needs at most maxHeatmapRows rows. It returns nil near
+// the limits of float64, where there are no such bins.
 func exponentialBinEdges(low, high float64) []float64 {
 	const margin = 1e-9 // padding that covers the rounding error of the logarithms below
 	for scale := sketch.MaxPrecision; ; scale-- {
@@ -199,7 +199,7 @@ func exponentialBinEdges(low, high float64) []float64 {
 // linearEdges returns round, evenly spaced edges that start below low and reach at least high.
 func linearEdges(low, high float64, integers bool) (edges []float64) {
 	if integers {
-		const minSpan = 4 // without padding, a single integer would fill the whole height
+		const minSpan = 4 // shortest axis for integers; otherwise one row could fill the whole chart
 		pad := math.Ceil(max(0, minSpan-(high-low)) / 2)
 		if low < 0 || low >= pad {
 			low -= pad

@@ -31,8 +31,8 @@ type valueAxis struct {
 	isNegativeLogAxis bool // set only for a logarithmic axis, if all its values are negative
 	// lo and hi are the ends of the axis. A logarithmic axis stores their base-10 logarithms.
 	lo, hi float64
-	// A linear axis multiplies each value by 2 to the power of binaryScaleExponent before it
-	// subtracts values, so that the difference cannot overflow.
+	// binaryScaleExponent prevents overflow on a linear axis. Values are multiplied by
+	// 2^binaryScaleExponent before they are subtracted.
 	binaryScaleExponent int
 	ticks               []valueTick
 }
@@ -136,8 +136,7 @@ func timesPowerOfTen(n float64, e int) float64 {
 	return min(max(v, -math.MaxFloat64), math.MaxFloat64)
 }
 
-// tickLabel formats the tick value v with enough digits to distinguish ticks that are multiples of
-// 10^exponent.
+// tickLabel formats the value of a tick, with its digits down to the place 10^exponent.
 func (a valueAxis) tickLabel(v float64, exponent int) string {
 	far := max(math.Abs(a.lo), math.Abs(a.hi))
 	switch {
@@ -178,7 +177,7 @@ func (a valueAxis) heightOf(v float64) float64 {
 	var h float64
 	switch {
 	case math.IsInf(v, 0):
-		h = v // an infinite value is clamped to the end of the axis below
+		h = v // the result is clamped to [0, 1] before it is returned
 	case a.isLogarithmic:
 		h = (math.Log10(math.Abs(v)) - a.lo) / (a.hi - a.lo)
 		if a.isNegativeLogAxis {

@@ -2,8 +2,8 @@ package plot
 
 import "github.com/distributed-median-tracker/dmt/window"
 
-// MaxPoints is the usual limit on the number of points for Step. More points would be less than
-// three pixels apart in a chart of the default size.
+// MaxPoints is the usual limit on the number of time steps in a chart. More steps would be less
+// than three pixels apart at the default size.
 const MaxPoints = 300
 
 // roundSteps are the step widths that Step prefers, because they are natural units of time.
@@ -12,8 +12,9 @@ var roundSteps = [...]window.Width{
 	window.Day, 2 * window.Day, 5 * window.Day, 10 * window.Day, 30 * window.Day, 90 * window.Day, 365 * window.Day,
 }
 
-// Step returns the shortest round step that is a multiple of base and divides span into at most
-// limit points. The span must be absolute, and base and limit must be positive.
+// Step chooses the step width for a chart of span. It returns the shortest round multiple of base
+// that needs no more steps than the limit. The span must not be relative to the present. Both base
+// and limit must be positive.
 func Step(span window.Span, base window.Width, limit int) window.Width {
 	fits := func(w window.Width) bool { return w%base == 0 && Steps(span, w) <= limit }
 	for _, w := range roundSteps {
@@ -21,9 +22,8 @@ func Step(span window.Span, base window.Width, limit int) window.Width {
 			return w
 		}
 	}
-	// The span is too long for the round steps, or base divides none of them. Try 1, 2, 5, 10, 20,
-	// ... times base. The loop ends because a span covers at most 10,000 years, and a step longer
-	// than the span divides it into at most two parts.
+	// No round step fits, so try 1, 2, 5, 10, 20, ... times base. The loop ends at the latest when
+	// the step exceeds the longest possible span.
 	for w := base; ; w *= 10 {
 		for _, times := range []window.Width{1, 2, 5} {
 			if fits(w*times) || w*times > window.Width(window.MaxTime) {
@@ -33,7 +33,8 @@ func Step(span window.Span, base window.Width, limit int) window.Width {
 	}
 }
 
-// Steps returns the number of aligned steps that cover an absolute span.
+// Steps returns how many aligned steps it takes to cover span. The span must not be relative to the
+// present.
 func Steps(span window.Span, step window.Width) int {
 	return int(span.Outward(step).Seconds() / int64(step))
 }

@@ -26,8 +26,8 @@ type SVGOptions struct {
 	// Width and Height are in pixels, and are clamped to MinWidth..MaxWidth and
 	// MinHeight..MaxHeight. The defaults are 900 and 360.
 	Width, Height int
-	// Fluid produces a chart for an HTML page that fills the available width and has no title or
-	// caption. Width is then ignored. Fluid applies to Series and Heatmap.
+	// Fluid makes a Series or Heatmap stretch to the width of its HTML container. Such a chart
+	// ignores Width, and has no title or caption.
 	Fluid bool
 	// MinLabelWidth is the minimum width of the value axis labels, in characters. Give charts that
 	// are drawn above one another the same MinLabelWidth, so that their time axes line up.
@@ -116,10 +116,10 @@ func (s Series) valueAxis(o SVGOptions) valueAxis {
 // LabelWidth returns the length of the longest label on the value axis, for use in
 // SVGOptions.MinLabelWidth.
 func (s Series) LabelWidth(o SVGOptions) int {
-	return longestLabel(s.valueAxis(o.withDefaults()).ticks)
+	return longestLabelLength(s.valueAxis(o.withDefaults()).ticks)
 }
 
-func longestLabel(ticks []valueTick) (longest int) {
+func longestLabelLength(ticks []valueTick) (longest int) {
 	for _, t := range ticks {
 		longest = max(longest, utf8.RuneCountInString(t.label))
 	}
@@ -150,7 +150,7 @@ func (o SVGOptions) withDefaults() SVGOptions {
 // computePlotArea sets the margins around the plot area, leaving space for the labels of the value
 // axis.
 func (d *svgBuilder) computePlotArea() {
-	labels := digitWidthPixels * float64(max(d.opts.MinLabelWidth, longestLabel(d.axis.ticks)))
+	labels := digitWidthPixels * float64(max(d.opts.MinLabelWidth, longestLabelLength(d.axis.ticks)))
 	if d.opts.Fluid {
 		d.cssLeftMarginPixels, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.opts.Height)-24
 		return
@@ -180,7 +180,7 @@ type svgBuilder struct {
 	opts                     SVGOptions
 	axis                     valueAxis
 	left, right, top, bottom float64 // pixel coordinates of the plot area, which lies inside the axes
-	cssLeftMarginPixels      float64 // with SVGOptions.Fluid, width of the CSS margin that holds the value labels
+	cssLeftMarginPixels      float64 // space for the value labels left of a chart that stretches to its container
 }
 
 // timeToX returns the x coordinate of a Unix time.

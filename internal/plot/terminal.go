@@ -104,8 +104,9 @@ func (s Series) Terminal(o TerminalOptions) string {
 	return b.String()
 }
 
-// terminalRowLabels returns the label of each terminal row from bottom to top, which is blank if
-// the row has no tick. It also returns the width of the labels and the axis in columns.
+// terminalRowLabels returns the axis label of each terminal row, from bottom to top. Rows without a
+// tick get a blank label. The second result is the number of columns that the labels and the axis
+// take.
 func (a valueAxis) terminalRowLabels(rows int) (labels []string, left int) {
 	labels = make([]string, rows+1)
 	for _, t := range a.ticks {

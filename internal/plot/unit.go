@@ -10,8 +10,8 @@ import (
 // unchanged.
 type Unit struct {
 	symbol string
-	// symbolsWithSIPrefix lists the unit's symbols with SI prefixes, each 1000 times the previous
-	// one. It is nil for a unit without prefixes. symbol equals symbolsWithSIPrefix[symbolIndex].
+	// symbolsWithSIPrefix lists the multiples of the unit, such as ns, µs, ms and s, in steps of
+	// 1000. It is nil for a unit without multiples. The unit itself is at symbolIndex.
 	symbolsWithSIPrefix []string
 	symbolIndex         int
 }
@@ -21,16 +21,18 @@ var (
 	byteSymbols = []string{"B", "kB", "MB", "GB", "TB", "PB"}
 )
 
-func scaledUnit(symbols []string, index int) Unit { return Unit{symbols[index], symbols, index} }
+func unitWithSIPrefixes(symbols []string, index int) Unit {
+	return Unit{symbols[index], symbols, index}
+}
 
 // knownUnits maps the UCUM unit codes of OpenTelemetry and the name suffixes of Prometheus to
 // units.
 var knownUnits = map[string]Unit{
-	"ns": scaledUnit(timeSymbols, 0), "nanoseconds": scaledUnit(timeSymbols, 0),
-	"us": scaledUnit(timeSymbols, 1), "microseconds": scaledUnit(timeSymbols, 1),
-	"ms": scaledUnit(timeSymbols, 2), "milliseconds": scaledUnit(timeSymbols, 2),
-	"s": scaledUnit(timeSymbols, 3), "seconds": scaledUnit(timeSymbols, 3),
-	"By": scaledUnit(byteSymbols, 0), "bytes": scaledUnit(byteSymbols, 0),
+	"ns": unitWithSIPrefixes(timeSymbols, 0), "nanoseconds": unitWithSIPrefixes(timeSymbols, 0),
+	"us": unitWithSIPrefixes(timeSymbols, 1), "microseconds": unitWithSIPrefixes(timeSymbols, 1),
+	"ms": unitWithSIPrefixes(timeSymbols, 2), "milliseconds": unitWithSIPrefixes(timeSymbols, 2),
+	"s": unitWithSIPrefixes(timeSymbols, 3), "seconds": unitWithSIPrefixes(timeSymbols, 3),
+	"By": unitWithSIPrefixes(byteSymbols, 0), "bytes": unitWithSIPrefixes(byteSymbols, 0),
 	"percent": {symbol: "%"}, "celsius": {symbol: "°C"},
 }
 
@@ -38,8 +40,8 @@ var knownUnits = map[string]Unit{
 // every tick, so a longer one would narrow the chart.
 const maxUnitLength = 8
 
-// UnitOf returns the unit that the sender stated. If stated is empty, it derives the unit from the
-// last word of the metric name.
+// UnitOf returns the unit of a metric. It prefers the unit that the sender stated. Without one, it
+// uses the suffix of the metric name, such as _seconds.
 func UnitOf(name, stated string) Unit {
 	if stated == "" {
 		if at := strings.LastIndexByte(name, '_'); at >= 0 {

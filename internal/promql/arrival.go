@@ -14,8 +14,8 @@ import (
 // less often.
 
 const (
-	// numSampledNodes is the number of nodes whose buckets are read to infer the reporting
-	// interval. More would slow down every rate query.
+	// numSampledNodes is how many nodes are sampled to infer how often the senders report. A larger
+	// sample would slow down every rate query.
 	numSampledNodes = 3
 
 	// commonPeriodSeconds is a multiple of all common scrape and export intervals.
@@ -28,44 +28,44 @@ const (
 // reportingSchedule describes how often the values of a selector arrive. It is the zero value if
 // they arrive irregularly.
 type reportingSchedule struct {
-	reportingIntervalSeconds int64 // the senders' reporting interval; 0 if they have different intervals
-	// repeatPeriodSeconds is the length of the shortest window that always contains the same number
-	// of points from each sender, wherever it begins. It is a multiple of the base bucket width.
-	repeatPeriodSeconds int64
+	intervalSeconds int64 // the senders' reporting interval; 0 if they have different intervals
+	// cycleSeconds is the time after which the senders' pattern of reports repeats. A window of
+	// this length always contains the same number of points from each sender. It is a multiple of
+	// the base bucket width.
+	cycleSeconds int64
 }
 
-// inferReportingSchedule infers the reporting interval of the senders of r from the values before
-// the time end.
+// inferReportingSchedule infers how often the senders of r report. It examines the values that they
+// sent shortly before the given end time.
 func (v *evaluation) inferReportingSchedule(r *sketchQuery, end int64) (a reportingSchedule, err error) {
 	base := int64(v.Tiers.Base())
-	// Search the last 10 base buckets first, which reveals the common reporting intervals. If that
-	// fails, search the last 150. The longer search is cheap too, because few of its buckets have
-	// values.
+	// A history of 10 base buckets reveals the common reporting intervals. Slower senders need a
+	// history of 150. That is cheap too, because few of their buckets have values.
 	for _, buckets := range []int64{10, 150} {
-		starts, err := v.bucketsWithValues(r.resolvedSelector, window.Span{From: end - buckets*base, To: end})
+		starts, err := v.bucketStartsBySender(r.resolvedSelector, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err
 		}
 		for _, list := range starts {
 			switch interval := inferReportingInterval(list); {
 			case interval == 0:
-			case a.repeatPeriodSeconds == 0:
+			case a.cycleSeconds == 0:
 				a = reportingSchedule{interval, lcm(base, interval)}
-			case interval != a.reportingIntervalSeconds:
-				a = reportingSchedule{0, lcm(a.repeatPeriodSeconds, interval)}
+			case interval != a.intervalSeconds:
+				a = reportingSchedule{0, lcm(a.cycleSeconds, interval)}
 			}
 		}
-		if a.repeatPeriodSeconds > 0 {
+		if a.cycleSeconds > 0 {
 			break
 		}
 	}
-	if a.repeatPeriodSeconds == 0 || a.repeatPeriodSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
-		// Skip the check for slower senders. Either no interval was found, or the query's windows
-		// are a multiple of every common reporting interval anyway.
+	if a.cycleSeconds == 0 || a.cycleSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
+		// There is no need to look for slower senders. Either the sample showed no regular interval,
+		// or the cycle or window is a whole number of minutes, which suits every common interval.
 		return a, nil
 	}
-	if slower, err := v.hasNodeReportingLessOften(r.resolvedSelector, a.repeatPeriodSeconds, end); slower || err != nil {
-		return reportingSchedule{0, lcm(a.repeatPeriodSeconds, commonPeriodSeconds)}, err
+	if slower, err := v.hasNodeReportingLessOften(r.resolvedSelector, a.cycleSeconds, end); slower || err != nil {
+		return reportingSchedule{0, lcm(a.cycleSeconds, commonPeriodSeconds)}, err
 	}
 	return a, nil
 }
@@ -78,9 +78,9 @@ func countByJobQuery(s *resolvedSelector) storage.WindowsQuery {
 	return s.storageQuery(window.Query{})
 }
 
-// bucketsWithValues samples a few nodes that match s. For each sender on those nodes, it returns
-// the start times of the base buckets that have the sender's values.
-func (v *evaluation) bucketsWithValues(s *resolvedSelector, span window.Span) (map[string][]int64, error) {
+// bucketStartsBySender finds out when the senders on a few sample nodes reported. For each sender,
+// it returns the start times of the base buckets in which that sender has values.
+func (v *evaluation) bucketStartsBySender(s *resolvedSelector, span window.Span) (map[string][]int64, error) {
 	ids, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(span), numSampledNodes)
 	if err != nil || len(ids) == 0 {
 		return nil, err
@@ -103,8 +103,8 @@ func (v *evaluation) bucketsWithValues(s *resolvedSelector, span window.Span) (m
 	return starts, ignoreUnknownMetric(err)
 }
 
-// hasNodeReportingLessOften reports whether any node sends values less often than once per period,
-// in seconds. It considers only nodes that sent values in the last minute (commonPeriodSeconds).
+// hasNodeReportingLessOften reports whether any node has skipped a whole reporting period in the
+// last minute. The period is in seconds. Nodes that were silent for the entire minute are ignored.
 func (v *evaluation) hasNodeReportingLessOften(s *resolvedSelector, period, end int64) (slower bool, _ error) {
 	base, q := int64(v.Tiers.Base()), countByJobQuery(s)
 	whole := window.Span{From: end - base*((commonPeriodSeconds+base-1)/base), To: end}
@@ -116,8 +116,8 @@ func (v *evaluation) hasNodeReportingLessOften(s *resolvedSelector, period, end 
 	}
 	numShortWindows := len(q.Windows)
 	q.Windows = append(q.Windows, whole)
-	// numMissingNodes counts one for each node, label set and short window in which that node has
-	// no values, although it has values in the whole span.
+	// numMissingNodes counts how often a node is absent from a short window. It is the node count
+	// expected from the whole span, minus the actual count, summed over all short windows.
 	numMissingNodes := 0
 	err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 		for i := range part.Results {
@@ -132,13 +132,14 @@ func (v *evaluation) hasNodeReportingLessOften(s *resolvedSelector, period, end 
 	return numMissingNodes > 0, ignoreUnknownMetric(err)
 }
 
-// inferReportingInterval returns a sender's reporting interval, given the ascending start times of
-// the buckets that have its values. It returns 0 if the times are too few or irregular. It measures
-// two consecutive gaps at a time, because points every 15 s leave alternating gaps of 10 and 20 s.
+// inferReportingInterval returns how often a sender reports, in seconds. The argument lists the
+// start times of the buckets with its values, in ascending order. The result is 0 if the times are
+// too few or irregular.
 func inferReportingInterval(starts []int64) int64 {
 	if len(starts) < 4 {
 		return 0
 	}
+	// Measure two gaps at a time, because a point every 15 s leaves alternating gaps of 10 and 20 s.
 	pairs := make([]int64, len(starts)-2)
 	for i := range pairs {
 		pairs[i] = starts[i+2] - starts[i]

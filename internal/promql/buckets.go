@@ -12,9 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxRegexpExpansions limits the bucket edges that a regular expression such as le=~"0.1|0.5" can
-// list. If the expression matches more strings, dmt chooses the bucket edges itself, and uses the
-// expression only to filter them.
+// maxRegexpExpansions limits the strings into which a matcher such as le=~"0.1|0.5" is expanded.
+// Beyond this limit, dmt chooses the bucket edges itself, and the matcher only filters them.
 const maxRegexpExpansions = 100
 
 const infLabel = "+Inf"
@@ -28,9 +27,9 @@ type leBucket struct {
 // bucketFilter holds a selector's matchers on the le label. A matcher may name any bucket edge,
 // even one that no sender uses, because a sketch can count the values below any edge.
 type bucketFilter struct {
-	matchers              []*labels.Matcher
-	matcherNamesEdges     bool       // a matcher names its edges explicitly, as in le=~"0.1|0.5"
-	bucketsNamedByMatcher []leBucket // the explicitly named buckets that satisfy all matchers
+	matchers       []*labels.Matcher
+	hasListedEdges bool       // a matcher lists the bucket edges, as in le=~"0.1|0.5"
+	listedBuckets  []leBucket // the listed buckets that satisfy all matchers
 }
 
 func (f *bucketFilter) addMatcher(m *labels.Matcher) {
@@ -38,10 +37,10 @@ func (f *bucketFilter) addMatcher(m *labels.Matcher) {
 		return
 	}
 	f.matchers = append(f.matchers, m)
-	if texts, ok := expandMatcher(m); ok && !f.matcherNamesEdges {
-		f.matcherNamesEdges, f.bucketsNamedByMatcher = true, parseBuckets(texts)
+	if texts, ok := expandMatcher(m); ok && !f.hasListedEdges {
+		f.hasListedEdges, f.listedBuckets = true, parseBuckets(texts)
 	}
-	f.bucketsNamedByMatcher = slices.DeleteFunc(f.bucketsNamedByMatcher, func(b leBucket) bool { return !f.accepts(b) })
+	f.listedBuckets = slices.DeleteFunc(f.listedBuckets, func(b leBucket) bool { return !f.accepts(b) })
 }
 
 // selectsAll reports whether the filter has no matchers.
@@ -49,12 +48,12 @@ func (f *bucketFilter) selectsAll() bool { return len(f.matchers) == 0 }
 
 // selectsAtMostOne reports whether the filter selects at most one bucket.
 func (f *bucketFilter) selectsAtMostOne() bool {
-	return f.matcherNamesEdges && len(f.bucketsNamedByMatcher) <= 1
+	return f.hasListedEdges && len(f.listedBuckets) <= 1
 }
 
-// selectsInfAndOtherBuckets reports whether the selected buckets can make up a histogram: the
-// filter selects +Inf, and may select at least one other bucket.
-func (f *bucketFilter) selectsInfAndOtherBuckets() bool {
+// canFormHistogram reports whether the filter leaves enough buckets for a histogram. A histogram
+// needs the +Inf bucket and at least one other.
+func (f *bucketFilter) canFormHistogram() bool {
 	return !f.selectsAtMostOne() && f.accepts(leBucket{leValue: infLabel})
 }
 
@@ -84,8 +83,8 @@ func (f *bucketFilter) filterEdges(edges []sketch.Number) []leBucket {
 	return slices.DeleteFunc(append(list, leBucket{infLabel, sketch.Inf(1)}), func(b leBucket) bool { return !f.accepts(b) })
 }
 
-// parseBuckets returns one bucket for each distinct number in texts, labelled with the shortest
-// text for that number.
+// parseBuckets converts values of the le label to buckets. If several values denote the same
+// number, such as "1" and "1.0", it keeps the shortest.
 func parseBuckets(texts []string) (list []leBucket) {
 	slices.SortStableFunc(texts, func(a, b string) int { return len(a) - len(b) })
 	seen := make(map[float64]bool)
@@ -98,8 +97,8 @@ func parseBuckets(texts []string) (list []leBucket) {
 	return list
 }
 
-// expandMatcher returns the strings that a matcher accepts, or false if there are too many. An
-// unescaped dot is read as a decimal point where a number can have one, as in le=~"0.5|1".
+// expandMatcher lists the le values that a matcher accepts, or returns false if it cannot list
+// them. It treats the dot in le=~"0.5|1" as a decimal point, not as a wildcard.
 func expandMatcher(m *labels.Matcher) ([]string, bool) {
 	if m.Type != labels.MatchRegexp {
 		return []string{m.Value}, m.Type == labels.MatchEqual
@@ -109,8 +108,8 @@ func expandMatcher(m *labels.Matcher) ([]string, bool) {
 		return nil, false
 	}
 	texts, ok := expandRegexp(tree.Simplify())
-	// A text with several dots, or with a dot at either end, cannot be a number. Its dots must be
-	// wildcards, as in le=~"0..", so the matcher is not a list.
+	// In a pattern such as le=~"0..", the dots are real wildcards, so its values cannot be listed.
+	// A decimal point would appear only once, and not at either end.
 	return texts, ok && !slices.ContainsFunc(texts, func(text string) bool {
 		return strings.Count(text, ".") > 1 || strings.Trim(text, ".") != text
 	})

@@ -14,11 +14,13 @@ import (
 
 // This file computes the values of a sketch query, and their bounds.
 //
-// A requested window may cut through stored time buckets. The "inner" window consists of the
-// buckets entirely inside the requested window. The "outer" window consists of all buckets that it
-// overlaps. The requested window holds all inner values, plus an unknown subset of the additional
-// outer values. If a window reaches past the retention cutoff, the expired values have no bounds.
-// Estimates never exceed the stored counts.
+// A requested window may begin or end in the middle of a stored time bucket. Its exact values are
+// then unknown, so two other windows are used. The "inner" window consists of the buckets entirely
+// inside it, and the "outer" window of all buckets that it overlaps. The requested window has all
+// values of the inner window, and at most the values of the outer window.
+//
+// Nothing is known about expired values. Estimates leave them out, and bounds allow for any values
+// in their place.
 
 // evaluateSubexpr returns the series of a subexpression, from sketches or from the upstream
 // Prometheus. isRoot is true if p is the whole expression.
@@ -61,7 +63,7 @@ func (v *evaluation) computeSeries(r *sketchQuery, isRoot bool) ([]prom.Series, 
 	case kindQuantile:
 		return r.quantileSeries(v)
 	case kindPresence:
-		return computeFloatSeries(v, r, newConstantResultCalculator(1, 1))
+		return computeFloatSeries(v, r, constantCalculator(1, 1))
 	}
 	return v.bucketSeries(r, isRoot)
 }
@@ -84,9 +86,9 @@ func groupToSeries[V any](g labelGroup[V], at Instants, number func(V) float64) 
 	return prom.Series{Metric: g.labels, Floats: points}
 }
 
-// newConstantResultCalculator returns a calculator whose result depends only on whether a window
-// has data. The result is the first argument if it does, and valueIfEmpty otherwise.
-func newConstantResultCalculator(value, valueIfEmpty float64) windowResultCalculator[bool, float64] {
+// constantCalculator returns a calculator with two fixed results: one for windows with data, and
+// one for empty windows.
+func constantCalculator(value, valueIfEmpty float64) windowResultCalculator[bool, float64] {
 	return windowResultCalculator[bool, float64]{
 		reduceResult: func(*window.Result) bool { return true },
 		computeValue: func(found, _ bool, _ windowWithStoredSpans) float64 {
@@ -98,17 +100,18 @@ func newConstantResultCalculator(value, valueIfEmpty float64) windowResultCalcul
 	}
 }
 
-// edgeBucketFractionInWindow applies to a window that cuts through time buckets at its ends. It
-// returns the fraction of those buckets' time that lies inside the requested window.
-func (c windowWithStoredSpans) edgeBucketFractionInWindow() float64 {
+// partialBucketFraction measures how much the requested window covers of the time buckets at its
+// two ends. It returns the covered time as a fraction, counting only the buckets that are partly
+// covered.
+func (c windowWithStoredSpans) partialBucketFraction() float64 {
 	if !c.isWidened() {
 		return 1
 	}
 	return float64(c.requested.Intersect(c.Outer).Seconds()-c.Inner.Seconds()) / float64(c.Outer.Seconds()-c.Inner.Seconds())
 }
 
-// applyRateAndConstantFactors converts a count or sum to the result of r. It divides by the window
-// length for rate and irate, and applies the constant factors.
+// applyRateAndConstantFactors finishes the calculation for a count or sum. For rate and irate, it
+// divides by the window length. It then applies the expression's constant factors, such as "* 100".
 func (r *sketchQuery) applyRateAndConstantFactors(amount float64, w windowWithStoredSpans) float64 {
 	if r.rateFunction != "increase" {
 		amount /= float64(w.requested.Seconds())
@@ -116,15 +119,15 @@ func (r *sketchQuery) applyRateAndConstantFactors(amount float64, w windowWithSt
 	return amount * r.resultMultiplier / r.resultDivisor
 }
 
-// prorateCountToWindow returns the count for the requested window: an estimate, a lower bound or an
-// upper bound, as r.bound selects. The argument outer is the count in all time buckets that overlap
-// the window. The argument inner is the count in the buckets that lie entirely inside the window.
+// prorateCountToWindow estimates the count in a window that covers some time buckets only in part.
+// If r selects a bound, it returns that bound instead. It is given two counts: outer includes the
+// partly covered buckets, and inner excludes them.
 func (r *sketchQuery) prorateCountToWindow(outer, inner float64, w windowWithStoredSpans) float64 {
 	most := outer
 	if w.Expired {
 		most = math.Inf(1)
 	}
-	return r.applyRateAndConstantFactors(r.estimateOrBound.pickEstimateOrBound(inner, inner+w.edgeBucketFractionInWindow()*(outer-inner), most), w)
+	return r.applyRateAndConstantFactors(r.estimateOrBound.pick(inner, inner+w.partialBucketFraction()*(outer-inner), most), w)
 }
 
 func (r *sketchQuery) countCalculator() windowResultCalculator[float64, float64] {
@@ -148,13 +151,13 @@ type sumOrMeanStats struct {
 func (r *sketchQuery) sumOrMeanStatsOf(result *window.Result) sumOrMeanStats {
 	s := result.Stats[0]
 	least, greatest := extremesOf(result)
-	return sumOrMeanStats{r.estimateOrBound.pickEstimateOrBound(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.estimateOrBound.pickEstimateOrBound(least, 0, greatest)}
+	return sumOrMeanStats{r.estimateOrBound.pick(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.estimateOrBound.pick(least, 0, greatest)}
 }
 
 // resultWhenUnknown returns the result for a window whose values are unknown. A lower bound is then
 // -Inf, an upper bound is +Inf, and an estimate is NaN.
 func (r *sketchQuery) resultWhenUnknown() float64 {
-	return r.estimateOrBound.pickEstimateOrBound(math.Inf(-1), math.NaN(), math.Inf(1))
+	return r.estimateOrBound.pick(math.Inf(-1), math.NaN(), math.Inf(1))
 }
 
 func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats, float64] {
@@ -164,11 +167,11 @@ func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats, flo
 			total := inner.sumOrMean
 			switch additional := outer.count - inner.count; {
 			case r.estimateOrBound == estimate:
-				total += w.edgeBucketFractionInWindow() * (outer.sumOrMean - inner.sumOrMean)
+				total += w.partialBucketFraction() * (outer.sumOrMean - inner.sumOrMean)
 			case w.Expired:
 				total = r.resultWhenUnknown()
 			case additional > 0:
-				total += additional * r.estimateOrBound.pickEstimateOrBound(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
+				total += additional * r.estimateOrBound.pick(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
 			}
 			return r.applyRateAndConstantFactors(total, w)
 		},
@@ -186,9 +189,9 @@ func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats, fl
 				return math.NaN()
 			case additional <= 0:
 				return inner.sumOrMean
-			// Assume the worst about the time buckets that the window cuts through: all their
-			// values lie in the window, and each equals the minimum (for a lower bound) or the
-			// maximum (for an upper bound).
+			// The window covers some time buckets only in part. In the worst case, all their values
+			// lie in the window and equal the minimum (for a lower bound) or the maximum (for an
+			// upper bound).
 			default:
 				return (inner.count*inner.sumOrMean + additional*outer.worstCaseValue) / outer.count
 			}
@@ -205,9 +208,9 @@ func (r *sketchQuery) fractionSeries(v *evaluation) ([]prom.Series, error) {
 	from, to := r.histogramFunctionArgs[0], r.histogramFunctionArgs[1]
 	switch {
 	case math.IsNaN(from) || math.IsNaN(to):
-		return computeFloatSeries(v, r, newConstantResultCalculator(math.NaN(), math.NaN()))
+		return computeFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
 	case from >= to:
-		return computeFloatSeries(v, r, newConstantResultCalculator(0, math.NaN()))
+		return computeFloatSeries(v, r, constantCalculator(0, math.NaN()))
 	}
 	return computeFloatSeries(v, r, windowResultCalculator[fractionCounts, float64]{
 		query: window.Query{Counts: []window.Range{{From: floatToReal(from), To: floatToReal(to), OpenFrom: true, OpenTo: math.IsInf(to, 1)}}},
@@ -217,16 +220,16 @@ func (r *sketchQuery) fractionSeries(v *evaluation) ([]prom.Series, error) {
 		needsFullyCoveredBuckets: r.estimateOrBound != estimate,
 		computeValue: func(outer, inner fractionCounts, w windowWithStoredSpans) float64 {
 			if r.estimateOrBound != estimate && w.Expired {
-				return r.estimateOrBound.pickEstimateOrBound(0, 0, 1)
+				return r.estimateOrBound.pick(0, 0, 1)
 			}
 			additional := max(0, outer.totalCount-inner.totalCount)
-			return (inner.countInRange + r.estimateOrBound.pickEstimateOrBound(0, 0, additional)) / (inner.totalCount + additional)
+			return (inner.countInRange + r.estimateOrBound.pick(0, 0, additional)) / (inner.totalCount + additional)
 		},
 	})
 }
 
 func (r *sketchQuery) pickRangeCount(c window.RangeCount) float64 {
-	return r.estimateOrBound.pickEstimateOrBound(float64(c.Lower), float64(c.Value), float64(c.Upper))
+	return r.estimateOrBound.pick(float64(c.Lower), float64(c.Value), float64(c.Upper))
 }
 
 func floatToReal(f float64) sketch.Real {
@@ -236,9 +239,9 @@ func floatToReal(f float64) sketch.Real {
 	return sketch.Inf(int(math.Copysign(1, f)))
 }
 
-// quantileMethod returns the quantile definition: nearest rank for irate, and linear interpolation
-// otherwise. The short window of irate has few values. Interpolating between two distant values
-// would give a result far from the one that Prometheus computes.
+// quantileMethod chooses how quantiles are computed: by nearest rank for irate, and by linear
+// interpolation otherwise. A window of irate has few values, so interpolation could differ greatly
+// from Prometheus' result.
 func (r *sketchQuery) quantileMethod() window.Method {
 	if r.rateFunction == "irate" {
 		return window.NearestRank
@@ -251,10 +254,10 @@ func (r *sketchQuery) quantileSeries(v *evaluation) ([]prom.Series, error) {
 	if !(q >= 0 && q <= 1) {
 		v.Warn("the quantile %v is not between 0 and 1", q)
 		beyond := q * math.Inf(1)
-		return computeFloatSeries(v, r, newConstantResultCalculator(beyond, beyond))
+		return computeFloatSeries(v, r, constantCalculator(beyond, beyond))
 	}
 	if r.resultMultiplier == 0 { // multiplying by 0 leaves an empty histogram
-		return computeFloatSeries(v, r, newConstantResultCalculator(math.NaN(), math.NaN()))
+		return computeFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
 	}
 	if r.estimateOrBound != estimate {
 		return computeFloatSeries(v, r, r.quantileBoundCalculator(q))
@@ -275,35 +278,37 @@ func (r *sketchQuery) quantileSeries(v *evaluation) ([]prom.Series, error) {
 	})
 }
 
-// uncertainFractions serves to bound a quantile when the window was widened to whole time buckets.
-// Some fraction of the values read then lies outside the requested window. That fraction is known
-// only after the query, so the query computes a bound for each fraction in this list. A longer list
-// would give tighter bounds, but take longer.
-var uncertainFractions = [...]float64{0, 0.002, 0.02, 0.1, 0.3, 1}
+// outsideFractions lists guesses for the fraction of the queried values that lie outside the
+// requested window. The bounds of a quantile depend on this fraction, but it is known only after
+// the query. The query therefore computes a bound for every guess. More guesses would give tighter
+// bounds, but take longer.
+var outsideFractions = [...]float64{0, 0.002, 0.02, 0.1, 0.3, 1}
 
-// quantileBounds holds candidates for the lower or upper bound of a quantile. Candidate i is valid
-// if at most uncertainFractions[i] of the values lie outside the requested window.
+// quantileBounds holds one bound of a quantile for each guess in outsideFractions. A bound is valid
+// if its guess is at least the true fraction.
 type quantileBounds struct {
 	count           float64
-	candidateBounds [len(uncertainFractions)]float64
+	candidateBounds [len(outsideFractions)]float64
 }
 
 // quantileBoundCalculator computes the lower or upper bound of the q-quantile in the requested
 // window.
 //
-// The time buckets that overlap the window hold n values, and up to e of them lie outside the
-// window. Leaving out e values lowers the rank of any other value by at most e. Let f be e/(n-1).
-// The q-quantile of the window then lies between two quantiles of all n values: q - q*f and q +
-// (1-q)*f.
+// The query reads whole time buckets, so some values may lie outside the window. Suppose that it
+// reads n values, of which at most e lie outside. Removing them lowers any other value's rank by at
+// most e. With f = e/(n-1), the bounds are therefore these quantiles of all n values:
+//
+//	lower: q - q*f
+//	upper: q + (1-q)*f
 func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[quantileBounds, float64] {
 	calc := windowResultCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
-	for _, f := range uncertainFractions {
-		calc.query.Quantiles = append(calc.query.Quantiles, r.estimateOrBound.pickEstimateOrBound(q-q*f, q, min(1, q+(1-q)*f)))
+	for _, f := range outsideFractions {
+		calc.query.Quantiles = append(calc.query.Quantiles, r.estimateOrBound.pick(q-q*f, q, min(1, q+(1-q)*f)))
 	}
 	calc.reduceResult = func(result *window.Result) quantileBounds {
 		b := quantileBounds{count: float64(result.Count)}
 		for i, e := range result.Estimates {
-			b.candidateBounds[i] = r.estimateOrBound.pickEstimateOrBound(lowerEnd(e.Estimate), 0, upperEnd(e.Estimate))
+			b.candidateBounds[i] = r.estimateOrBound.pick(lowerBoundOf(e.Estimate), 0, upperBoundOf(e.Estimate))
 		}
 		return b
 	}
@@ -315,7 +320,7 @@ func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[
 			return math.NaN()
 		}
 		uncertain := min(1, (outer.count-inner.count)/max(1, outer.count-1))
-		return outer.candidateBounds[slices.IndexFunc(uncertainFractions[:], func(f float64) bool { return f >= uncertain })]
+		return outer.candidateBounds[slices.IndexFunc(outsideFractions[:], func(f float64) bool { return f >= uncertain })]
 	}
 	return calc
 }
@@ -323,21 +328,21 @@ func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[
 // extremesOf returns a lower bound of the minimum and an upper bound of the maximum.
 func extremesOf(result *window.Result) (least, greatest float64) {
 	if x := result.Extremes; x != nil {
-		return lowerEnd(x.Min), upperEnd(x.Max)
+		return lowerBoundOf(x.Min), upperBoundOf(x.Max)
 	}
 	return result.Min.Float64(), result.Max.Float64()
 }
 
-// lowerEnd returns the lower bound of e, or -Inf if it is unbounded.
-func lowerEnd(e sketch.Estimate) float64 {
+// lowerBoundOf returns the lower bound of e, or -Inf if it is unbounded.
+func lowerBoundOf(e sketch.Estimate) float64 {
 	if e.OpenBelow {
 		return math.Inf(-1)
 	}
 	return e.Lower.Float64()
 }
 
-// upperEnd returns the upper bound of e, or +Inf if it is unbounded.
-func upperEnd(e sketch.Estimate) float64 {
+// upperBoundOf returns the upper bound of e, or +Inf if it is unbounded.
+func upperBoundOf(e sketch.Estimate) float64 {
 	if e.OpenAbove {
 		return math.Inf(1)
 	}

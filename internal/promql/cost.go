@@ -15,27 +15,27 @@ const (
 	// one month.
 	maxSubquerySteps = 110_000
 
-	// maxSubqueryPoints limits the total points in all windows of one subquery series. Sorting that
-	// many points takes seconds.
+	// maxSubqueryPoints limits the points that a subquery processes per series, summed over all
+	// evaluation times. Sorting that many points takes seconds.
 	maxSubqueryPoints = 50_000_000
 
 	// maxSeriesSteps limits the number of series times the number of steps. The engine preallocates
 	// 16 bytes per series and step, even where there is no point.
 	maxSeriesSteps = 1 << 25
 
-	// maxNewLabelBytes limits the label bytes that an expression may add to a series, assuming that
-	// each existing label is typicalLabelBytes long.
+	// maxNewLabelBytes limits the bytes that label_replace and label_join may add to one series.
+	// The check assumes that every existing label is typicalLabelBytes long.
 	maxNewLabelBytes  = 32 << 10
 	typicalLabelBytes = 128
 )
 
-// labelSizeEstimate tracks how much label_replace and label_join can enlarge a series. It holds the
-// estimated size of the longest label, and the total size of the added labels.
+// labelSizeEstimate estimates the size of a series' labels after calls of label_replace and
+// label_join.
 type labelSizeEstimate struct{ longestLabelBytes, addedLabelBytes int }
 
-// checkCost rejects an expression that would be too expensive to evaluate at the given times. The
-// check of count_values depends on the number of points read, so it is complete only after the data
-// has been read.
+// checkCost rejects an expression that would be too expensive to evaluate at the given times. It
+// must also run after the data has been read, because the cost of count_values depends on the
+// number of points.
 func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, error) {
 	if n, ok := e.(*parser.SubqueryExpr); ok {
 		inner := subqueryInstants(n, at)
@@ -64,8 +64,8 @@ func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelSizeEstimate, e
 	return cost, nil
 }
 
-// checkSubquery rejects a subquery with too many steps or points. outer holds the times at which
-// the subquery is evaluated, and inner the times at which its operand is evaluated.
+// checkSubquery rejects a subquery with too many steps or points. It is given the evaluation times
+// of the enclosing expression (outer) and of the subquery's own steps (inner).
 func checkSubquery(n *parser.SubqueryExpr, outer, inner Instants) error {
 	if inner.Len() > maxSubquerySteps {
 		return invalidQueryError("a subquery has %d steps, the limit is %d: use a longer step after the colon", inner.Len(), maxSubquerySteps)

@@ -19,8 +19,8 @@ const maxEngineNotes = 10
 
 var engine = prom.NewEngine(prom.EngineOpts{
 	Parser: promParser,
-	// Allow four times maxPoints, because a binary operator holds both of its operands, a copy of
-	// one step of each, and its result.
+	// A binary operator can hold four times its input: both operands, a copy of one step of each,
+	// and the result.
 	MaxSamples: 4 * maxPoints,
 	Timeout:    time.Hour, // effectively unlimited: the request's context expires first
 	// Precomputed subexpressions have points at exactly the evaluation times. A longer lookback

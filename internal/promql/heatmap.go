@@ -16,9 +16,8 @@ import (
 // maxHeatMapRows limits the value ranges (rows) of a heat map.
 const maxHeatMapRows = 40
 
-// HeatMap is a series of histograms, returned to the client as native histograms. It has its own
-// type because its bin edges are round numbers or the edges of classic histograms, which the
-// engine's histogram type cannot represent.
+// HeatMap is a series of histograms, which the client receives as native histograms. The engine's
+// histogram type is not used, because it cannot represent the bin edges of a heat map.
 type HeatMap struct {
 	Labels     labels.Labels
 	Histograms []Histogram
@@ -66,8 +65,7 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result
 	}
 	groups, err := runSketchQuery(v, r, windowResultCalculator[Histogram, Histogram]{
 		query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
-		// Charge each histogram against maxPoints as if a quarter of its bins were filled, because
-		// most bins are empty.
+		// Most bins are empty, so only a quarter of them count towards the limit maxPoints.
 		reduceResult: r.histogramOf, computeValue: r.applyRateToHistogram, pointsChargedPerValue: 1 + len(edges)/4,
 	})
 	if err != nil {
@@ -121,8 +119,9 @@ func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
 	return h
 }
 
-// applyRateToHistogram applies the rate function and constant factors of r to h. If the window was
-// widened to whole time buckets, it also prorates the counts to the requested window.
+// applyRateToHistogram scales the counts of h as the expression requires: by its rate function and
+// constant factors. If h covers more time than was requested, it also reduces the counts in
+// proportion.
 func (r *sketchQuery) applyRateToHistogram(h, _ Histogram, w windowWithStoredSpans) Histogram {
 	if h.Count == 0 {
 		return h
@@ -135,8 +134,9 @@ func (r *sketchQuery) applyRateToHistogram(h, _ Histogram, w windowWithStoredSpa
 	return Histogram{Count: h.Count * scale, Sum: h.Sum * scale, Bins: bins, ClosedRight: h.ClosedRight}
 }
 
-// chooseEdges returns round bin edges that span all values of r, so that a heat map has the same
-// rows at every time. For classic histograms, it returns the senders' edges.
+// chooseEdges chooses one set of bin edges for all evaluation times, so that the rows of a heat map
+// line up. The edges are round numbers that span all values. Classic histograms keep their own
+// edges.
 func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed window.Closed, err error) {
 	windows := v.queryWindows(r)
 	if len(windows) == 0 {
@@ -158,8 +158,8 @@ func (v *evaluation) selectedBuckets(r *sketchQuery, isRoot bool) ([]leBucket, e
 	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
 		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: keep le with sum by (le)", r.nameAsWritten)
 	}
-	if r.leFilter.matcherNamesEdges {
-		return r.leFilter.bucketsNamedByMatcher, nil
+	if r.leFilter.hasListedEdges {
+		return r.leFilter.listedBuckets, nil
 	}
 	if !isRoot {
 		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.nameAsWritten)
@@ -199,7 +199,8 @@ func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) ([]prom.Series, e
 func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowResultCalculator[[]float64, []float64] {
 	calc := windowResultCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.estimateOrBound != upperBound, pointsChargedPerValue: len(buckets)}
 	for _, b := range buckets {
-		// the +Inf bucket uses the total count, which is cheaper to read than a range count
+		// Request no count for the +Inf bucket. It equals the total count, which is cheaper to
+		// read.
 		if b.edge.Infinite() <= 0 {
 			calc.query.Counts = append(calc.query.Counts, window.AtMost(b.edge))
 		}

@@ -14,24 +14,28 @@ import (
 
 // This file maps between stored labels and label names in PromQL.
 //
-// A label that the metric really has always takes precedence, as in Prometheus. Otherwise,
-// "instance" and "node" both refer to dmt's node, and "exported_node" refers to a stored label
-// called "node". One label can therefore have two names. The engine must see only one of them, or
-// sum without (instance) would aggregate nothing. So a result uses Prometheus' name, unless the
-// expression uses the other name.
+// A name first refers to the metric's own label of that name, as in Prometheus. If there is no such
+// label, the name may be an alias:
+//
+//	instance, node   dmt's node
+//	exported_node    a stored label called "node"
+//
+// One label can therefore have two names. The engine must see only one of them, or sum without
+// (instance) would aggregate nothing. Results use Prometheus' name, unless the expression uses the
+// other name.
 
 // Labels with a special meaning.
 const (
 	NameLabel     = "__name__"
-	InstanceLabel = "instance"  // refers to the node, unless the metric has its own instance label
-	NodeLabel     = "node"      // selects by dmt's node name, unless the metric has its own label "node"
+	InstanceLabel = "instance"  // means dmt's node, unless the metric has a label "instance"
+	NodeLabel     = "node"      // means dmt's node, unless the metric has a label "node"
 	NodeIDLabel   = "dmt_node"  // refers to the node even if the metric has instance and node labels
 	LeLabel       = "le"        // the upper edge of a bucket in an x_bucket series
 	boundLabel    = "dmt_bound" // selects a bound of the certified interval instead of the estimate
-	unitLabel     = "unit"      // window.UnitLabel without the resource label prefix
+	unitLabel     = "unit"      // name of the resource label window.UnitLabel in PromQL
 )
 
-// nodePseudoLabel represents the node wherever a stored label name is expected.
+// nodePseudoLabel is a placeholder label name for dmt's node, which is not stored as a label.
 const nodePseudoLabel = ""
 
 const exportedPrefix = "exported_"
@@ -60,9 +64,9 @@ func prefixIfReservedLabel(label string) string {
 	return label
 }
 
-// resolveLabelAlias interprets a PromQL label name that the metric does not have. A name for dmt's
-// node, such as "instance", gives nodePseudoLabel. A name such as "exported_node" gives the stored
-// label "node". Any other name is returned unchanged.
+// resolveLabelAlias returns the stored label that an alias stands for. For example, "exported_node"
+// gives "node", and "instance" gives nodePseudoLabel. A name that is not an alias is returned
+// unchanged.
 func resolveLabelAlias(name string) string {
 	if slices.Contains(nodeLabels, name) {
 		return nodePseudoLabel
@@ -100,8 +104,8 @@ type labelUsage struct {
 	// groupingLabelNames holds the names listed in the clauses by, without, on and ignoring, and
 	// the source labels of label_replace and label_join.
 	groupingLabelNames map[string]bool
-	// aliasesUsedInSelectors holds the label names in the expression's selectors that are aliases.
-	// An alias either refers to dmt's node, like "instance", or has the prefix exported_.
+	// aliasesUsedInSelectors holds the label aliases that appear in the expression's selectors,
+	// such as "instance" for dmt's node.
 	aliasesUsedInSelectors map[string]bool
 	// relabelingCreatesNodeLabel is true if label_replace or label_join creates a label called
 	// "node".
@@ -134,8 +138,8 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 	return usage
 }
 
-// groupingOrSourceLabels returns the labels listed in a syntax tree node. kept is false if the list
-// excludes labels, as the clauses "without" and "ignoring" do.
+// groupingOrSourceLabels returns the label names that an aggregation, a binary operator or a
+// relabelling call lists. The second result is false for the clauses "without" and "ignoring".
 func groupingOrSourceLabels(node parser.Node) (names []string, kept bool) {
 	switch n := node.(type) {
 	case *parser.AggregateExpr:
@@ -165,12 +169,11 @@ func (u labelUsage) chooseLabelAliases(names []string) []string {
 // resultLabelPlan describes how to build the PromQL labels of a sketch query's results.
 type resultLabelPlan struct {
 	groupBy         []string   // stored names of the labels to group by
-	groupLabelNames [][]string // for each label in groupBy, its names in the PromQL result
+	groupLabelNames [][]string // groupLabelNames[i] lists the PromQL names of the label groupBy[i]
 	nodeLabelNames  []string   // PromQL names of the node; empty unless results are grouped by node
 	metricName      string     // value of __name__, or "" if results have no metric name
-	// labelOperationsAfterQuery are the aggregations and relabellings that are applied to the
-	// labels of each storage result. The list is nil if grouping by groupBy already gives the final
-	// labels.
+	// labelOperationsAfterQuery turn the labels of a storage result into its final labels. They are
+	// needed only if the expression calls label_replace or label_join.
 	labelOperationsAfterQuery []labelOperation
 }
 
@@ -178,17 +181,17 @@ type resultLabelPlan struct {
 func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 	var plan resultLabelPlan
 	for _, label := range r.labelNames {
-		// Hide the unit label by default. Otherwise the rates of two metrics with different units
-		// could not be divided.
-		if label == unitLabel && r.unitRefersToResourceLabel && !v.labelUsage.isGroupedByUnit[r.selector] {
+		// Hide the unit label unless the expression groups by it. Dividing two metrics with
+		// different units would otherwise find no matching series.
+		if label == unitLabel && r.unitIsResourceLabel && !v.labelUsage.isGroupedByUnit[r.selector] {
 			continue
 		}
 		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.hasLabel(name) })
-		if names = v.namesKeptInResult(r, names); len(names) > 0 {
+		if names = v.labelNamesInResult(r, names); len(names) > 0 {
 			plan.groupBy, plan.groupLabelNames = append(plan.groupBy, label), append(plan.groupLabelNames, names)
 		}
 	}
-	plan.nodeLabelNames = v.namesKeptInResult(r, v.nodeLabelNames(r))
+	plan.nodeLabelNames = v.labelNamesInResult(r, v.nodeLabelNames(r))
 	if r.keepsMetricName {
 		plan.metricName = r.nameAsWritten
 	}
@@ -198,13 +201,13 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 	return plan
 }
 
-// nodeLabelNames returns the label names under which dmt's node may appear in the results of r. It
-// omits the name "node" if another series in the expression has a real label "node", because the
-// two would be confused. An explicit "by (node)" in r keeps the name.
+// nodeLabelNames returns the label names that can stand for dmt's node in the results of r.
 func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
-	groupsByNode := slices.ContainsFunc(r.labelOperations, func(s labelOperation) bool { return !s.isWithout && slices.Contains(s.labelNames, NodeLabel) })
+	groupsByNode := slices.ContainsFunc(r.labelOperations, func(s labelOperation) bool { return !s.isWithoutClause && slices.Contains(s.labelNames, NodeLabel) })
+	// If another series has a real label "node", that name would be ambiguous. Use it then only if r
+	// explicitly groups by it.
 	names := slices.DeleteFunc(slices.Clone(nodeLabels), func(name string) bool {
-		return r.hasLabel(name) || name == NodeLabel && (v.hasStoredLabelNamedNode || v.labelUsage.relabelingCreatesNodeLabel) && !groupsByNode
+		return r.hasLabel(name) || name == NodeLabel && (v.hasLabelNamedNode || v.labelUsage.relabelingCreatesNodeLabel) && !groupsByNode
 	})
 	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.labelUsage.groupingLabelNames[NodeLabel] || v.labelUsage.aliasesUsedInSelectors[NodeLabel]) {
 		v.addInfo("%s has no label node of its own, so node means the instance, unlike in Prometheus", r.nameAsWritten)
@@ -212,14 +215,16 @@ func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
 	return names
 }
 
-// namesKeptInResult decides under which of its aliases, such as "instance" and "node", a label
-// appears in the results of r. If only the first alias remains, the second may be recorded in
-// v.aliasByLabel, to be added to the final result.
-func (v *evaluation) namesKeptInResult(r *sketchQuery, names []string) []string {
+// labelNamesInResult takes all names of one label, such as "instance" and "node", and returns the
+// names to use in the results of r. It may also record a second name in v.aliasByLabel, for
+// addLabelAliases.
+func (v *evaluation) labelNamesInResult(r *sketchQuery, names []string) []string {
 	if len(names) == 0 {
 		return nil
 	}
 	kept := slices.DeleteFunc(v.labelUsage.chooseLabelAliases(slices.Clone(names)), func(name string) bool { return !r.keepsLabel(name, names...) })
+	// With an upstream Prometheus, or with a name such as x_bucket, users expect exactly Prometheus'
+	// labels. Such results get no alias.
 	if len(names) > 1 && names[1] != NodeIDLabel && slices.Equal(kept, names[:1]) && !v.labelUsage.groupingLabelNames[names[0]] && r.classicSuffix == "" && v.Upstream == nil {
 		v.aliasByLabel[names[0]] = names[1]
 	}
@@ -248,9 +253,7 @@ func (p resultLabelPlan) labelsOf(group []window.Label, node string) labels.Labe
 }
 
 // addLabelAliases repeats some labels of a result under a second name, such as "node" for
-// "instance". Legends and alert texts written for dmt use these names. No alias is added if an
-// upstream Prometheus is configured, or if the metric name has a suffix such as _bucket, because
-// users then expect exactly Prometheus' labels.
+// "instance". Legends and alert texts written for dmt use these names.
 func (v *evaluation) addLabelAliases(result *Result) {
 	if len(v.aliasByLabel) == 0 {
 		return

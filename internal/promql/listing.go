@@ -46,8 +46,8 @@ func (s Selector) AnyName() bool {
 	return !slices.ContainsFunc(s.matchers, func(m *labels.Matcher) bool { return m.Name == NameLabel })
 }
 
-// StoredNames returns the stored metric names that the name in s can refer to. It returns nil if s
-// does not require a particular name.
+// StoredNames returns the stored names under which the selected metric may exist. It returns nil
+// unless s has an exact metric name.
 func (s Selector) StoredNames() []string {
 	if name := s.Name(); name != "" {
 		return candidateStoredNames(name)
@@ -59,7 +59,8 @@ func (s Selector) matchesName(name string) bool {
 	return !slices.ContainsFunc(s.matchers, func(m *labels.Matcher) bool { return m.Name == NameLabel && !m.Matches(name) })
 }
 
-// MatchNames returns the names that s matches, out of base, base_bucket, base_count and base_sum.
+// MatchNames returns the PromQL names of one stored metric that s matches. For a metric x, the
+// candidates are x, x_bucket, x_count and x_sum.
 func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
 }
@@ -82,8 +83,8 @@ type LabelInterpretation struct {
 	Where  []Condition // conditions that select the metrics to which this interpretation applies
 }
 
-// InterpretationsOf returns the possible interpretations of a PromQL label name. At most one of them
-// applies to any metric.
+// InterpretationsOf returns the possible meanings of a PromQL label name. For example, "node" can
+// mean a stored label or dmt's node. No metric has more than one of the meanings.
 func InterpretationsOf(name string) []LabelInterpretation {
 	switch other := resolveLabelAlias(name); {
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
@@ -98,8 +99,8 @@ func InterpretationsOf(name string) []LabelInterpretation {
 // label name, such as "node", doubles that number.
 const maxBranches = 64
 
-// Branches translates the label matchers of s into alternative sets of conditions on stored labels.
-// A series is selected if it meets all conditions of one set; no series meets two sets. Matchers on
+// Branches translates the label matchers of s into conditions on stored labels. It returns one
+// Branch for each way to interpret the label names, and no series matches two branches. Matchers on
 // the metric name are left out.
 func (s Selector) Branches() ([]Branch, error) {
 	byName := make(map[string][]*labels.Matcher)
@@ -140,8 +141,9 @@ func (b Branch) withLabelMatchers(interpretation LabelInterpretation, matchers [
 	return b
 }
 
-// SeriesLabels returns a metric's labels under all their PromQL names, and the label names that
-// refer to its node. An ordinary label hides a resource label with the same name.
+// SeriesLabels returns the labels of a metric as PromQL shows them, including aliases. The second
+// result lists the label names that stand for dmt's node. An ordinary label hides a resource label
+// with the same name.
 func SeriesLabels(m window.Metric) (values map[string]string, node []string) {
 	stored := m.Labels()
 	has := func(name string) bool {

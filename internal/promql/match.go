@@ -9,37 +9,36 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// This file recognises the expressions that a single query of merged sketches can evaluate:
+// This file recognises the expressions that a single query of merged sketches can evaluate. In the
+// grammar below, c is a constant, x a selector and w a duration:
 //
 //	query     = histogram_quantile(c, shape) | histogram_fraction(c, c, shape) | histogram_avg(shape)
 //	          | amount | presence
 //	amount    = rate(x[w]) | irate(x[w]) | increase(x[w]) | sum(amount) | amount * c | c * amount
 //	          | amount / c | histogram_count(amount) | histogram_sum(amount)
-//	shape     = amount, which may also have avg for its outermost sum, and "> 0", label_replace
-//	            and label_join anywhere
 //	presence  = absent(x) | absent_over_time(x[w]) | present_over_time(x[w]) | group(x) | count(x)
 //
-// Here c is a constant, x a selector and w a duration. An "amount" must have the right magnitude.
-// For a "shape", only the relative sizes of the histogram's buckets matter.
+// A "shape" is an amount in which only the relative sizes of the histogram's buckets matter. It may
+// also contain "> 0", label_replace and label_join, and its outermost aggregation may be avg.
 
 // resultKind is the kind of value that a sketch query computes for each label set and window.
 type resultKind int
 
 const (
-	kindDistribution resultKind = iota // the result is a histogram, whether the selector names x or x_bucket
+	kindDistribution resultKind = iota // a whole histogram, as from rate(x[5m]) or rate(x_bucket[5m])
 	kindCount
 	kindSum
 	kindQuantile
 	kindFraction
 	kindMean
-	kindPresence // the constant 1, wherever a label set has a live series
+	kindPresence // 1 for each label set that has a live series, as from group(x)
 )
 
 // sketchQuery is a PromQL subexpression that is evaluated by querying merged sketches.
 type sketchQuery struct {
 	*resolvedSelector
 	instants      Instants
-	rateFunction  string        // rate, irate or increase; empty for a presence test such as absent(x)
+	rateFunction  string        // "rate", "irate" or "increase"; empty for expressions such as absent(x)
 	rangeDuration time.Duration // range of the selector; 0 for an instant selector
 
 	resultKind            resultKind
@@ -47,30 +46,30 @@ type sketchQuery struct {
 	labelOperations       []labelOperation // aggregations and relabellings, innermost first
 
 	resultMultiplier, resultDivisor float64
-	// isAggregatedByAvg is true if the outermost aggregation is avg. The query sums instead, so the
-	// counts are correct only relative to each other.
+	// isAggregatedByAvg is true if the outermost aggregation is avg. It is evaluated as a sum,
+	// which gives the same distribution but different counts.
 	isAggregatedByAvg bool
 	dropsEmptyGroups  bool // a "> 0" filter removes the label sets without values
 
 	keepsMetricName   bool
-	reportingSchedule reportingSchedule // the senders' reporting interval; set by setMaxWindowEnd
+	reportingSchedule reportingSchedule // how often the senders report; set by setMaxWindowEnd
 
 	// wrapResult, if not nil, builds the expression that the PromQL engine must still evaluate over
 	// the query's result, such as absent(result).
 	wrapResult func(parser.Expr) parser.Expr
 }
 
-// labelOperation is one operation on the labels of a result: by (names), without (names), or a
-// relabelling.
+// labelOperation is one operation that changes a result's labels: a "by" clause, a "without"
+// clause, or a call of label_replace or label_join.
 type labelOperation struct {
-	isWithout  bool
-	labelNames []string
-	relabeling *relabeling
+	isWithoutClause bool
+	labelNames      []string
+	relabeling      *relabeling
 }
 
-// keepsLabel reports whether the given label is needed to compute r: no aggregation in r removes
-// it, or a relabelling reads it first. The synonyms are other names of the same label. A "without"
-// clause that lists a synonym removes the label too.
+// keepsLabel reports whether a label survives the aggregations of r. A label also counts as kept if
+// label_replace or label_join reads it before it is removed. The synonyms are other names by which
+// a "without" clause can remove the label.
 func (r *sketchQuery) keepsLabel(name string, synonyms ...string) bool {
 	for _, s := range r.labelOperations {
 		switch {
@@ -78,7 +77,7 @@ func (r *sketchQuery) keepsLabel(name string, synonyms ...string) bool {
 			if slices.Contains(s.relabeling.sourceLabels, name) {
 				return true
 			}
-		case s.isWithout:
+		case s.isWithoutClause:
 			if slices.ContainsFunc(s.labelNames, func(n string) bool { return n == name || slices.Contains(synonyms, n) }) {
 				return false
 			}
@@ -109,7 +108,7 @@ func (v *evaluation) matchSketchQuery(e parser.Expr, at Instants) (*sketchQuery,
 		}
 	case *parser.AggregateExpr:
 		if n.Op == parser.GROUP || n.Op == parser.COUNT {
-			return v.matchCountOrGroupAggregation(n, at)
+			return v.matchCountOrGroup(n, at)
 		}
 	}
 	return v.matchRateExpr(e, at, false)
@@ -117,7 +116,7 @@ func (v *evaluation) matchSketchQuery(e parser.Expr, at Instants) (*sketchQuery,
 
 func (v *evaluation) matchHistogramFunction(c *parser.Call, kind resultKind, at Instants) (*sketchQuery, error) {
 	r, err := v.matchRateExpr(*histogramOperand(c), at, true)
-	if r == nil || r.resultKind != kindDistribution || !r.leFilter.selectsInfAndOtherBuckets() {
+	if r == nil || r.resultKind != kindDistribution || !r.leFilter.canFormHistogram() {
 		return nil, err
 	}
 	for i, argument := range c.Args[:len(c.Args)-1] {
@@ -136,10 +135,9 @@ func (v *evaluation) matchHistogramFunction(c *parser.Call, kind resultKind, at 
 	return r, nil
 }
 
-// matchRateExpr converts e to a sketch query if e is a rate, irate or increase of a stored metric.
-// The call may be wrapped in sum() and multiplied or divided by constants. Set shapeOnly if the
-// caller needs only the distribution and not the absolute counts, as for a quantile. Then e may
-// also use avg, "> 0" and relabelling.
+// matchRateExpr converts e to a sketch query if e is a rate, irate or increase of a stored metric,
+// possibly with sums and constant factors. With shapeOnly, it also accepts avg, "> 0" and
+// relabelling. That suits callers such as histogram_quantile, which do not need absolute counts.
 func (v *evaluation) matchRateExpr(e parser.Expr, at Instants, shapeOnly bool) (*sketchQuery, error) {
 	switch n := unwrapParens(e).(type) {
 	case *parser.AggregateExpr:
@@ -150,7 +148,7 @@ func (v *evaluation) matchRateExpr(e parser.Expr, at Instants, shapeOnly bool) (
 		if r == nil || r.isAggregatedByAvg {
 			return nil, err
 		}
-		r.labelOperations, r.isAggregatedByAvg = append(r.labelOperations, labelOperation{isWithout: n.Without, labelNames: n.Grouping}), n.Op == parser.AVG
+		r.labelOperations, r.isAggregatedByAvg = append(r.labelOperations, labelOperation{isWithoutClause: n.Without, labelNames: n.Grouping}), n.Op == parser.AVG
 		return r, nil
 	case *parser.UnaryExpr:
 		r, err := v.matchRateExpr(n.Expr, at, shapeOnly)
@@ -218,9 +216,8 @@ func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shapeOnly 
 	case filter:
 		r.dropsEmptyGroups = true
 	case r.resultKind != kindDistribution && (c == 0 || math.IsInf(c, 0)):
-		// Leave a factor of 0 or infinity to the PromQL engine. For a series without values, the
-		// result can be NaN (0/0 or 0*Inf). Merging the series before applying the factor would
-		// hide that NaN.
+		// Let the PromQL engine apply a factor of 0 or infinity. Such a factor can turn an empty
+		// series into NaN, and merging the series first would hide that NaN.
 		return nil, nil
 	case n.Op == parser.MUL:
 		r.resultMultiplier *= c
@@ -281,31 +278,29 @@ func (v *evaluation) matchAbsentOrPresentCall(c *parser.Call, at Instants) (*ske
 	return r, nil
 }
 
-func (v *evaluation) matchCountOrGroupAggregation(n *parser.AggregateExpr, at Instants) (*sketchQuery, error) {
+func (v *evaluation) matchCountOrGroup(n *parser.AggregateExpr, at Instants) (*sketchQuery, error) {
 	r, err := v.matchSelector(n.Expr, at)
 	if r == nil {
 		return nil, err
 	}
-	// For group(), the storage query can merge the series of each group. For count(), it must
-	// return every series separately.
+	// Storage can merge the series for group(), but count() needs each series separately.
 	if n.Op == parser.GROUP {
-		r.labelOperations = []labelOperation{{isWithout: n.Without, labelNames: n.Grouping}}
+		r.labelOperations = []labelOperation{{isWithoutClause: n.Without, labelNames: n.Grouping}}
 	}
 	r.keepsMetricName = true
 	r.wrapResult = func(e parser.Expr) parser.Expr {
 		return &parser.AggregateExpr{Op: n.Op, Expr: e, Grouping: n.Grouping, Without: n.Without}
 	}
-	// Sketches cannot list or count x_bucket series by le, because the senders' buckets are not
-	// stored as separate series.
+	// dmt does not store a series per le value, so it cannot list or count such series.
 	if r.classicSuffix == "_bucket" && r.keepsLabel(LeLabel) {
 		return nil, nil
 	}
 	return r, nil
 }
 
-// explainIfUnsupported returns "" if r can be evaluated from sketches. Otherwise it returns an
-// explanation with advice for the user. That happens if r yields histograms where numbers are
-// needed, or if its result would depend on the senders' bucket edges.
+// explainIfUnsupported returns advice for the user if sketches cannot evaluate r, and "" if they
+// can. They cannot if r yields a histogram where a number is needed, or if r depends on the
+// senders' bucket edges.
 func (v *evaluation) explainIfUnsupported(r *sketchQuery, e parser.Expr) (advice string) {
 	switch {
 	case r.resultKind != kindDistribution:

@@ -21,9 +21,9 @@ func NameWithUnit(name, unit string) string {
 	}
 	namer := otlptranslator.MetricNamer{WithMetricSuffixes: true}
 	metric := otlptranslator.Metric{Name: name, Type: otlptranslator.MetricTypeExponentialHistogram}
-	// Translate the name with and without the unit, and keep only the difference, which is the unit
-	// suffix. The translator also collapses repeated underscores, so its full result might not
-	// begin with the stored name, and could not be looked up.
+	// Use the translator only to find the unit suffix, by translating the name with and without the
+	// unit. Its full result is unsuitable, because it also collapses repeated underscores, and the
+	// stored name could then not be found.
 	plain, err := namer.Build(metric)
 	if err != nil {
 		return ""
@@ -46,7 +46,7 @@ func UnitName(unit string) string {
 type resolvedName struct {
 	name          string   // stored metric name; empty if there is no such metric
 	classicSuffix string   // "_bucket", "_count", "_sum" or ""
-	units         []string // units selected by a suffix such as _seconds; nil means any unit
+	units         []string // units that the name's suffix, such as _seconds, stands for; nil means any unit
 }
 
 var resultKindBySuffix = map[string]resultKind{"_bucket": kindDistribution, "_count": kindCount, "_sum": kindSum}
@@ -63,8 +63,8 @@ func nameCandidates(name string) []resolvedName {
 	return forms
 }
 
-// trimUnitSuffixes returns the names that remain after removing each possible unit suffix from
-// name, longest first.
+// trimUnitSuffixes returns the names that result from removing a possible unit suffix. For a_b_c,
+// these are a_b and a, in that order.
 func trimUnitSuffixes(name string) (names []string) {
 	for range maxUnitWords {
 		end := strings.LastIndexByte(name, '_')
@@ -100,9 +100,8 @@ func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
 		for stored := range all {
 			found = append(found, matchers.MatchNames(stored)...)
 		}
-		// A selector without an exact metric name is ambiguous if it matches several metrics. With
-		// an upstream Prometheus, one local match is ambiguous too, because the upstream may have
-		// further matches.
+		// A name pattern must match exactly one metric. With an upstream Prometheus that cannot be
+		// ensured, because the upstream may have further matches.
 		if s.isAmbiguous = len(found) > 1 || len(found) == 1 && v.Upstream != nil; len(found) == 1 && !s.isAmbiguous {
 			name, s.nameAsWritten = found[0], found[0]
 		}

@@ -21,9 +21,9 @@ const (
 	maxListedMissingNodes = 5
 )
 
-// noteBucketWindowMismatch adds a warning or info if the stored time buckets do not match the
-// requested windows exactly, or if dmt's data begins later than the query.
-func (v *evaluation) noteBucketWindowMismatch(r *sketchQuery, windows []windowWithStoredSpans) error {
+// noteInexactWindows tells the user if the data read does not match the requested windows. The
+// causes are wide time buckets, expired data, and data that only the upstream Prometheus has.
+func (v *evaluation) noteInexactWindows(r *sketchQuery, windows []windowWithStoredSpans) error {
 	base := v.Tiers.Base()
 	if slices.ContainsFunc(windows, func(w windowWithStoredSpans) bool {
 		return !w.Outer.Empty() && (w.Outer.From < base.Floor(w.requested.From) || w.Outer.To > w.requested.To)
@@ -48,8 +48,8 @@ func (v *evaluation) noteBucketWindowMismatch(r *sketchQuery, windows []windowWi
 // a liveness report.
 func (v *evaluation) firstDataTime(s *resolvedSelector, span window.Span) (int64, error) {
 	f := s.storageFilter(span)
-	// The store's FirstValue method cannot filter by node. If the selector has a node matcher, skip
-	// it and rely on the series' live time spans.
+	// FirstValue cannot filter by node. For a selector with a node matcher, only the live spans
+	// below are used.
 	if f.Node == nil {
 		first, err := v.Source.FirstValue(v.ctx, f)
 		if err != nil || first <= span.From {
@@ -64,8 +64,8 @@ func (v *evaluation) firstDataTime(s *resolvedSelector, span window.Span) (int64
 	return f.Span.To, err
 }
 
-// noteMissingNodes warns about nodes that are missing from the last window. c is the completeness
-// of that window, or nil if it has not been queried yet.
+// noteMissingNodes warns about nodes that have no values in the last window. If c is nil, it
+// queries storage for the missing nodes.
 func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *window.Completeness) error {
 	last := windows[len(windows)-1]
 	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfterSeconds)), To: last.To}
@@ -99,8 +99,8 @@ func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *
 	return nil
 }
 
-// ignoreUnknownMetric returns nil for window.ErrUnknownMetric. The metric may have been deleted
-// since its name was resolved, or may have only series without values.
+// ignoreUnknownMetric returns err, or nil if err is window.ErrUnknownMetric. A metric that was
+// found earlier can still be unknown: it may have been deleted since, or may have no values.
 func ignoreUnknownMetric(err error) error {
 	if errors.Is(err, window.ErrUnknownMetric) {
 		return nil

@@ -45,7 +45,7 @@ func checkExpressionSize(expression string) error {
 			if classes += countSlowCharacterClasses(text); classes > maxSlowCharacterClasses {
 				return invalidQueryError("the regular expressions have more than %d Unicode classes", maxSlowCharacterClasses)
 			}
-			repeated += countRepeatedRegexpInstructions(text)
+			repeated += regexpRepetitionCost(text)
 		case t.IsOperator():
 			operators++
 		}
@@ -66,8 +66,8 @@ var (
 	unicodeRange = regexp.MustCompile(`-(\\x|[^\x00-\x7f])`)
 )
 
-// countSlowCharacterClasses returns an upper bound on the character classes in a regular expression
-// that are slow to parse: Unicode classes, and wide case-insensitive ranges.
+// countSlowCharacterClasses counts the Unicode classes and wide case-insensitive ranges in a
+// regular expression, which are slow to parse. The count may be too high.
 func countSlowCharacterClasses(text string) int {
 	n := strings.Count(text, `\p`) + strings.Count(text, `\P`)
 	if strings.Contains(text, "(?") && foldFlag.MatchString(text) {
@@ -76,10 +76,10 @@ func countSlowCharacterClasses(text string) int {
 	return n
 }
 
-// countRepeatedRegexpInstructions estimates the instructions that text compiles to, if it is a
-// regular expression with counted repetition. It returns 0 for other strings, which compile to
-// about their own length.
-func countRepeatedRegexpInstructions(text string) int {
+// regexpRepetitionCost estimates the compiled size, in instructions, of a regular expression with a
+// repetition such as x{100}. It returns 0 for any other string, whose compiled size is close to its
+// length.
+func regexpRepetitionCost(text string) int {
 	if !strings.Contains(text, "{") {
 		return 0
 	}

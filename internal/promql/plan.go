@@ -30,10 +30,9 @@ type subexpr struct {
 	sketchQuery *sketchQuery // nil if the upstream Prometheus evaluates the subexpression
 }
 
-// planExpr decides which parts of the expression *e are evaluated from sketches, and which by the
-// upstream Prometheus. It appends the largest parts that sketches can evaluate to v.subexprs. If
-// the expression also uses metrics that dmt lacks, it appends the largest parts that need only the
-// upstream. The data of one selector never comes from both sources.
+// planExpr splits an expression between dmt's sketches and the upstream Prometheus, and appends the
+// parts to v.subexprs. Each part is as large as possible, and reads from only one of the two
+// sources. If the whole expression needs only the upstream, nothing is appended.
 func (v *evaluation) planExpr(e *parser.Expr, at Instants) (dataSource, error) {
 	r, err := v.matchSketchQuery(*e, at)
 	if err = cmp.Or(err, v.ctx.Err()); err != nil {
@@ -83,7 +82,7 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 	if all != fromPrecomputed {
 		return all, nil
 	}
-	if aggregatesOverGeneratedBuckets(e, v.subexprs[first:]) {
+	if dependsOnChosenEdges(e, v.subexprs[first:]) {
 		const advice = "an aggregation of cumulative buckets depends on their edges; keep le with by (le)"
 		if v.Upstream != nil {
 			v.subexprs = v.subexprs[:first]
@@ -92,7 +91,8 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 		v.Warn("%s differs from the result of Prometheus: %s", abbreviateExpr(e), advice)
 	}
 	for _, p := range remote {
-		// a range query cannot fetch a range vector from the upstream
+		// An operand such as x[5m] cannot be fetched separately, because the range query API does
+		// not return range vectors.
 		if (*p.expr).Type() == parser.ValueTypeMatrix {
 			v.subexprs = v.subexprs[:first]
 			return v.assignToUpstreamOrReject(e, "its range selects a metric that dmt does not have")
@@ -102,16 +102,16 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 	return fromPrecomputed, nil
 }
 
-// aggregatesOverGeneratedBuckets reports whether e aggregates away the le label of buckets whose
-// edges dmt has generated, because the selector names no edges. The result would depend on dmt's
-// choice of edges. It returns false for max and group, whose results do not depend on the edges.
-func aggregatesOverGeneratedBuckets(e parser.Expr, parts []subexpr) bool {
+// dependsOnChosenEdges reports whether the result of e depends on bucket edges that dmt chose. dmt
+// chooses the edges if a selector lists no le values. They affect every aggregation that removes
+// le, except max and group.
+func dependsOnChosenEdges(e parser.Expr, parts []subexpr) bool {
 	n, ok := e.(*parser.AggregateExpr)
 	if !ok || n.Op == parser.MAX || n.Op == parser.GROUP || slices.Contains(n.Grouping, LeLabel) != n.Without {
 		return false
 	}
 	return slices.ContainsFunc(parts, func(p subexpr) bool {
-		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.matcherNamesEdges
+		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.hasListedEdges
 	})
 }
 
@@ -138,7 +138,9 @@ func operands(e parser.Expr) (list []*parser.Expr) {
 	return list
 }
 
-// planSelector plans a selector that is not part of any expression that sketches can evaluate.
+// planSelector handles a selector that no sketch query covers, such as a bare metric name. The
+// selector is sent to the upstream Prometheus if there is one. Otherwise it causes an error or a
+// warning.
 func (v *evaluation) planSelector(e parser.Expr, selector *parser.VectorSelector, at Instants) (dataSource, error) {
 	s, err := v.resolveSelector(selector, 0, at)
 	switch {
@@ -157,8 +159,9 @@ func (v *evaluation) planSelector(e parser.Expr, selector *parser.VectorSelector
 	return fromNowhere, nil
 }
 
-// planUnmatchedHistogramCall plans a histogram_* call that matchSketchQuery did not recognise.
-// Stored histograms must not reach the engine, which would interpolate within coarse buckets.
+// planUnmatchedHistogramCall handles a histogram_* call that is not a sketch query. If the call
+// reads a stored metric, it is forwarded or rejected. The local engine must not evaluate it,
+// because the engine would interpolate within wide buckets.
 func (v *evaluation) planUnmatchedHistogramCall(c *parser.Call, at Instants) (dataSource, error) {
 	stored, err := v.selectsStoredMetric(*histogramOperand(c), at)
 	if err != nil {

@@ -112,8 +112,8 @@ func appendUnique(list []string, more ...string) []string {
 	return list
 }
 
-// Result is the value of an expression. Exactly one field holds the value: Value if it is set,
-// otherwise Raw if it is set, and otherwise HeatMaps.
+// Result is the value of an expression, in one of three forms: Value, Raw or HeatMaps. If Value and
+// Raw are both nil, the result is HeatMaps, even if that is empty.
 type Result struct {
 	Value    parser.Value
 	Raw      json.RawMessage // the upstream's response data, if it evaluated the whole expression
@@ -159,12 +159,12 @@ type evaluation struct {
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr
 	labelUsage         labelUsage
-	// maps a label name to a second name under which the result repeats the label
-	aliasByLabel            map[string]string
-	hasStoredLabelNamedNode bool  // a selected metric has a stored label "node", which differs from dmt's node
-	maxWindowEndUnix        int64 // windows that end near the present are cut off at this Unix time
+	// second names to add to the final result's labels, such as "node" for "instance"
+	aliasByLabel      map[string]string
+	hasLabelNamedNode bool  // some series in the expression has a real label called "node"
+	maxWindowEndUnix  int64 // windows that end near the present are cut off at this Unix time
 
-	// holds a key for each selector and window that was checked for missing nodes
+	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
 	firstUpstreamFallbackErr error // first error from asking the upstream for series that dmt lacks
 	numPoints                int   // points held so far, limited by maxPoints
@@ -230,8 +230,8 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 }
 
 // precomputeSubexprs evaluates the planned subexpressions, and replaces each with a selector of its
-// result. Subexpressions for the upstream Prometheus go first, because their labels determine the
-// label names in dmt's results.
+// result. It queries the upstream Prometheus first, because an upstream label "node" changes how
+// dmt names its own nodes.
 func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, error) {
 	var remote, local []subexpr
 	var queries []*sketchQuery
@@ -255,7 +255,7 @@ func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, e
 			return nil, err
 		}
 		if p.sketchQuery == nil && slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
-			v.hasStoredLabelNamedNode = true
+			v.hasLabelNamedNode = true
 		}
 		*p.expr = all.add(series, p)
 	}

@@ -16,8 +16,8 @@ import (
 // The engine cannot apply them there, because the enclosing sum must merge sketches. So the storage
 // query groups by the source labels, and merges the sketches that end up with the same labels.
 
-// errNodesCollide reports that a label derived from the node gives several results the same labels.
-// A storage query cannot merge those results, because it merges either all nodes or none.
+// errNodesCollide reports that relabelling gave the same labels to results from different nodes.
+// Storage cannot merge these results, because it merges either all nodes or none.
 var errNodesCollide = errors.New("several series get the same labels; dmt cannot merge them by a label that is derived from the node, so group by instance")
 
 // relabeling is a call of label_replace or label_join.
@@ -87,7 +87,7 @@ func applyLabelOperations(l labels.Labels, steps []labelOperation) labels.Labels
 		switch {
 		case s.relabeling != nil:
 			s.relabeling.apply(b)
-		case s.isWithout:
+		case s.isWithoutClause:
 			b.Del(s.labelNames...)
 		default:
 			b.Keep(s.labelNames...)
@@ -97,9 +97,9 @@ func applyLabelOperations(l labels.Labels, steps []labelOperation) labels.Labels
 	return l
 }
 
-// groupKeyFunc returns the function that the storage query uses to decide which label sets to
-// merge. The function gives two label sets the same key if they are equal after relabelling.
-// groupKeyFunc returns nil if there is no relabelling, or if the new labels depend on the node.
+// groupKeyFunc returns a function that maps a label set to its labels after relabelling, as a key.
+// Storage merges the label sets that have the same key. The function is nil if there is no
+// relabelling, or if the relabelling reads the node.
 func (p resultLabelPlan) groupKeyFunc() func([]window.Label) string {
 	dependsOnNode := slices.ContainsFunc(p.labelOperationsAfterQuery, func(s labelOperation) bool {
 		return s.relabeling != nil && slices.ContainsFunc(s.relabeling.sourceLabels, func(name string) bool { return slices.Contains(p.nodeLabelNames, name) })

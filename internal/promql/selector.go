@@ -25,8 +25,8 @@ const (
 
 var boundsByName = map[string]estimateOrBound{"value": estimate, "lower": lowerBound, "upper": upperBound}
 
-// pickEstimateOrBound returns lower, value or upper, according to b.
-func (b estimateOrBound) pickEstimateOrBound(lower, value, upper float64) float64 {
+// pick returns lower, value or upper, according to b.
+func (b estimateOrBound) pick(lower, value, upper float64) float64 {
 	switch b {
 	case lowerBound:
 		return lower
@@ -44,14 +44,13 @@ type resolvedSelector struct {
 	isAmbiguous   bool   // the matchers on the name may select more than one metric
 
 	labelNames []string // label names of the stored metrics, without the resource label prefix
-	// the label "unit" refers to the resource label, as the metric has no ordinary label of that
-	// name
-	unitRefersToResourceLabel bool
-	labelConditions           []storage.LabelCondition
-	nodeMatchers              []*labels.Matcher
-	leFilter                  bucketFilter
-	estimateOrBound           estimateOrBound
-	matchesNothing            bool // a matcher excludes every series
+	// the metric has no ordinary label "unit", so that name means the resource label
+	unitIsResourceLabel bool
+	labelConditions     []storage.LabelCondition
+	nodeMatchers        []*labels.Matcher
+	leFilter            bucketFilter
+	estimateOrBound     estimateOrBound
+	matchesNothing      bool // a matcher excludes every series
 }
 
 // isStored reports whether dmt stores the selected metric.
@@ -60,8 +59,8 @@ func (s *resolvedSelector) isStored() bool { return s.name != "" }
 // hasLabel reports whether the stored metric has a label with this name.
 func (s *resolvedSelector) hasLabel(label string) bool { return slices.Contains(s.labelNames, label) }
 
-// resolveSelector looks up the stored metric and labels of a selector, for the given evaluation
-// times, and caches the result. length is the selector's range, or 0 for an instant selector.
+// resolveSelector finds the stored metric and labels that a selector refers to, and caches the
+// result. The duration is the selector's range, as in x[5m], or 0 if it has none.
 func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length time.Duration, at Instants) (*resolvedSelector, error) {
 	if s := v.resolvedBySelector[selector]; s != nil {
 		return s, nil
@@ -76,17 +75,17 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	}
 	// Widen the span by the widest bucket, because query windows may be widened to whole buckets.
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
-	span := window.Span{From: s.applyAtAndOffsetModifiers(at.From) - ceilSeconds(length) - margin, To: s.applyAtAndOffsetModifiers(at.To) + margin}
+	span := window.Span{From: s.applyTimeModifiers(at.From) - ceilSeconds(length) - margin, To: s.applyTimeModifiers(at.To) + margin}
 	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Span: span})
 	if err != nil {
 		return nil, err
 	}
-	s.unitRefersToResourceLabel = !slices.Contains(stored, unitLabel)
+	s.unitIsResourceLabel = !slices.Contains(stored, unitLabel)
 	for _, name := range stored {
 		s.labelNames = append(s.labelNames, trimResourcePrefix(name))
 	}
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
-	v.hasStoredLabelNamedNode = v.hasStoredLabelNamedNode || s.hasLabel(NodeLabel)
+	v.hasLabelNamedNode = v.hasLabelNamedNode || s.hasLabel(NodeLabel)
 	v.warnEscapedLabels(s)
 	for _, m := range selector.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
@@ -96,9 +95,9 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	return s, nil
 }
 
-// applyAtAndOffsetModifiers applies the selector's @ and offset modifiers to an evaluation time in
-// Unix milliseconds, and returns the result in Unix seconds.
-func (s *resolvedSelector) applyAtAndOffsetModifiers(instant int64) int64 {
+// applyTimeModifiers shifts an evaluation time by the selector's @ and offset modifiers. The
+// argument is in Unix milliseconds, and the result in Unix seconds.
+func (s *resolvedSelector) applyTimeModifiers(instant int64) int64 {
 	if s.selector.Timestamp != nil {
 		instant = *s.selector.Timestamp
 	}
@@ -122,8 +121,7 @@ func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 		if v.labelUsage.aliasesUsedInSelectors[m.Name] = true; !matchesAnyValue(m) {
 			s.nodeMatchers = append(s.nodeMatchers, m)
 		}
-	// No stored metric has a label called le, or a label with an invalid name. The matcher
-	// therefore sees an empty value.
+	// No stored label can have this name, so the matcher is tested against the empty value.
 	case m.Name == LeLabel || !labelNamePattern.MatchString(label):
 		s.matchesNothing = s.matchesNothing || !m.Matches("")
 	default:

@@ -15,11 +15,11 @@ import (
 
 // This file runs the storage queries for one sketchQuery:
 //
-//  1. All windows are queried. The store widens a window that cuts through time buckets to
-//     whole buckets. This is the "outer" window.
-//  2. If needed, the buckets entirely inside each widened window are queried too. This is the
-//     "inner" window. The true result lies between the inner and outer results.
-//  3. A label set that was live in a window but has no values gets the value of an empty series.
+//  1. Query all windows. Storage widens each window to whole time buckets, which gives the
+//     "outer" window.
+//  2. If needed, also query the "inner" window: the buckets that lie entirely inside the requested
+//     window. The true result lies between the inner and the outer result.
+//  3. Add an empty sample wherever a label set was live but had no values.
 
 // maxEstimatesPerQuery limits the total number of estimates that one storage query requests, over
 // all its windows. It is below the store's own limit.
@@ -32,16 +32,15 @@ type windowResultCalculator[R, V any] struct {
 	query                    window.Query
 	reduceResult             func(*window.Result) R
 	needsFullyCoveredBuckets bool
-	// computeValue computes the value of one window from two summaries. The summary outer covers
-	// all time buckets that overlap the window, and inner covers only the buckets entirely inside
-	// it. The two are equal if the window is aligned to buckets, or if needsFullyCoveredBuckets is
-	// false.
+	// computeValue computes the value of one window from two summaries. The first includes the time
+	// buckets that the window covers only in part, and the second excludes them. Unless
+	// needsFullyCoveredBuckets is set, the first summary is passed twice.
 	computeValue          func(outer, inner R, w windowWithStoredSpans) V
-	pointsChargedPerValue int // how many points each computed value counts towards maxPoints; 0 means 1
+	pointsChargedPerValue int // weight of one computed value in the limit maxPoints; 0 means 1
 }
 
-// windowWithStoredSpans holds a requested query window, and the spans of the stored time buckets
-// that overlap it and that lie inside it.
+// windowWithStoredSpans is a requested window, together with that window rounded outwards (Outer)
+// and inwards (Inner) to stored time buckets.
 type windowWithStoredSpans struct {
 	requested window.Span
 	storage.StoredWindow
@@ -104,16 +103,16 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowResultCa
 	}
 	slices.SortFunc(list, func(a, b labelGroup[V]) int { return labels.Compare(a.labels, b.labels) })
 	if len(list) > 0 {
-		if err := v.noteBucketWindowMismatch(r, windows); err != nil {
+		if err := v.noteInexactWindows(r, windows); err != nil {
 			return nil, err
 		}
 	}
 	return list, v.noteMissingNodes(r, requested, outer.completeness)
 }
 
-// computeGroupValues computes one label set's value in each window. For each window, outer holds a
-// summary of all time buckets that overlap it, and inner holds a summary of the buckets entirely
-// inside it. The argument inner is nil if none of the inner buckets has data.
+// computeGroupValues computes one label set's value in each window, by calling computeValue. The
+// summaries in outer include partly covered time buckets, and the summaries in inner exclude them.
+// A nil inner means no data.
 func (calc windowResultCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowWithStoredSpans) labelGroup[V] {
 	var rest []stepSample[R]
 	if inner != nil {
@@ -142,7 +141,7 @@ type windowFetcher[R, V any] struct {
 	calculator    windowResultCalculator[R, V]
 	labelPlan     resultLabelPlan
 	groups        groupsByLabels[R]
-	storedWindows []storage.StoredWindow // stored time buckets for each requested window
+	storedWindows []storage.StoredWindow // each requested window, rounded to stored time buckets
 	completeness  *window.Completeness
 }
 
@@ -155,7 +154,7 @@ func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span
 		err := f.Source.QueryWindows(f.ctx, q, func(part storage.WindowsPart) error {
 			copy(f.storedWindows[first:], part.Windows)
 			f.completeness = part.Completeness
-			f.noteMixedUnitsAndWideIntervals(r, q.Query, &part.Answer)
+			f.noteUnitsAndWideIntervals(r, q.Query, &part.Answer)
 			return f.addStorageResults(part, first)
 		})
 		if err := ignoreUnknownMetric(err); err != nil {
@@ -166,9 +165,9 @@ func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span
 	return nil
 }
 
-// addStorageResults adds each result in part to the window that it belongs to. The argument first
-// is the step index of the part's first window. Several windows share one result if they were
-// widened to the same span.
+// addStorageResults adds each result to the samples of its label set, at the step of its window.
+// Windows that were widened to the same span share one result. The steps of this part are numbered
+// from first.
 func (f *windowFetcher[R, V]) addStorageResults(part storage.WindowsPart, first int) error {
 	var g *labelGroup[R]
 	var next int
@@ -197,8 +196,8 @@ func (f *windowFetcher[R, V]) addStorageResults(part storage.WindowsPart, first 
 	return nil
 }
 
-// fetchFullyCoveredBuckets queries the time buckets that lie entirely inside each window. It skips
-// the windows that match whole buckets exactly, because their results are already known.
+// fetchFullyCoveredBuckets queries the windows again, this time without the partly covered time
+// buckets at their ends. It skips windows that have no such buckets.
 func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows []windowWithStoredSpans) (groupsByLabels[R], error) {
 	var spans []window.Span
 	var stepIndexes []int
@@ -220,8 +219,8 @@ func (f *windowFetcher[R, V]) fetchFullyCoveredBuckets(r *sketchQuery, windows [
 		return nil, err
 	}
 	for _, g := range inner.groups {
-		// Drop the inner windows that the store had to widen. That happens if their fine buckets
-		// have expired since the first query.
+		// Discard the result if storage had to widen this window too. Its fine buckets have then
+		// expired since the first query.
 		g.samples = slices.DeleteFunc(g.samples, func(s stepSample[R]) bool {
 			return inner.storedWindows[s.stepIndex].Inner != inner.storedWindows[s.stepIndex].Outer
 		})
@@ -271,9 +270,9 @@ func (f *windowFetcher[R, V]) addEmptySamplesForLiveSeries(r *sketchQuery, windo
 	return nil
 }
 
-// noteMixedUnitsAndWideIntervals warns if a result mixes units, and records whether its certified
+// noteUnitsAndWideIntervals warns if a result mixes units, and records whether its certified
 // intervals are wide.
-func (v *evaluation) noteMixedUnitsAndWideIntervals(r *sketchQuery, q window.Query, a *window.Answer) {
+func (v *evaluation) noteUnitsAndWideIntervals(r *sketchQuery, q window.Query, a *window.Answer) {
 	if len(a.Units) > 0 {
 		v.Warn("%s mixes the units %s: select one with unit=%q, or group by unit", r.name, strings.Join(a.Units, ", "), a.Units[0])
 	}

@@ -88,10 +88,9 @@ func Optionally(ctx context.Context, call func(context.Context) error) error {
 	return err
 }
 
-// fallBackToUpstream calls queryUpstream when r has found no series in dmt, and reports whether the
-// call succeeded. The upstream Prometheus may have label sets that it does not send to dmt, or data
-// from before it began sending. A failure is only a warning, because queries of dmt's data must
-// work while the upstream is down.
+// fallBackToUpstream retries a query on the upstream Prometheus after dmt has found no series, and
+// reports whether that succeeded. The upstream may have series or older data that it never sent to
+// dmt. A failure causes only a warning, so that queries still work while the upstream is down.
 func (v *evaluation) fallBackToUpstream(r *sketchQuery, queryUpstream func(context.Context) (found bool, err error)) bool {
 	if v.Upstream == nil || r.estimateOrBound != estimate {
 		return false
@@ -181,7 +180,8 @@ func (s jsonSeries) toPromSeries(at Instants) (prom.Series, error) {
 	}
 	floats, next := make([]prom.FPoint, len(s.Values)), at.From
 	for i, p := range s.Values {
-		// Reject a point that is off the step grid, because the engine would silently ignore it.
+		// Reject a point that is not at an evaluation time, because the engine would silently
+		// ignore it.
 		if p.T < next || p.T > at.To || at.Step > 0 && (p.T-at.From)%at.Step != 0 {
 			return prom.Series{}, errors.New("the upstream's points are not at the requested times: turn off the alignment of steps in its query frontend")
 		}

@@ -17,61 +17,61 @@ const (
 	// periodic senders. Prometheus sends a sample up to 5 s after its scrape.
 	deliveryDelaySeconds = 10
 
-	// livenessGapSeconds is the longest silence after which the store still considers a series
-	// continuously live. For that long, it is unknown whether a silent series has ended.
+	// livenessGapSeconds is how long a series may be silent and still count as live in storage.
+	// Until that time has passed, it is unknown whether the series has ended.
 	livenessGapSeconds = 150
 
-	// steadyWindowSeconds is the window length from which the senders' reporting interval is
-	// ignored. In so long a window, one point more or less per sender does not visibly change a
+	// longWindowSeconds is the length at which a window need not be a multiple of the senders'
+	// reporting interval. In so long a window, one point more or less does not visibly change a
 	// rate.
-	steadyWindowSeconds = 2 * 3600
+	longWindowSeconds = 2 * 3600
 )
 
-// setMaxWindowEnd infers the senders' reporting interval for each query, and decides how close to
-// the present a window may end. If any query counts values that are sent periodically, all windows
-// end deliveryDelaySeconds before now. Otherwise a rate would dip while a scrape is in flight. All
-// queries use the same end, so that a ratio of two rates stays correct.
+// setMaxWindowEnd sets the latest time at which a window may end. If senders report periodically,
+// that time is deliveryDelaySeconds before now, so that a rate does not dip while a scrape is in
+// flight. All queries share this time, so that a ratio of two rates stays correct. It also sets the
+// reportingSchedule of each query that needs one.
 func (v *evaluation) setMaxWindowEnd(queries ...*sketchQuery) error {
 	v.maxWindowEndUnix = v.Now.Unix()
 	delay := int64(0)
 	for _, r := range queries {
 		counted := r.resultKind == kindCount || r.resultKind == kindSum || r.resultKind == kindDistribution
 		length, windows := ceilSeconds(r.rangeDuration), v.queryWindows(r)
-		if len(windows) == 0 || r.rateFunction != "irate" && (!counted || length >= steadyWindowSeconds) {
+		if len(windows) == 0 || r.rateFunction != "irate" && (!counted || length >= longWindowSeconds) {
 			continue
 		}
 		var err error
 		if r.reportingSchedule, err = v.inferReportingSchedule(r, min(windows[len(windows)-1].To, v.Tiers.Base().Floor(v.maxWindowEndUnix-deliveryDelaySeconds))); err != nil {
 			return err
 		}
-		if r.reportingSchedule.repeatPeriodSeconds > 0 || r.rateFunction == "irate" {
+		if r.reportingSchedule.cycleSeconds > 0 || r.rateFunction == "irate" {
 			delay = deliveryDelaySeconds
 		}
-		v.noteWindowIntervalMismatch(r, length)
+		v.noteOscillatingCounts(r, length)
 	}
 	v.maxWindowEndUnix -= delay
 	return nil
 }
 
-// noteWindowIntervalMismatch adds an info if the window is not a multiple of the senders' reporting
-// interval, which makes counts oscillate.
-func (v *evaluation) noteWindowIntervalMismatch(r *sketchQuery, length int64) {
+// noteOscillatingCounts tells the user if counts will oscillate, because the window is not a
+// multiple of the senders' reporting interval.
+func (v *evaluation) noteOscillatingCounts(r *sketchQuery, length int64) {
 	a := r.reportingSchedule
-	if a.repeatPeriodSeconds <= int64(v.Tiers.Base()) || length%a.repeatPeriodSeconds == 0 || r.rateFunction == "irate" && a.repeatPeriodSeconds < length {
+	if a.cycleSeconds <= int64(v.Tiers.Base()) || length%a.cycleSeconds == 0 || r.rateFunction == "irate" && a.cycleSeconds < length {
 		return
 	}
 	text := func(seconds int64) string { return window.FormatDuration(time.Duration(seconds) * time.Second) }
 	how := "at different intervals"
-	if a.reportingIntervalSeconds > 0 {
-		how = "every " + text(a.reportingIntervalSeconds)
+	if a.intervalSeconds > 0 {
+		how = "every " + text(a.intervalSeconds)
 	}
 	v.addInfo("values of %s arrive %s, so counts over %s ripple: use a multiple of %[4]s as the window, and set the scrape interval of the data source to %[4]s",
-		r.nameAsWritten, how, text(length), text(a.repeatPeriodSeconds))
+		r.nameAsWritten, how, text(length), text(a.cycleSeconds))
 }
 
-// queryWindows returns the query window for each evaluation time of r. A window ends with the last
-// time bucket that is complete at its evaluation time. A range query stops at the present, although
-// Grafana may request times up to the end of the year.
+// queryWindows returns the time window for each evaluation time of r. Each window ends at the last
+// bucket boundary up to its evaluation time. A range query gets no windows in the future, which
+// Grafana often requests.
 func (v *evaluation) queryWindows(r *sketchQuery) []window.Span {
 	if r.matchesNothing {
 		return nil
@@ -81,11 +81,11 @@ func (v *evaluation) queryWindows(r *sketchQuery) []window.Span {
 	case r.rangeDuration == 0:
 		length = int64(base)
 	case r.rateFunction == "irate":
-		length = min(length, cmp.Or(r.reportingSchedule.repeatPeriodSeconds, commonPeriodSeconds))
+		length = min(length, cmp.Or(r.reportingSchedule.cycleSeconds, commonPeriodSeconds))
 	}
 	windows := make([]window.Span, 0, r.instants.Len())
 	for i := range r.instants.Len() {
-		t := r.applyAtAndOffsetModifiers(r.instants.At(i))
+		t := r.applyTimeModifiers(r.instants.At(i))
 		if base.Floor(t) > now && r.instants.Len() > 1 && r.selector.Timestamp == nil {
 			break
 		}

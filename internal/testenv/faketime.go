@@ -14,9 +14,9 @@ import (
 // test takes seconds, even under the race detector.
 const hangTimeout = 3 * time.Minute
 
-// InFakeTime runs test under synctest.Test, and panics if it hangs. The fake clock stands still
-// while any goroutine of the test spins or waits for a mutex, so a timeout inside the test could
-// not end it. The panic message lists those goroutines last.
+// InFakeTime runs a test under synctest.Test, and panics with the goroutines' stacks if the test
+// hangs. It uses a real-time timer, because the fake clock stops while a goroutine spins or waits
+// for a mutex. Such goroutines are listed last.
 func InFakeTime(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	bubble := make(chan string, 1)

@@ -51,7 +51,7 @@ func WorldReadable(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
 }
 
-// CheckMode rejects a file with a secret if all users may write it. Devices such as
+// CheckMode returns an error if all users may write the secret file at path. Devices such as
 // /dev/null are exempt, because their mode must not be changed.
 func CheckMode(path string) error {
 	info, err := os.Stat(path)
@@ -61,7 +61,7 @@ func CheckMode(path string) error {
 	return err
 }
 
-// Read returns the secret in a file that passes CheckMode.
+// Read returns the secret stored in a file. It rejects a file that all users may write.
 func Read(path string) (string, error) {
 	if err := CheckMode(path); err != nil {
 		return "", err

@@ -31,8 +31,8 @@ type Row struct {
 
 // Summary holds the exact statistics of the rows with From <= Unix < To.
 type Summary struct {
-	// Scope is "global" or "node" if the summary spans the whole data set. Summaries with other
-	// scopes span whole hours.
+	// Scope is the kind of summary. The kinds "global" and "node" cover all times in the data set.
+	// The other kinds, such as "hour" and "day", cover a whole number of hours.
 	Scope    string
 	Node     string
 	From, To int64

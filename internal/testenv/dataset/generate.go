@@ -18,11 +18,12 @@ type syntheticDataSetSpec struct {
 	numRows, numNodes int
 	startUnix         int64
 
-	// rowsPerNodeSkew is 1 if all nodes report equally often. With a larger value the
-	// first nodes have more of the rows.
+	// rowsPerNodeSkew controls how unevenly the rows are spread over the nodes. At 1 they are
+	// spread evenly. Larger values favour the first nodes.
 	rowsPerNodeSkew float64
 
-	// randomRow returns the time, in seconds after startUnix, and the value of a node's i-th row.
+	// randomRow generates the i-th row of a node. It returns the row's time, in seconds after
+	// startUnix, and its value.
 	randomRow func(r *rand.Rand, node, i int) (offset int64, value float64)
 }
 
@@ -90,8 +91,9 @@ func randomRoundTripRow(r *rand.Rand, node, i int) (int64, float64) {
 	}
 }
 
-// randomResponseSizeRow draws integers across six orders of magnitude, in one minute of each of 84
-// hours. Half are the sizes of a few popular files.
+// randomResponseSizeRow draws an HTTP response size. The sizes span six orders of magnitude, and
+// half are those of a few popular files. The times fall in the first minute of an hour, over 84
+// hours.
 func randomResponseSizeRow(r *rand.Rand, _, _ int) (int64, float64) {
 	offset := r.Int64N(84)*hour + r.Int64N(60)
 	switch p := r.Float64(); {
@@ -163,7 +165,7 @@ func summarizeRandomSpans(r *rand.Rand, rows []Row, nodes []string) []Summary {
 	}
 	for range numRandomWindows {
 		row := rows[r.IntN(len(rows))]
-		// the window extends less than this many hours to each side of the row
+		// reach limits how many hours the random window extends before and after the row
 		reach := 1 + (end-first)/hour>>(1+r.IntN(6))
 		from, to := (row.Unix/hour-r.Int64N(reach))*hour, (row.Unix/hour+1+r.Int64N(reach))*hour
 		add("window", AllNodes, from, to)
