@@ -62,8 +62,9 @@ var ErrHalfRestored = errors.New("raftfsm: the restore into this directory was i
 
 // Names of the temporary directories and files of a restore.
 const (
-	stagingDirName  = "restoring" // staging directory that becomes group-0
-	replacedDirName = "replaced"  // directory that holds the previous member's group-0 until it is deleted
+	// a restore writes here, and finally renames it to the member's directory group-0
+	stagingDirName  = "restoring"
+	replacedDirName = "replaced" // directory that holds the previous member's group-0 until it is deleted
 
 	// restoreLockName is the name of the lock file in the staging directory, which the running
 	// restore holds.

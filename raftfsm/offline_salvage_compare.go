@@ -279,9 +279,8 @@ func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvaged
 				change.stream.clusterCheckpoint = next
 			case stream.Conflict:
 				unclear.add(e.Marked[i].Deltas)
-			// The cluster has exactly this update, so it has this log entry. The verdict
-			// stream.Late would not prove that, because the values may have arrived with a later
-			// point.
+			// The cluster's checkpoint already holds this very point, so the cluster has applied
+			// the log entry. A checkpoint with a later point (stream.Late) would not prove that.
 			case stream.Repeated:
 				known = true
 			}

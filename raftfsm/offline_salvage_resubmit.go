@@ -55,7 +55,7 @@ const (
 // batch concurrently.
 const maxResubmitAttempts = 4
 
-// HandedIn is the result of Salvage.HandIn.
+// HandedIn counts the batches and values that Salvage.HandIn has resubmitted to the cluster.
 type HandedIn struct {
 	Batches uint64 // number of missing batches that are now in the cluster
 	Values  uint64 // number of values accepted

@@ -24,7 +24,7 @@ type numberRun struct{ first, last uint32 }
 // runLengthChunk holds neighbouring runs in 64 bytes. A larger chunk would save little, and make
 // lookups slower.
 type runLengthChunk struct {
-	lowestNumber uint32 // first number of the lowest run
+	lowestNumber uint32 // smallest number in the chunk
 	highestRun   numberRun
 
 	// All runs of consecutive numbers except highestRun are encoded, highest first, in the last

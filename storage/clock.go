@@ -107,10 +107,10 @@ func (s *state) dedupCutoffMs() int64 {
 	return expiryMs - SeenHorizon.Milliseconds()
 }
 
-// producerLastActiveMs returns the time from which a producer's expiry is measured once its batch b
-// is applied. This is normally the log clock. A batch created before a clock rewind may carry a
-// later time in SeenMs. That time is then used, but no more than the log clock had actually
-// reached.
+// producerLastActiveMs returns the time to record as a producer's last activity when its batch b is
+// applied. This is normally the log clock. If an operator has set the log clock back, the batch may
+// be dated later than the clock. The batch's date is then used, limited to the highest time that
+// the log clock ever showed.
 func (s *state) producerLastActiveMs(b *Batch) int64 {
 	if s.peakClockMs == 0 {
 		return s.clockMs

@@ -144,8 +144,8 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	if err != nil || !d.Span.IsAll() {
 		return
 	}
-	// Members may find different groups of nodes here. That is harmless, because every member finds
-	// all groups that have liveness rows.
+	// Each liveness row covers 64 consecutive nodes. Some members may list extra rows here that do
+	// not exist. That is harmless, because every member lists all rows that do.
 	var groups rows.NodeSet
 	m.addLivenessNodeGroups(&groups)
 	for _, group := range groups.AppendTo(nil) {
@@ -171,9 +171,9 @@ func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan
 	c.nodeTimeBounds.widenBounds(node, span.From, span.To-1)
 }
 
-// addLivenessNodeGroups finds the liveness rows that the metric may have in any snapshot. 64 nodes
-// share a row, so it adds node number / 64 to groups. Besides the nodes with values, it covers the
-// few that sent only liveness reports or whose values were quarantined or deleted. DB.mu is held.
+// addLivenessNodeGroups adds to groups the numbers of all liveness rows that the metric may have.
+// Row n covers the nodes 64n to 64n+63. The result includes nodes without values: those that sent
+// only liveness reports, and those whose values were quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	for r := range m.nodesWithValues.runs() {
 		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {

@@ -45,10 +45,12 @@ type liveSeriesGrouper struct {
 	byNode    bool
 	maxGroups int
 
-	labelSets                 [][]window.Label  // distinct combinations of values of the groupBy labels
-	labelSetIndexByValues     map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
-	groups                    []LiveGroup       // the result; parallel to labelSets unless byNode is set
-	groupIndexByLabelsAndNode map[uint64]int    // used if byNode is set; the key is label set index << 32 | node number
+	labelSets             [][]window.Label  // distinct combinations of values of the groupBy labels
+	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
+	// groups found so far: one per element of labelSets, or one per label set and node if byNode is
+	// set
+	groups                    []LiveGroup
+	groupIndexByLabelsAndNode map[uint64]int // used if byNode is set; the key is label set index << 32 | node number
 }
 
 func (g *liveSeriesGrouper) addFamily(l *familyLister) error {

@@ -270,7 +270,7 @@ func (c *layoutMigration) toCompactSketch(encoded []byte) (_ []byte, err error) 
 type fleetMigrationProgress struct {
 	metric                uint32
 	nextRowStart          int64     // start of the bucket of the next row to convert
-	packedSpanStart       int64     // nextRowStart, rounded down to a multiple of rows.ChunkBuckets buckets
+	packedSpanStart       int64     // start of the span of rows.ChunkBuckets buckets that contains the next row
 	convertedFirstAndLast rows.Ends // first and last unexpired row converted so far
 }
 

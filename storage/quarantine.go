@@ -22,8 +22,9 @@ func (db *DB) setQuarantineRules(l quarantineRuleList) {
 	db.currentHead.needsFlush = true
 }
 
-// applyQuarantine applies a KindQuarantine entry. It starts a new segment of the head, so that the
-// flush moves only the values applied before the entry.
+// applyQuarantine applies a log entry that starts or releases a quarantine. The next flush moves
+// the affected values to or from the shadow metric. The head keeps values that arrive after this
+// entry separate, so that the flush does not move them too.
 func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	result := db.alignDeleteSpan(&q.Deletion, false)
 	if result.Refused || db.cluster.ID == "" {

@@ -21,7 +21,7 @@ const (
 type Ruling struct {
 	Quarantine
 	Index uint64 // index of the rule's log entry
-	AtMs  int64  // log clock of that entry, in Unix milliseconds
+	AtMs  int64  // log clock when the rule was applied, in Unix milliseconds
 	// Ended is the index of the entry that ended the rule, by superseding it or by deleting the
 	// metric. It is 0 while the rule is active.
 	Ended   uint64

@@ -105,7 +105,7 @@ func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
 	}
-	both := make(map[string]string) // labels that a metric selected by both must have
+	both := make(map[string]string) // labels that a metric needs to match both a and b
 	agrees := func(sc, other *ruleScope) bool {
 		for _, l := range sc.labels {
 			if !l.IsResource() && !hasLabel(other.labels, l.Name) {

@@ -42,8 +42,8 @@ type StoredWindow struct {
 }
 
 // WindowsPart is one piece of a streamed QueryWindows response. All results of one group and node
-// are in the same piece. Completeness is set only for a single window without grouping, and then
-// only counts and names the nodes.
+// are in the same piece. Missing nodes (Completeness) are reported only for an ungrouped query of
+// one window. That report counts and names the nodes, but does not bound their effect.
 type WindowsPart struct {
 	window.Answer
 	// Windows has one element per window of the query, and is the same in all parts.

@@ -285,8 +285,9 @@ func (m *resultMerger) drainBuffer(pending []pendingResult) error {
 	return m.mergePartialResults(pending)
 }
 
-// mergePartialResults empties the row buffer by merging each unfinished result's rows into an
-// intermediate sketch. The caller must have merged the finished results first.
+// mergePartialResults frees the stored rows that the query has buffered. Some results still wait
+// for more rows, so it merges the rows of each into an intermediate sketch. The caller must have
+// merged the complete results first.
 func (m *resultMerger) mergePartialResults(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {

@@ -227,7 +227,7 @@ type slidingNodeCounter struct {
 	// for each subwindow, the number of nodes that appear in it but in no later subwindow
 	nodeCountByLastSubwindow []int
 	oldestSubwindow          int // index of the first subwindow that is still inside the sliding window
-	nodeCount                int // number of distinct nodes in the subwindows from oldestSubwindow on
+	nodeCount                int // number of distinct nodes in the sliding window
 }
 
 // nodesLastSeenInSubwindow is a bit mask over 64 consecutive nodes. It marks the nodes that were

@@ -29,8 +29,9 @@ type bucketScan struct {
 	tier             int                // tier of the buckets being read
 	bucketRunStarted bool               // true once the scan is positioned in remainingBucketRuns[0]
 	firstAndLastRow  rows.Ends          // first and last fleet row in the current tier
-	unreadStoredSpan window.Span        // time within remainingBucketRuns[0] that may still have unread rows in the file
-	nextRow          bucketRows         // the next stored row, if hasNextRow is set
+	// part of the current run of buckets whose rows have not been read from the state file yet
+	unreadStoredSpan window.Span
+	nextRow          bucketRows // the next stored row, if hasNextRow is set
 	hasNextRow       bool
 
 	bucketRows      // the current bucket

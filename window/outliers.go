@@ -122,7 +122,7 @@ func (i Interval) Rounded() []string {
 	value, err1 := sketch.Float(i.Value)
 	lower, err2 := sketch.Float(i.Lower)
 	upper, err3 := sketch.Float(i.Upper)
-	if errors.Join(err1, err2, err3) != nil { // one of the three is not finite
+	if errors.Join(err1, err2, err3) != nil { // the value or a bound is not finite
 		return []string{fmt.Sprint(i.Value), fmt.Sprint(i.Lower), fmt.Sprint(i.Upper)}
 	}
 	return []string{value.Within(lower, upper), lower.Rounded(-1), upper.Rounded(1)}

@@ -153,8 +153,8 @@ func countCappedNodes(parts []*sketch.Sketch, share uint64) (m int, left uint64)
 		rest += p.Count()
 	}
 	left = uint64(sketch.Whole)
-	// The uncapped nodes divide the remaining votes in proportion to their counts, so p gets
-	// left * p.Count() / rest. Stop at the first node for which that is within the cap.
+	// The nodes whose vote is not limited share the remaining weight in proportion to their counts.
+	// Stop at the first node whose part of that weight is at most the limit, share.
 	for m, p := range parts {
 		h1, l1 := bits.Mul64(left, p.Count())
 		h2, l2 := bits.Mul64(share, rest)

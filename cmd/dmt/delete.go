@@ -219,7 +219,8 @@ func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	for _, m := range a {
 		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
 		if i < 0 && !m.Pattern {
-			// The second metric has a node with this name, so do not report the name as unmatched.
+			// A plain name is listed only if it matched no node. The list b lacks this name, so it
+			// matched there.
 			continue
 		}
 		if i >= 0 {

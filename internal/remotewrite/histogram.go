@@ -54,8 +54,8 @@ type histogram struct {
 	schema                           int64
 	zeroThreshold                    float64
 	negativeBuckets, positiveBuckets spanBuckets
-	// customEdges holds the upper edges of custom buckets, as float64 bits in the field
-	// floatCountBits. It has no spans.
+	// customEdges holds the upper edges of custom buckets. It borrows the type spanBuckets for its
+	// decoder of float lists, so the edges are in the field floatCountBits.
 	customEdges          spanBuckets
 	resetHint            uint64
 	startMs, timestampMs int64

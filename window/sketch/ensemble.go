@@ -13,7 +13,7 @@ type Ensemble struct {
 	excludedSketchIsSubtracted bool    // excludedSketch is currently subtracted from mergeOfAll
 	metadataBeforeSubtraction  Sketch  // the metadata of mergeOfAll before excludedSketch was subtracted
 	exceedsMaxBins             bool    // mergeOfAll has more than MaxBins bins
-	// reusable accumulator for results that differ from mergeOfAll or copy it
+	// reusable accumulator for the results that cannot use mergeOfAll itself
 	resultBuffer *Accumulator
 
 	precision int

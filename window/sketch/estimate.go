@@ -226,7 +226,9 @@ func interpolateGeometric(l, u, fraction float64) float64 {
 		return harmonicMean(l, u)
 	}
 	if math.Abs(root-1) < 0x1p-20 {
-		return l + float64(fraction*(u-l)) // linear interpolation agrees within 2^-43, and is monotone
+		// The bin is so narrow that linear interpolation is within 2^-43 of the geometric result.
+		// It is also monotone.
+		return l + float64(fraction*(u-l))
 	}
 	power := 1.0
 	for bit := uint64(fraction * 0x1p32); bit != 0; bit = bit << 1 & math.MaxUint32 {

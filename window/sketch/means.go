@@ -169,7 +169,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 	if n == 0 {
 		return Measure{Empty: true}
 	}
-	low, _ := from.Of(n) // number of low values that are replaced
+	low, _ := from.Of(n) // number of the lowest values that winsorising replaces
 	// number of the highest values to replace; at least one value is kept, since from < to
 	high, _ := (Whole - to).Of(n)
 	if p.overlappingBins != nil && low+high == 0 {
@@ -294,7 +294,7 @@ func (p *Profile) layeredSumDividedBy(n uint64) Measure {
 	twice.multiply(2)
 	isBase := s.count > 0
 	for part := range s.baseAndLayers() {
-		of := p // reuse p if this layer has all values; otherwise build the layer's own profile
+		of := p // a layer that holds all values needs no Profile of its own
 		if part != o.layerWithAllValues() {
 			of = part.Profile()
 		}

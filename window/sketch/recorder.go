@@ -187,7 +187,8 @@ func (r *Recorder) Drain() *Sketch {
 	return s
 }
 
-// resetMetadataOfPages resets the count, sum and extremes that belong to the counter arrays.
+// resetMetadataOfPages resets the count, sum and extremes of the values that were counted in
+// r.pages, the arrays of bin counters.
 func (r *Recorder) resetMetadataOfPages() {
 	r.valueCountInPages, r.sum = 0, int128{}
 	r.minInt, r.maxInt = math.MaxInt64, math.MinInt64

@@ -93,8 +93,9 @@ type reservationShrinkingConn struct {
 func (c reservationShrinkingConn) Receive(v any) error {
 	err := c.StreamingHandlerConn.Receive(v)
 	if m, ok := v.(proto.Message); ok && err == nil {
-		// Keep only the encoded size. Long lists take far more memory once decoded, but a request
-		// with very long lists is invalid, so its RPC ends at once.
+		// Shrink the request's memory reservation to its encoded size. A decoded message is far
+		// larger only if it has very long lists. Such a request is invalid, so its RPC ends at
+		// once.
 		shrinkReservation(c.ctx, int64(proto.Size(m)))
 	}
 	return err

@@ -294,7 +294,7 @@ func appendRejectedDeltaIndexes(b []byte, batch *storage.Batch) ([]byte, error) 
 	b = binary.AppendUvarint(b, uint64(batch.Refused))
 	list := batch.RefusedEntries
 	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {
-		return nil, fmt.Errorf("refused: the batch has %d rejected entries, but %d indices are listed", batch.Refused, len(list))
+		return nil, fmt.Errorf("refused: the batch counts %d rejected deltas, but lists the positions of %d", batch.Refused, len(list))
 	}
 	b = binary.AppendUvarint(b, uint64(len(list)))
 	var previous uint32

@@ -33,7 +33,7 @@ func (f *Fleet) readPackingProgress(r *Reader) (PackingProgress, error) {
 	in := binread.Reader{Rest: payload, Err: err}
 	p := PackingProgress{Start: in.Varint("start"), Metric: uint32(in.Number("metric", math.MaxUint32))}
 	if err := in.Done(); err != nil {
-		return PackingProgress{}, fmt.Errorf("read the record of which fleet rows have been regrouped by metric: %w", err)
+		return PackingProgress{}, fmt.Errorf("read the progress of packing fleet rows: %w", err)
 	}
 	return p, nil
 }

@@ -6,9 +6,9 @@ import (
 	"math"
 )
 
-// Series is the table that holds the Counters of every series. Its keys store the metric number in
-// Key.Start, which gives each metric its own blocks. That keeps lookups cheap, and lets Drop delete
-// a metric's series as whole blocks.
+// Series is the table with the statistics of every series, such as its number of values. A table
+// never mixes different values of Key.Start in one bbolt value. Series stores the metric number in
+// that field, so a metric's series can be read or dropped without touching other metrics.
 type Series struct {
 	table     *Table
 	nodeCount uint32 // number of nodes in the catalogue

@@ -70,7 +70,7 @@ func (p *timeParser) parseAnyFormat(s string) (int64, error) {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
 		}
 		if _, relative := parseElapsed(s); relative && !p.sampleHasUnambiguousTime {
-			return 0, ambiguousFormatErrorf("time %.40q has no date: give the start time for such offsets with --at TIME", s)
+			return 0, ambiguousFormatErrorf("time %.40q has no date: if the times are offsets, give their start with --at TIME", s)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("time %.40q: %w", s, err)
@@ -98,7 +98,7 @@ func (p *timeParser) parseAnyFormat(s string) (int64, error) {
 		}
 		format = inferUnixUnit(n.integerPart)
 		if u := p.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !p.sampleHasUnambiguousTime {
-			return 0, ambiguousFormatErrorf("time %.40s is in %s, and too small for Unix time: give the start time for such offsets with --at TIME", s, u.symbol)
+			return 0, ambiguousFormatErrorf("time %.40s has the unit %s, and is too small for Unix time: if the times are offsets, give their start with --at TIME", s, u.symbol)
 		}
 	}
 	p.recordFormat(format)

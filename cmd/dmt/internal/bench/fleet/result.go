@@ -22,7 +22,7 @@ type Result struct {
 
 // positionInResult identifies one number in a query result.
 type positionInResult struct {
-	seriesLabels   string // labels of the series; in the response to a label values request, one of the values
+	seriesLabels   string // labels of the series, or one label value if the request listed label values
 	timestamp      string
 	histogramField string // part of a histogram sample: "count", "sum" or a bin's range; empty for a float sample
 }
