@@ -226,18 +226,30 @@ func (s *sim) checkEnd() {
 	}
 }
 
+// waitForLinearizableRead retries a linearizable read at a member, and reports whether it succeeded.
+// The member has then applied every acknowledged write.
+func (s *sim) waitForLinearizableRead(m *simMember) bool {
+	deadline := time.Now().Add(30 * time.Second)
+	for !s.failed() {
+		_, err := simQueryCounts(m.running(), window.Linearizable, time.Second)
+		if err == nil {
+			return true
+		}
+		if time.Now().After(deadline) || !s.net.sleep(50*time.Millisecond) {
+			s.fail("no linearizable read at %s after the faults: %w%s", m.id, err, s.describeMembers())
+		}
+	}
+	return false
+}
+
 // converge waits until all members have applied the same index, and compares their content hashes.
 // It starts with a linearizable read, because freshly restarted members may be equal before they
 // have replayed their logs.
 func (s *sim) converge() bool {
-	deadline := time.Now().Add(30 * time.Second)
-	for _, err := simQueryCounts(s.members[0].running(), window.Linearizable, time.Second); err != nil; {
-		if time.Now().After(deadline) || !s.net.sleep(50*time.Millisecond) {
-			s.fail("no linearizable read after the faults: %w", err)
-			return false
-		}
-		_, err = simQueryCounts(s.members[0].running(), window.Linearizable, time.Second)
+	if !s.waitForLinearizableRead(s.members[0]) {
+		return false
 	}
+	deadline := time.Now().Add(30 * time.Second)
 	for {
 		var hashes [][32]byte
 		var indexes []uint64
@@ -263,7 +275,7 @@ func (s *sim) converge() bool {
 			return true
 		}
 		if time.Now().After(deadline) || !s.net.sleep(50*time.Millisecond) {
-			s.fail("the members are at %v, long after the faults", indexes)
+			s.fail("the members are at %v, long after the faults%s", indexes, s.describeMembers())
 			return false
 		}
 	}

@@ -55,6 +55,11 @@ func (s *sim) runReturn() {
 	s.load(rnd, time.Second)
 	switch how {
 	case simRolledBack:
+		// A write is acknowledged once two members have it. If the third still lacked it, the
+		// rollback would lose the write, which is the case simForgotten.
+		if !s.converge() {
+			return
+		}
 		s.kill(old)
 		s.replaceDir(old, copied)
 		s.start(old)
@@ -70,6 +75,12 @@ func (s *sim) runReturn() {
 		s.kill(twin)
 	case simForgotten:
 		s.kill(missed)
+		s.load(rnd, time.Second)
+		// A member detects the loss only if it has stored that the writes were committed. The read
+		// makes it apply them, and the appends of the next load store its commit index.
+		if !s.waitForLinearizableRead(knows) {
+			return
+		}
 		s.load(rnd, time.Second)
 		s.kill(old, knows)
 		s.net.sleep(2 * simDuplicateDelay) // let duplicated messages expire, which could deliver the lost entries
