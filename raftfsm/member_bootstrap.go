@@ -26,10 +26,12 @@ const joinRetryInterval = 200 * time.Millisecond
 //   - All BootstrapExpect servers are empty: the server with the lowest ID bootstraps the cluster,
 //     and the others join it. The servers must agree on the join list and the precision.
 func (n *Node) bootstrapOrJoin() {
+	startedEmpty := n.raft.LastIndex() == 0
 	var logged string
 	for {
-		waiting := n.attemptJoin()
+		waiting := n.attemptJoin(startedEmpty)
 		if waiting == "" {
+			n.removed.Store(false) // an earlier attempt may have seen only part of the log
 			n.joinStatus.Store(nil)
 			n.stateChanged.fire()
 			return
@@ -50,8 +52,9 @@ func (n *Node) bootstrapOrJoin() {
 }
 
 // attemptJoin makes one attempt to bootstrap or join a cluster. It returns a description of the
-// condition to wait for, or "" when the member has joined.
-func (n *Node) attemptJoin() string {
+// condition to wait for, or "" when the member has joined. The argument startedEmpty is true if
+// this process started without a log.
+func (n *Node) attemptJoin(startedEmpty bool) string {
 	if n.raft.LastIndex() == 0 {
 		return n.attemptJoinWithEmptyDir()
 	}
@@ -66,9 +69,14 @@ func (n *Node) attemptJoin() string {
 		}
 		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
 	}
+	if startedEmpty && !n.hasLeader() && !n.isFormerMember() {
+		// The leader sent part of the log and then fell silent. It may have failed before it
+		// committed the entry that adds this member, so ask the next leader.
+		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
+	}
 	if applied, _ := n.db.Applied(); applied == n.raft.CommitIndex() && applied > 0 && !n.hasLeader() {
-		// The latest configuration lacks this member. Either it was removed, or it has yet to
-		// receive the entry that adds it, which is a transient state.
+		// The latest configuration lacks this member. Either it was removed, or it restarted
+		// before it received the entry that adds it, which is a transient state.
 		n.removed.Store(true)
 		return "this member is not part of the cluster any more: it was removed"
 	}

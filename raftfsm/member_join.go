@@ -82,9 +82,9 @@ func (n *Node) admitMemberWithRetries(ctx context.Context, j Join) error {
 	}
 }
 
-// lockMembershipChanges takes the lock for joins, removals, address changes and changes of the
-// cluster format. It fails on a follower. On a new leader, it waits until the entries of earlier
-// terms are applied, because they may have raised the cluster format.
+// lockMembershipChanges takes the lock for joins, promotions, removals, address changes and changes
+// of the cluster format. It fails on a follower. On a new leader, it waits until the entries of
+// earlier terms are applied, because they may have raised the cluster format.
 func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err error) {
 	select {
 	case n.membershipChangeSem <- struct{}{}:
@@ -174,13 +174,13 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	h, err := n.o.Peers.Hello(ctx, address, n.newHello())
-	lastContact, lately := n.memberHealth.healthOf(serverID(j.ID, j.UUID))
+	health, _ := n.memberHealth.healthOf(serverID(j.ID, j.UUID))
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
-	// The known address does not respond now, but another process with this ID responded there
-	// recently. That process may have stopped, or may just be slow.
-	case err != nil && lately && lastContact.Life != j.Life:
+	// One failed request does not show that the process at the known address has stopped. It may
+	// just be slow, so the health checks must have failed too. A new leader has yet to run them.
+	case err != nil && !health.isUnreachable() && health.Life != j.Life:
 		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
 	return nil // no process responds at the known address, or the process there is the sender of j

@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -135,18 +136,45 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	n.checkDiskSpace(servers)
 	n.checkDiskLatency(servers)
 	n.checkClockSkew()
-	for _, s := range servers {
-		h, ok := n.memberHealth.healthOf(s.ID)
-		switch {
-		case s.Suffrage != raft.Nonvoter, n.needsUpgrade(s.ID):
-		case ok && h.AppliedIndex+maxPromotionLag >= commit && h.AppliedIndex > 0:
-			n.tryMembershipChange("vote", func() raft.Future { return n.raft.AddVoter(s.ID, s.Address, 0, peerTimeout) })
-			catchingUp = true
-		default:
-			catchingUp = true
-		}
+	if err := n.promoteNonvoter(commit); err != nil && n.ctx.Err() == nil {
+		n.log.Debug("promotion failed, will retry", "error", err)
 	}
-	return catchingUp
+	return slices.ContainsFunc(servers, n.isAwaitingPromotion)
+}
+
+// promoteNonvoter promotes a non-voter that has caught up with the given commit index, if there is
+// one.
+//
+// A member votes only for the voters of the last configuration in its own log. A non-voter must
+// therefore have applied the latest configuration. Otherwise the next election could need the vote
+// of a member that knows none of the candidates, and that only a leader could bring up to date.
+func (n *Node) promoteNonvoter(commit uint64) error {
+	isCaughtUp := func(s raft.Server) bool {
+		h, responding := n.memberHealth.healthOf(s.ID)
+		return n.isAwaitingPromotion(s) && responding &&
+			h.AppliedIndex >= n.db.ConfigurationIndex() && h.AppliedIndex+maxPromotionLag >= commit
+	}
+	if !slices.ContainsFunc(n.currentServers(), isCaughtUp) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
+	defer cancel()
+	// Choose the member under the lock, because AddVoter would undo a concurrent removal.
+	unlock, err := n.lockMembershipChanges(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	servers := n.currentServers()
+	i := slices.IndexFunc(servers, isCaughtUp)
+	if i < 0 {
+		return nil
+	}
+	return n.changeMembership(ctx, func() raft.Future { return n.raft.AddVoter(servers[i].ID, servers[i].Address, 0, peerTimeout) })
+}
+
+func (n *Node) isAwaitingPromotion(s raft.Server) bool {
+	return s.Suffrage == raft.Nonvoter && !n.needsUpgrade(s.ID)
 }
 
 // tryLeadershipTransfer transfers leadership away from a leader with a bad disk or clock. It only
@@ -154,16 +182,6 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 func (n *Node) tryLeadershipTransfer(id string) {
 	if err := n.Transfer(n.ctx, id); err != nil && n.ctx.Err() == nil {
 		n.log.Warn("leadership transfer failed, will retry", "to", id, "error", err)
-	}
-}
-
-// tryMembershipChange commits a change of membership. It only logs a failure, because the next
-// round of health checks retries.
-func (n *Node) tryMembershipChange(kind string, start func() raft.Future) {
-	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
-	defer cancel()
-	if err := n.changeMembership(ctx, start); err != nil && n.ctx.Err() == nil {
-		n.log.Debug("membership change failed, will retry", "what", kind, "error", err)
 	}
 }
 

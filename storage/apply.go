@@ -260,6 +260,13 @@ func (db *DB) Configuration() []byte {
 	return db.raftConfig.encoded
 }
 
+// ConfigurationIndex returns the index with which Configuration was set, or 0 if there is none.
+func (db *DB) ConfigurationIndex() uint64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.raftConfig.index
+}
+
 // Applied returns index and term of the last entry that was applied.
 func (db *DB) Applied() (index, term uint64) {
 	db.mu.RLock()

@@ -1,0 +1,186 @@
+package raftfsm
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// stallingTransport sends one member only the first request's worth of the log while stalled is
+// true. Heartbeats still arrive.
+type stallingTransport struct {
+	*raft.InmemTransport
+	target  raft.ServerAddress
+	stalled *atomic.Bool
+}
+
+func (s stallingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	last := req.PrevLogEntry + uint64(len(req.Entries))
+	if s.stalled.Load() && to == s.target && req.PrevLogEntry == stalledLogLength && last > stalledLogLength {
+		return errors.New("stalled by the test")
+	}
+	return s.InmemTransport.AppendEntries(id, to, req, resp)
+}
+
+// stalledLogLength is the number of entries in one AppendEntries request.
+const stalledLogLength = 64
+
+// stallMemberD returns options under which member d receives only the start of the log, until the
+// returned flag is cleared.
+func stallMemberD() (tune func(*Options), stalled *atomic.Bool) {
+	stalled = new(atomic.Bool)
+	stalled.Store(true)
+	return func(o *Options) {
+		open := o.Transport
+		o.Transport = func(id Identity) (raft.Transport, error) {
+			trans, err := open(id)
+			if err != nil {
+				return nil, err
+			}
+			return stallingTransport{trans.(*raft.InmemTransport), "d:1", stalled}, nil
+		}
+	}, stalled
+}
+
+// joinVia returns options with which a new member joins through the given members.
+func joinVia(members ...*testMember) func(*Options) {
+	return func(o *Options) {
+		o.Join, o.BootstrapExpect = nil, 0
+		for _, m := range members {
+			o.Join = append(o.Join, m.addr)
+		}
+	}
+}
+
+// waitUntilStalled waits until a member has applied the entries that stallingTransport lets through.
+func waitUntilStalled(t *testing.T, n *Node) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	if err := n.db.WaitApplied(ctx, stalledLogLength); err != nil {
+		t.Fatalf("WaitApplied(%d) on the joining member: %v", stalledLogLength, err)
+	}
+}
+
+// The log of a joining member ends at a configuration from before the leader joined, so the member
+// would not vote for the leader. If it were promoted, the next election would never end.
+func TestJoin_PromotionWaitsForTheLatestConfiguration(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		tune, stalled := stallMemberD()
+		c := startInmemCluster(t, 1, tune)
+		c.ingestMany(1, 1, stalledLogLength, "n", 1)
+		a, b := c.members[0], c.add("b")
+		b.start(joinVia(a))
+		c.ready()
+		c.remove(a)
+		a.kill()
+
+		d := c.add("d")
+		waitUntilStalled(t, d.start(joinVia(b)))
+		time.Sleep(2 * healthCheckInterval)
+		b.kill()
+		// A restarted member cannot tell from its partial log whether it was removed.
+		d.kill()
+		d.start(joinVia(b))
+		time.Sleep(2 * healthCheckInterval)
+		stalled.Store(false)
+		b.start(joinVia(a))
+
+		c.ready()
+		c.ingest(testBatch(t, 1, stalledLogLength+1, "n", 1))
+		c.awaitCounts(map[string]uint64{"n": stalledLogLength + 1})
+		time.Sleep(2 * joinRetryInterval)
+		if alarms := d.running().Status().Alarms; slices.Contains(alarms, "removed") {
+			t.Errorf("alarms of the new member = %v, want none about a removal", alarms)
+		}
+	})
+}
+
+// A leader fails before it has committed a join. The joining server has only the start of the log,
+// without the entry that adds it, and must ask the next leader.
+func TestJoin_RepeatedAfterPartOfTheLog(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		tune, stalled := stallMemberD()
+		c := startInmemCluster(t, 3, tune)
+		c.ingestMany(1, 1, stalledLogLength, "n", 1)
+		founders, leader := slices.Clone(c.members), c.leader()
+		d := c.add("d")
+		c.partition(leader, d)
+		waitUntilStalled(t, d.start(joinVia(leader)))
+		leader.kill()
+		c.heal()
+		stalled.Store(false)
+
+		c.ready()
+		c.awaitCounts(map[string]uint64{"n": stalledLogLength})
+		if got := d.running().Members(); len(got) != len(founders)+1 {
+			t.Errorf("Members = %+v, want the founders and d", got)
+		}
+	})
+}
+
+// unreachablePeers fails the Hello requests and health checks to one address.
+type unreachablePeers struct {
+	Peers
+	address *atomic.Pointer[string] // nil while all addresses are reachable
+}
+
+func (p unreachablePeers) check(addr string) error {
+	if lost := p.address.Load(); lost != nil && *lost == addr {
+		return errors.New("dropped by the test")
+	}
+	return nil
+}
+
+func (p unreachablePeers) Hello(ctx context.Context, addr string, me Hello) (Hello, error) {
+	if err := p.check(addr); err != nil {
+		return Hello{}, err
+	}
+	return p.Peers.Hello(ctx, addr, me)
+}
+
+func (p unreachablePeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
+	if err := p.check(addr); err != nil {
+		return Heartbeat{}, err
+	}
+	return p.Peers.Heartbeat(ctx, addr)
+}
+
+// A new leader has no health check results yet. A moment without a response must not let a copy
+// take the place of a running member.
+func TestJoin_NewLeaderDoesNotReplaceRunningMemberWithCopy(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := fatalErrors{err: make(map[string]error)}
+		var unreachable atomic.Pointer[string]
+		c := startInmemCluster(t, 3, func(o *Options) { f.record(o); o.Peers = unreachablePeers{o.Peers, &unreachable} })
+		original := c.followers()[0]
+		original.kill()
+		dir := original.copyDir()
+		original.start()
+		c.ready()
+
+		next := slices.DeleteFunc(c.followers(), func(m *testMember) bool { return m == original })[0]
+		unreachable.Store(&original.addr)
+		if err := c.leader().running().Transfer(context.Background(), next.id); err != nil {
+			t.Fatal(err)
+		}
+		copied := c.add("copy")
+		copied.dir = dir
+		copied.start(func(o *Options) { o.ID = original.id })
+		time.Sleep(healthCheckInterval / 4)
+		unreachable.Store(nil)
+
+		time.Sleep(20 * time.Second)
+		if err := f.of(copied.id); !errors.As(err, new(*RunningError)) {
+			t.Errorf("the copy stops with %v, want a RunningError", err)
+		}
+		if err := f.of(original.id); err != nil {
+			t.Errorf("the original stops: %v", err)
+		}
+	})
+}
