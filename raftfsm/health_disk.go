@@ -238,6 +238,8 @@ func (l *logStore) beginAppend() (ended func()) {
 	}
 }
 
+func (l *logStore) isAppending() bool { return l.appendStartNanos.Load() != 0 }
+
 // isAppendStalled reports whether the current append has taken longer than appendStallThreshold.
 func (l *logStore) isAppendStalled() bool {
 	since := l.appendStartNanos.Load()

@@ -1,7 +1,6 @@
 package raftfsm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -274,113 +273,6 @@ func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 			return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 		}
 	}
-}
-
-// Transfer transfers leadership to the voter id. If id is empty, it tries the reachable voters with
-// enough disk space, the most up to date first. Followers return a NotLeaderError. On success, the
-// next leader is known to this member.
-func (n *Node) Transfer(ctx context.Context, id string) error {
-	if n.raft.State() != raft.Leader {
-		return n.notLeaderError()
-	}
-	targets, err := n.leadershipTransferTargets(id)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, readDeadline)
-	defer cancel()
-	for _, target := range targets {
-		if target.ID == n.localID {
-			return nil
-		}
-		// Try the candidates in turn. Raft fails a transfer to a member that it has not reached
-		// recently, such as a member that has just restarted.
-		err = n.transferLeadershipTo(ctx, target)
-		if err == nil || n.raft.State() != raft.Leader {
-			return n.waitNextLeader(ctx)
-		}
-		n.log.Debug("transfer failed", "to", target.ID, "error", err)
-	}
-	return n.membershipError(ctx, err)
-}
-
-// transferLeadershipTo transfers leadership to one voter. It retries while Raft is still finishing
-// a previous attempt.
-func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
-	for {
-		err := n.awaitFuture(ctx, func() raft.Future {
-			n.lastTransferTerm.Store(n.raft.CurrentTerm())
-			return n.raft.LeadershipTransferToServer(target.ID, target.Address)
-		})
-		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
-			return err
-		}
-		select {
-		case <-time.After(10 * time.Millisecond):
-		case <-ctx.Done():
-			return err
-		case <-n.ctx.Done():
-			return ErrClosed
-		}
-	}
-}
-
-// nextLeaderTimeout limits the wait for the first contact from the next leader after a leadership
-// transfer. The contact takes milliseconds, unless the next leader is being stopped too.
-const nextLeaderTimeout = 2 * time.Second
-
-// waitNextLeader waits until another member is known to be the leader. Raft reports a transfer as
-// done as soon as this member steps down, which can be before the new leader has contacted this
-// member. A caller that closed its listener at that point would never learn where to forward
-// requests.
-func (n *Node) waitNextLeader(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, nextLeaderTimeout)
-	defer cancel()
-	for {
-		changed := n.stateChanged.wait()
-		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.localID {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fmt.Errorf("%w: no election finished after the leadership transfer: %w", ErrNoLeader, ctx.Err())
-		case <-n.ctx.Done():
-			return ErrClosed
-		}
-	}
-}
-
-// leadershipTransferTargets returns the candidates for a leadership transfer, best first. If id is
-// empty, it polls the members to find candidates. Raft could choose a target itself, but may choose
-// a member that is down, and then blocks writes until the transfer times out.
-func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
-	servers := n.currentServers()
-	if id != "" {
-		i := slices.IndexFunc(servers, func(s raft.Server) bool {
-			sid, _ := splitServerID(s.ID)
-			return sid == id && s.Suffrage == raft.Voter
-		})
-		if i < 0 {
-			return nil, fmt.Errorf("%w: %q is not a voting member", ErrUnknownMember, id)
-		}
-		if n.needsUpgrade(servers[i].ID) {
-			return nil, fmt.Errorf("%w: member %q needs a snapshot that its version is too old to read: upgrade it first", ErrQuorum, id)
-		}
-		return servers[i : i+1], nil
-	}
-	responded := n.pollMembers(servers)
-	targets := slices.DeleteFunc(servers, func(s raft.Server) bool {
-		_, ok := responded[s.ID]
-		return !ok || s.Suffrage != raft.Voter || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID)
-	})
-	if len(targets) == 0 {
-		return nil, fmt.Errorf("%w: no other voter responds and has free disk space", ErrQuorum)
-	}
-	slices.SortStableFunc(targets, func(a, b raft.Server) int {
-		return cmp.Compare(responded[b.ID].AppliedIndex, responded[a.ID].AppliedIndex)
-	})
-	return targets, nil
 }
 
 // Members returns the members in the latest configuration, sorted by ID.

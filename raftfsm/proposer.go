@@ -62,6 +62,8 @@ type proposer struct {
 	// the same term.
 	mustRetryInitOrTick atomic.Bool
 
+	activeTransfers atomic.Int32 // number of leadership transfers in progress; see Node.transferLeadershipTo
+
 	injectProposalError func(entry []byte) error // test hook: a non-nil error fails the proposal as if Raft had rejected it
 
 	// These fields are owned by the run goroutine.
@@ -272,6 +274,13 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 	case p.inFlightSlots <- struct{}{}:
 	case <-ctx.Done():
 		respondToProposals(group, nil, ErrClosed)
+		return
+	}
+	// Reject writes during a leadership transfer, so that its target can catch up. Ticks, which
+	// have no group, are rare and still pass.
+	if group != nil && p.activeTransfers.Load() > 0 {
+		<-p.inFlightSlots
+		respondToProposals(group, nil, p.translateRaftError(raft.ErrLeadershipTransferInProgress))
 		return
 	}
 	p.lastProposalAt = time.Now()

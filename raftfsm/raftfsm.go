@@ -138,9 +138,8 @@ type membership struct {
 	// the condition that bootstrap or join is waiting for; nil once joined
 	joinStatus atomic.Pointer[string]
 
-	removed          atomic.Bool
-	bootstrapped     atomic.Bool   // set if this process bootstrapped the cluster
-	lastTransferTerm atomic.Uint64 // last term in which this member tried to transfer leadership
+	removed      atomic.Bool
+	bootstrapped atomic.Bool // set if this process bootstrapped the cluster
 }
 
 // lifecycle tracks startup, background goroutines and shutdown.

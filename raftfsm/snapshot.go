@@ -88,25 +88,14 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	}}, nil
 }
 
-// unavailablePause is how long List and Open sleep when they have no snapshot to return. The pause
-// prevents a busy loop, because Raft retries without back-off during a leadership transfer. A
-// longer pause would delay the shutdown of a leader.
-const unavailablePause = 10 * time.Millisecond
-
 // List returns the state file as the only snapshot, or nothing while it is empty or closed.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	state, ok := s.db.FlushedState()
 	if !ok {
-		// Pause only if the state is not empty. Otherwise every start of a new member would be
-		// delayed.
-		if applied, _ := s.db.Applied(); applied > 0 {
-			time.Sleep(unavailablePause)
-		}
 		return nil, nil
 	}
 	meta, err := stateFileSnapshotMeta(state, s.db.SizeBytes())
 	if err != nil {
-		time.Sleep(unavailablePause)
 		return nil, err
 	}
 	return []*raft.SnapshotMeta{meta}, nil
@@ -145,11 +134,7 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 		}
 		return &r.meta, reader, nil
 	}
-	meta, rc, err := s.flushAndOpenStateFile()
-	if err != nil {
-		time.Sleep(unavailablePause)
-	}
-	return meta, rc, err
+	return s.flushAndOpenStateFile()
 }
 
 // flushAndOpenStateFile flushes the state and opens a reader of the state file.

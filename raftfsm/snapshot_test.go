@@ -333,7 +333,7 @@ func TestTruncate_BoundsTheLog(t *testing.T) {
 var _ raft.SnapshotStore = (*snapshotStore)(nil)
 
 // A leader whose state is closed has no snapshot for the target of a transfer. If Raft retried
-// without a pause, the fake clock would never reach the timeout of the transfer.
+// in a busy loop, the fake clock would never reach the timeout of the transfer.
 func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		old, next, behind := c.leader(), c.followers()[0], c.followers()[1]
@@ -360,10 +360,8 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		if err := next.running().Transfer(ctx, behind.id); err == nil || !next.running().IsLeader() {
 			t.Errorf("Transfer(%s) = %v, leader = %t, want an error and true", behind.id, err, next.running().IsLeader())
 		}
-
-		began := time.Now()
-		if _, _, err := closed.Open(stateFileSnapshotID); err == nil || time.Since(began) < unavailablePause {
-			t.Errorf("Open on a closed state = %v after %v, want an error after %v", err, time.Since(began), unavailablePause)
+		if _, _, err := closed.Open(stateFileSnapshotID); err == nil {
+			t.Error("Open on a closed state = nil, want an error")
 		}
 	})
 }

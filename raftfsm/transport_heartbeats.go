@@ -27,6 +27,7 @@ type heartbeatPacingTransport struct {
 type followerState struct {
 	lastHeartbeatAt     time.Time
 	lastHeartbeatFailed bool
+	term                uint64 // term in which matchIndex was recorded
 	matchIndex          uint64 // last index known to match the leader's log
 	commitIndex         uint64
 	commitIndexInFlight bool // a request that only carries the commit index is in flight
@@ -126,15 +127,10 @@ func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 }
 
 // isSafeToBlockReplication reports whether the transport may block Raft's replication goroutine for
-// a follower. All of these must hold:
-//
-//   - This member still leads in the given term.
-//   - The follower is still a member.
-//   - No leadership transfer was attempted in this term. A transfer would wait for the blocked
-//     goroutine, and stop all writes meanwhile.
+// a follower. This member must still lead in the given term, and the follower must still be a member.
 func (t *heartbeatPacingTransport) isSafeToBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
-	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && n.lastTransferTerm.Load() < term &&
+	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term &&
 		slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool { return s.ID == id })
 }
 
@@ -193,11 +189,30 @@ func (t *heartbeatPacingTransport) recordAcceptedRequest(id raft.ServerID, req *
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.followerStateLocked(id)
-	p.matchIndex = req.PrevLogEntry + uint64(len(req.Entries))
+	lastIndex := req.PrevLogEntry + uint64(len(req.Entries))
+	p.advanceMatchIndex(req.Term, lastIndex)
 	if len(req.Entries) > 0 {
 		p.needsCommitIndexPush, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
 	}
-	p.commitIndex = min(req.LeaderCommitIndex, p.matchIndex)
+	p.commitIndex = min(req.LeaderCommitIndex, lastIndex)
+}
+
+// advanceMatchIndex records that the follower has accepted the log up to index in the given term.
+// Responses arrive out of order, because requests with only the commit index run concurrently.
+func (p *followerState) advanceMatchIndex(term, index uint64) {
+	if term > p.term || term == p.term && index > p.matchIndex {
+		p.term, p.matchIndex = term, index
+	}
+}
+
+// matchIndex returns the last index that a follower has accepted in the given term, or 0.
+func (t *heartbeatPacingTransport) matchIndex(id raft.ServerID, term uint64) uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.followerStateLocked(id); p.term == term {
+		return p.matchIndex
+	}
+	return 0
 }
 
 // followerStateLocked returns the state of a follower, creating it if necessary. The caller holds t.mu.

@@ -81,8 +81,8 @@ func TestPacing_MemberCatchesUpSoon(t *testing.T) {
 	})
 }
 
-// Raft accepts no writes until the replication goroutine for a transfer's target has seen the
-// transfer, so that goroutine must not stay blocked.
+// The replication goroutine for a member that is down stays blocked. A transfer must not wait for
+// that goroutine, because Raft accepts no writes meanwhile.
 func TestPacing_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, m := c.leader().running(), c.followers()[0]

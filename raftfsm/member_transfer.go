@@ -1,0 +1,165 @@
+package raftfsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Transfer transfers leadership to the voter id. If id is empty, it tries the reachable voters with
+// enough disk space, the most up to date first. Followers return a NotLeaderError. On success, the
+// next leader is known to this member.
+func (n *Node) Transfer(ctx context.Context, id string) error {
+	if n.raft.State() != raft.Leader {
+		return n.notLeaderError()
+	}
+	targets, err := n.leadershipTransferTargets(id)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, readDeadline)
+	defer cancel()
+	for _, target := range targets {
+		if target.ID == n.localID {
+			return nil
+		}
+		// Try the candidates in turn, because one may lag, for example after a restart.
+		err = n.transferLeadershipTo(ctx, target)
+		if err == nil || n.raft.State() != raft.Leader {
+			return n.waitNextLeader(ctx)
+		}
+		n.log.Debug("transfer failed", "to", target.ID, "error", err)
+	}
+	return n.membershipError(ctx, err)
+}
+
+// transferLeadershipTo transfers leadership to one voter. Writes are rejected meanwhile.
+//
+// It asks Raft for the transfer only once the target has the whole log. Raft could wait for that
+// itself, but a failed wait leaves a request in the queue of the target's replication goroutine. A
+// second transfer then blocks on that queue, for ever if this member steps down. The member would
+// reject all writes in every later term (hashicorp/raft#696).
+func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
+	n.proposer.activeTransfers.Add(1)
+	defer n.proposer.activeTransfers.Add(-1)
+	for {
+		if err := n.waitUntilReplicated(ctx, target.ID); err != nil {
+			return err
+		}
+		err := n.awaitFuture(ctx, func() raft.Future { return n.raft.LeadershipTransferToServer(target.ID, target.Address) })
+		// retry while Raft is still finishing a previous attempt
+		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+			return err
+		}
+		if err := n.waitForTransferPoll(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// waitUntilReplicated waits until a follower has the leader's whole log. It gives the follower one
+// election timeout from the end of the leader's last append.
+func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) error {
+	term, timeout := n.raft.CurrentTerm(), n.raft.ReloadableConfig().ElectionTimeout
+	deadline := time.Now().Add(timeout)
+	// After a failed request, Raft retries only with the next entry or after a second.
+	triggerReplication := sync.OnceFunc(n.requestLogClockTick)
+	for {
+		switch {
+		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
+			return raft.ErrNotLeader
+		case n.logStore.isAppending():
+			deadline = time.Now().Add(timeout)
+		case n.pacingTransport.matchIndex(follower, term) >= n.raft.LastIndex():
+			return nil
+		case time.Now().After(deadline):
+			id, _ := splitServerID(follower)
+			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout)
+		default:
+			triggerReplication()
+		}
+		if err := n.waitForTransferPoll(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// transferPollInterval is the time between two checks during a leadership transfer. A larger value
+// prolongs the time in which writes are rejected.
+const transferPollInterval = 2 * time.Millisecond
+
+// waitForTransferPoll sleeps for transferPollInterval. It fails if ctx ends or the member stops.
+func (n *Node) waitForTransferPoll(ctx context.Context) error {
+	select {
+	case <-time.After(transferPollInterval):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-n.ctx.Done():
+		return ErrClosed
+	}
+}
+
+// nextLeaderTimeout limits the wait for the first contact from the next leader after a leadership
+// transfer. The contact takes milliseconds, unless the next leader is being stopped too.
+const nextLeaderTimeout = 2 * time.Second
+
+// waitNextLeader waits until another member is known to be the leader. Raft reports a transfer as
+// done as soon as this member steps down, which can be before the new leader has contacted this
+// member. A caller that closed its listener at that point would never learn where to forward
+// requests.
+func (n *Node) waitNextLeader(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, nextLeaderTimeout)
+	defer cancel()
+	for {
+		changed := n.stateChanged.wait()
+		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.localID {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fmt.Errorf("%w: no election finished after the leadership transfer: %w", ErrNoLeader, ctx.Err())
+		case <-n.ctx.Done():
+			return ErrClosed
+		}
+	}
+}
+
+// leadershipTransferTargets returns the candidates for a leadership transfer, best first. If id is
+// empty, it polls the members to find candidates. Raft could choose a target itself, but may choose
+// a member that is down, and then blocks writes until the transfer times out.
+func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
+	servers := n.currentServers()
+	if id != "" {
+		i := slices.IndexFunc(servers, func(s raft.Server) bool {
+			sid, _ := splitServerID(s.ID)
+			return sid == id && s.Suffrage == raft.Voter
+		})
+		if i < 0 {
+			return nil, fmt.Errorf("%w: %q is not a voting member", ErrUnknownMember, id)
+		}
+		if n.needsUpgrade(servers[i].ID) {
+			return nil, fmt.Errorf("%w: member %q needs a snapshot that its version is too old to read: upgrade it first", ErrQuorum, id)
+		}
+		return servers[i : i+1], nil
+	}
+	responded := n.pollMembers(servers)
+	targets := slices.DeleteFunc(servers, func(s raft.Server) bool {
+		_, ok := responded[s.ID]
+		return !ok || s.Suffrage != raft.Voter || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID)
+	})
+	if len(targets) == 0 {
+		return nil, fmt.Errorf("%w: no other voter responds and has free disk space", ErrQuorum)
+	}
+	slices.SortStableFunc(targets, func(a, b raft.Server) int {
+		return cmp.Compare(responded[b.ID].AppliedIndex, responded[a.ID].AppliedIndex)
+	})
+	return targets, nil
+}

@@ -1,0 +1,78 @@
+package raftfsm
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// A leader twice fails to transfer leadership to a follower whose disk hangs, and then steps down.
+// When it leads again, it must accept writes (hashicorp/raft#696).
+func TestTransfer_FailuresDoNotBlockALaterTerm(t *testing.T) {
+	for range 6 { // Raft chooses at random between the events that lead to the fault
+		t.Run("", func(t *testing.T) { bubble(t, testFailedTransfersBeforeStepDown) })
+	}
+}
+
+func testFailedTransfersBeforeStepDown(t *testing.T) {
+	var hanging atomic.Pointer[string] // ID of the member whose appends hang
+	c := startCluster(t, 3, func(o *Options) {
+		id := o.ID
+		o.beforeAppend = func() {
+			for h := hanging.Load(); h != nil && *h == id; h = hanging.Load() {
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+	})
+	leader, target := c.leader(), c.followers()[0]
+	n := leader.running()
+	hanging.Store(&target.id)
+	c.ingest(testBatch(t, 1, 1, "n", 1))
+	for range 2 {
+		if err := n.Transfer(t.Context(), target.id); err == nil {
+			t.Fatal("Transfer to a member whose disk hangs = nil, want an error")
+		}
+	}
+	c.partition(leader)
+	time.Sleep(time.Second)
+	hanging.Store(nil)
+	c.heal()
+
+	eventually(t, time.Minute, func() string {
+		for _, m := range c.members {
+			if m != leader && m.running().IsLeader() {
+				if err := m.running().Transfer(t.Context(), leader.id); err != nil {
+					return err.Error()
+				}
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := n.Ingest(ctx, []storage.Batch{testBatch(t, 1, 2, "n", 1)}); err != nil {
+			return "the former leader rejects a write: " + err.Error()
+		}
+		return ""
+	})
+}
+
+// In an idle cluster, nothing else makes Raft resend the entries that a member missed while it was
+// down.
+func TestTransfer_ToMemberThatHasJustRestarted(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		n, target := c.leader().running(), c.followers()[0]
+		time.Sleep(time.Second)
+		target.kill()
+		time.Sleep(100 * time.Millisecond)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		time.Sleep(time.Second)
+		target.start()
+		c.ready()
+		if err := n.Transfer(t.Context(), target.id); err != nil || c.leader() != target {
+			t.Errorf("Transfer(%s) = %v, and %s leads", target.id, err, c.leader().id)
+		}
+	})
+}
