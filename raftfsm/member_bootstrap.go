@@ -76,7 +76,7 @@ func (n *Node) attemptJoin(startedEmpty bool) string {
 	}
 	if applied, _ := n.db.Applied(); applied == n.raft.CommitIndex() && applied > 0 && !n.hasLeader() {
 		// The latest configuration lacks this member. Either it was removed, or it restarted
-		// before it received the entry that adds it, which is a transient state.
+		// before it received the entry that adds it.
 		n.removed.Store(true)
 		return "this member is not part of the cluster any more: it was removed"
 	}
@@ -286,6 +286,10 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	reply, err := n.o.Peers.Join(ctx, leader, n.newJoinRequest(ours))
 	if errors.As(err, new(*RunningError)) {
 		n.stopProcess(err)
+	}
+	if errors.As(err, new(*HoldsDataError)) {
+		n.removed.Store(true)
+		n.stopProcess(ErrRemoved)
 	}
 	if err != nil {
 		return fmt.Sprintf("the leader at %s to accept this member: %v", leader, err)

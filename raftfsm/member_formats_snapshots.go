@@ -138,8 +138,8 @@ func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error 
 }
 
 // InstallSnapshot sends a snapshot, unless the member is too old to read it. In that case
-// InstallSnapshot blocks, and returns an error at the first of these events: the member is upgraded
-// or removed, the term ends, or a leadership transfer begins.
+// InstallSnapshot blocks, and returns an error once the member is upgraded or removed, or the term
+// ends.
 func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	n := t.node
 	receives := func() bool {
@@ -152,7 +152,11 @@ func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.Ser
 		return n.checkSnapshotReceiver(s, req.Term)
 	}
 	if n.allCanInstallOurSnapshots() || n.raftStarted.Load() && receives() {
-		return t.diskHealthCheckingTransport.InstallSnapshot(id, to, req, resp, data)
+		err := t.diskHealthCheckingTransport.InstallSnapshot(id, to, req, resp, data)
+		if err == nil && resp.Success {
+			t.recordInstalledSnapshot(id, req)
+		}
+		return err
 	}
 	if stream, ok := data.(io.Closer); ok {
 		_ = stream.Close() // closing ends the read transaction and cannot fail; Raft closes the reader again later

@@ -179,7 +179,7 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
 	// One failed request does not show that the process at the known address has stopped. It may
-	// just be slow, so the health checks must have failed too. A new leader has yet to run them.
+	// just be slow, so the health checks must have failed too. A new leader may not have run any.
 	case err != nil && !health.isUnreachable() && health.Life != j.Life:
 		return fmt.Errorf("%w: cannot confirm whether member %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
@@ -218,6 +218,28 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 	// leader began to add the server, but failed before the change was committed.
 	if h.HoldsData && !same {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
+	}
+	// A server cannot tell such a lost change from a removal while it was catching up. Only an
+	// operator may undo a removal; an operator's request has no Life.
+	if h.HoldsData && j.Life != "" {
+		return n.checkNotAddedAfter(h.Committed.Index, j)
+	}
+	return nil
+}
+
+// checkNotAddedAfter rejects a joining server that a configuration after the given log index lists.
+// The latest configuration lacks the server, so it has been removed since.
+func (n *Node) checkNotAddedAfter(index uint64, j Join) error {
+	server := serverID(j.ID, j.UUID)
+	for i := n.raft.LastIndex(); i > index; i-- {
+		var entry raft.Log
+		if err := n.logStore.GetLog(i, &entry); err != nil {
+			return fmt.Errorf("%w: cannot check whether %q was removed: entry %d: %w", ErrNoLeader, j.ID, i, err)
+		}
+		if entry.Type == raft.LogConfiguration &&
+			slices.ContainsFunc(raft.DecodeConfiguration(entry.Data).Servers, func(s raft.Server) bool { return s.ID == server }) {
+			return &HoldsDataError{ID: j.ID, Address: j.Address}
+		}
 	}
 	return nil
 }

@@ -11,40 +11,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// stallingTransport sends one member only the first request's worth of the log while stalled is
-// true. Heartbeats still arrive.
-type stallingTransport struct {
-	*raft.InmemTransport
-	target  raft.ServerAddress
-	stalled *atomic.Bool
-}
-
-func (s stallingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	last := req.PrevLogEntry + uint64(len(req.Entries))
-	if s.stalled.Load() && to == s.target && req.PrevLogEntry == stalledLogLength && last > stalledLogLength {
-		return errors.New("stalled by the test")
-	}
-	return s.InmemTransport.AppendEntries(id, to, req, resp)
-}
-
 // stalledLogLength is the number of entries in one AppendEntries request.
 const stalledLogLength = 64
 
-// stallMemberD returns options under which member d receives only the start of the log, until the
-// returned flag is cleared.
+// stallMemberD returns options under which member d receives only the first stalledLogLength
+// entries, until the returned flag is cleared. Heartbeats still arrive.
 func stallMemberD() (tune func(*Options), stalled *atomic.Bool) {
 	stalled = new(atomic.Bool)
 	stalled.Store(true)
-	return func(o *Options) {
-		open := o.Transport
-		o.Transport = func(id Identity) (raft.Transport, error) {
-			trans, err := open(id)
-			if err != nil {
-				return nil, err
-			}
-			return stallingTransport{trans.(*raft.InmemTransport), "d:1", stalled}, nil
-		}
-	}, stalled
+	return dropAppends(func(to raft.ServerAddress, req *raft.AppendEntriesRequest) bool {
+		return stalled.Load() && to == "d:1" && req.PrevLogEntry == stalledLogLength && len(req.Entries) > 0
+	}), stalled
 }
 
 // joinVia returns options with which a new member joins through the given members.
@@ -57,7 +34,7 @@ func joinVia(members ...*testMember) func(*Options) {
 	}
 }
 
-// waitUntilStalled waits until a member has applied the entries that stallingTransport lets through.
+// waitUntilStalled waits until a member has applied the entries that stallMemberD lets through.
 func waitUntilStalled(t *testing.T, n *Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -181,6 +158,28 @@ func TestJoin_NewLeaderDoesNotReplaceRunningMemberWithCopy(t *testing.T) {
 		}
 		if err := f.of(original.id); err != nil {
 			t.Errorf("the original stops: %v", err)
+		}
+	})
+}
+
+// A server that is removed while it catches up has no entry about itself, and repeats its request.
+// That must not undo the removal.
+func TestJoin_RemovedWhileCatchingUp(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := fatalErrors{err: make(map[string]error)}
+		tune, _ := stallMemberD()
+		c := startInmemCluster(t, 3, func(o *Options) { tune(o); f.record(o) })
+		c.ingestMany(1, 1, stalledLogLength, "n", 1)
+		leader, d := c.leader(), c.add("d")
+		waitUntilStalled(t, d.start(joinVia(leader)))
+		c.remove(d)
+
+		time.Sleep(20 * time.Second)
+		if got := leader.running().Members(); len(got) != 3 {
+			t.Errorf("Members = %+v, want only the founders", got)
+		}
+		if err := f.of(d.id); !errors.Is(err, ErrRemoved) {
+			t.Errorf("the removed server stops with %v, want %v", err, ErrRemoved)
 		}
 	})
 }

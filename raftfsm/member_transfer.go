@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -41,10 +40,10 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 
 // transferLeadershipTo transfers leadership to one voter. Writes are rejected meanwhile.
 //
-// It asks Raft for the transfer only once the target has the whole log. Raft could wait for that
-// itself, but a failed wait leaves a request in the queue of the target's replication goroutine. A
-// second transfer then blocks on that queue, for ever if this member steps down. The member would
-// reject all writes in every later term (hashicorp/raft#696).
+// It asks Raft for the transfer only once the target has the whole log, because Raft's own wait for
+// a lagging target is unsafe. A failed wait leaves a request in the queue of the target's
+// replication goroutine. A second wait then blocks on that queue, for ever if this member steps
+// down. The member would reject all writes in every later term (hashicorp/raft#696).
 func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
 	n.proposer.activeTransfers.Add(1)
 	defer n.proposer.activeTransfers.Add(-1)
@@ -68,8 +67,6 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) error {
 	term, timeout := n.raft.CurrentTerm(), n.raft.ReloadableConfig().ElectionTimeout
 	deadline := time.Now().Add(timeout)
-	// After a failed request, Raft retries only with the next entry or after a second.
-	triggerReplication := sync.OnceFunc(n.requestLogClockTick)
 	for {
 		switch {
 		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
@@ -81,8 +78,9 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 		case time.Now().After(deadline):
 			id, _ := splitServerID(follower)
 			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout)
-		default:
-			triggerReplication()
+		case n.pacingTransport.takeAppendFailure(follower):
+			// Raft retries a failed request only with the next entry, or after one to two seconds.
+			n.requestLogClockTick()
 		}
 		if err := n.waitForTransferPoll(ctx); err != nil {
 			return err

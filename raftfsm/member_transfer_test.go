@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -73,6 +75,47 @@ func TestTransfer_ToMemberThatHasJustRestarted(t *testing.T) {
 		c.ready()
 		if err := n.Transfer(t.Context(), target.id); err != nil || c.leader() != target {
 			t.Errorf("Transfer(%s) = %v, and %s leads", target.id, err, c.leader().id)
+		}
+	})
+}
+
+func TestTransfer_RetriesEveryFailedAppend(t *testing.T) {
+	var failuresLeft atomic.Int32
+	var address atomic.Pointer[string]
+	tune := dropAppends(func(to raft.ServerAddress, req *raft.AppendEntriesRequest) bool {
+		target := address.Load()
+		return target != nil && *target == string(to) && len(req.Entries) > 0 && failuresLeft.Add(-1) >= 0
+	})
+	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+		time.Sleep(time.Second)
+		n, target := c.leader().running(), c.followers()[0]
+		failuresLeft.Store(3)
+		address.Store(&target.addr)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		if err := n.Transfer(t.Context(), target.id); err != nil {
+			t.Errorf("Transfer(%s): %v", target.id, err)
+		}
+	})
+}
+
+// The target has time for only one append, so the transfer must not add an entry of its own.
+func TestTransfer_ToMemberWithSlowDisk(t *testing.T) {
+	var slowID atomic.Pointer[string]
+	tune := func(o *Options) {
+		id := o.ID
+		o.beforeAppend = func() {
+			if slow := slowID.Load(); slow != nil && *slow == id {
+				time.Sleep(220 * time.Millisecond) // the election timeout is 300 ms
+			}
+		}
+	}
+	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+		time.Sleep(time.Second)
+		n, target := c.leader().running(), c.followers()[0]
+		slowID.Store(&target.id)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		if err := n.Transfer(t.Context(), target.id); err != nil {
+			t.Errorf("Transfer(%s): %v", target.id, err)
 		}
 	})
 }

@@ -194,3 +194,30 @@ func (p memPeers) Verification(ctx context.Context, addr string, id Verification
 	}
 	return n.HandleVerification(id), nil
 }
+
+// droppingTransport fails the AppendEntries requests for which drop returns true.
+type droppingTransport struct {
+	*raft.InmemTransport
+	drop func(raft.ServerAddress, *raft.AppendEntriesRequest) bool
+}
+
+func (d droppingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if d.drop(to, req) {
+		return errors.New("dropped by the test")
+	}
+	return d.InmemTransport.AppendEntries(id, to, req, resp)
+}
+
+// dropAppends returns options that give each member of startInmemCluster a droppingTransport.
+func dropAppends(drop func(raft.ServerAddress, *raft.AppendEntriesRequest) bool) func(*Options) {
+	return func(o *Options) {
+		open := o.Transport
+		o.Transport = func(id Identity) (raft.Transport, error) {
+			trans, err := open(id)
+			if err != nil {
+				return nil, err
+			}
+			return droppingTransport{trans.(*raft.InmemTransport), drop}, nil
+		}
+	}
+}

@@ -27,6 +27,7 @@ type heartbeatPacingTransport struct {
 type followerState struct {
 	lastHeartbeatAt     time.Time
 	lastHeartbeatFailed bool
+	lastAppendFailed    bool   // Raft's last request other than a heartbeat failed; see takeAppendFailure
 	term                uint64 // term in which matchIndex was recorded
 	matchIndex          uint64 // last index known to match the leader's log
 	commitIndex         uint64
@@ -58,6 +59,9 @@ func (t *heartbeatPacingTransport) AppendEntries(id raft.ServerID, to raft.Serve
 			// follower can then get the commit index now.
 			t.pushCommitIndex()
 		}
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.followerStateLocked(id).lastAppendFailed = err != nil
 		return err
 	}
 	t.mu.Lock()
@@ -195,6 +199,24 @@ func (t *heartbeatPacingTransport) recordAcceptedRequest(id raft.ServerID, req *
 		p.needsCommitIndexPush, p.lastAppendAt = time.Since(p.lastAppendAt) >= t.heartbeatInterval, time.Now()
 	}
 	p.commitIndex = min(req.LeaderCommitIndex, lastIndex)
+}
+
+// recordInstalledSnapshot updates a follower's match index after it has installed a snapshot.
+func (t *heartbeatPacingTransport) recordInstalledSnapshot(id raft.ServerID, req *raft.InstallSnapshotRequest) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.followerStateLocked(id).advanceMatchIndex(req.Term, req.LastLogIndex)
+}
+
+// takeAppendFailure reports whether Raft's last append to a follower has failed. It reports each
+// failure only once.
+func (t *heartbeatPacingTransport) takeAppendFailure(id raft.ServerID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.followerStateLocked(id)
+	failed := p.lastAppendFailed
+	p.lastAppendFailed = false
+	return failed
 }
 
 // advanceMatchIndex records that the follower has accepted the log up to index in the given term.
