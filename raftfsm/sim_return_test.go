@@ -88,6 +88,11 @@ func (s *sim) runReturn() {
 		s.start(old)
 		s.start(missed)
 		s.load(rnd, time.Second)
+		// Both members must have applied their new writes. Otherwise one of them could follow the
+		// returning member, and the other one would stop.
+		if !s.waitForLinearizableRead(old) || !s.waitForLinearizableRead(missed) {
+			return
+		}
 		s.start(knows)
 		s.load(rnd, time.Second)
 		s.stopsWith(knows, ErrForgotten)
