@@ -197,20 +197,8 @@ func (n *Node) open() error {
 	if err := migrateDir(n.ctx, &n.o); err != nil {
 		return err
 	}
-	so := n.o.Storage
-	so.DiskLow = n.isDiskTooFullToBuildTotals
-	so.OnFatal = n.stopProcess
-	if so.Logger == nil {
-		so.Logger = n.o.Logger
-	}
-	if so.Stagger == 0 && so.FlushEvery >= 0 {
-		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
-		every := so.FlushEvery
-		setDefault(&every, 5*time.Second)
-		so.Stagger = time.Duration(crc32.ChecksumIEEE([]byte(n.o.Address))) % every
-	}
 	var err error
-	if n.db, err = storage.Open(filepath.Join(n.dir, "state.db"), so); err != nil {
+	if n.db, err = storage.Open(filepath.Join(n.dir, "state.db"), n.storageOptions()); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
 	if n.o.onOpened != nil {
@@ -258,6 +246,23 @@ func (n *Node) open() error {
 	}
 	n.snapshots.advanceAppliedIndex, n.snapshots.requestLogClockTick, n.snapshots.migrateSnapshotFile = n.fsm.advanceAppliedIndex, n.requestLogClockTick, n.migrateSnapshot
 	return n.openRaft()
+}
+
+// storageOptions returns Options.Storage with this member's callbacks and defaults.
+func (n *Node) storageOptions() storage.Options {
+	so := n.o.Storage
+	so.DiskLow = n.isDiskTooFullToBuildTotals
+	so.OnFatal = n.stopProcess
+	if so.Logger == nil {
+		so.Logger = n.o.Logger
+	}
+	if so.Stagger == 0 && so.FlushEvery >= 0 {
+		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
+		every := so.FlushEvery
+		setDefault(&every, 5*time.Second)
+		so.Stagger = time.Duration(crc32.ChecksumIEEE([]byte(n.o.Address))) % every
+	}
+	return so
 }
 
 func (n *Node) openRaft() error {

@@ -48,9 +48,9 @@ type Census struct {
 
 // Census returns the current numbers of producers and of live metrics, nodes and series.
 //
-// A backfill changes this for an hour after it adds a series. Census then counts what was live at
-// the time of the backfilled data. That lets status and alarms show a limit that is rejecting old
-// data.
+// A backfill changes this for an hour after it adds a series. Census then counts the metrics, nodes
+// and series that were live at the time of the backfilled data. That lets status and alarms show a
+// limit that is rejecting old data.
 func (db *DB) Census() Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

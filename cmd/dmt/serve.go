@@ -95,6 +95,11 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runServe(cmd.Context(), s, a) },
 	}
+	a.addFlags(cmd)
+	return cmd
+}
+
+func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "dmt-data", "data `directory`, created if missing")
 	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` to listen on; port 0 picks a free port")
@@ -132,7 +137,6 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
-	return cmd
 }
 
 func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {

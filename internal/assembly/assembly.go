@@ -80,8 +80,8 @@ type Input struct {
 // monitoring.
 type Event uint8
 
-// An Assembler counts the following events. Each event from Complete to Gauge describes what
-// happened to one scrape of one histogram.
+// An Assembler counts the following events. Each event from Complete to Gauge is the outcome of
+// one scrape of one histogram.
 const (
 	Complete   Event = iota // the scrape became a point with all its buckets
 	Partial                 // the scrape became a point with some buckets missing

@@ -126,7 +126,13 @@ func New() *Metrics {
 	m.logEntryBytes = histogram("dmt_entry_bytes", "Size of log entries that this member proposed.", prometheus.ExponentialBuckets(64, 4, 10))
 	m.logEntryCommitDuration = histogram("dmt_entry_commit_seconds", "Time from the proposal of a log entry until the leader has applied it.", durationBuckets)
 	m.flushDuration = histogram("dmt_store_flush_seconds", "Duration of a flush, which writes the in-memory head to the state file in one transaction.", durationBuckets)
-	// Initialise the known label values, so that their series start at 0.
+	m.initLabelValues()
+	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return m
+}
+
+// initLabelValues creates the series of the known label values, so that they start at 0.
+func (m *Metrics) initLabelValues() {
 	for _, s := range []string{"applied", "duplicate", "refused"} {
 		m.processedBatches.WithLabelValues(s)
 	}
@@ -155,8 +161,6 @@ func New() *Metrics {
 	for _, r := range upstream.Results() {
 		m.upstreamCalls.WithLabelValues(string(r))
 	}
-	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return m
 }
 
 // Handler serves /metrics, with a limit on concurrent scrapes.

@@ -110,7 +110,7 @@ type Limiter struct {
 	// such a request assumes that all its metrics, nodes and series are new.
 	reservedWorstCase limitCounts
 	// reservedExact is the capacity reserved by requests near a limit. Such a request looks up each
-	// entry, and reserves only what is really new.
+	// entry, and reserves capacity only for the new ones.
 	reservedExact   limitCounts
 	lastRefillAt    time.Time // time of the last refill of valueRateTokens
 	valueRateTokens uint64    // number of values that the rate limit allows now

@@ -15,7 +15,7 @@ import (
 // and size, in one metric.
 type rowFilter struct {
 	conditions []whereCondition
-	// columns that say what each row measures, such as a column called "metric"
+	// columns that name each row's quantity, such as a column called "metric"
 	quantityNameColumns []quantityNameColumn
 	// distinct quantity names seen so far in each column such as "metric", keyed by the column's
 	// canonical name
@@ -99,7 +99,7 @@ func (s *rowFilter) resolveColumns(f *fileFormat, labels []labelColumn) {
 	s.findQuantityNameColumns(f, labels)
 }
 
-// quantityColumnLikelihood is how likely a column is to say what each row measures, judging by the
+// quantityColumnLikelihood is how likely a column is to name each row's quantity, judging by the
 // column's name. For example, a column called "metric" certainly does.
 type quantityColumnLikelihood int
 

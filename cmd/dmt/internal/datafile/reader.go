@@ -154,7 +154,7 @@ func (r *Reader) readRow() (Row, error) {
 // tableFooterPattern matches the lines that psql and other database clients print below a table.
 var tableFooterPattern = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
-// classifyLineError decides what to report for a line that failed to parse as data. It returns nil
+// classifyLineError chooses the error for a line that failed to parse as data. It returns nil
 // for a header, a comment, a footer, or a row that --where excludes. Otherwise it returns the error
 // for the user.
 func (r *Reader) classifyLineError(err error) error {
