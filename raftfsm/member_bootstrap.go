@@ -69,7 +69,7 @@ func (n *Node) attemptJoin(startedEmpty bool) string {
 		}
 		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
 	}
-	if startedEmpty && !n.hasLeader() && !n.isFormerMember() {
+	if startedEmpty && !n.removed.Load() && !n.hasLeader() && !n.isFormerMember() {
 		// The leader sent part of the log and then fell silent. It may have failed before it
 		// committed the entry that adds this member, so ask the next leader.
 		return n.joinViaLeader(n.repliesFromOthers(n.sendHelloToPeers()))
@@ -308,7 +308,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 
 func (n *Node) newJoinRequest(cluster string) Join {
 	return Join{ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.requiredPrecision(), Life: n.incarnation,
-		WasMember: n.isInConfiguration(n.db.Configuration())}
+		WasMember: isInConfiguration(n.db.Configuration(), n.localID)}
 }
 
 // requiredPrecision returns the precision that this member requires of the cluster, or 0 for any. The

@@ -116,15 +116,15 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 }
 
 // isMember reports whether the latest configuration includes this member.
-func (n *Node) isMember() bool { return n.isListedIn(n.currentServers()) }
+func (n *Node) isMember() bool { return isListedIn(n.currentServers(), n.localID) }
 
-func (n *Node) isListedIn(servers []raft.Server) bool {
-	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == n.localID })
+func isListedIn(servers []raft.Server, id raft.ServerID) bool {
+	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
 }
 
-// isInConfiguration reports whether an encoded Raft configuration includes this member.
-func (n *Node) isInConfiguration(conf []byte) bool {
-	return len(conf) > 0 && n.isListedIn(raft.DecodeConfiguration(conf).Servers)
+// isInConfiguration reports whether an encoded Raft configuration includes a server.
+func isInConfiguration(conf []byte, id raft.ServerID) bool {
+	return len(conf) > 0 && isListedIn(raft.DecodeConfiguration(conf).Servers, id)
 }
 
 // isFormerMember reports whether this member was removed: an earlier configuration in the log
@@ -141,11 +141,11 @@ func (n *Node) isFormerMember() bool {
 		if n.logStore.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
 			continue
 		}
-		if n.isInConfiguration(entry.Data) {
+		if isInConfiguration(entry.Data, n.localID) {
 			return lacks
 		}
 		lacks = true
 	}
 	state, ok := n.db.FlushedState()
-	return lacks && ok && n.isInConfiguration(state.Configuration)
+	return lacks && ok && isInConfiguration(state.Configuration, n.localID)
 }

@@ -236,8 +236,7 @@ func (n *Node) checkNotAddedAfter(index uint64, j Join) error {
 		if err := n.logStore.GetLog(i, &entry); err != nil {
 			return fmt.Errorf("%w: cannot check whether %q was removed: entry %d: %w", ErrNoLeader, j.ID, i, err)
 		}
-		if entry.Type == raft.LogConfiguration &&
-			slices.ContainsFunc(raft.DecodeConfiguration(entry.Data).Servers, func(s raft.Server) bool { return s.ID == server }) {
+		if entry.Type == raft.LogConfiguration && isInConfiguration(entry.Data, server) {
 			return &HoldsDataError{ID: j.ID, Address: j.Address}
 		}
 	}

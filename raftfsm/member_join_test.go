@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -61,7 +62,6 @@ func TestJoin_PromotionWaitsForTheLatestConfiguration(t *testing.T) {
 		waitUntilStalled(t, d.start(joinVia(b)))
 		time.Sleep(2 * healthCheckInterval)
 		b.kill()
-		// A restarted member cannot tell from its partial log whether it was removed.
 		d.kill()
 		d.start(joinVia(b))
 		time.Sleep(2 * healthCheckInterval)
@@ -180,6 +180,65 @@ func TestJoin_RemovedWhileCatchingUp(t *testing.T) {
 		}
 		if err := f.of(d.id); !errors.Is(err, ErrRemoved) {
 			t.Errorf("the removed server stops with %v, want %v", err, ErrRemoved)
+		}
+	})
+}
+
+// A server that restarts with part of the log does not repeat a lost join, but an operator can.
+func TestJoin_OperatorRepeatsLostJoinOfRestartedServer(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		tune, stalled := stallMemberD()
+		c := startInmemCluster(t, 3, tune)
+		c.ingestMany(1, 1, stalledLogLength, "n", 1)
+		leader, d := c.leader(), c.add("d")
+		c.partition(leader, d)
+		waitUntilStalled(t, d.start(joinVia(leader)))
+		leader.kill()
+		d.stop()
+		c.heal()
+		stalled.Store(false)
+
+		n := d.start(joinVia(c.leader()))
+		time.Sleep(10 * time.Second)
+		if n.isMember() {
+			t.Fatal("the restarted server has joined by itself")
+		}
+		if _, err := c.leader().running().HandleJoin(t.Context(), Join{ID: d.id, UUID: n.Identity().UUID, Address: d.addr}); err != nil {
+			t.Fatalf("HandleJoin: %v", err)
+		}
+		c.ready()
+		c.awaitCounts(map[string]uint64{"n": stalledLogLength})
+	})
+}
+
+// A restarted server with part of the log and no leader cannot tell whether it was removed. Its
+// alarm must end once it has joined.
+func TestJoin_ClearsMistakenRemovedAlarm(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var stallAt atomic.Uint64
+		stallAt.Store(stalledLogLength)
+		c := startInmemCluster(t, 1, dropAppends(func(_ raft.ServerAddress, req *raft.AppendEntriesRequest) bool {
+			return req.PrevLogEntry == stallAt.Load() && len(req.Entries) > 0
+		}))
+		c.ingestMany(1, 1, 2*stalledLogLength, "n", 1)
+		a, d := c.members[0], c.add("d")
+		waitUntilStalled(t, d.start(joinVia(a)))
+		d.stop()
+		stallAt.Store(2 * stalledLogLength)
+		n := d.start(joinVia(a))
+		time.Sleep(20 * time.Second)
+		a.kill()
+		time.Sleep(2 * time.Second)
+		if alarms := n.Status().Alarms; !slices.Contains(alarms, "removed") {
+			t.Fatalf("alarms without a leader = %v, want removed", alarms)
+		}
+
+		stallAt.Store(math.MaxUint64)
+		a.start(joinVia(d))
+		c.ready()
+		time.Sleep(2 * joinRetryInterval)
+		if alarms := n.Status().Alarms; slices.Contains(alarms, "removed") {
+			t.Errorf("alarms after the join = %v, want none about a removal", alarms)
 		}
 	})
 }

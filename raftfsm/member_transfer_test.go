@@ -2,6 +2,8 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -98,23 +100,77 @@ func TestTransfer_RetriesEveryFailedAppend(t *testing.T) {
 	})
 }
 
-// The target has time for only one append, so the transfer must not add an entry of its own.
-func TestTransfer_ToMemberWithSlowDisk(t *testing.T) {
-	var slowID atomic.Pointer[string]
-	tune := func(o *Options) {
+// slowAppends returns options that delay each append of the member whose ID is in slowID.
+func slowAppends(slowID *atomic.Pointer[string], delay time.Duration) func(*Options) {
+	return func(o *Options) {
 		id := o.ID
 		o.beforeAppend = func() {
 			if slow := slowID.Load(); slow != nil && *slow == id {
-				time.Sleep(220 * time.Millisecond) // the election timeout is 300 ms
+				time.Sleep(delay)
 			}
 		}
 	}
-	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+}
+
+// Writes arrive faster than the target appends, so it has the whole log only once they are rejected.
+func TestTransfer_UnderSteadyWrites(t *testing.T) {
+	var slowID atomic.Pointer[string]
+	inBubble(t, 3, slowAppends(&slowID, 20*time.Millisecond), func(t *testing.T, c *testCluster) {
+		n, target := c.leader().running(), c.followers()[0]
+		slowID.Store(&target.id)
+		var writer sync.WaitGroup
+		writer.Go(func() {
+			for seq := uint64(1); seq <= 200; seq++ {
+				if _, err := n.Ingest(t.Context(), []storage.Batch{testBatch(t, 1, seq, "n", 1)}); err != nil && !errors.As(err, new(NotLeaderError)) {
+					t.Errorf("Ingest(%d) = %v, want success or a NotLeaderError", seq, err)
+				}
+				time.Sleep(5 * time.Millisecond)
+			}
+		})
+		time.Sleep(100 * time.Millisecond)
+		if err := n.Transfer(t.Context(), target.id); err != nil {
+			t.Errorf("Transfer(%s): %v", target.id, err)
+		}
+		writer.Wait()
+	})
+}
+
+// The target has time for only one append within the election timeout of 300 ms, so the transfer
+// must not add an entry of its own.
+func TestTransfer_ToMemberWithSlowDisk(t *testing.T) {
+	var slowID atomic.Pointer[string]
+	inBubble(t, 3, slowAppends(&slowID, 220*time.Millisecond), func(t *testing.T, c *testCluster) {
 		time.Sleep(time.Second)
 		n, target := c.leader().running(), c.followers()[0]
 		slowID.Store(&target.id)
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		if err := n.Transfer(t.Context(), target.id); err != nil {
+			t.Errorf("Transfer(%s): %v", target.id, err)
+		}
+	})
+}
+
+// In an idle cluster, no append follows a snapshot to show that the target has the whole log.
+func TestTransfer_ToMemberThatHasJustInstalledASnapshot(t *testing.T) {
+	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
+		old, leader, target := c.leader(), c.followers()[0], c.followers()[1]
+		target.kill()
+		c.ingestMany(1, 1, 5, "n", 1)
+		time.Sleep(time.Second) // let the next leader apply the batches
+		snapshot(t, leader)
+		// Use a new leader, whose last append to the target is rejected instead of failing.
+		if err := old.running().Transfer(t.Context(), leader.id); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		n := target.start()
+		eventually(t, 20*time.Second, func() string {
+			if n.counters.snapshotsInstalled.Load() == 0 {
+				return "the target has installed no snapshot"
+			}
+			return ""
+		})
+		if err := leader.running().Transfer(t.Context(), target.id); err != nil {
 			t.Errorf("Transfer(%s): %v", target.id, err)
 		}
 	})

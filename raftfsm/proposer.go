@@ -276,16 +276,9 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 		respondToProposals(group, nil, ErrClosed)
 		return
 	}
-	// Reject writes during a leadership transfer, so that its target can catch up. Ticks, which
-	// have no group, are rare and still pass.
-	if group != nil && p.activeTransfers.Load() > 0 {
-		<-p.inFlightSlots
-		respondToProposals(group, nil, p.translateRaftError(raft.ErrLeadershipTransferInProgress))
-		return
-	}
 	p.lastProposalAt = time.Now()
 	began := p.lastProposalAt
-	future := p.applyToRaft(entry)
+	future := p.applyToRaft(entry, group != nil)
 	p.inFlightEntries.Go(func() {
 		defer func() { <-p.inFlightSlots }()
 		err := future.Error()
@@ -309,8 +302,12 @@ func (p *proposer) propose(ctx context.Context, entry []byte, group []*proposal)
 	})
 }
 
-// applyToRaft calls raft.Apply, unless the test hook rejects the entry.
-func (p *proposer) applyToRaft(entry []byte) raft.ApplyFuture {
+// applyToRaft calls raft.Apply, unless a leadership transfer or the test hook rejects the entry. A
+// transfer rejects only writes, so that its target can catch up. Ticks are rare and still pass.
+func (p *proposer) applyToRaft(entry []byte, isWrite bool) raft.ApplyFuture {
+	if isWrite && p.activeTransfers.Load() > 0 {
+		return rejectedFuture{raft.ErrLeadershipTransferInProgress}
+	}
 	if p.injectProposalError != nil {
 		if err := p.injectProposalError(entry); err != nil {
 			return rejectedFuture{err}

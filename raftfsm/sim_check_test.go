@@ -246,10 +246,10 @@ func (s *sim) waitForLinearizableRead(m *simMember) bool {
 // It starts with a linearizable read, because freshly restarted members may be equal before they
 // have replayed their logs.
 func (s *sim) converge() bool {
+	deadline := time.Now().Add(30 * time.Second)
 	if !s.waitForLinearizableRead(s.members[0]) {
 		return false
 	}
-	deadline := time.Now().Add(30 * time.Second)
 	for {
 		var hashes [][32]byte
 		var indexes []uint64

@@ -1,7 +1,6 @@
 package raftfsm
 
 import (
-	"slices"
 	"sync"
 	"time"
 
@@ -134,8 +133,7 @@ func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 // a follower. This member must still lead in the given term, and the follower must still be a member.
 func (t *heartbeatPacingTransport) isSafeToBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
-	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term &&
-		slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool { return s.ID == id })
+	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && isListedIn(n.currentServers(), id)
 }
 
 // pushCommitIndex sends the commit index to followers without waiting for the next heartbeat. Their
