@@ -42,7 +42,10 @@ const (
 	// series is live before its first value. It adds no log entries.
 	ClusterFormat6 ClusterFormat = 6
 
-	latestClusterFormat = ClusterFormat6
+	// ClusterFormat7 adds stream checkpoints with evidence about earlier points.
+	ClusterFormat7 ClusterFormat = 7
+
+	latestClusterFormat = ClusterFormat7
 )
 
 // LatestClusterFormat returns the highest format that this build supports.

@@ -215,6 +215,10 @@ type Result struct {
 	Verdict Verdict
 	// NewValues holds the new values if the verdict is Counted.
 	NewValues *sketch.Sketch
+	// Since is the time after which NewValues were measured, in Unix nanoseconds, or 0 if unknown.
+	// For a cumulative stream it comes from the checkpoint, so after points without new values it
+	// can be up to Refresh before the previous point.
+	Since int64
 	// Baseline is the reason why the point's values were not ingested. The field is meaningful only
 	// if Verdict is Baseline.
 	Baseline Cause
@@ -302,6 +306,9 @@ func (st *Stream) applyEndMarker(p Point, r *Result) {
 // applyPointToCheckpoint applies a point to a stream that has a checkpoint.
 func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 	body := st.state.checkpointBody
+	if r.Since = p.Start; p.Cumulative {
+		r.Since = max(p.Start, st.state.LastMs*int64(time.Millisecond))
+	}
 	var err error
 	switch {
 	case p.Replica != 0:

@@ -69,6 +69,10 @@ type Point struct {
 	// from the target's first scrape of the metric name, and is otherwise ignored.
 	Provisional bool
 
+	// Conflicting marks a classic histogram's point that may mix the samples of several series with
+	// equal labels. Such a point never adds values.
+	Conflicting bool
+
 	// CoarseClock is true if the sender's clock is so coarse that a new stream may have Start ==
 	// At. Normally, Start == At in a cumulative point means that the start time is unknown.
 	CoarseClock bool

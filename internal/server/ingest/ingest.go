@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
@@ -28,6 +29,9 @@ type Config struct {
 
 	// CallerByName returns the holder of the named token, or nil.
 	CallerByName func(name string) *auth.Caller
+
+	// RecordOutcomes receives the outcomes of histogram points on the leader. It may be nil.
+	RecordOutcomes func(*outcome.Tally)
 }
 
 // Ingester accepts writes on any member. It is safe for concurrent use.
@@ -38,6 +42,7 @@ type Ingester struct {
 	metrics            *metrics.Metrics
 	errMapper          rpcerr.Mapper
 	callerByName       func(name string) *auth.Caller
+	recordOutcomes     func(*outcome.Tally)
 	protocolsByName    map[string]Protocol // read-only once requests are served
 
 	forwardCoalescer *coalescer // groups the requests that a follower forwards to the leader
@@ -61,6 +66,9 @@ func New(cfg Config) *Ingester {
 		producers:       producerPool{now: cfg.Node.Now},
 		assembler:       assembly.Assembler{MaxBytes: int(cfg.MemoryScale * assembly.DefaultMaxBytes)},
 		evictionLock:    make(chan struct{}, 1),
+	}
+	if in.recordOutcomes = cfg.RecordOutcomes; in.recordOutcomes == nil {
+		in.recordOutcomes = func(*outcome.Tally) {}
 	}
 	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), 0)
 	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
