@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server"
@@ -57,6 +58,7 @@ type serveArgs struct {
 	allowedHosts, trustedProxies        []string
 	proxies                             proxy.Trusted // parsed form of trustedProxies
 	remoteWrite                         remotewrite.Options
+	mergeLabels                         []string
 	upstream                            member.UpstreamFlags
 	settings                            cli.Settings
 }
@@ -134,6 +136,8 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f.BoolVar(&a.remoteWrite.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
 	f.StringVar(&a.remoteWrite.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "Prometheus `label` that names the node")
 	f.StringSliceVar(&a.remoteWrite.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
+	f.StringSliceVar(&a.mergeLabels, "merge-labels", nil, "`rules` of the form NAME:LABEL, such as http_*:path, that merge a label away "+
+		"in OTLP and remote write")
 	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -216,6 +220,10 @@ func (a *serveArgs) check() error {
 	if err != nil {
 		return cli.Usagef("--otlp-resource-labels: %v", err)
 	}
+	if a.otlp.MergeRules, err = intake.ParseMergeRules(a.mergeLabels); err != nil {
+		return cli.Usagef("--merge-labels: %v", err)
+	}
+	a.remoteWrite.MergeRules = a.otlp.MergeRules
 	if a.proxies, err = proxy.ParseTrusted(a.trustedProxies); err != nil {
 		return cli.Usagef("--trusted-proxy: %v", err)
 	}

@@ -42,7 +42,13 @@ func (l Labels) MapNames() {
 
 // Set replaces all values of a label, whose name must be valid.
 func (l *Labels) Set(label window.Label) {
-	*l = append(slices.DeleteFunc(*l, func(old window.Label) bool { return old.Name == label.Name }), label)
+	l.Delete(label.Name)
+	*l = append(*l, label)
+}
+
+// Delete removes all values of a label.
+func (l *Labels) Delete(name string) {
+	*l = slices.DeleteFunc(*l, func(old window.Label) bool { return old.Name == name })
 }
 
 // Exceed reports whether there are more than limit different names. It may reorder the labels.

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"math"
 
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -20,6 +21,23 @@ type Point struct {
 	Stream stream.Identity
 
 	stream.Point
+}
+
+// Describe returns the point's description for an outcome.Tally.
+func (p *Point) Describe() outcome.Point {
+	return outcome.Point{Metric: p.Metric, Node: p.Node, At: p.At}
+}
+
+// MetricOrName returns m, or the stored form of the incoming name if m is empty, as it is for a
+// point with invalid labels. An invalid name is only shortened.
+func MetricOrName(m window.Metric, name string) window.Metric {
+	if m != "" {
+		return m
+	}
+	if m, err := Metric(name, nil); err == nil {
+		return m
+	}
+	return window.Metric(Shorten(name[:min(len(name), 2*maxExcerptBytes)], maxExcerptBytes))
 }
 
 // StreamKey returns the key of a stream's checkpoint, given a hash of the sending process and the

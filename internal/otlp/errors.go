@@ -4,6 +4,7 @@ import "github.com/distributed-median-tracker/dmt/internal/intake"
 
 const (
 	temporalitySetting = "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE=delta"
+	byViewOrMerge      = "with a view in the SDK, or by --merge-labels of dmt serve"
 	instanceSetting    = "OTEL_RESOURCE_ATTRIBUTES=service.instance.id=..."
 )
 
@@ -13,7 +14,7 @@ var (
 	errRunningTotal    = intake.NewRejection("running_total", "the running total of a counter has no meaningful quantiles; set "+temporalitySetting)
 	errTemporality     = intake.NewRejection("no_temporality", "the metric is neither delta nor cumulative")
 	errTime            = intake.NewRejection("bad_time", "the time of the point is out of range")
-	errCountMismatch   = intake.NewRejection("bad_count", "the count of the point is not the sum of its buckets")
+	errCountMismatch   = intake.NewRejection("bad_count", "the count of the point is far from the sum of its buckets")
 	errIndex           = intake.NewRejection("bad_bucket", "the index of a bucket is out of range")
 	errBounds          = intake.NewRejection("bad_bucket", "the bucket boundaries are not ascending numbers; correct them in the view or the advice of the instrument")
 	errBucketCounts    = intake.NewRejection("bad_bucket", "the point does not have one more bucket count than boundaries")
@@ -22,12 +23,12 @@ var (
 	errNotFinite       = intake.NewRejection("not_finite", "the value is infinite or not a number")
 	errNoValue         = intake.NewRejection("no_value", "the point has no value")
 	errName            = intake.NewRejection("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel           = intake.NewRejection("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out with a view")
-	errManyLabels      = intake.NewRejection("too_many_labels", "there are more than 64 attributes; leave some out with a view")
+	errLabel           = intake.NewRejection("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out "+byViewOrMerge)
+	errManyLabels      = intake.NewRejection("too_many_labels", "there are more than 64 attributes; leave some out "+byViewOrMerge)
 	errNestedAttribute = intake.NewRejection("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
 	errNoNode          = intake.NewRejection("no_node", "the resource has no attribute that identifies its node; set "+instanceSetting)
 	errSharedStream    = intake.NewRejection(intake.ReasonSharedStream, "the point conflicts with earlier points: several processes send under one identity; give each its own "+instanceSetting+
-		"; forked workers inherit it, so start the SDK in each worker, with its own service.instance.id")
+		"; forked workers inherit it, so start the SDK in each worker, with its own service.instance.id; if a relay deletes attributes, use --merge-labels instead")
 
 	warnNodeFromService = intake.NewRejection("node_by_service", "the node is named after the service, so all its processes are one node; set "+instanceSetting)
 	warnBaseline        = intake.NewRejection("baseline", "the first point of the stream may hold old values; only those from now on are counted")

@@ -16,10 +16,20 @@ func convertExplicitPoint(p *metrics.HistogramDataPoint, t metrics.AggregationTe
 	if rejection != nil || point.End {
 		return point, rejection
 	}
-	h := &sketch.Explicit{Min: nilIfInexact(p.Min), Max: nilIfInexact(p.Max), Sum: p.Sum}
+	h := &sketch.Explicit{Sum: p.Sum}
 	if h.Edges, h.Counts, rejection = convertExplicitBuckets(p); rejection != nil {
 		return point, rejection
 	}
+	total := intake.CountCheck{Stated: p.Count}
+	for _, n := range h.Counts {
+		if !total.AddBucket(n) {
+			return point, errCountMismatch
+		}
+	}
+	if !total.IsComplete() {
+		return point, errCountMismatch
+	}
+	h.Min, h.Max = convertExtreme(p.Min, &total), convertExtreme(p.Max, &total)
 	point.Explicit = h
 	return point, nil
 }
@@ -38,7 +48,9 @@ func convertExplicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, cou
 	edges, counts = make([]float64, 0, len(bounds)), make([]uint64, 1, len(bounds)+1)
 	previous := math.Inf(-1)
 	for i, n := range p.BucketCounts {
-		counts[len(edges)] += n
+		if counts[len(edges)] += n; counts[len(edges)] < n { // the sum has overflowed
+			return nil, nil, errCountMismatch
+		}
 		if i == len(bounds) {
 			break
 		}
@@ -56,8 +68,7 @@ func convertExplicitBuckets(p *metrics.HistogramDataPoint) (edges []float64, cou
 	return edges, counts, nil
 }
 
-// checkBucketCounts checks that the number of buckets matches the bounds, and that the bucket
-// counts add up to the point's count.
+// checkBucketCounts checks that the number of buckets matches the bounds.
 func checkBucketCounts(p *metrics.HistogramDataPoint) *intake.Rejection {
 	bounds, buckets := len(p.ExplicitBounds), len(p.BucketCounts)
 	switch {
@@ -67,16 +78,6 @@ func checkBucketCounts(p *metrics.HistogramDataPoint) *intake.Rejection {
 	case buckets == bounds && math.IsInf(p.ExplicitBounds[bounds-1], 1):
 	case buckets != bounds+1:
 		return errBucketCounts
-	}
-	left := p.Count
-	for _, n := range p.BucketCounts {
-		if n > left {
-			return errCountMismatch
-		}
-		left -= n
-	}
-	if left > 0 {
-		return errCountMismatch
 	}
 	return nil
 }

@@ -53,8 +53,11 @@ func TestDecode_ExplicitBuckets(t *testing.T) {
 	f(inBuckets(6, bounds{5, math.NaN()}, 1, 2, 3), "bad_bucket")
 	f(inBuckets(3, bounds{0, 5}, 1, 2), "bad_bucket")
 	f(inBuckets(3, nil, 1, 2), "bad_bucket")
-	f(inBuckets(7, bounds{0, 5}, 1, 2, 3), "bad_count")
-	f(inBuckets(5, bounds{0, 5}, 1, 2, 3), "bad_count")
+	f(inBuckets(7, bounds{0, 5}, 1, 2, 3), "[0 5] [1 2 3]")
+	f(inBuckets(5, bounds{0, 5}, 1, 2, 3), "[0 5] [1 2 3]")
+	f(inBuckets(630, bounds{0, 5}, 100, 200, 300), "[0 5] [100 200 300]")
+	f(inBuckets(11, bounds{0, 5}, 1, 2, 3), "bad_count")
+	f(inBuckets(1, bounds{0, 5}, 1, 2, 3), "bad_count")
 	f(inBuckets(1, bounds{0}, math.MaxUint64, 2), "bad_count")
 	f(inBuckets(0, nil, make([]uint64, intake.MaxBuckets+1)...), "too_many_buckets")
 }

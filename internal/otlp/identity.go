@@ -95,9 +95,9 @@ func arrayElements(v *common.AnyValue) []*common.AnyValue {
 // metric of window.MaxMetricBytes cannot hold more distinct values.
 const maxLabelValues = window.MaxMetricBytes / 2
 
-// metricOf builds the metric for an instrument name and a point's attributes. Names are mapped by
+// metricOf builds the metric for an instrument and a point's attributes. Names are mapped by
 // intake.Metric, and an array becomes a comma-separated value.
-func (d *decoder) metricOf(name string, from attributeList, resource []window.Label) (window.Metric, *intake.Rejection) {
+func (d *decoder) metricOf(in *instrument, from attributeList) (window.Metric, *intake.Rejection) {
 	d.labelBuffer = d.labelBuffer[:0]
 	values := 0
 	for _, a := range from {
@@ -112,13 +112,18 @@ func (d *decoder) metricOf(name string, from attributeList, resource []window.La
 			d.labelBuffer.Add(a.GetKey(), text)
 		}
 	}
+	for _, merged := range in.mergedLabels {
+		d.labelBuffer.Delete(merged)
+	}
 	if d.labelBuffer.Exceed(window.MaxLabels) {
 		return "", errManyLabels
 	}
-	for _, l := range resource {
-		d.labelBuffer.Set(l)
+	for _, l := range in.resourceLabels {
+		if !slices.Contains(in.mergedLabels, l.Name[len(window.ResourcePrefix):]) {
+			d.labelBuffer.Set(l)
+		}
 	}
-	m, err := intake.Metric(name, d.labelBuffer)
+	m, err := intake.Metric(in.name, d.labelBuffer)
 	switch {
 	case err == nil:
 		return m, nil

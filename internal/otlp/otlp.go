@@ -18,6 +18,7 @@ import (
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -64,6 +65,9 @@ type Options struct {
 	// ResourceLabels are the resource attributes that become resource labels, besides the
 	// service and the unit. They must pass CheckResourceLabels.
 	ResourceLabels []string
+
+	// MergeRules name the labels that are left out of the stored metrics.
+	MergeRules intake.MergeRules
 
 	// Values enables the ingestion of gauges and sums, with each point as one value:
 	//
@@ -131,10 +135,12 @@ type decoder struct {
 
 // instrument holds the data shared by all points of one OTLP metric.
 type instrument struct {
-	name string
+	name       string
+	storedName window.Metric // set at the first rejection
 	// shared prefix of the stream identities: process, scope, metric name, unit and type
 	identity         identityBytes
 	resourceLabels   []window.Label
+	mergedLabels     []string
 	isIdentityHashed bool // true once identity has been set as the prefix of the decoder's hashers
 
 	isCollisionChecked    bool          // the name has been passed to Options.Collisions
@@ -158,6 +164,7 @@ func (d *decoder) decodeResource(r *metrics.ResourceMetrics) {
 // identify the sending process and its instrumentation scope.
 func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 	in := instrument{name: m.Name, identity: scope, resourceLabels: appendResourceLabel(d.currentResource.labels, "unit", m.Unit)}
+	in.mergedLabels = d.options.MergeRules.LabelsOf(m.Name)
 	in.identity.appendString(m.Name)
 	in.identity.appendString(m.Unit)
 	switch data := m.Data.(type) {
@@ -184,7 +191,9 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		in.identity.appendString("sum " + data.Sum.GetAggregationTemporality().String())
 		d.decodeNumberPoints(&in, data.Sum.GetDataPoints(), valueKindOfSum(data.Sum))
 	case *metrics.Metric_Summary:
-		d.exportResponse.rejectPoints(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
+		for _, p := range data.Summary.GetDataPoints() {
+			d.reject(&in, int64(p.TimeUnixNano), errSummary)
+		}
 	}
 }
 
@@ -217,13 +226,13 @@ func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint3
 	rejection = cmp.Or(rejection, r.nodeRejection)
 	var m window.Metric
 	if rejection == nil {
-		m, rejection = d.metricOf(in.name, attributes, in.resourceLabels)
+		m, rejection = d.metricOf(in, attributes)
 	}
 	switch {
 	case rejection != nil && !hasRecordedValue(flags):
 		return
 	case rejection != nil:
-		d.exportResponse.rejectPoints(in.name, 1, rejection)
+		d.reject(in, p.At, rejection)
 		return
 	case r.nodeWarning != nil && !p.End:
 		d.exportResponse.addWarning(in.name, 1, r.nodeWarning)
@@ -232,6 +241,12 @@ func (d *decoder) addPoint(in *instrument, attributes attributeList, flags uint3
 	point := Point{Metric: m, Node: r.node, Stream: d.streamIdentity(in, attributes, p), Point: p}
 	d.options.Buffers.Add(&point)
 	d.err = d.memoryEstimate.AddPoint(&point)
+}
+
+// reject records the rejection of an instrument's point with the given timestamp.
+func (d *decoder) reject(in *instrument, at int64, rejection *intake.Rejection) {
+	in.storedName = intake.MetricOrName(in.storedName, in.name)
+	d.exportResponse.rejectPoint(in.name, outcome.Point{Metric: in.storedName, Node: d.currentResource.node, At: max(0, at)}, rejection)
 }
 
 // cloneIdentity returns a copy of k that the caller may append to, or nil if the request has

@@ -300,9 +300,9 @@ func TestDecode_RejectsPointsWithAReason(t *testing.T) {
 		}
 	}
 	type point = metrics.ExponentialHistogramDataPoint
-	f("bad_count", func(p *point) { p.Count++ })
-	f("bad_count", func(p *point) { p.Count-- })
-	f("bad_count", func(p *point) { p.ZeroCount = 3 })
+	f("bad_count", func(p *point) { p.Count += 5 })
+	f("bad_count", func(p *point) { p.Positive.BucketCounts[0] += 5 })
+	f("bad_count", func(p *point) { p.ZeroCount = 7 })
 	f("bad_count", func(p *point) { p.Positive.BucketCounts = []uint64{math.MaxUint64, 3} })
 	f("bad_bucket", func(p *point) { p.Positive.Offset, p.Positive.BucketCounts = math.MaxInt32, []uint64{0, 2} })
 	f("bad_time", func(p *point) { p.TimeUnixNano = math.MaxUint64 })

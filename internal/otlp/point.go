@@ -57,21 +57,21 @@ func convertExponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics
 	if p.ZeroCount > 0 && !(p.ZeroThreshold <= math.MaxFloat64) {
 		return point, errZeroThreshold
 	}
-	left := p.Count
-	if p.ZeroCount > left {
+	total := intake.CountCheck{Stated: p.Count}
+	if !total.AddBucket(p.ZeroCount) {
 		return point, errCountMismatch
 	}
-	left -= p.ZeroCount
-	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, ZeroThreshold: p.ZeroThreshold, Min: nilIfInexact(p.Min), Max: nilIfInexact(p.Max), Sum: p.Sum}
-	if h.Negative, rejection = convertBins(p.Negative, &left, buffers); rejection != nil {
+	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, ZeroThreshold: p.ZeroThreshold, Sum: p.Sum}
+	if h.Negative, rejection = convertBins(p.Negative, &total, buffers); rejection != nil {
 		return point, rejection
 	}
-	if h.Positive, rejection = convertBins(p.Positive, &left, buffers); rejection != nil {
+	if h.Positive, rejection = convertBins(p.Positive, &total, buffers); rejection != nil {
 		return point, rejection
 	}
-	if left > 0 {
+	if !total.IsComplete() {
 		return point, errCountMismatch
 	}
+	h.Min, h.Max = convertExtreme(p.Min, &total), convertExtreme(p.Max, &total)
 	point.Histogram = h
 	return point, nil
 }
@@ -82,9 +82,9 @@ func convertTimes(start, at uint64) (int64, int64, bool) {
 	return int64(start), int64(at), start <= math.MaxInt64 && at <= math.MaxInt64
 }
 
-// convertBins converts the non-empty buckets to bins with the same indexes. It subtracts their
-// counts from *left, the number of the point's values not yet accounted for.
-func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Rejection) {
+// convertBins converts the non-empty buckets to bins with the same indexes. It adds their counts
+// to total.
+func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, total *intake.CountCheck, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Rejection) {
 	used := 0
 	for _, n := range from.GetBucketCounts() {
 		if n > 0 {
@@ -99,10 +99,9 @@ func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint
 		if n == 0 {
 			continue
 		}
-		if n > *left {
+		if !total.AddBucket(n) {
 			return nil, errCountMismatch
 		}
-		*left -= n
 		index := int64(from.Offset) + int64(i)
 		if index > math.MaxInt32 {
 			return nil, errIndex
@@ -112,10 +111,11 @@ func convertBins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint
 	return to, nil
 }
 
-// nilIfInexact returns v, a histogram's minimum or maximum. It returns nil instead if v is so large
-// that the conversion to float64 may have rounded it.
-func nilIfInexact(v *float64) *float64 {
-	if v == nil || !(math.Abs(*v) < maxExactFloat) {
+// convertExtreme returns v, a histogram's minimum or maximum. It returns nil instead if v is so
+// large that the conversion to float64 may have rounded it. It also returns nil if the count
+// differs from the buckets, because v may then describe other values than they hold.
+func convertExtreme(v *float64, total *intake.CountCheck) *float64 {
+	if v == nil || !(math.Abs(*v) < maxExactFloat) || !total.IsExact() {
 		return nil
 	}
 	return v

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
@@ -28,6 +29,7 @@ type Response struct {
 	// sender: nearly all senders export such points, and would log an error at every export.
 	Ignored uint64
 
+	outcomes              outcome.Tally
 	rejectionsByReason    intake.RejectionSummaries
 	numRejected           uint64
 	rejectionsAndWarnings []rejectionOrWarning
@@ -46,9 +48,13 @@ type rejectionOrWarning struct {
 	numPoints             uint64
 }
 
+// Outcomes returns the outcomes of the request's points. The Response adds those that it rejects,
+// and the caller adds the others.
+func (r *Response) Outcomes() *outcome.Tally { return &r.outcomes }
+
 // Reject records that a point was rejected, and the reason.
 func (r *Response) Reject(p Point, rejection *intake.Rejection) {
-	r.rejectPoints(p.Metric.Name(), 1, rejection)
+	r.rejectPoint(p.Metric.Name(), p.Describe(), rejection)
 }
 
 // RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and
@@ -65,14 +71,16 @@ func (r *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {
 	}
 }
 
-func (r *Response) rejectPoints(metric string, points uint64, rejection *intake.Rejection) {
-	if points == 0 {
-		return
+func (r *Response) rejectPoint(metric string, p outcome.Point, rejection *intake.Rejection) {
+	reason := outcome.Rejection(rejection.Reason, rejection.Message)
+	if rejection == errSummary || rejection == errRunningTotal {
+		reason.Effect = outcome.Expected // these points hold no values that dmt could count
 	}
-	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: points, Metric: metric, Message: rejection.Message})
-	r.numRejected += points
-	if !r.addRejectionOrWarning(rejectionOrWarning{true, *rejection, metric, false, points}) {
-		r.numRejectedWithoutMessage += points
+	r.outcomes.Add(reason, p)
+	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})
+	r.numRejected++
+	if !r.addRejectionOrWarning(rejectionOrWarning{true, *rejection, metric, false, 1}) {
+		r.numRejectedWithoutMessage++
 	}
 }
 

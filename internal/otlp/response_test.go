@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
@@ -54,8 +55,8 @@ func TestResponse_Encode(t *testing.T) {
 // The text must be short, because SDKs log it and gRPC limits its size.
 func TestResponse_TextIsBounded(t *testing.T) {
 	var a Response
-	for i := range 100 {
-		a.rejectPoints(strings.Repeat("\x01é", 1000), 2, intake.NewRejection("r", fmt.Sprint(i, strings.Repeat("é", 1000))))
+	for i := range 200 {
+		a.rejectPoint(strings.Repeat("\x01é", 1000), outcome.Point{}, intake.NewRejection("r", fmt.Sprint(i/2, strings.Repeat("é", 1000))))
 	}
 	text := a.Text()
 	if len(text) > 8<<10 || !utf8.ValidString(text) || a.RejectedCount() != 200 || !strings.HasSuffix(text, "refused 184 points for other reasons") {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 )
 
 // A classic histogram x is sent as the series x_bucket{le="..."}, x_sum and x_count. Without the
@@ -37,24 +38,25 @@ func (d *decoder) acceptsClassic() bool { return !d.options.IgnoreClassic && !d.
 func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	t := &d.currentSeries
 	name, part, ok := t.parseClassicSeriesName()
-	if !ok || !d.acceptsClassic() || len(t.samples) == 0 {
-		d.ignoreSamples(Samples)
+	isBucket = ok && part.Part == assembly.Bucket
+	isTotal := isBucket && math.IsInf(part.Edge, 1) // this series stands for its histogram in the outcomes
+	switch {
+	case len(t.samples) == 0:
 		return false, nil
-	}
-	isBucket = part.Part == assembly.Bucket
-	if t.metricType == gaugeHistogramType {
-		d.ignoreSamples(GaugeHistograms)
-		return isBucket, nil
+	case !ok:
+		return false, d.ignoreOtherSeries()
+	case d.options.IgnoreClassic:
+		return false, d.ignoreClassicSeries(Samples, reasonClassicDisabled, name, isTotal)
+	case d.options.Flat:
+		return false, d.ignoreClassicSeries(Samples, reasonNeedsUpgrade, name, isTotal)
+	case t.metricType == gaugeHistogramType:
+		return isBucket, d.ignoreClassicSeries(GaugeHistograms, reasonGauge, name, isTotal)
+	case strings.Contains(name, ":") && d.lacksNodeLabel(): // by convention, only recording rules have a colon
+		return isBucket, d.ignoreClassicSeries(ComputedHistograms, reasonComputed, name, isTotal)
 	}
 	s, err := d.classicSeriesOf(name)
 	if err != nil {
 		return false, err
-	}
-	// Ignore the result of a recording rule. By convention, only such results have a colon in their
-	// name.
-	if s.Node == "" && strings.Contains(name, ":") {
-		d.ignoreSamples(ComputedHistograms)
-		return isBucket, nil
 	}
 	part.Series = &s.Series
 	for _, v := range t.samples {
@@ -70,6 +72,37 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 		}
 	}
 	return isBucket, nil
+}
+
+// ignoreOtherSeries ignores the current series, which is not part of a classic histogram. If it is
+// named like a bucket, each sample gets an outcome.
+func (d *decoder) ignoreOtherSeries() error {
+	t, reason := &d.currentSeries, reasonBadEdge
+	name, isNamedBucket := strings.CutSuffix(metricNameOf(t.labels), "_bucket")
+	if isNamedBucket && labelValueOf(t.labels, "vmrange") != "" {
+		reason = reasonVMRange
+	} else if t.metricType == gaugeType {
+		reason = reasonGauge
+	}
+	return d.ignoreClassicSeries(Samples, reason, name, isNamedBucket)
+}
+
+// ignoreClassicSeries ignores the current series. If hasOutcome is true, it records the reason for
+// each sample, under the histogram's name.
+func (d *decoder) ignoreClassicSeries(kind Kind, reason outcome.Reason, name string, hasOutcome bool) error {
+	if d.ignoreSamples(kind); !hasOutcome {
+		return nil
+	}
+	s, err := d.classicSeriesOf(name)
+	if err != nil {
+		return err
+	}
+	for _, v := range d.currentSeries.samples {
+		if !isStale(v.value) {
+			d.request.Report.outcomes.Add(reason, describe(&s.Series, name, timestampToNanos(v.timestampMs)))
+		}
+	}
+	return nil
 }
 
 // ignoreSamples counts the samples of the current series as ignored, except for stale markers.

@@ -57,8 +57,11 @@ func TestDecode_Edges(t *testing.T) {
 
 func TestDecode_ClassicWithoutANode(t *testing.T) {
 	h := classicHistogramOf(t, 1)
-	if r := decodeBoth(t, Options{}, writetest.Classic("lat", noon, h)...).Report; r.RejectedCount != 1 || r.Rejections()[0].Reason != "no_node" || r.Written.Samples != 4 {
-		t.Errorf("Decode(histogram) = %+v, want one rejection", r)
+	for want, labels := range map[string][]string{"unknown": nil, "nightly": {"job", "nightly"}, "a": {"job", "nightly", "instance", "a"}} {
+		r := decodeBoth(t, Options{NodeLabel: "pod"}, writetest.Classic("lat", noon, h, labels...)...)
+		if s := r.Classic.Samples; len(s) == 0 || s[0].Series.Node != want {
+			t.Errorf("Decode(labels %v) = %+v, want samples of the node %s", labels, s, want)
+		}
 	}
 	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), floatSeries("bytes_sum", 1))...).Report; r.RejectedCount != 0 {
 		t.Errorf("Decode(recording rule, counter) = %+v, want no rejection", r)

@@ -22,9 +22,6 @@ const (
 
 	// staleBits is the bit pattern of Prometheus' stale marker, a NaN that ends a series.
 	staleBits = 0x7ff0000000000002
-
-	// maxFloatCount bounds a count that is sent as a float, so that it fits an int64.
-	maxFloatCount = 1 << 62
 )
 
 // histogram is a decoded native histogram. Remote write 1.0 and 2.0 share the message:
@@ -143,13 +140,9 @@ func (h *histogram) readField(f protoField) error {
 // floatToCount converts a count that was sent as float64 bits. If the count is fractional, negative
 // or too large, it sets h.hasInvalidFloatCount and returns 0.
 func (h *histogram) floatToCount(bits uint64) uint64 {
-	v := math.Float64frombits(bits)
-	h.hasFloatCounts = true
-	if v != math.Trunc(v) || v < 0 || v > maxFloatCount {
-		h.hasInvalidFloatCount = true
-		return 0
-	}
-	return uint64(v)
+	n, ok := intake.RoundCount(math.Float64frombits(bits))
+	h.hasFloatCounts, h.hasInvalidFloatCount = true, h.hasInvalidFloatCount || !ok
+	return n
 }
 
 // numBuckets returns the number of bucket counts plus the number of custom edges.
@@ -255,42 +248,40 @@ func (h *histogram) toPoint(buffers *intake.Buffers) (stream.Point, *intake.Reje
 	if p.At = timestampToNanos(h.timestampMs); p.At == 0 {
 		return p, errTime
 	}
-	left := h.count
+	total := intake.CountCheck{Stated: h.count}
 	var rejection *intake.Rejection
 	if h.schema == customBucketsSchema {
-		p.Explicit, rejection = h.toExplicit(&left)
+		p.Explicit, rejection = h.toExplicit(&total)
 	} else {
-		p.Histogram, rejection = h.toExponential(&left, buffers)
+		p.Histogram, rejection = h.toExponential(&total, buffers)
 	}
 	// observed NaNs are included in the count but not in any bucket
-	if rejection == nil && left > 0 && !math.IsNaN(h.sum) {
+	if rejection == nil && !total.IsComplete() && !math.IsNaN(h.sum) {
 		rejection = errCountMismatch
 	}
 	return p, rejection
 }
 
-// toExponential converts a histogram with a standard schema, and subtracts its bucket counts from
-// *left.
-func (h *histogram) toExponential(left *uint64, buffers *intake.Buffers) (e sketch.Exponential, rejection *intake.Rejection) {
+// toExponential converts a histogram with a standard schema, and adds its bucket counts to total.
+func (h *histogram) toExponential(total *intake.CountCheck, buffers *intake.Buffers) (e sketch.Exponential, rejection *intake.Rejection) {
 	switch {
 	case h.schema < minSchema || h.schema > maxSchema:
 		return e, errSchema
 	case !(h.zeroThreshold >= 0 && h.zeroThreshold <= math.MaxFloat64):
 		return e, errThreshold
-	case h.zeroCount > *left:
+	case !total.AddBucket(h.zeroCount):
 		return e, errCountMismatch
 	}
-	*left -= h.zeroCount
 	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeroCount, ZeroThreshold: h.zeroThreshold, Sum: intake.FiniteOrNil(h.sum)}
-	if e.Negative, rejection = h.negativeBuckets.toSketchBins(e.Scale, left, buffers); rejection == nil {
-		e.Positive, rejection = h.positiveBuckets.toSketchBins(e.Scale, left, buffers)
+	if e.Negative, rejection = h.negativeBuckets.toSketchBins(e.Scale, total, buffers); rejection == nil {
+		e.Positive, rejection = h.positiveBuckets.toSketchBins(e.Scale, total, buffers)
 	}
 	return e, rejection
 }
 
-// toExplicit converts a histogram with custom buckets, and subtracts its bucket counts from *left.
+// toExplicit converts a histogram with custom buckets, and adds its bucket counts to total.
 // Bucket i ends at custom edge i, and the bucket after the last edge ends at +Inf.
-func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Rejection) {
+func (h *histogram) toExplicit(total *intake.CountCheck) (*sketch.Explicit, *intake.Rejection) {
 	switch {
 	case h.customEdges.isTruncated:
 		return nil, errManyBuckets
@@ -307,7 +298,7 @@ func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Rejectio
 		}
 		e.Edges[i], below = edge, edge
 	}
-	rejection := h.positiveBuckets.forEachBucket(left, func(index int64, count uint64) bool {
+	rejection := h.positiveBuckets.forEachBucket(total, func(index int64, count uint64) bool {
 		if index < 0 || index > int64(n) {
 			return false
 		}
@@ -316,17 +307,19 @@ func (h *histogram) toExplicit(left *uint64) (*sketch.Explicit, *intake.Rejectio
 	})
 	// Add observed NaNs to the +Inf bucket, as a classic histogram does, so that the totals of both
 	// forms agree.
-	e.Counts[n] += *left
+	if math.IsNaN(h.sum) {
+		e.Counts[n] += total.Missing()
+	}
 	return e, rejection
 }
 
 // toSketchBins converts the non-empty buckets to sketch bins. Prometheus' bucket i is (base^(i-1),
 // base^i], which is bin i-1 of a sketch. The first bucket beyond the float64 range counts infinite
 // values, and is dropped.
-func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Rejection) {
+func (b *spanBuckets) toSketchBins(schema int, total *intake.CountCheck, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Rejection) {
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
 	bins := buffers.Bins(len(b.countDeltas))
-	rejection := b.forEachBucket(left, func(index int64, count uint64) bool {
+	rejection := b.forEachBucket(total, func(index int64, count uint64) bool {
 		if index--; index != infinite {
 			bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})
 		}
@@ -336,9 +329,8 @@ func (b *spanBuckets) toSketchBins(schema int, left *uint64, buffers *intake.Buf
 }
 
 // forEachBucket calls the function add for each non-empty bucket. The function must return false if
-// the bucket's index is out of range. *left is the part of the histogram's total count that is not
-// yet accounted for, and each bucket reduces it.
-func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count uint64) bool) *intake.Rejection {
+// the bucket's index is out of range. Each bucket is also added to total.
+func (b *spanBuckets) forEachBucket(total *intake.CountCheck, add func(index int64, count uint64) bool) *intake.Rejection {
 	if b.isTruncated {
 		return errManyBuckets
 	}
@@ -351,10 +343,9 @@ func (b *spanBuckets) forEachBucket(left *uint64, add func(index int64, count ui
 		for _, delta := range deltas[:s.length] {
 			// If this addition overflows, the check on the next line rejects the histogram.
 			count += protowire.DecodeZigZag(delta)
-			if count < 0 || uint64(count) > *left {
+			if count < 0 || !total.AddBucket(uint64(count)) {
 				return errCountMismatch
 			}
-			*left -= uint64(count)
 			if count > 0 && !add(index, uint64(count)) {
 				return errSpanMismatch
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
@@ -23,8 +24,12 @@ type Options struct {
 	// not part of a series' identity. Nil means __replica__ and prometheus_replica.
 	ReplicaLabels []string
 
-	// NodeLabel is the label that holds the node name. Empty means "instance".
+	// NodeLabel is the label that holds the node name. Empty means "instance". A series without
+	// that label takes its node name from instance, then from job, and is otherwise named "unknown".
 	NodeLabel string
+
+	// MergeRules name the labels that are left out of the stored metrics.
+	MergeRules intake.MergeRules
 
 	// IgnoreClassic ignores the series of classic histograms.
 	IgnoreClassic bool
@@ -199,6 +204,7 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 	if err := d.memoryEstimate.Add(labelBytes(t.labels)); err != nil {
 		return err
 	}
+	name := metricNameOf(t.labels)
 	s, seriesRejection := d.seriesIdentifier.identify(t.labels, &d.options)
 	for _, b := range t.encodedHistograms {
 		h := &d.histogramBuffer
@@ -212,14 +218,15 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 			endedMs = max(endedMs, h.timestampMs)
 			continue
 		}
-		if kind, ok := d.ignoresHistogram(h, &s); ok {
+		if kind, reason := d.ignoresHistogram(h); reason != nil {
+			report.outcomes.Add(*reason, describe(&s, name, timestampToNanos(h.timestampMs)))
 			report.countIgnored(kind, 1)
 			continue
 		}
 		point, rejection := h.toPoint(d.options.Buffers)
 		if rejection = cmp.Or(seriesRejection, rejection); rejection != nil {
 			report.Written.Histograms--
-			report.rejectHistogram(metricNameOf(t.labels), rejection)
+			report.rejectHistogram(name, describe(&s, name, point.At), rejection)
 			continue
 		}
 		point.Start = d.startTime(h.startMs, point.At)
@@ -233,19 +240,24 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 	return nil
 }
 
-// ignoresHistogram reports whether h must be ignored, and returns the Kind under which it is then
-// counted. Gauge histograms and the results of recording rules are ignored. So are custom buckets,
-// until the cluster can store them.
-func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool) {
+// ignoresHistogram returns the reason for ignoring h, a histogram of the current series, and the
+// Kind under which it is then counted. The reason is nil if h is ingested.
+func (d *decoder) ignoresHistogram(h *histogram) (Kind, *outcome.Reason) {
 	switch {
 	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType:
-		return GaugeHistograms, true
-	case h.hasInvalidFloatCount || h.hasFloatCounts && s.Node == "":
-		return ComputedHistograms, true
+		return GaugeHistograms, &reasonGauge
+	case h.hasInvalidFloatCount || h.hasFloatCounts && d.lacksNodeLabel():
+		return ComputedHistograms, &reasonComputed
 	case h.schema == customBucketsSchema && d.options.Flat:
-		return CustomBuckets, true
+		return CustomBuckets, &reasonNeedsUpgrade
 	}
-	return 0, false
+	return 0, nil
+}
+
+// lacksNodeLabel reports whether the current series has no label that names its node, as after an
+// aggregation.
+func (d *decoder) lacksNodeLabel() bool {
+	return labelValueOf(d.currentSeries.labels, d.options.NodeLabel) == ""
 }
 
 // startTime returns the start time of a point in nanoseconds, or 0 if unknown. It also returns 0

@@ -7,6 +7,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
@@ -36,19 +37,31 @@ func (k Kind) String() string {
 var (
 	errTime          = intake.NewRejection("bad_time", "the timestamp is out of range")
 	errSchema        = intake.NewRejection("bad_schema", "the native histogram schema is not supported; want -4 to 8, or -53")
-	errCountMismatch = intake.NewRejection("bad_count", "the count is not the sum of the buckets")
+	errCountMismatch = intake.NewRejection("bad_count", "the count is far from the sum of the buckets")
 	errSpanMismatch  = intake.NewRejection("bad_buckets", "the bucket counts do not match the bucket spans")
 	errManyBuckets   = intake.NewRejection("too_many_buckets", "there are more than 65,536 buckets or spans; set native_histogram_bucket_limit")
 	errThreshold     = intake.NewRejection("zero_threshold", "the zero threshold is negative or not finite")
 	errCustomBuckets = intake.NewRejection("bad_buckets", "custom buckets need finite, ascending edges and only positive spans")
 	errName          = intake.NewRejection("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel         = intake.NewRejection("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
-	errManyLabels    = intake.NewRejection("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
+	errLabel         = intake.NewRejection("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; remove it by --merge-labels of dmt serve")
+	errManyLabels    = intake.NewRejection("too_many_labels", "there are more than 64 labels; remove some by --merge-labels of dmt serve")
 )
 
-func missingNodeRejection(label string) *intake.Rejection {
-	return intake.NewRejection("no_node", fmt.Sprintf("there is no label %s to name the node; choose another label with --prometheus-node of dmt serve", label))
-}
+// Reasons for ignoring a histogram.
+var (
+	reasonGauge = outcome.Reason{Kind: outcome.Ignored, Code: "gauge_histogram",
+		Remedy: "the counts of a gauge histogram are not cumulative; query it in Prometheus"}
+	reasonComputed = outcome.Reason{Kind: outcome.Ignored, Code: "recording_rule",
+		Remedy: "the histogram looks like the result of a recording rule; query the original histogram"}
+	reasonClassicDisabled = outcome.Reason{Kind: outcome.Ignored, Code: "classic_disabled",
+		Remedy: "dmt serve runs with --prometheus-ignore-classic"}
+	reasonNeedsUpgrade = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Loss, Code: "member_too_old",
+		Remedy: "classic histograms and custom buckets are ingested only once all members are upgraded"}
+	reasonVMRange = outcome.Reason{Kind: outcome.Ignored, Code: "vmrange",
+		Remedy: "buckets in the label vmrange are not supported; expose a Prometheus histogram, with the label le"}
+	reasonBadEdge = outcome.Reason{Kind: outcome.Ignored, Code: "bad_le",
+		Remedy: "a series named like a bucket has no number in the label le; keep that label if it belongs to a histogram"}
+)
 
 const (
 	// maxListedReasons limits the distinct reasons listed in a response. Prometheus logs only one line of
@@ -74,6 +87,7 @@ type Report struct {
 	// Written counts all data that was not rejected.
 	Written Written
 
+	outcomes           outcome.Tally
 	rejectionsByReason intake.RejectionSummaries
 	listedRejections   []listedRejection
 }
@@ -92,6 +106,15 @@ type listedRejection struct {
 
 func (r *Report) countIgnored(k Kind, n int) { r.Ignored[k] += uint64(n) }
 
+// Outcomes returns the outcomes of the request's histograms. The Report adds those that it ignores
+// or rejects, and the caller adds the others.
+func (r *Report) Outcomes() *outcome.Tally { return &r.outcomes }
+
+// describe returns the description of a histogram's point for an outcome.Tally.
+func describe(s *assembly.Series, name string, at int64) outcome.Point {
+	return outcome.Point{Metric: intake.MetricOrName(s.Metric, name), Node: s.Node, At: at}
+}
+
 // Reject records that a point was rejected, and the reason.
 func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 	written := &r.Written.Histograms
@@ -101,7 +124,7 @@ func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 		written = &r.Written.Samples
 	}
 	*written -= min(1, *written)
-	r.rejectHistogram(p.Metric.Name(), rejection)
+	r.rejectHistogram(p.Metric.Name(), p.Describe(), rejection)
 }
 
 // RejectSample records that a sample of Request.Classic was rejected before assembly, and the
@@ -119,7 +142,7 @@ func (r *Report) rejectSample(s *assembly.Sample, metric string, rejection *inta
 	case s.Stale:
 	case s.Part == assembly.Bucket && math.IsInf(s.Edge, 1):
 		r.Written.Samples--
-		r.rejectHistogram(metric, rejection)
+		r.rejectHistogram(metric, describe(s.Series, metric, s.At), rejection)
 	default:
 		r.countIgnored(Samples, 1)
 	}
@@ -138,7 +161,8 @@ func (r *Report) RecordVerdict(p intake.Point, verdict stream.Verdict, err error
 	r.Verdicts[verdict]++
 }
 
-func (r *Report) rejectHistogram(metric string, rejection *intake.Rejection) {
+func (r *Report) rejectHistogram(metric string, p outcome.Point, rejection *intake.Rejection) {
+	r.outcomes.Add(outcome.Rejection(rejection.Reason, rejection.Message), p)
 	metric = strings.Clone(metric) // the string may point into the request buffer
 	r.RejectedCount++
 	r.rejectionsByReason.Add(intake.RejectionSummary{Reason: rejection.Reason, Count: 1, Metric: metric, Message: rejection.Message})

@@ -1,6 +1,7 @@
 package remotewrite
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -17,6 +18,9 @@ import (
 type label struct{ name, value string }
 
 const nameLabel = "__name__"
+
+// unknownNode is the node name of a series that has neither an instance nor a job.
+const unknownNode = "unknown"
 
 func metricNameOf(labels []label) string { return labelValueOf(labels, nameLabel) }
 
@@ -75,10 +79,16 @@ type seriesIdentifier struct {
 // node name, or each instance would become a separate metric.
 func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Rejection) {
 	name, node := si.splitLabels(labels, o)
+	if node == "" {
+		node = cmp.Or(labelValueOf(labels, DefaultNodeLabel), labelValueOf(labels, "job"), unknownNode)
+	}
+	for _, merged := range o.MergeRules.LabelsOf(name) {
+		si.metricLabels.Delete(merged)
+	}
 	if id := si.targetHasher.Hash(si.targetIdentity); si.sender == nil || si.sender.ID != id {
 		si.sender = &stream.Sender{ID: id}
 	}
-	if node != si.node || si.node == "" && si.nodeRejection == nil {
+	if node != si.node {
 		si.node, si.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
 	}
 	key := intake.StreamKey(si.processHasher.Hash(si.processIdentity), si.streamIdentity)
@@ -190,11 +200,8 @@ func (si *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node 
 }
 
 func checkNode(node, nodeLabel string) *intake.Rejection {
-	if node == "" {
-		return missingNodeRejection(nodeLabel)
-	}
 	if err := window.CheckNode(node); err != nil {
-		return intake.NewRejection("bad_node", "the label "+nodeLabel+" holds an invalid node name: "+err.Error())
+		return intake.NewRejection("bad_node", "the node name, from the label "+nodeLabel+" or else job, is invalid: "+err.Error())
 	}
 	return nil
 }

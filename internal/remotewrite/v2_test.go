@@ -53,7 +53,7 @@ func TestDecodeV2_StartTimes(t *testing.T) {
 func TestDecodeV2_CountsAllButRejectionsAsWritten(t *testing.T) {
 	h := nativeHistogramOf(t, 1.1, 3)
 	r := decodeV2(t, Options{}, floatSeries("up", 1), append(writetest.Histogram(latLabels(), noon, h), message(3)...),
-		writetest.Histogram(latLabels(), noon, h, varintField(14, gaugeHint)...), writetest.Histogram(writetest.Labels("__name__", "lat"), noon, h))
+		writetest.Histogram(latLabels(), noon, h, varintField(14, gaugeHint)...), writetest.Histogram(writetest.Labels("__name__", "\n"), noon, h))
 	if got, want := r.Report.Written, (Written{Samples: 1, Histograms: 2, Exemplars: 1}); got != want {
 		t.Errorf("Written = %+v, want %+v", got, want)
 	}

@@ -80,9 +80,9 @@ func TestRejections_AreCountedOnTheReceivingMember(t *testing.T) {
 		}
 		synctest.Wait()
 		for name, want := range map[string]map[string]float64{
-			"dmt_refused_points_total": {"otlp bad_point": 3, "remote_write no_node": 1, "api too_new": 2},
+			"dmt_refused_points_total": {"otlp bad_point": 3, "remote_write bad_name": 1, "api too_new": 2},
 			"dmt_refusals_total": {
-				"write otlp bad_point": 1, "write otlp invalid_argument": 1, "write otlp too_large": 1, "write remote_write no_node": 1,
+				"write otlp bad_point": 1, "write otlp invalid_argument": 1, "write otlp too_large": 1, "write remote_write bad_name": 1,
 				"write api invalid_argument": 1, "write api too_new": 1, "other api unknown_metric": 1, "other unknown unknown_method": 1,
 			},
 		} {

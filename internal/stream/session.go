@@ -7,6 +7,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -226,6 +227,7 @@ type Result struct {
 	// meaningless.
 	Invalid error
 
+	reason    *outcome.Reason // nil if the verdict implies the reason
 	nextState streamState
 }
 

@@ -130,7 +130,8 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *logRateLimiter) error {
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
-		if err := in.commitAssembledHistograms(ctx, "", nil, b, report); err != nil || len(b.Points) == 0 {
+		err := in.commitAssembledHistograms(ctx, "", nil, b, report)
+		if in.recordOutcomes(report.Outcomes()); err != nil || len(b.Points) == 0 {
 			return err
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -64,6 +65,8 @@ type pointOutcome struct {
 	verdict       stream.Verdict
 	baselineCause stream.Cause
 	err           error
+	reason        outcome.Reason
+	values        uint64 // see outcome.Point.Values
 }
 
 // pointCommitter holds the state of one request while its points are committed.
@@ -325,7 +328,7 @@ func bucketStartOf(v *validate.Validator, p intake.Point) int64 {
 // returns false if the point is rejected. The caller must then not advance the checkpoint.
 func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric window.Metric, r stream.Result) (bool, error) {
 	p := u.points[i]
-	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid}
+	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, reason: r.Reason()}
 	switch {
 	case p.End:
 		return r.Invalid == nil, nil
@@ -351,6 +354,7 @@ func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric windo
 	if err != nil {
 		return false, err
 	}
+	u.outcomes[i].values = r.NewValues.Count()
 	u.batch.Data.Deltas = append(u.batch.Data.Deltas, storage.Delta{Metric: string(metric), Node: p.Node, Start: start, Sketch: encoded, Count: r.NewValues.Count()})
 	return true, nil
 }
@@ -425,6 +429,11 @@ func (c *pointCommitter) reportOutcomes(u *streamUpdate) (concurrent []intake.Po
 		default:
 			if c.report.RecordVerdict(p, o.verdict, o.err); o.err == nil && o.verdict == stream.Baseline {
 				c.ingester.metrics.ObserveBaseline(o.baselineCause)
+			}
+			if o.err == nil && o.verdict != stream.Conflict {
+				described := p.Describe()
+				described.Values = o.values
+				c.report.Outcomes().Add(o.reason, described)
 			}
 		}
 	}

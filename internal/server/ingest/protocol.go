@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
@@ -63,6 +64,8 @@ type Report interface {
 	// Rejections returns the counts of rejected points by reason, including the points that Decode
 	// has rejected.
 	Rejections() intake.RejectionSummaries
+	// Outcomes returns the tally that already holds the points that were ignored by Decode or rejected.
+	Outcomes() *outcome.Tally
 	// Finish is called after the commit, and returns the body of the response.
 	Finish() []byte
 }
@@ -168,6 +171,7 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err != nil {
 		return nil, err
 	}
+	defer in.recordOutcomes(report.Outcomes()) // a request that fails may have committed some points
 	if write, ok := report.(*remoteWriteReport); ok {
 		memory.Shrink(intake.SizeOf(points) + int64(len(write.classicSamples.Samples))*remotewrite.SampleBytes)
 		err = in.commitRemoteWrite(ctx, req.GetToken(), points, write)

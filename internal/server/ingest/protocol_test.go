@@ -16,6 +16,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
@@ -56,6 +57,7 @@ type wordReport []string
 
 func (r *wordReport) Reject(_ intake.Point, why *intake.Rejection) { *r = append(*r, why.Reason) }
 func (r *wordReport) Rejections() intake.RejectionSummaries        { return nil }
+func (r *wordReport) Outcomes() *outcome.Tally                     { return new(outcome.Tally) }
 func (r *wordReport) Finish() []byte                               { return []byte(strings.Join(*r, " ")) }
 func (r *wordReport) RecordVerdict(_ intake.Point, v stream.Verdict, err error) {
 	if err != nil {
