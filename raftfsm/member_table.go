@@ -239,6 +239,8 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 		return n.checkAlreadyRemoved(ctx, id)
 	case reachable < voters/2+1 || voters == 0:
 		return fmt.Errorf("%w: %d of the %d remaining voters respond and can store log entries", ErrQuorum, reachable, voters)
+	case target == n.localID:
+		defer n.prepareStepDown(ctx)()
 	}
 	// Take the lock, or a concurrent change of the member's address could undo the removal.
 	unlock, err := n.lockMembershipChanges(ctx)

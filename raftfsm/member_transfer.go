@@ -22,12 +22,13 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
+	if targets[0].ID == n.localID {
+		return nil
+	}
+	defer n.prepareStepDown(ctx)()
 	ctx, cancel := context.WithTimeout(ctx, readDeadline)
 	defer cancel()
 	for _, target := range targets {
-		if target.ID == n.localID {
-			return nil
-		}
 		// Try the candidates in turn, because one may lag, for example after a restart.
 		err = n.transferLeadershipTo(ctx, target)
 		if err == nil || n.raft.State() != raft.Leader {
@@ -36,6 +37,20 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 		n.log.Debug("transfer failed", "to", target.ID, "error", err)
 	}
 	return n.membershipError(ctx, err)
+}
+
+// BeforeStepDown sets a function that runs before this member transfers its leadership or removes
+// itself, while it still accepts writes. The function's result is called after the attempt, whether
+// or not it has succeeded. Attempts may overlap.
+func (n *Node) BeforeStepDown(prepare func(context.Context) (done func())) {
+	n.beforeStepDown.Store(&prepare)
+}
+
+func (n *Node) prepareStepDown(ctx context.Context) (done func()) {
+	if prepare := n.beforeStepDown.Load(); prepare != nil {
+		return (*prepare)(ctx)
+	}
+	return func() {}
 }
 
 // transferLeadershipTo transfers leadership to one voter. Writes are rejected meanwhile.

@@ -137,6 +137,8 @@ type membership struct {
 	leaderAddressToJoin atomic.Pointer[string]
 	// the condition that bootstrap or join is waiting for; nil once joined
 	joinStatus atomic.Pointer[string]
+	// beforeStepDown holds the argument of BeforeStepDown.
+	beforeStepDown atomic.Pointer[func(context.Context) func()]
 
 	removed      atomic.Bool
 	bootstrapped atomic.Bool // set if this process bootstrapped the cluster

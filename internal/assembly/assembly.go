@@ -9,16 +9,18 @@ package assembly
 
 import (
 	"container/list"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
-	// DefaultMaxBytes is the default memory limit of an Assembler. It holds about 75,000 idle
+	// DefaultMaxBytes is the default memory limit of an Assembler. It holds about 60,000 idle
 	// histograms of 12 buckets. With less memory, more histograms are evicted, and each of their
 	// scrapes is delayed by quietPeriod.
 	DefaultMaxBytes = 128 << 20
@@ -55,6 +57,9 @@ const (
 	Sum
 	// GaugeMark is a series that only gauge histograms have, such as _gcount. Its value is ignored.
 	GaugeMark
+	// Count is the _count series, which stands in for a missing +Inf bucket. It may also belong to
+	// a summary or a counter.
+	Count
 )
 
 // Sample is the value of one series of a histogram at one scrape.
@@ -86,11 +91,11 @@ const (
 	Complete   Event = iota // the scrape became a point with all its buckets
 	Partial                 // the scrape became a point with some buckets missing
 	Skipped                 // the scrape was partial, and a later scrape includes its values
-	Incomplete              // the scrape was discarded because it lacks the +Inf bucket
+	Incomplete              // the scrape was discarded because it lacks both the +Inf bucket and _count
 	Invalid                 // the scrape was discarded because its counts are fractional, negative or not ascending
 	Gauge                   // the scrape was discarded because it belongs to a gauge histogram
 	Evicted                 // an idle histogram was evicted to free memory
-	Overflow                // a sample was dropped at the memory or bucket limit
+	Overflow                // a sample was dropped at the limit on bucket edges
 	Events                  // the number of event kinds
 )
 
@@ -110,10 +115,12 @@ type Batch struct {
 	LastSampleAt map[stream.Key]int64
 	// Events holds how often each kind of Event has occurred since the previous Batch.
 	Events [Events]uint64
+	// Outcomes holds the outcomes of the scrapes that will not become points.
+	Outcomes outcome.Tally
 	// SizeBytes is the estimated memory of the Assembler.
 	SizeBytes int
-	// HasBacklog is true if some input samples were not accepted, because their histogram has too
-	// many pending scrapes. The sender must retry them later.
+	// HasBacklog is true if some input samples were not accepted, because too many scrapes are
+	// pending or the Assembler is draining. The sender must retry them later.
 	HasBacklog bool
 
 	histograms []*histogram
@@ -121,6 +128,9 @@ type Batch struct {
 	// each set is added only once.
 	hasSampleTimes map[*sameNameHistograms]bool
 }
+
+// IsFull reports whether further scrapes may be ready that did not fit into b.
+func (b *Batch) IsFull() bool { return len(b.Points) >= maxBatchPoints }
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
 // for use. It is safe for concurrent use.
@@ -134,10 +144,12 @@ type Assembler struct {
 	idleHistograms         list.List // histograms without pending or ready scrapes, least recently used first
 	busyHistograms         list.List // histograms with pending or ready scrapes
 	sizeBytes              int
+	busyBytes              int // the share of busyHistograms in sizeBytes
+	newestScrapeAtByTarget map[targetID]int64
 	orphanSums             orphanSumCache
 	gaugeDeclaredAtByName  map[string]time.Time
-	lastSampleDroppedAt    time.Time // when the memory limit or the bucket limit last caused a sample to be dropped
-	eventCounts            [Events]uint64
+	numDrains              int  // calls to BeginDrain without EndDrain
+	isSealed               bool // see Seal
 	numAddCalls            uint64
 }
 
@@ -177,10 +189,10 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.declareGauges(in.GaugeNames, now)
-	b := new(Batch)
+	b, numLagging := new(Batch), a.countLaggingSamples(in.Samples)
 	var touched []*histogram
 	a.numAddCalls++
-	// Add buckets first: a _sum series is recognised as part of a histogram only once the histogram
+	// Add buckets first: _sum and _count are recognised as part of a histogram only once the histogram
 	// has a bucket.
 	for _, buckets := range []bool{true, false} {
 		for i := range in.Samples {
@@ -188,7 +200,7 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, b, now); h != nil && h.lastAddCallNumber != a.numAddCalls {
+			if h := a.addSample(s, i < numLagging, stored, b, now); h != nil && h.lastAddCallNumber != a.numAddCalls {
 				touched, h.lastAddCallNumber = append(touched, h), a.numAddCalls
 			}
 		}
@@ -196,49 +208,39 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 	for _, h := range touched {
 		a.collectReadyScrapes(h, b, nil, now)
 	}
-	return a.attachStats(b)
+	return a.evictAndReportSize(b)
 }
 
 // addSample records a sample and returns its histogram. A bucket sample creates the histogram if
-// necessary. The result is nil if the histogram is unknown and either memory is full or the sample
-// is not a bucket.
-func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b *Batch, now time.Time) *histogram {
+// necessary. The result is nil if the sample is not admitted, or belongs to no known histogram.
+func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]stream.Layout, b *Batch, now time.Time) *histogram {
 	h := a.histogramsByID[s.Series.id()]
-	known := h != nil
-	switch {
-	case known:
-		a.moveToList(&a.busyHistograms, h) // prevent h from being evicted to free memory for its own sample
-	case s.Part != Bucket:
+	if h == nil && s.Part != Bucket {
 		a.orphanSums.add(s)
 		return nil
-	case !a.evictUntilBelow(a.admissionLimitBytes()):
-		a.recordDroppedSample(now)
-		return nil
-	default:
-		h = a.createHistogram(s, stored)
 	}
-	h.lastUsedAt = now
 	if s.Part == GaugeMark {
 		h.isGauge = true
 		return h
 	}
-	limit := a.maxBytes()
-	sc := h.scrapeAt(s.At)
-	startsScrape := sc == nil && s.At > h.lastResolvedScrapeAt
-	if startsScrape && len(h.pendingScrapes) >= maxPendingScrapes {
+	startsScrape := h == nil || s.At > h.lastResolvedScrapeAt && h.scrapeAt(s.At) == nil
+	if !a.admitsSample(h, startsScrape, isLagging) {
 		b.HasBacklog = true
-		return h
+		return nil
 	}
-	if startsScrape && known {
-		limit = a.admissionLimitBytes()
+	if h == nil {
+		h = a.createHistogram(s, stored)
 	}
-	if !a.evictUntilBelow(limit) || !h.addSample(s, now) {
-		a.recordDroppedSample(now)
-		return h
-	}
-	if startsScrape {
-		if sum, ok := a.orphanSums.findSumOfSameScrape(s); ok {
-			h.addSample(&sum, now)
+	a.moveToList(&a.busyHistograms, h)
+	h.lastUsedAt = now
+	if !h.addSample(s, b, now) {
+		b.Events[Overflow]++
+	} else if startsScrape {
+		a.newestScrapeAtByTarget[h.targetID()] = max(a.newestScrapeAtByTarget[h.targetID()], s.At)
+		for _, cached := range a.orphanSums.take(s.Series, s.At) {
+			if cached.part != Bucket {
+				h.addSample(&Sample{Part: cached.part, Stale: cached.isStale, Value: cached.value, Start: s.Start, At: s.At}, b, now)
+			}
 		}
 	}
 	a.updateSize(h)
@@ -248,16 +250,15 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b 
 func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
 	if a.histogramsByID == nil {
 		a.histogramsByID, a.sameNameHistogramsByID = make(map[seriesID]*histogram), make(map[targetAndMetricName]*sameNameHistograms)
+		a.newestScrapeAtByTarget = make(map[targetID]int64)
 	}
-	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSums.isGauge(s.Series)}
+	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSums.takeGaugeMark(s.Series)}
 	layout, ok := stored[h.Stream.Key]
 	if ok {
 		h.initExpectedEdges(layout)
 	}
 	a.histogramsByID[h.id()] = h
 	a.addToSameNameSet(h, ok && layout.Replica == h.Replica)
-	a.moveToList(&a.busyHistograms, h)
-	a.updateSize(h)
 	return h
 }
 
@@ -273,13 +274,13 @@ func (a *Assembler) declareGauges(names []string, now time.Time) {
 }
 
 // Due returns the scrapes that have waited long enough, and the scrapes whose commit has failed. It
-// also removes idle histograms. Call it about once a second. If it returns points and their commit
+// also removes idle histograms. Call it about once a second. If the batch is full and its commit
 // succeeds, call it again immediately.
 func (a *Assembler) Due(now time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	b, stalls := new(Batch), a.findStalledTargets()
-	for e := a.busyHistograms.Front(); e != nil; {
+	for e := a.busyHistograms.Front(); e != nil && !b.IsFull(); {
 		h := histogramOf(e)
 		e = e.Next() // advance first, because collectReadyScrapes may move h to the idle list
 		a.collectReadyScrapes(h, b, stalls, now)
@@ -292,21 +293,29 @@ func (a *Assembler) Due(now time.Time) *Batch {
 			delete(a.gaugeDeclaredAtByName, name)
 		}
 	}
-	return a.attachStats(b)
+	return a.evictAndReportSize(b)
 }
 
 // collectReadyScrapes adds the scrapes of h that need no more samples to the batch b. A histogram
 // is in at most one batch at a time, so that its points are committed in order.
 func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now time.Time) {
-	h.resolvePendingScrapes(stalls, now, &a.eventCounts)
-	if _, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]; !h.isGauge && !declared {
-		h.queueProvisionalBaseline()
-	} else if h.numScrapesBeingCommitted == 0 {
-		a.eventCounts[Gauge] += uint64(len(h.readyScrapes))
-		h.readyScrapes = nil
+	_, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]
+	isGauge := h.isGauge || declared
+	for len(h.pendingScrapes) > 0 {
+		event, ok := h.classifyOldestScrape(stalls, now, a.isSealed || len(h.pendingScrapes) > maxPendingScrapes)
+		if !ok {
+			break
+		}
+		if isGauge {
+			event = Gauge
+		}
+		h.resolveOldestScrape(event, b)
 	}
-	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && len(b.Points) < maxBatchPoints && !h.mustWaitForOlderHistogram(now) {
-		appeared := h.earliestCreationTime(now.Sub(a.lastSampleDroppedAt) < partialScrapeTimeout)
+	if !isGauge {
+		h.queueProvisionalBaseline()
+	}
+	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && (a.isSealed || !h.mustWaitForOlderHistogram(now)) {
+		appeared := h.earliestCreationTime()
 		for _, sc := range h.readyScrapes {
 			b.Points = intake.Append(b.Points, h.toPoint(sc, appeared))
 		}
@@ -316,11 +325,6 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 		h.numScrapesBeingCommitted, b.histograms = len(h.readyScrapes), append(b.histograms, h)
 	}
 	a.updateSizeAndIdleState(h)
-}
-
-func (a *Assembler) attachStats(b *Batch) *Batch {
-	b.Events, b.SizeBytes, a.eventCounts = a.eventCounts, a.sizeBytes, [Events]uint64{}
-	return b
 }
 
 // Finish completes the commit of a batch. If retry is true, the commit has failed, and a later
@@ -334,18 +338,69 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 		}
 		if !retry {
 			h.hasCheckpoint, h.sameNameHistograms.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline, true
-			h.readyScrapes = dropOldestScrapes(h.readyScrapes, h.numScrapesBeingCommitted)
+			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
 		}
 		h.numScrapesBeingCommitted = 0
 		a.updateSizeAndIdleState(h)
 	}
 }
 
-// Reset discards all state. A member calls it when it is not the leader.
-func (a *Assembler) Reset() {
+// BeginDrain prepares for a planned loss of leadership. Until EndDrain, Add accepts only the samples
+// of lagging shards, which complete the pending scrapes. Drains may overlap.
+func (a *Assembler) BeginDrain() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.histogramsByID, a.sameNameHistogramsByID, a.gaugeDeclaredAtByName, a.orphanSums, a.sizeBytes = nil, nil, nil, orphanSumCache{}, 0
+	a.numDrains++
+}
+
+// AwaitsSamples reports whether a scrape lacks expected samples that are likely to arrive soon.
+func (a *Assembler) AwaitsSamples(now time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for e := a.busyHistograms.Front(); e != nil && !a.isSealed; e = e.Next() {
+		if h := histogramOf(e); len(h.pendingScrapes) > 0 {
+			if sc := h.pendingScrapes[len(h.pendingScrapes)-1]; !h.isComplete(sc) && now.Sub(sc.firstArrivalAt) < quietPeriod {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Seal ends all waiting for the rest of a drain: Add accepts no samples, and Due releases every
+// scrape. It reports whether all scrapes have been committed, and may be called repeatedly.
+func (a *Assembler) Seal() (isEmpty bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.isSealed = true
+	return a.busyHistograms.Len() == 0
+}
+
+// EndDrain undoes BeginDrain and Seal.
+func (a *Assembler) EndDrain() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.numDrains--
+	a.isSealed = a.isSealed && a.numDrains > 0
+}
+
+// Reset discards all histograms, and returns the outcomes of their uncommitted scrapes. A member
+// calls it when it is not the leader.
+func (a *Assembler) Reset() *outcome.Tally {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	lost := new(outcome.Tally)
+	for e := a.busyHistograms.Front(); e != nil; e = e.Next() {
+		h := histogramOf(e)
+		for _, sc := range slices.Concat(h.readyScrapes[h.numScrapesBeingCommitted:], h.pendingScrapes) {
+			if sc.needsOutcome() {
+				lost.Add(reasonLeaderChange, h.describe(sc.scrapedAt))
+			}
+		}
+	}
+	a.histogramsByID, a.sameNameHistogramsByID, a.newestScrapeAtByTarget, a.gaugeDeclaredAtByName = nil, nil, nil, nil
+	a.orphanSums, a.sizeBytes, a.busyBytes = orphanSumCache{}, 0, 0
 	a.idleHistograms.Init()
 	a.busyHistograms.Init()
+	return lost
 }

@@ -3,6 +3,7 @@ package assembly
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"math"
 	"runtime"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -31,7 +33,7 @@ func labelSet(n int) *Series {
 func samples(s *Series, k int, text string) (in Input) {
 	for word := range strings.FieldsSeq(text) {
 		name, value, _ := strings.Cut(word, "=")
-		sample := Sample{Series: s, At: scrapeTime(k), Stale: value == "stale", Part: map[string]Part{"sum": Sum, "gcount": GaugeMark}[name]}
+		sample := Sample{Series: s, At: scrapeTime(k), Stale: value == "stale", Part: map[string]Part{"sum": Sum, "count": Count, "gcount": GaugeMark}[name]}
 		sample.Edge, _ = strconv.ParseFloat(name, 64)
 		sample.Value, _ = strconv.ParseFloat(value, 64)
 		in.Samples = append(in.Samples, sample)
@@ -42,13 +44,16 @@ func samples(s *Series, k int, text string) (in Input) {
 // fixture drives an Assembler, and commits each batch immediately.
 type fixture struct {
 	Assembler
-	t      *testing.T
-	now    time.Time
-	stored map[stream.Key]stream.Layout
-	counts [Events]uint64
+	t        *testing.T
+	now      time.Time
+	stored   map[stream.Key]stream.Layout
+	counts   [Events]uint64
+	outcomes map[string]uint64 // by code
 }
 
-func newFixture(t *testing.T) *fixture { return &fixture{t: t, now: noon} }
+func newFixture(t *testing.T) *fixture {
+	return &fixture{t: t, now: noon, outcomes: make(map[string]uint64)}
+}
 
 // settledFixture returns a fixture that has already released scrape 0 of label set 0.
 func settledFixture(t *testing.T) *fixture {
@@ -58,7 +63,8 @@ func settledFixture(t *testing.T) *fixture {
 	return f
 }
 
-// describe writes each point as scrape:[edges][counts]sum, except for provisional ones.
+// describe writes each point as scrape:[edges][counts]sum, except for provisional ones. A conflicting
+// point ends with "!".
 func describe(b *Batch) string {
 	var words []string
 	for _, p := range b.Points {
@@ -71,6 +77,9 @@ func describe(b *Batch) string {
 		} else if word += fmt.Sprintf("%v%v", p.Explicit.Edges, p.Explicit.Counts); p.Explicit.Sum != nil {
 			word += fmt.Sprint(*p.Explicit.Sum)
 		}
+		if p.Conflicting {
+			word += "!"
+		}
 		words = append(words, word)
 	}
 	return strings.Join(words, " ")
@@ -80,7 +89,23 @@ func (f *fixture) commit(b *Batch) {
 	for e, n := range b.Events {
 		f.counts[e] += n
 	}
+	f.record(&b.Outcomes)
 	f.Finish(b, false)
+}
+
+func (f *fixture) record(tally *outcome.Tally) {
+	for key, s := range tally.Summaries() {
+		f.outcomes[key.Code] += s.Points
+	}
+}
+
+// wantOutcomes checks the outcomes since its previous call.
+func (f *fixture) wantOutcomes(want map[string]uint64) {
+	f.t.Helper()
+	if !maps.Equal(f.outcomes, want) {
+		f.t.Errorf("outcomes = %v, want %v", f.outcomes, want)
+	}
+	clear(f.outcomes)
 }
 
 func (f *fixture) send(k int, text, want string) {
@@ -123,7 +148,7 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f.send(1, "1=1", "1:[1 2][1 2 1]9")
 	f.send(1, "1=1", "")
 	f.wait(time.Hour, "")
-	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+f.sizeBytes != 0 {
+	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+len(f.newestScrapeAtByTarget)+f.sizeBytes+f.busyBytes != 0 {
 		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.sameNameHistogramsByID), f.sizeBytes)
 	}
 }
@@ -158,6 +183,7 @@ func TestAssembler_ReleasesPartialScrapeOnlyAsLastResort(t *testing.T) {
 	f.wait(time.Second, "8:[1][3 0]")
 	f.wantEvents(Partial, 3)
 	f.wantEvents(Incomplete, 1)
+	f.wantOutcomes(map[string]uint64{"no_new_values": 1, "incomplete": 1})
 }
 
 func TestAssembler_TakesTheLayoutFromTheCheckpoint(t *testing.T) {
@@ -206,6 +232,7 @@ func TestAssembler_DiscardsInvalidAndGaugeHistograms(t *testing.T) {
 	f.commit(f.Add(Input{GaugeNames: []string{"lat"}}, nil, f.now))
 	f.send(7, "1=0 2=0 inf=1 sum=1", "")
 	f.wantEvents(Gauge, 1)
+	f.wantOutcomes(map[string]uint64{"invalid_counts": 5, "gauge_histogram": 1})
 
 	f = newFixture(t)
 	f.send(0, "gcount=1", "")
@@ -222,7 +249,10 @@ func TestAssembler_CommitsInOrderAndRetries(t *testing.T) {
 	f.wait(0, "1:[1 2][1 0 0]1 2:[1 2][2 0 0]2")
 
 	deposed := f.Add(samples(labelSet(0), 3, "1=2 2=2 inf=2 sum=2"), nil, f.now)
-	f.Reset()
+	f.send(4, "1=2", "")
+	f.send(5, "sum=2", "")
+	f.record(f.Reset())
+	f.wantOutcomes(map[string]uint64{"leader_change": 1})
 	f.Finish(deposed, true)
 	f.wait(time.Hour, "")
 }
@@ -293,30 +323,46 @@ func TestAssembler_HoldsANewHistogramWhileItsTargetIsStalled(t *testing.T) {
 func TestAssembler_BoundsItsMemory(t *testing.T) {
 	f := settledFixture(t)
 	f.MaxBytes = 64 << 10
-	add := func(set int, text string) {
+	add := func(set int, text string) (isRefused bool) {
 		b := f.Add(samples(labelSet(set), 1, text), nil, f.now)
 		if f.commit(b); b.SizeBytes > f.MaxBytes+1<<10 {
 			t.Fatalf("%d bytes, want about %d at most", b.SizeBytes, f.MaxBytes)
 		}
+		return b.HasBacklog
 	}
 	for set := range 2*maxCachedSums + 1 {
-		add(1+set, "sum=1")
+		add(1+set, "sum=1 count=1")
 	}
 	if n := len(f.orphanSums.newerGeneration) + len(f.orphanSums.olderGeneration); n > 2*maxCachedSums {
 		t.Errorf("%d orphans, want at most %d", n, 2*maxCachedSums)
 	}
 	f.wantEvents(Evicted, 0)
 
-	for set := range 200 {
-		add(1+set, "1=1 inf=1")
+	accepted := 0
+	for round := range 2 {
+		for accepted < 1000 && !add(1+accepted, "1=1 inf=1") {
+			accepted++
+		}
+		f.now = f.now.Add(quietPeriod)
+		f.commit(f.Due(f.now))
+		if got := int(f.counts[Complete]) - 1; got < accepted || accepted < 40*(round+1) {
+			t.Errorf("round %d: %d of %d accepted scrapes are released, want all, and 40 or more a round", round, got, accepted)
+		}
 	}
-	f.wantEvents(Evicted, 1)
-	if f.counts[Overflow] == 0 {
-		t.Error("no sample was dropped")
+	if f.wantEvents(Overflow, 0); f.counts[Evicted] == 0 {
+		t.Error("no idle histogram was evicted")
 	}
-	if b := f.Due(f.now.Add(quietPeriod)); len(b.Points) < 40 {
-		t.Errorf("Due = %d points, want the 40 or more that were admitted", len(b.Points))
+}
+
+func TestAssembler_StuckHistogramCausesNoRetry(t *testing.T) {
+	f := newFixture(t)
+	for k := range 3 * maxPendingScrapes {
+		b := f.Add(samples(labelSet(0), k, "1=1"), nil, f.now)
+		if f.commit(b); b.HasBacklog {
+			t.Fatalf("Add(scrape %d without a total) asks for a retry", k)
+		}
 	}
+	f.wantOutcomes(map[string]uint64{"incomplete": 2 * maxPendingScrapes})
 }
 
 func TestAssembler_BoundsOneHistogram(t *testing.T) {
@@ -325,13 +371,13 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 	for i := range maxEdges + 1 {
 		in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: float64(i)})
 	}
-	for k := range maxPendingScrapes + 1 {
+	for k := range 2*maxPendingScrapes + 1 {
 		in.Samples = append(in.Samples, Sample{Series: labelSet(1), At: scrapeTime(1 + k)})
 	}
 	in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: math.Inf(1)})
 	b := f.Add(in, nil, noon)
 	if !b.HasBacklog {
-		t.Errorf("Add of %d scrapes reports no backlog", maxPendingScrapes+1)
+		t.Errorf("Add of %d scrapes reports no backlog", 2*maxPendingScrapes+1)
 	}
 	f.commit(b)
 	f.wantEvents(Overflow, 1)
@@ -359,4 +405,112 @@ func TestAssembler_EstimatesItsMemory(t *testing.T) {
 			t.Errorf("%d groups: a histogram takes %d bytes, and is estimated at %d", groups, got/n, a.sizeBytes/n)
 		}
 	}
+}
+
+func TestAssembler_AcceptsImperfectCounts(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "1=1 2=5 inf=4 sum=0", "1:[1 2][1 4 0]0")
+	f.send(2, "1=1 2=500 inf=400 sum=0", "")
+	f.send(3, "1=1007312.9999999999 1=1007313 2=1007313.0000000001 inf=1007313 sum=0", "3:[1 2][1007313 0 0]0")
+	f.wantOutcomes(map[string]uint64{"invalid_counts": 1})
+}
+
+func TestAssembler_TakesCountForAMissingInfBucket(t *testing.T) {
+	f := newFixture(t)
+	f.send(0, "count=3 sum=1", "")
+	f.send(0, "1=1", "")
+	f.wait(quietPeriod, "0:[1][1 2]1")
+	f.send(1, "1=2 sum=2", "")
+	f.send(1, "count=4", "1:[1][2 2]2")
+	f.send(2, "count=stale", "2:end")
+	f.wantOutcomes(nil)
+	f.send(1, "1=2 sum=2 count=4", "")
+	f.wantOutcomes(map[string]uint64{"no_new_values": 1})
+
+	f.send(3, "sum=2 count=4", "") // the histogram has become a summary
+	f.wait(partialScrapeTimeout, "")
+	f.send(4, "sum=2 count=4", "")
+	f.wantOutcomes(nil)
+}
+
+func TestAssembler_PrefersTheInfBucketToCount(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "1=1 2=1 sum=1 count=3", "")
+	f.send(1, "inf=2", "1:[1 2][1 0 1]1")
+	f.send(2, "1=1 2=1 inf=2 sum=1", "2:[1 2][1 0 1]1")
+	f.send(2, "count=3", "")
+	f.send(3, "count=stale", "")
+	f.send(3, "1=1 2=1 inf=2 sum=1", "3:[1 2][1 0 1]1")
+
+	f.send(4, "1=1 2=1 sum=1 count=4", "") // a relabelling rule drops +Inf from now on
+	f.wait(partialScrapeTimeout, "4:[1 2][1 0 3]1")
+	f.send(5, "1=1 2=1 sum=1 count=5", "")
+	f.wait(quietPeriod, "5:[1 2][1 0 4]1")
+	f.send(6, "1=1 2=1 sum=1 count=6", "6:[1 2][1 0 5]1")
+	f.wantOutcomes(nil)
+}
+
+func TestAssembler_TellsRetriesFromLateScrapes(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "inf=1 count=1 sum=nan", "")
+	f.send(1, "inf=1 count=1 sum=nan", "")
+	f.send(1, "1=1 2=1", "1:[1 2][1 0 0]")
+	f.send(1, "1=1 2=1 inf=1 count=1 sum=nan", "")
+	f.send(0, "1=0 2=0 inf=0 count=0 sum=0", "")
+	f.wantOutcomes(map[string]uint64{"no_new_values": 3})
+	f.send(-2, "1=0 2=0 inf=0 count=0 sum=0", "")
+	f.send(-1, "1=0 2=0 inf=0 count=0 sum=0", "")
+	f.wantOutcomes(map[string]uint64{"late": 2})
+}
+
+func TestAssembler_CountsRacingScrapers(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "1=1 1=2 2=100 2=101 inf=100 sum=1", "1:[1 2][2 99 0]1")
+	f.send(1, "inf=101 sum=2", "")
+	f.send(2, "1=2 2=200 inf=200 sum=3", "2:[1 2][2 198 0]3")
+	f.send(2, "1=3 2=201 inf=201 sum=4", "")
+	f.send(3, "1=3 2=201 inf=201 sum=4", "3:[1 2][3 198 0]4")
+	f.wantOutcomes(map[string]uint64{"race": 2})
+}
+
+func TestAssembler_MarksSeriesWithEqualLabels(t *testing.T) {
+	const small, large = "1=9 2=9 inf=9 sum=1", "1=5 2=500 inf=500 sum=7"
+	f := settledFixture(t)
+	f.send(1, small, "1:[1 2][9 0 0]1")
+	f.send(1, large, "")
+	f.send(2, large, "")
+	f.send(2, small, "")
+	f.wait(quietPeriod, "2:[1 2][9 491 0]7!")
+	f.send(20, large, "") // the second series is delayed, or has ended
+	f.wait(quietPeriod, "20:[1 2][5 495 0]7!")
+	f.send(21, large, "21:[1 2][5 495 0]7")
+	f.wantOutcomes(map[string]uint64{"conflict": 2})
+}
+
+func TestAssembler_Drains(t *testing.T) {
+	f := settledFixture(t)
+	wantRefusal := func(k int, text string) {
+		t.Helper()
+		if b := f.Add(samples(labelSet(0), k, text), nil, f.now); !b.HasBacklog || len(b.Points) > 0 {
+			t.Errorf("Add(scrape %d: %s) = %+v, want a refusal", k, text, b)
+		}
+	}
+	f.send(1, "1=1 inf=1", "")
+	f.send(2, "1=2 inf=2", "")
+	f.BeginDrain()
+	wantRefusal(3, "1=3 inf=3")
+	f.send(1, "2=1 sum=1", "1:[1 2][1 0 0]1")
+	if !f.AwaitsSamples(f.now) || f.AwaitsSamples(f.now.Add(quietPeriod)) || f.Seal() {
+		t.Error("scrape 2 must be awaited for the quiet period, and stay pending")
+	}
+	f.BeginDrain()
+	f.EndDrain()
+	wantRefusal(2, "2=2 sum=2")
+	if f.wait(0, "2:[1][2 0]"); !f.Seal() {
+		t.Error("Seal after the last commit = false, want true")
+	}
+	f.EndDrain() // the transfer has failed
+	f.send(2, "2=2 sum=2", "")
+	f.send(3, "1=3 inf=3", "")
+	f.send(3, "2=3 sum=3", "3:[1 2][3 0 0]3")
 }

@@ -36,13 +36,14 @@ const (
 	// edges are dropped, which leaves a correct but coarser histogram.
 	maxEdges = 2048
 
-	// maxPendingScrapes limits the pending scrapes of one histogram. Beyond it, the sender must
-	// retry later. The limit fits the two hours of data that Prometheus sends after an outage, at a
-	// scrape interval of 15 s.
-	maxPendingScrapes = 512
+	// maxPendingScrapes limits the pending scrapes of one histogram between requests. Beyond it, the
+	// oldest scrape stops waiting. The limit fits the two hours of data that Prometheus sends after
+	// an outage, at a scrape interval of 5 s. With a larger limit, a stuck histogram takes more memory.
+	maxPendingScrapes = 2048
 
-	// maxCount is the largest bucket count that package stream accepts.
-	maxCount = 1 << 62
+	// maxLookahead limits the search for a complete scrape that can replace an incomplete one. A
+	// larger limit costs more work per request, and a smaller one leaves more scrapes to time out.
+	maxLookahead = 512
 )
 
 var (
@@ -67,7 +68,12 @@ type histogram struct {
 	numScrapesBeingCommitted int       // number of readyScrapes that are in an unfinished Batch
 
 	firstSampleAt, newestSampleAt int64 // oldest and newest sample times, ignoring stale markers
-	lastResolvedScrapeAt          int64 // time of the newest scrape that has left pendingScrapes
+	// firstResolvedScrapeAt and lastResolvedScrapeAt are the times of the oldest and the newest
+	// scrape that has left pendingScrapes.
+	firstResolvedScrapeAt, lastResolvedScrapeAt int64
+	// lastDisagreementAt is the time of the newest resolved scrape with two different samples of one
+	// series. lastConflictAt is the same, but leaves out the small differences of racing scrapers.
+	lastDisagreementAt, lastConflictAt int64
 	// edgesLearnedFromScrape is true once the expected bucket edges were taken from a scrape that
 	// was considered complete.
 	edgesLearnedFromScrape bool
@@ -83,6 +89,7 @@ type histogram struct {
 	idleOrBusyList    *list.List
 	listElement       *list.Element
 	sizeBytes         int
+	scrapesBytes      int // the share of the pending and ready scrapes in sizeBytes
 }
 
 // bucketSeries tracks one bucket series, or the sum series, of a classic histogram.
@@ -93,6 +100,8 @@ type bucketSeries struct {
 	firstSampleAt  int64
 	newestSampleAt int64     // time of the series' newest sample
 	lastArrivalAt  time.Time // wall-clock time at which the newest sample arrived
+	newestValue    float64
+	isCount        bool // the edge is +Inf, but no sample of that bucket has arrived, so _count is expected instead
 }
 
 // scrape holds the samples of a histogram at one time.
@@ -109,11 +118,16 @@ type scrape struct {
 	// isProvisionalBaseline marks a copy of a scrape that is still arriving. The copy can set the
 	// stream's baseline, but never adds values.
 	isProvisionalBaseline bool
+
+	isConflicting   bool    // see stream.Point.Conflicting
+	hasDisagreement bool    // a series has delivered two different samples, of which the larger is kept
+	maxDifference   float64 // the largest such difference between counts
 }
 
 type scrapeSample struct {
 	le, value float64
 	isStale   bool
+	isCount   bool // the sample is from _count, and stands in for the +Inf bucket
 }
 
 // initExpectedEdges takes the bucket edges that scrapes should have from the stream's checkpoint.
@@ -127,7 +141,7 @@ func (h *histogram) initExpectedEdges(stored stream.Layout) {
 	for _, le := range stored.Edges[:min(len(stored.Edges), maxEdges)] {
 		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: le})
 	}
-	h.expectedSeries = append(h.expectedSeries, bucketSeries{le: infEdge})
+	h.expectedSeries = append(h.expectedSeries, bucketSeries{le: infEdge, isCount: true})
 }
 
 func (h *histogram) findEdge(le float64) (int, bool) {
@@ -146,15 +160,17 @@ func (h *histogram) scrapeAt(at int64) *scrape {
 	return nil
 }
 
-// addSample records a bucket or sum sample. It returns false if the histogram has too many edges.
-func (h *histogram) addSample(s *Sample, now time.Time) bool {
-	le := s.Edge
-	if s.Part == Sum {
-		le = sumEdge
+// addSample records a sample, and adds the outcome of a repeated scrape to b. It returns false if
+// the histogram has too many edges.
+func (h *histogram) addSample(s *Sample, b *Batch, now time.Time) bool {
+	v := newScrapeSample(s)
+	isSpareCount := v.isCount && h.expectsInfBucket()
+	if s.At <= h.lastResolvedScrapeAt {
+		h.reportSampleOfResolvedScrape(v, s.At, b)
 	}
 	// Remember that this bucket exists, even if its scrape was already committed or discarded.
 	// Later scrapes must wait for the bucket.
-	if !s.Stale && s.At >= h.edgesRedefinedAt && !h.observeEdge(le, s.At, now) {
+	if !s.Stale && !isSpareCount && s.At >= h.edgesRedefinedAt && !h.observeEdge(v, s.At, now) {
 		return false
 	}
 	if s.At <= h.lastResolvedScrapeAt {
@@ -162,32 +178,70 @@ func (h *histogram) addSample(s *Sample, now time.Time) bool {
 	}
 	i, found := h.findScrape(s.At)
 	if !found {
-		h.pendingScrapes = slices.Insert(h.pendingScrapes, i, &scrape{scrapedAt: s.At, samples: make([]scrapeSample, 0, len(h.expectedSeries)), firstArrivalAt: now})
+		sc := &scrape{scrapedAt: s.At, samples: make([]scrapeSample, 0, len(h.expectedSeries)), firstArrivalAt: now}
+		h.pendingScrapes, h.scrapesBytes = slices.Insert(h.pendingScrapes, i, sc), h.scrapesBytes+sc.sizeBytes()
 	}
 	sc := h.pendingScrapes[i]
-	if le == infEdge {
-		sc.startedAt = s.Start
+	if v.le == infEdge {
+		sc.startedAt = max(sc.startedAt, s.Start)
 	}
-	return sc.addSample(scrapeSample{le, s.Value, s.Stale}, now)
+	switch i, found := sc.findSample(v.le); {
+	// Reject the sample if the scrape is full. A scrape may hold twice maxEdges samples, because it
+	// can contain stale markers for old edges besides the samples of its current edges.
+	case !found && len(sc.samples) >= 2*maxEdges && v.le != infEdge:
+		return false
+	case !found:
+		h.scrapesBytes -= sc.sizeBytes()
+		sc.samples, sc.quietPeriodStartedAt = slices.Insert(sc.samples, i, v), now
+		h.scrapesBytes += sc.sizeBytes()
+	default:
+		if isRetry := sc.mergeSample(&sc.samples[i], v); isRetry && v.le == infEdge && !isSpareCount {
+			b.Outcomes.Add(stream.ReasonRepeated, h.describe(s.At))
+		}
+	}
+	return true
 }
 
-// observeEdge adds the bucket with the upper edge le to the expected series, and updates its sample
-// times. The argument at is the timestamp of the sample. observeEdge returns false if the histogram
-// has too many edges.
-func (h *histogram) observeEdge(le float64, at int64, now time.Time) bool {
+// newScrapeSample converts s, and removes the rounding error from a count.
+func newScrapeSample(s *Sample) scrapeSample {
+	v := scrapeSample{le: s.Edge, value: s.Value, isStale: s.Stale, isCount: s.Part == Count}
+	if v.isCount {
+		v.le = infEdge
+	}
+	if s.Part == Sum {
+		v.le = sumEdge
+	} else if count, ok := intake.RoundCount(s.Value); ok {
+		v.value = float64(count)
+	}
+	return v
+}
+
+func (h *histogram) expectsInfBucket() bool {
+	i, found := h.findEdge(infEdge)
+	return found && !h.expectedSeries[i].isCount
+}
+
+// observeEdge adds the series of v to the expected series, and updates its sample times. The
+// argument at is the timestamp of v. observeEdge returns false if the histogram has too many edges.
+func (h *histogram) observeEdge(v scrapeSample, at int64, now time.Time) bool {
+	le := v.le
 	i, found := h.findEdge(le)
 	if !found {
 		if len(h.expectedSeries) >= maxEdges && !math.IsInf(le, 0) {
 			return false
 		}
-		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at})
+		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at, isCount: v.isCount})
 	}
 	e, g := &h.expectedSeries[i], h.sameNameHistograms
+	if e.isCount && !v.isCount {
+		*e = bucketSeries{le: le, firstSampleAt: e.firstSampleAt} // the +Inf bucket takes over from _count
+	}
+	g.hasInfBucket = g.hasInfBucket || le == infEdge && !v.isCount
 	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
 		g.lastLateBucketSampleAt = max(g.lastLateBucketSampleAt, at)
 	}
 	if e.firstSampleAt = min(e.firstSampleAt, at); at > e.newestSampleAt {
-		e.newestSampleAt, e.lastArrivalAt = at, now
+		e.newestSampleAt, e.lastArrivalAt, e.newestValue = at, now, v.value
 	}
 	h.firstSampleAt, h.newestSampleAt, g.firstSampleAt = min(h.firstSampleAt, at), max(h.newestSampleAt, at), min(g.firstSampleAt, at)
 	return true
@@ -198,21 +252,8 @@ func (sc *scrape) findSample(le float64) (int, bool) {
 	return i, i < len(sc.samples) && sc.samples[i].le == le
 }
 
-// addSample adds a sample to the scrape. It returns false if the scrape has too many samples.
-func (sc *scrape) addSample(v scrapeSample, now time.Time) bool {
-	switch i, found := sc.findSample(v.le); {
-	// Reject the sample if the scrape is full. A scrape may hold twice maxEdges samples, because it
-	// can contain stale markers for old edges besides the samples of its current edges.
-	case !found && len(sc.samples) >= 2*maxEdges && v.le != infEdge:
-		return false
-	case !found:
-		sc.samples, sc.quietPeriodStartedAt = slices.Insert(sc.samples, i, v), now
-	// A real sample replaces a stale marker for the same edge. Both arrive together when le="1" is
-	// renamed to le="1.0".
-	case sc.samples[i].isStale:
-		sc.samples[i] = v
-	}
-	return true
+func (sc *scrape) hasBuckets() bool {
+	return slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return !v.isStale && !v.isCount && v.le != sumEdge })
 }
 
 // nonStaleValueAtEdge returns the sample value at edge le. It returns false if the sample is
@@ -234,42 +275,55 @@ func (sc *scrape) isEndMarker() bool {
 // lacksSampleOf reports whether the series e existed at the time of the scrape, but has no sample
 // in the scrape.
 func (sc *scrape) lacksSampleOf(e bucketSeries) bool {
-	_, found := sc.findSample(e.le)
-	return !found && e.firstSampleAt <= sc.scrapedAt
+	i, found := sc.findSample(e.le)
+	return (!found || sc.samples[i].isCount && !e.isCount) && e.firstSampleAt <= sc.scrapedAt
 }
 
-// resolvePendingScrapes discards each pending scrape or marks it ready for commit, oldest first. It
-// stops at the first scrape that must wait for more samples.
-//
-// The map stalls holds the targets whose samples are arriving late. If the map is nil, a scrape
-// whose bucket edges have changed always waits.
-func (h *histogram) resolvePendingScrapes(stalls stallTimeByTarget, now time.Time, events *[Events]uint64) {
-	for len(h.pendingScrapes) > 0 {
-		sc := h.pendingScrapes[0]
-		event, ok := Complete, sc.isEndMarker()
-		if !ok {
-			if event, ok = h.classifyScrape(sc, stalls, now); !ok {
-				return
-			}
-			event = sc.validate(event)
-			events[event]++
-		}
-		h.pendingScrapes, h.lastResolvedScrapeAt = dropOldestScrapes(h.pendingScrapes, 1), sc.scrapedAt
-		if event == Complete || event == Partial {
-			h.readyScrapes = append(h.readyScrapes, sc)
-		}
+// resolveOldestScrape discards the oldest pending scrape or queues it for commit. The argument event
+// is its outcome if its counts are valid.
+func (h *histogram) resolveOldestScrape(event Event, b *Batch) {
+	sc := h.pendingScrapes[0]
+	if sc.hasDisagreement {
+		h.reportDisagreement(sc.scrapedAt, sc.mixesSeries(), b)
+	}
+	sc.isConflicting = h.isInConflict(sc)
+	h.dropOldestScrapes(&h.pendingScrapes, 1)
+	h.firstResolvedScrapeAt, h.lastResolvedScrapeAt = cmp.Or(h.firstResolvedScrapeAt, sc.scrapedAt), sc.scrapedAt
+	if !sc.isEndMarker() {
+		event = sc.validate(event)
+		b.Events[event]++
+	}
+	if event == Complete || event == Partial {
+		h.queueForCommit(sc)
+	} else if sc.needsOutcome() {
+		b.Outcomes.Add(h.discardReason(event), h.describe(sc.scrapedAt))
 	}
 }
 
-// classifyScrape decides the outcome of the oldest pending scrape, sc. The outcome is the event
-// Complete, Partial or Skipped. The second result is false if sc must wait for more samples.
-func (h *histogram) classifyScrape(sc *scrape, stalls stallTimeByTarget, now time.Time) (Event, bool) {
+func (h *histogram) queueForCommit(sc *scrape) {
+	h.readyScrapes, h.scrapesBytes = append(h.readyScrapes, sc), h.scrapesBytes+sc.sizeBytes()
+}
+
+// classifyOldestScrape decides the outcome of the oldest pending scrape: the event Complete, Partial
+// or Skipped. The second result is false if the scrape must wait for more samples, which it never
+// does if isOverdue is true.
+//
+// The map stalls holds the targets whose samples are arriving late. If the map is nil, a scrape
+// whose bucket edges have changed keeps waiting.
+func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now time.Time, isOverdue bool) (Event, bool) {
+	sc := h.pendingScrapes[0]
+	if !isOverdue && h.isInConflict(sc) && now.Sub(sc.quietPeriodStartedAt) < quietPeriod {
+		return 0, false // the samples of the other series may follow
+	}
+	if sc.isEndMarker() && (!sc.samples[len(sc.samples)-1].isCount || !h.expectsInfBucket()) {
+		return Complete, true
+	}
 	if h.changesExpectedEdges(sc) {
 		if stalls.isTargetStalled(h, sc) && now.Sub(sc.firstArrivalAt) < partialScrapeTimeout {
 			// restart the wait, because the late samples may arrive in several requests
 			sc.quietPeriodStartedAt = now
 		}
-		if stalls == nil || now.Sub(sc.quietPeriodStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now) {
+		if !isOverdue && (stalls == nil || now.Sub(sc.quietPeriodStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now)) {
 			return 0, false
 		}
 		if h.isRedundantFirstScrape(sc) {
@@ -283,15 +337,16 @@ func (h *histogram) classifyScrape(sc *scrape, stalls stallTimeByTarget, now tim
 	}
 	// Prometheus sends the samples of each series in order. If a later scrape is already complete,
 	// the samples that this scrape lacks will therefore never arrive.
-	later := slices.IndexFunc(h.pendingScrapes, h.isComplete)
+	following := h.pendingScrapes[1:min(len(h.pendingScrapes), maxLookahead)]
+	later := slices.IndexFunc(following, h.isComplete)
 	if later < 0 {
-		if now.Sub(sc.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(sc, now) {
+		if !isOverdue && (now.Sub(sc.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(sc, now)) {
 			return 0, false
 		}
 		h.forgetSeriesSilentSince(sc.scrapedAt)
-		later = slices.IndexFunc(h.pendingScrapes[1:], h.isComplete) + 1
+		later = slices.IndexFunc(following, h.isComplete)
 	}
-	if later > 0 && h.pendingScrapes[later].includesValuesOf(sc) {
+	if later >= 0 && following[later].includesValuesOf(sc) {
 		return Skipped, true
 	}
 	return Partial, true
@@ -359,25 +414,30 @@ func (sc *scrape) includesValuesOf(earlier *scrape) bool {
 	})
 }
 
-// validate returns the final outcome of the scrape. That is Incomplete if the +Inf bucket is
-// missing, Invalid if the counts are invalid, and otherwise the given outcome. A Skipped scrape is
-// not checked.
+// validate returns the final outcome of the scrape. That is Incomplete if it lacks a total or has
+// no bucket, Invalid if the counts are invalid, and otherwise the given outcome. A scrape that is
+// discarded anyway is not checked.
 func (sc *scrape) validate(outcome Event) Event {
-	if outcome == Skipped {
+	if outcome == Skipped || outcome == Gauge {
 		return outcome
 	}
-	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok {
+	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok || !sc.hasBuckets() {
 		return Incomplete
 	}
-	below := 0.0
+	var below uint64
 	for _, v := range sc.samples {
 		if v.isStale || v.le == sumEdge {
 			continue
 		}
-		if v.value != math.Trunc(v.value) || v.value < below || v.value > maxCount {
+		count, ok := intake.RoundCount(v.value)
+		if v.le == infEdge {
+			count += intake.CountTolerance(count)
+		}
+		// Counts from two readings need not ascend.
+		if !ok || count < below && !sc.hasDisagreement && !sc.isConflicting {
 			return Invalid
 		}
-		below = v.value
+		below = count
 	}
 	return outcome
 }
@@ -386,7 +446,7 @@ func (sc *scrape) validate(outcome Event) Event {
 func (h *histogram) toPoint(sc *scrape, appeared int64) intake.Point {
 	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: sc.isProvisionalBaseline, End: sc.isEndMarker()}
 	if !p.End {
-		p.Start, p.Appeared, p.Explicit = sc.startedAt, appeared, sc.toExplicitBuckets()
+		p.Start, p.Appeared, p.Explicit, p.Conflicting = sc.startedAt, appeared, sc.toExplicitBuckets(), sc.isConflicting
 	}
 	return intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: p}
 }
@@ -403,16 +463,20 @@ func (sc *scrape) toExplicitBuckets() *sketch.Explicit {
 			if v.le != infEdge {
 				e.Edges = append(e.Edges, v.le)
 			}
-			e.Counts, below = append(e.Counts, uint64(v.value)-below), uint64(v.value)
+			count := max(uint64(v.value), below) // validate tolerates some counts that do not ascend
+			e.Counts, below = append(e.Counts, count-below), count
 		}
 	}
 	return e
 }
 
-// dropOldestScrapes removes the first n scrapes, and frees the slice when it becomes empty.
-func dropOldestScrapes(scrapes []*scrape, n int) []*scrape {
-	if n == len(scrapes) {
-		return nil
+// dropOldestScrapes removes the first n of the pending or ready scrapes, and frees the slice when it
+// becomes empty.
+func (h *histogram) dropOldestScrapes(scrapes *[]*scrape, n int) {
+	for _, sc := range (*scrapes)[:n] {
+		h.scrapesBytes -= sc.sizeBytes()
 	}
-	return slices.Delete(scrapes, 0, n)
+	if *scrapes = slices.Delete(*scrapes, 0, n); len(*scrapes) == 0 {
+		*scrapes = nil
+	}
 }

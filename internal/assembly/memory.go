@@ -3,56 +3,72 @@ package assembly
 import (
 	"cmp"
 	"container/list"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.
 const (
-	histogramBytes    = 640 // one histogram, its map and list entries, and one sameNameHistograms struct
-	scrapeBytes       = 112
-	bucketSeriesBytes = 48
+	histogramBytes    = 680 // one histogram, its map and list entries, and one sameNameHistograms struct
+	scrapeBytes       = 128
+	bucketSeriesBytes = 64
 	sampleBytes       = 24
 )
 
-// maxCachedSums limits the cache of _sum samples whose histogram is not in memory. The cache
-// consists of two maps, and each may hold this many samples, about 4 MiB. A cached sum is needed
+// maxCachedSums limits the cache of _sum and _count samples whose histogram is not in memory. The cache
+// consists of two maps, and each may hold this many pairs, about 5 MiB. A cached sum is needed
 // only at a histogram's first scrape, for the few seconds until the buckets arrive. With a smaller
 // limit, more first scrapes lack their sum.
 const maxCachedSums = 1 << 15
 
 func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) }
 
-// admissionLimitBytes returns the memory use up to which new histograms and scrapes are admitted.
-// The remaining eighth is reserved for completing admitted scrapes.
-func (a *Assembler) admissionLimitBytes() int { return a.maxBytes() / 8 * 7 }
+// admitsSample reports whether there is room for a sample of h, which is nil for a new histogram.
+// The shard that is furthest ahead is stopped first. The remaining memory lets the other shards
+// catch up with it, which completes the pending scrapes and frees their memory.
+func (a *Assembler) admitsSample(h *histogram, startsScrape, isLagging bool) bool {
+	switch {
+	case a.isSealed:
+		return false
+	case !startsScrape:
+		return a.busyBytes < a.maxBytes()
+	case h != nil && len(h.pendingScrapes) >= 2*maxPendingScrapes:
+		return false // this request ends by resolving the older half, so its retry makes progress
+	case isLagging:
+		return a.busyBytes < a.maxBytes()/8*7
+	}
+	return a.busyBytes < a.maxBytes()/8*5 && a.numDrains == 0
+}
 
-// evictUntilBelow evicts idle histograms until the estimated memory is below limit, and reports
-// whether it succeeded. It never evicts a histogram that holds scrapes. Otherwise a sustained
-// overload would evict every scrape before it was ready.
-func (a *Assembler) evictUntilBelow(limit int) bool {
-	for a.sizeBytes >= limit && a.idleHistograms.Len() > 0 {
+// countLaggingSamples returns the length of the part of a request that other shards have overtaken.
+// All shards send in the order of scraping. So that part ends with the last sample of a scrape of
+// which the target has already delivered some samples.
+func (a *Assembler) countLaggingSamples(samples []Sample) int {
+	n := len(samples)
+	for n > 0 && samples[n-1].At > a.newestScrapeAtByTarget[samples[n-1].Series.targetID()] {
+		n--
+	}
+	return n
+}
+
+// evictAndReportSize evicts idle histograms until the estimated memory is within the limit, records
+// the result in b, and returns b. It never evicts a histogram that holds scrapes.
+func (a *Assembler) evictAndReportSize(b *Batch) *Batch {
+	for a.sizeBytes > a.maxBytes() && a.idleHistograms.Len() > 0 {
 		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
-		a.eventCounts[Evicted]++
+		b.Events[Evicted]++
 	}
-	return a.sizeBytes < limit
+	b.SizeBytes = a.sizeBytes
+	return b
 }
 
-func (a *Assembler) recordDroppedSample(now time.Time) {
-	a.eventCounts[Overflow]++
-	a.lastSampleDroppedAt = now
-}
+func (sc *scrape) sizeBytes() int { return scrapeBytes + cap(sc.samples)*sampleBytes }
 
-// updateSize updates the memory estimate after h has changed.
+// updateSize updates the memory estimate after h has changed, which only a busy histogram does.
 func (a *Assembler) updateSize(h *histogram) {
-	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*bucketSeriesBytes
-	for _, scrapes := range [][]*scrape{h.pendingScrapes, h.readyScrapes} {
-		for _, sc := range scrapes {
-			size += scrapeBytes + cap(sc.samples)*sampleBytes
-		}
-	}
+	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*bucketSeriesBytes + h.scrapesBytes
 	a.sizeBytes += size - h.sizeBytes
+	a.busyBytes += size - h.sizeBytes
 	h.sizeBytes = size
 }
 
@@ -73,6 +89,11 @@ func (a *Assembler) moveToList(l *list.List, h *histogram) {
 	if h.idleOrBusyList != nil {
 		h.idleOrBusyList.Remove(h.listElement)
 	}
+	if l == &a.busyHistograms {
+		a.busyBytes += h.sizeBytes
+	} else {
+		a.busyBytes -= h.sizeBytes
+	}
 	h.idleOrBusyList, h.listElement = l, l.PushBack(h)
 }
 
@@ -81,64 +102,69 @@ func histogramOf(e *list.Element) *histogram {
 	return h
 }
 
+// removeHistogram removes an idle histogram.
 func (a *Assembler) removeHistogram(h *histogram) {
+	if a.newestScrapeAtByTarget[h.targetID()] <= h.lastResolvedScrapeAt {
+		delete(a.newestScrapeAtByTarget, h.targetID())
+	}
 	h.idleOrBusyList.Remove(h.listElement)
 	a.removeFromSameNameSet(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes
 }
 
-// orphanSumCache holds _sum and _gcount samples whose histogram is not in memory. Most of these
+// orphanSumCache holds _sum, _count and _gcount samples whose histogram is not in memory. Most of these
 // samples belong to summaries and counters, so the cache has its own limit and never displaces a
 // histogram.
 //
 // The cache consists of two maps. When the newer map is full, the older map is dropped and an empty
 // one is started.
 type orphanSumCache struct {
-	newerGeneration, olderGeneration map[cachedSumID]cachedSumSample
+	newerGeneration, olderGeneration map[cachedSumID]cachedSumAndCount
 }
 
 type cachedSumID struct {
 	streamKey   stream.Key
 	replicaHash uint64
-	// timestamp of a _sum sample, or 0 in an entry that only marks the histogram as a gauge
+	// timestamp of the samples, or 0 in an entry that only marks the histogram as a gauge
 	// histogram
 	sampleAt int64
 }
 
-type cachedSumSample struct {
+// cachedSumAndCount holds the _sum and the _count of one scrape, so that a summary takes one entry.
+type cachedSumAndCount [2]struct {
 	value   float64
+	part    Part // Bucket if the sample is missing
 	isStale bool
 }
 
 func (o *orphanSumCache) add(s *Sample) {
 	if o.newerGeneration == nil || len(o.newerGeneration) >= maxCachedSums {
-		o.newerGeneration, o.olderGeneration = make(map[cachedSumID]cachedSumSample), o.newerGeneration
+		o.newerGeneration, o.olderGeneration = make(map[cachedSumID]cachedSumAndCount), o.newerGeneration
 	}
-	id := cachedSumID{s.Series.Stream.Key, s.Series.Replica, s.At}
+	at := s.At
 	if s.Part == GaugeMark {
-		id.sampleAt = 0
+		at = 0
 	}
-	o.newerGeneration[id] = cachedSumSample{s.Value, s.Stale}
+	entry := o.take(s.Series, at)
+	slot := &entry[0]
+	if s.Part == Count {
+		slot = &entry[1]
+	}
+	slot.value, slot.part, slot.isStale = s.Value, s.Part, s.Stale
+	o.newerGeneration[cachedSumID{s.Series.Stream.Key, s.Series.Replica, at}] = entry
 }
 
-func (o *orphanSumCache) find(s *Series, at int64) (cachedSumSample, bool) {
+// take removes and returns the cached samples of one scrape.
+func (o *orphanSumCache) take(s *Series, at int64) cachedSumAndCount {
 	id := cachedSumID{s.Stream.Key, s.Replica, at}
-	found, ok := o.newerGeneration[id]
-	if !ok {
-		found, ok = o.olderGeneration[id]
+	for _, generation := range []map[cachedSumID]cachedSumAndCount{o.newerGeneration, o.olderGeneration} {
+		if entry, ok := generation[id]; ok {
+			delete(generation, id)
+			return entry
+		}
 	}
-	return found, ok
+	return cachedSumAndCount{}
 }
 
-// findSumOfSameScrape returns the cached _sum sample that has the same histogram and timestamp as
-// the given sample.
-func (o *orphanSumCache) findSumOfSameScrape(other *Sample) (Sample, bool) {
-	found, ok := o.find(other.Series, other.At)
-	return Sample{Series: other.Series, Part: Sum, Stale: found.isStale, Value: found.value, At: other.At}, ok
-}
-
-func (o *orphanSumCache) isGauge(s *Series) bool {
-	_, ok := o.find(s, 0)
-	return ok
-}
+func (o *orphanSumCache) takeGaugeMark(s *Series) bool { return o.take(s, 0)[0].part == GaugeMark }

@@ -2,6 +2,7 @@ package assembly
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -153,6 +154,64 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 		}
 		if c.counted != observed {
 			t.Errorf("seed %d: counted %d values, want %d", seed, c.counted, observed)
+		}
+	}
+}
+
+// A backlog of many times the memory limit is sent at full speed. Requests cut through histograms,
+// and shards run ahead of each other as far as their queues allow. Every scrape must be committed
+// with all its buckets, without waiting for a timeout.
+func TestAssembler_BackpressureKeepsEveryScrape(t *testing.T) {
+	const scrapes, samplesPerRequest, queueCapacity = 12, 37, 100
+	for _, c := range []struct{ shards, targets, sets int }{{1, 30, 10}, {4, 30, 10}, {16, 300, 1}, {4, 1, 300}, {4, 100, 10}} {
+		var backlog []Sample
+		for k := range scrapes {
+			for set := range c.targets * c.sets {
+				s := labelSet(set)
+				s.Stream.Sender.ID = uint64(1 + set/c.sets)
+				backlog = append(backlog, samples(s, k, fmt.Sprintf("1=0 2=0 3=0 4=0 5=0 inf=%d sum=0 count=%[1]d", k)).Samples...)
+			}
+		}
+		f, random := newFixture(t), rand.New(rand.NewPCG(1, 0))
+		f.MaxBytes = 1 << 20
+		shardOf, queues := random.Perm(len(backlog)/scrapes), make([][]Sample, c.shards)
+		committed, lastProgressAt := make(map[string]bool), noon
+		commit := func(b *Batch) {
+			for _, p := range b.Points {
+				if !p.Provisional && len(p.Explicit.Edges) == 5 && p.Explicit.Sum != nil {
+					committed[fmt.Sprint(p.Metric, p.At)], lastProgressAt = true, f.now
+				}
+			}
+			if f.commit(b); b.SizeBytes > f.MaxBytes+4<<10 {
+				t.Fatalf("%+v: %d bytes, want about %d at most", c, b.SizeBytes, f.MaxBytes)
+			}
+		}
+		read, refusals := 0, 0
+		for len(committed) < scrapes*c.targets*c.sets {
+			for range 200 {
+				for ; read < len(backlog); read++ {
+					q := &queues[shardOf[read%len(shardOf)]%c.shards]
+					if len(*q) == queueCapacity {
+						break // Prometheus stops reading while any queue is full
+					}
+					*q = append(*q, backlog[read])
+				}
+				q := &queues[random.IntN(c.shards)]
+				request := (*q)[:min(len(*q), samplesPerRequest)]
+				b := f.Add(Input{Samples: request}, nil, f.now)
+				if commit(b); b.HasBacklog {
+					refusals++
+				} else {
+					*q = (*q)[len(request):]
+				}
+			}
+			f.now = f.now.Add(time.Second)
+			if commit(f.Due(f.now)); f.now.Sub(lastProgressAt) > 3*quietPeriod {
+				t.Fatalf("%+v: no progress after %d of %d scrapes; events %v", c, len(committed), scrapes*c.targets*c.sets, f.counts)
+			}
+		}
+		if refusals == 0 {
+			t.Errorf("%+v: no request was refused, so the memory limit is too high for this test", c)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 // maxUnseenAge applies when the first samples of a histogram may have been missed. The histogram is
 // then assumed to have existed this long before the first sample that arrived. With a shorter time,
 // old values are ingested as if they were new. With a longer time, more label sets that appear
-// during an overload lose their first values.
+// soon after the first scrape lose their first values.
 const maxUnseenAge = partialScrapeTimeout
 
 // sameNameHistograms holds the histograms with the same target, metric name and Prometheus replica.
@@ -31,6 +31,7 @@ type sameNameHistograms struct {
 	// up.
 	lastLateBucketSampleAt int64
 	hasCheckpoint          bool // at least one of the histograms has a checkpoint
+	hasInfBucket           bool // at least one of the histograms has had a +Inf bucket
 	// hadCheckpointBeforeLoad is true if one of the histograms already had a checkpoint from the
 	// same Prometheus replica when it was loaded into memory.
 	hadCheckpointBeforeLoad bool
@@ -72,8 +73,8 @@ func (a *Assembler) removeFromSameNameSet(h *histogram) {
 // A leader change alone is no reason to suspect missed samples. The previous leader wrote a
 // checkpoint for every histogram in the target's first scrape of the metric name. So if those
 // checkpoints exist and h has none, h appeared later.
-func (h *histogram) earliestCreationTime(samplesWereDropped bool) int64 {
-	if g := h.sameNameHistograms; samplesWereDropped || !g.hadCheckpointBeforeLoad && h.firstSampleAt <= max(g.firstSampleAt, g.lastLateBucketSampleAt) {
+func (h *histogram) earliestCreationTime() int64 {
+	if g := h.sameNameHistograms; !g.hadCheckpointBeforeLoad && h.firstSampleAt <= max(g.firstSampleAt, g.lastLateBucketSampleAt) {
 		return max(1, h.firstSampleAt-int64(maxUnseenAge))
 	}
 	return h.firstSampleAt
@@ -91,7 +92,9 @@ func (h *histogram) queueProvisionalBaseline() {
 		return
 	}
 	sc.numBaselineSamples = len(sc.samples)
-	h.readyScrapes = append(h.readyScrapes, &scrape{startedAt: sc.startedAt, scrapedAt: sc.scrapedAt, samples: slices.Clone(sc.samples), firstArrivalAt: sc.firstArrivalAt, isProvisionalBaseline: true})
+	baseline := *sc
+	baseline.samples, baseline.isProvisionalBaseline, baseline.isConflicting = slices.Clone(sc.samples), true, sc.mixesSeries()
+	h.queueForCommit(&baseline)
 }
 
 // mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram with
@@ -113,12 +116,21 @@ func (s *Series) targetID() targetID { return targetID{s.Stream.Sender.ID, s.Rep
 func (a *Assembler) findStalledTargets() stallTimeByTarget {
 	stalls := make(stallTimeByTarget)
 	for e := a.busyHistograms.Front(); e != nil; e = e.Next() {
-		if h := histogramOf(e); len(h.pendingScrapes) > 0 && !h.changesExpectedEdges(h.pendingScrapes[0]) && !h.isComplete(h.pendingScrapes[0]) {
+		if h := histogramOf(e); len(h.pendingScrapes) > 0 && h.showsLaggingShard(h.pendingScrapes[0]) {
 			at := h.pendingScrapes[0].scrapedAt
 			stalls[h.targetID()] = min(at, cmp.Or(stalls[h.targetID()], at))
 		}
 	}
 	return stalls
+}
+
+// showsLaggingShard reports whether sc lacks a sample that is known to exist. If one histogram of a
+// metric name has a +Inf bucket, a new one should have one too.
+func (h *histogram) showsLaggingShard(sc *scrape) bool {
+	if !h.changesExpectedEdges(sc) {
+		return !h.isComplete(sc)
+	}
+	return !h.edgesLearnedFromScrape && h.sameNameHistograms.hasInfBucket && sc.samples[len(sc.samples)-1].isCount
 }
 
 // isTargetStalled reports whether the target of h has a scrape at or before sc that lacks samples.

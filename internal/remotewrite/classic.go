@@ -12,7 +12,7 @@ import (
 
 // A classic histogram x is sent as the series x_bucket{le="..."}, x_sum and x_count. Without the
 // suffix and the le label, they have the same labels as the native histogram x, so both forms
-// belong to one stream. x_count is ignored, because it repeats the +Inf bucket.
+// belong to one stream. x_count is needed only if the +Inf bucket is missing.
 
 const (
 	edgeLabel = "le"
@@ -50,9 +50,9 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	case d.options.Flat:
 		return false, d.ignoreClassicSeries(Samples, reasonNeedsUpgrade, name, isTotal)
 	case t.metricType == gaugeHistogramType:
-		return isBucket, d.ignoreClassicSeries(GaugeHistograms, reasonGauge, name, isTotal)
+		return isBucket, d.ignoreClassicSeries(GaugeHistograms, assembly.ReasonGauge, name, isTotal)
 	case strings.Contains(name, ":") && d.lacksNodeLabel(): // by convention, only recording rules have a colon
-		return isBucket, d.ignoreClassicSeries(ComputedHistograms, reasonComputed, name, isTotal)
+		return isBucket, d.ignoreClassicSeries(ComputedHistograms, assembly.ReasonComputed, name, isTotal)
 	}
 	s, err := d.classicSeriesOf(name)
 	if err != nil {
@@ -82,7 +82,7 @@ func (d *decoder) ignoreOtherSeries() error {
 	if isNamedBucket && labelValueOf(t.labels, "vmrange") != "" {
 		reason = reasonVMRange
 	} else if t.metricType == gaugeType {
-		reason = reasonGauge
+		reason = assembly.ReasonGauge
 	}
 	return d.ignoreClassicSeries(Samples, reason, name, isNamedBucket)
 }
@@ -127,6 +127,8 @@ func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, o
 	}
 	if name, ok = strings.CutSuffix(full, "_sum"); ok {
 		s.Part = assembly.Sum
+	} else if name, ok = strings.CutSuffix(full, "_count"); ok {
+		s.Part = assembly.Count
 	} else if name, ok = strings.CutSuffix(full, "_gcount"); ok {
 		s.Part = assembly.GaugeMark
 	}

@@ -30,6 +30,7 @@ func TestDecode_ClassicAndNativeFormsShareAStream(t *testing.T) {
 		{Series: want, Edge: 2.5, Value: 1, At: at},
 		{Series: want, Edge: math.Inf(1), Value: 2, At: at},
 		{Series: want, Part: assembly.Sum, Value: 4, At: at},
+		{Series: want, Part: assembly.Count, Value: 2, At: at},
 	}; !reflect.DeepEqual(got, want) {
 		t.Errorf("Decode = %+v, want %+v", got, want)
 	}

@@ -245,9 +245,9 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 func (d *decoder) ignoresHistogram(h *histogram) (Kind, *outcome.Reason) {
 	switch {
 	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType:
-		return GaugeHistograms, &reasonGauge
+		return GaugeHistograms, &assembly.ReasonGauge
 	case h.hasInvalidFloatCount || h.hasFloatCounts && d.lacksNodeLabel():
-		return ComputedHistograms, &reasonComputed
+		return ComputedHistograms, &assembly.ReasonComputed
 	case h.schema == customBucketsSchema && d.options.Flat:
 		return CustomBuckets, &reasonNeedsUpgrade
 	}

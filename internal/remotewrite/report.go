@@ -49,10 +49,6 @@ var (
 
 // Reasons for ignoring a histogram.
 var (
-	reasonGauge = outcome.Reason{Kind: outcome.Ignored, Code: "gauge_histogram",
-		Remedy: "the counts of a gauge histogram are not cumulative; query it in Prometheus"}
-	reasonComputed = outcome.Reason{Kind: outcome.Ignored, Code: "recording_rule",
-		Remedy: "the histogram looks like the result of a recording rule; query the original histogram"}
 	reasonClassicDisabled = outcome.Reason{Kind: outcome.Ignored, Code: "classic_disabled",
 		Remedy: "dmt serve runs with --prometheus-ignore-classic"}
 	reasonNeedsUpgrade = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Loss, Code: "member_too_old",

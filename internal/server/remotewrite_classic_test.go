@@ -119,3 +119,40 @@ func TestRemoteWrite_Version2(t *testing.T) {
 		wantMedian(t, c, "lat", 3, 2.5, 5) // the first value counts too, because the process started recently
 	})
 }
+
+// The final scrape of a process is still pending when the leader steps down, and one shard delivers
+// its part only a second later.
+func TestRemoteWrite_CommitsPendingScrapesBeforeSteppingDown(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"transfer", "remove", "shutdown"} {
+		t.Run(how, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c, p := startCluster(t, 3), startDualProcess(t)
+				leader, follower := c.Server(c.Leader()), c.Addr(c.Follower())
+				send := func(series [][]byte) {
+					if status, response := remoteWrite(t, follower, writetest.Compressed(series...)); status != http.StatusNoContent {
+						t.Errorf("write = %d %q, want 204", status, response)
+					}
+				}
+				send(writetest.Classic("lat", time.Now().Add(-time.Minute), p.snapshot(), "instance", "a"))
+				p.Observe(3)
+				last := writetest.Classic("lat", time.Now(), p.snapshot(), "instance", "a")
+				send(last[2:])
+				time.AfterFunc(time.Second, func() { send(last[:2]) })
+				var err error
+				switch how {
+				case "transfer":
+					err = leader.Node().Transfer(t.Context(), "")
+				case "remove":
+					err = leader.Node().Remove(t.Context(), leader.Node().ID())
+				case "shutdown":
+					err = leader.Shutdown(t.Context())
+				}
+				if time.Sleep(5 * time.Second); err != nil {
+					t.Fatal(err)
+				}
+				wantMedian(t, c, "lat", 1, 2.5, 5)
+			})
+		})
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -23,6 +24,17 @@ import (
 // assemblyInterval is how often the background loop commits classic histograms. A longer interval
 // delays waiting scrapes; a shorter one makes smaller log entries.
 const assemblyInterval = time.Second
+
+const (
+	// drainTimeout limits Drain. The wait for missing samples takes at most drainWaitPercent of that
+	// time, or of the caller's shorter deadline. The wait should exceed the 5 s for which Prometheus
+	// buffers samples, or more scrapes lack buckets. A longer wait delays transfers and shutdowns.
+	drainTimeout     = 10 * time.Second
+	drainWaitPercent = 60
+
+	// drainPollInterval is the time between two checks of a drain's progress.
+	drainPollInterval = 20 * time.Millisecond
+)
 
 var errFutureSample = intake.NewRejection("bad_time", "the sample's timestamp is in the future")
 
@@ -36,11 +48,17 @@ func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points 
 		return err
 	}
 	b := in.assembler.Add(input, stored, time.Now())
-	if err := in.commitAssembledHistograms(ctx, token, points, b, report); err != nil || !b.HasBacklog {
+	switch err := in.commitAssembledHistograms(ctx, token, points, b, report); {
+	case err != nil:
 		return err
+	case len(input.Samples) > 0 && !in.raftNode.IsLeader():
+		return rpcerr.ErrNotLeader // this member will discard the pending samples
+	case b.HasBacklog:
+		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assemblyInterval.Milliseconds()}
+		return api.Error(connect.CodeUnavailable, detail, "the leader must first store its pending scrapes of classic histograms; "+
+			"send the request again. If this persists, give the members more memory")
 	}
-	detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assemblyInterval.Milliseconds()}
-	return api.Error(connect.CodeUnavailable, detail, "too many scrapes of a classic histogram wait for their other series; send the request again")
+	return nil
 }
 
 // dropRejectedSamples removes the samples that must not be stored, and records them in report. It
@@ -92,6 +110,7 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 	retry := true // stays true after a panic, so that the assembler keeps the batch
 	defer func() { in.assembler.Finish(b, retry) }()
 	in.metrics.ObserveAssembly(b.Events, b.SizeBytes)
+	in.recordOutcomes(&b.Outcomes)
 	if len(b.Points) > 0 {
 		// A stream may have both native and classic points. The stable sort puts the native point
 		// first if their times are equal.
@@ -114,7 +133,7 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 			return
 		}
 		if !in.raftNode.IsLeader() {
-			in.assembler.Reset()
+			in.recordOutcomes(in.assembler.Reset())
 			in.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
 			continue
 		}
@@ -138,5 +157,38 @@ func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *logRateLim
 		if report.RejectedCount > 0 && logLimiter.allow("refused", time.Minute) {
 			in.errMapper.Log.Warn("classic histograms rejected", "detail", report.Text())
 		}
+		if !b.IsFull() {
+			return nil
+		}
 	}
+}
+
+// Drain commits the acknowledged scrapes of classic histograms before this member gives up its
+// leadership. Further samples get a retryable error until resume is called. A failure is only
+// logged, because a leader that cannot commit must still be able to step down.
+func (in *Ingester) Drain(ctx context.Context) (resume func()) {
+	in.assembler.BeginDrain()
+	if err := in.commitAllScrapes(ctx); err != nil {
+		in.errMapper.Log.Warn("pending scrapes of classic histograms not committed before stepping down", "error", err)
+	}
+	return in.assembler.EndDrain
+}
+
+func (in *Ingester) commitAllScrapes(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	deadline, _ := ctx.Deadline()
+	sealAt := time.Now().Add(time.Until(deadline) * drainWaitPercent / 100)
+	for ctx.Err() == nil && time.Now().Before(sealAt) && in.raftNode.IsLeader() && in.assembler.AwaitsSamples(time.Now()) {
+		time.Sleep(drainPollInterval)
+	}
+	var logLimiter logRateLimiter
+	for !in.assembler.Seal() && in.raftNode.IsLeader() {
+		err := in.commitDueScrapes(ctx, &logLimiter)
+		if ctx.Err() != nil || err != nil && !rpcerr.Retryable(err) {
+			return cmp.Or(err, ctx.Err())
+		}
+		time.Sleep(drainPollInterval) // requests may still be committing their batches
+	}
+	return nil
 }

@@ -56,8 +56,8 @@ func TestClassic_BacklogIsRetriedAndNotDropped(t *testing.T) {
 		in := newTestIngester(t, validate.Limits{})
 		h := in.RemoteWriteHandler(remotewrite.Options{})
 		var series [][]byte
-		for k := range 720 {
-			series = append(series, infBucketSeries("a", time.Now().Add(time.Duration(k-720)*5*time.Second), float64(k)))
+		for k := range 5000 {
+			series = append(series, infBucketSeries("a", time.Now().Add(time.Duration(k-5000)*time.Second/2), float64(k)))
 		}
 		for _, want := range []int{http.StatusServiceUnavailable, http.StatusNoContent} {
 			if w := postRemoteWrite(t, h, messageTypeV1, series...); w.Code != want {
@@ -65,7 +65,7 @@ func TestClassic_BacklogIsRetriedAndNotDropped(t *testing.T) {
 			}
 			time.Sleep(15 * time.Second)
 		}
-		wantMetrics(t, in, "dmt_ingest_values_total 719")
+		wantMetrics(t, in, "dmt_ingest_values_total 4999")
 	})
 }
 
@@ -119,5 +119,27 @@ func TestClassic_ConcurrentShardsCountOnce(t *testing.T) {
 		shards.Wait()
 		time.Sleep(2 * assemblyInterval)
 		wantMetrics(t, in, "dmt_ingest_values_total 70", `dmt_remote_write_assembly_total{event="complete"} 75`)
+	})
+}
+
+func TestClassic_DrainCommitsAndThenRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		h := in.RemoteWriteHandler(remotewrite.Options{})
+		post := func(count float64, want int) {
+			t.Helper()
+			time.Sleep(time.Second)
+			if w := postRemoteWrite(t, h, messageTypeV1, infBucketSeries("a", time.Now(), count)); w.Code != want {
+				t.Errorf("POST(%v) = %d %s, want %d", count, w.Code, w.Body, want)
+			}
+		}
+		post(1, http.StatusNoContent)
+		post(4, http.StatusNoContent)
+		resume := in.Drain(t.Context())
+		wantMetrics(t, in, "dmt_ingest_values_total 3")
+		post(5, http.StatusServiceUnavailable)
+		resume()
+		post(6, http.StatusNoContent)
+		wantMetrics(t, in, "dmt_ingest_values_total 5")
 	})
 }

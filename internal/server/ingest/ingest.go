@@ -24,8 +24,8 @@ type Config struct {
 	Metrics   *metrics.Metrics
 	Errors    rpcerr.Mapper
 
-	// MemoryScale multiplies the memory for the assembly of classic histograms. Zero means 1.
-	MemoryScale float64
+	// AssemblyBytes limits the memory for classic histograms. Zero means assembly.DefaultMaxBytes.
+	AssemblyBytes int
 
 	// CallerByName returns the holder of the named token, or nil.
 	CallerByName func(name string) *auth.Caller
@@ -64,7 +64,7 @@ func New(cfg Config) *Ingester {
 		raftNode: cfg.Node, forwarder: cfg.Forwarder, cardinalityLimiter: cfg.Limiter, metrics: cfg.Metrics, errMapper: cfg.Errors, callerByName: cfg.CallerByName,
 		protocolsByName: make(map[string]Protocol),
 		producers:       producerPool{now: cfg.Node.Now},
-		assembler:       assembly.Assembler{MaxBytes: int(cfg.MemoryScale * assembly.DefaultMaxBytes)},
+		assembler:       assembly.Assembler{MaxBytes: cfg.AssemblyBytes},
 		evictionLock:    make(chan struct{}, 1),
 	}
 	if in.recordOutcomes = cfg.RecordOutcomes; in.recordOutcomes == nil {
@@ -72,6 +72,7 @@ func New(cfg Config) *Ingester {
 	}
 	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), 0)
 	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
+	cfg.Node.BeforeStepDown(in.Drain)
 	var ctx context.Context
 	ctx, in.stopBackground = context.WithCancel(context.Background())
 	in.backgroundTasks.Go(func() { in.runStreamExpiryLoop(ctx) })

@@ -26,13 +26,17 @@ const (
 	// headsPerLimit sets the head size that triggers a flush: the memory limit divided by this
 	// number. With a slow disk, two heads exist at once, and each can grow to four times that size.
 	headsPerLimit = 16
+
+	// assembliesPerLimit sets the budget for the assembly of classic histograms: the memory limit, or
+	// the machine's memory, divided by this number. The garbage collector can double the actual use.
+	assembliesPerLimit = 8
 )
 
 // LimitMemory adapts the process and o to the memory limit of the cgroup or to
 // GOMEMLIMIT, whichever is lower. Call it before server.Start.
-func LimitMemory(o *server.Options) { limitMemory(o, memlimit.FromCgroup) }
+func LimitMemory(o *server.Options) { limitMemory(o, memlimit.FromCgroup, memlimit.FromSystem) }
 
-func limitMemory(o *server.Options, cgroupLimit func() (uint64, error)) {
+func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, error)) {
 	limit := debug.SetMemoryLimit(-1) // a negative argument reads the limit without changing it
 	switch cgroup, err := cgroupLimit(); {
 	case err == nil:
@@ -42,6 +46,13 @@ func limitMemory(o *server.Options, cgroupLimit func() (uint64, error)) {
 		}
 	case !errors.Is(err, memlimit.ErrNoLimit) && !errors.Is(err, memlimit.ErrNoCgroup) && !errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		o.Logger.Warn("cannot read the memory limit of the cgroup; set GOMEMLIMIT if there is one", "error", err)
+	}
+	available := uint64(limit)
+	if total, err := machineMemory(); err == nil { // it fails only on systems that do not state their memory
+		available = min(available, total)
+	}
+	if available < math.MaxInt64 {
+		o.AssemblyBytes = int(min(max(available, minMemoryBytes/2)/assembliesPerLimit, math.MaxInt/4))
 	}
 	if limit == math.MaxInt64 {
 		return
