@@ -38,6 +38,10 @@ type Status struct {
 	// Warnings describe risks in the configuration of the responding member.
 	Warnings []string `json:"warnings,omitempty"`
 
+	// ContinuingLoss lists the metric names that keep losing values, as far as the caller may read
+	// them. The empty name is as in SenderOutcome.
+	ContinuingLoss []string `json:"continuing_loss,omitempty"`
+
 	DataBytes int64  `json:"data_bytes,string"` // size of the state file
 	HeadBytes int64  `json:"head_bytes,string"` // size of the applied data not yet flushed
 	Version   string `json:"version"`
@@ -153,7 +157,7 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 		Alarms:      append([]string{}, r.GetAlarms()...),
 		Quarantines: int(r.GetQuarantines()),
 		DataBytes:   r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
-		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()),
+		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()), ContinuingLoss: r.GetContinuingLoss(),
 	}
 	if r.CertificateEnds != nil {
 		s.CertificateEnds = r.GetCertificateEnds().AsTime()

@@ -50,6 +50,9 @@ type Answer struct {
 	// Unmatched lists the names and patterns in Query.Nodes and Query.Exclude that match no node of
 	// the metric. A cluster sets it; storage.DB.Query does not.
 	Unmatched []NodeMatch
+	// Warnings describe recent conflicts or losses among the points that were sent for the metric
+	// name. They are for people. Only a cluster sets them.
+	Warnings []string
 }
 
 // Result holds the estimates for one node or all selected nodes, over one step or the whole span.

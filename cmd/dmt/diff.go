@@ -98,6 +98,10 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			return err
 		}
 		d.warnUnmatchedNodes(s.Err)
+		querycmd.WarnSenders(s.Err, d.current.result.Warnings)
+		if !slices.Equal(d.base.result.Warnings, d.current.result.Warnings) {
+			querycmd.WarnSenders(s.Err, d.base.result.Warnings)
+		}
 		querycmd.WarnUnits(s.Err, d.current.result)
 		if !slices.Equal(d.base.result.Units, d.current.result.Units) {
 			querycmd.WarnUnits(s.Err, d.base.result)

@@ -108,6 +108,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 			return serr
 		}
 		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnSenders(s.Err, answer.Warnings)
 		querycmd.WarnUnits(s.Err, answer)
 		querycmd.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {

@@ -77,6 +77,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 			return werr
 		}
 		querycmd.WarnUnmatched(s.Err, o.Unmatched)
+		querycmd.WarnSenders(s.Err, o.Warnings)
 		var widths display.Widths
 		widths.Add(o.Resolutions)
 		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)

@@ -67,6 +67,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, step, err := a.Query(ctx, c, q)
 		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnSenders(s.Err, answer.Warnings)
 		if err != nil {
 			return err
 		}

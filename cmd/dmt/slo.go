@@ -97,6 +97,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 			return serr
 		}
 		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnSenders(s.Err, answer.Warnings)
 		querycmd.WarnUnits(s.Err, answer)
 		querycmd.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {

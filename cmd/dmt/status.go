@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
 )
 
 func newStatusCmd(s cli.Streams) *cobra.Command {
@@ -21,6 +22,8 @@ func newStatusCmd(s cli.Streams) *cobra.Command {
 		Long: `Status shows the cluster as seen by one member: the leader, the applied log index, the
 retention, the number of failures tolerated, and any alarms. It uses the first member in
 --addr that knows a leader. The exit code is 4 if there is no leader.
+
+The row "continuing loss" names metrics that keep losing values; "dmt senders" shows why.
 
 Alarms:
   unreachable      a voter does not respond
@@ -133,6 +136,9 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 			most = fmt.Sprintf("at most %s", cli.WithThousands(l.Limit))
 		}
 		t.Add(l.Name, fmt.Sprintf("%s, %s", cli.WithThousands(l.Used), most))
+	}
+	if len(st.ContinuingLoss) > 0 {
+		t.Add("continuing loss", fmt.Sprintf(`of values of %s, see "dmt senders"`, senderview.LosingNames(st.ContinuingLoss)))
 	}
 	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
 	for _, a := range st.AlarmDetails {

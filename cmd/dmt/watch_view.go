@@ -36,6 +36,7 @@ type watchView struct {
 	lastEndOfUTCSteps int64
 	// units of the values in the previous result, to avoid repeating the warning about mixed units
 	unitsOfPreviousResult []string
+	previousWarnings      []string
 	showedIntervalNotes   bool // the previous result had notes about wide intervals or inexact extremes
 }
 
@@ -81,6 +82,10 @@ func (v *watchView) show(u client.Update) error {
 		v.unitsOfPreviousResult = u.Units
 		querycmd.WarnUnits(v.notesOut, u.Answer)
 	}
+	if !slices.Equal(u.Warnings, v.previousWarnings) {
+		v.previousWarnings = u.Warnings
+		querycmd.WarnSenders(v.notesOut, u.Warnings)
+	}
 	// print the notes only when they first appear, since their percentages change with every result
 	if notes := v.wideIntervalNotes(u); v.showedIntervalNotes != (notes != "") {
 		v.showedIntervalNotes = notes != ""
@@ -122,7 +127,8 @@ func (v *watchView) draw(u client.Update) error {
 		rows -= 2 // the note about the time zone takes two lines on most terminals
 	}
 	querycmd.WarnUnmatched(&b, u.Unmatched)
-	rows -= len(u.Unmatched)
+	querycmd.WarnSenders(&b, u.Warnings)
+	rows -= len(u.Unmatched) + 2*len(u.Warnings)
 	if querycmd.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
 		rows -= 2 // the warning about mixed units takes two lines on most terminals
 	}

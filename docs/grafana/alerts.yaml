@@ -31,6 +31,30 @@ groups:
               expression: A
               conditions:
                 - evaluator: {type: gt, params: [0]}
+      - uid: dmt-loss
+        title: A dmt cluster keeps losing values of its senders
+        condition: B
+        for: 10m
+        noDataState: OK
+        execErrState: Error
+        annotations:
+          summary: "Run dmt senders for the metrics, the reasons and the remedies."
+        data:
+          - refId: A
+            datasourceUid: prometheus
+            relativeTimeRange: {from: 600, to: 0}
+            model:
+              refId: A
+              instant: true
+              expr: max(dmt_senders_continuing_loss)
+          - refId: B
+            datasourceUid: __expr__
+            model:
+              refId: B
+              type: threshold
+              expression: A
+              conditions:
+                - evaluator: {type: gt, params: [0]}
       - uid: dmt-leader
         title: A dmt member has no leader
         condition: B

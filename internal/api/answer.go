@@ -21,7 +21,8 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
 		Results:       resultsToProto(a.Results),
-		Units:         unitsToProto(a.Units),
+		Units:         stringsToProto(a.Units),
+		Warnings:      stringsToProto(a.Warnings),
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
 	}
 	if a.Method != window.Linear {
@@ -38,24 +39,24 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	return r
 }
 
-// unitsToProto converts a list of units. It returns nil for an empty list, so that JSON omits the
+// stringsToProto converts a list of texts. It returns nil for an empty list, so that JSON omits the
 // field. A repeated field would appear as [] instead.
-func unitsToProto(units []string) *structpb.ListValue {
-	if len(units) == 0 {
+func stringsToProto(texts []string) *structpb.ListValue {
+	if len(texts) == 0 {
 		return nil
 	}
 	list := new(structpb.ListValue)
-	for _, u := range units {
-		list.Values = append(list.Values, structpb.NewStringValue(u))
+	for _, text := range texts {
+		list.Values = append(list.Values, structpb.NewStringValue(text))
 	}
 	return list
 }
 
-func unitsFromProto(list *structpb.ListValue) (units []string) {
+func stringsFromProto(list *structpb.ListValue) (texts []string) {
 	for _, v := range list.GetValues() {
-		units = append(units, v.GetStringValue())
+		texts = append(texts, v.GetStringValue())
 	}
-	return units
+	return texts
 }
 
 func resultsToProto(results []window.Result) []*dmtv1.Result {
@@ -115,7 +116,8 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		AppliedIndex:  r.GetAppliedIndex(),
 		BucketsMerged: int(r.GetBucketsMerged()),
 		Quarantines:   int(r.GetQuarantines()),
-		Units:         unitsFromProto(r.GetUnits()),
+		Units:         stringsFromProto(r.GetUnits()),
+		Warnings:      stringsFromProto(r.GetWarnings()),
 		Unmatched:     NodeMatchesFromProto(r.GetUnmatched()),
 		Zone:          r.GetTz(),
 		UTCUntil:      r.GetUtcDaysUntil().GetSeconds(),

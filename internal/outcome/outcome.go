@@ -3,6 +3,7 @@
 package outcome
 
 import (
+	"math"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -34,6 +35,9 @@ const (
 	Suspect                // the sender misbehaves, and counts may be wrong
 	Loss                   // values that should be counted are missing
 )
+
+// String returns the effect in one word.
+func (e Effect) String() string { return [...]string{"expected", "suspect", "loss"}[e] }
 
 // Reason is an outcome with its cause.
 type Reason struct {
@@ -92,8 +96,11 @@ func (t *Tally) Add(r Reason, p Point) {
 		t.summaries[Key{p.Metric.Name(), r.Kind, r.Code}] = s
 	}
 	s.Points++
-	s.Values += p.Values
+	s.Values = AddValues(s.Values, p.Values)
 }
+
+// AddValues returns a+b, or the largest count on overflow. An ignored point can claim any count.
+func AddValues(a, b uint64) uint64 { return a + min(b, math.MaxUint64-a) }
 
 // Summaries returns the recorded outcomes. The caller must not modify them.
 func (t *Tally) Summaries() map[Key]*Summary { return t.summaries }

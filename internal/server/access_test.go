@@ -224,7 +224,19 @@ func TestToken_ScopeLimitsReadsAndWrites(t *testing.T) {
 		f(reader, "Query", `{"metric":"latency{*}","last":"1h"}`, `"count":"1"`)
 		f(reader, "MatchNodes", `{"metric":"salary"}`, `"reason":"role"`)
 		f(admin, "MatchNodes", `{"metric":"salary"}`, `"names":["secret-host"]`)
+		for range 3 {
+			time.Sleep(time.Minute)
+			f(writer, "AddValues", `{"metric":"salary","node":"secret-host","values":[1]}`, `"reason":"limited"`)
+			f(writer, "AddValues", `{"metric":"latency","node":"db-1","values":[1]}`, `"reason":"limited"`)
+			f(writer, "AddValues", `{"hush":1}`, "400 ")
+		}
+		f(admin, "Senders", `{}`, "hush")
+		f(admin, "Status", `{}`, `"continuing_loss":["","latency","salary"]`)
+		f(reader, "Status", `{}`, `"continuing_loss":["latency"]`)
+		f(writer, "Status", `{}`, `"continuing_loss":[]`)
+		f(reader, "Senders", `{}`, `"node":"db-1","remedy":"the error can name other metrics`)
 		for _, request := range [][2]string{
+			{"Senders", `{}`}, {"Senders", `{"name":"salary"}`},
 			{"Metrics", `{}`}, {"Query", `{"metric":"salary"}`}, {"Query", `{"metric":"salary{*}"}`}, {"Nodes", `{"metric":"salary"}`},
 			{"Quarantines", `{}`}, {"Status", `{}`}, {"Outliers", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary{*}"}`},
 		} {

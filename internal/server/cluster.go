@@ -34,6 +34,7 @@ func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRe
 // nodes, it omits the parts that could name other metrics or nodes.
 func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.clusterStatus(ctx)
+	res.ContinuingLoss = s.senders.ContinuingLoss(ctx)
 	// alarms and limits may name metrics that the caller's token is not allowed to see
 	if auth.CallerOf(ctx).Scoped {
 		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
@@ -109,7 +110,7 @@ func (s *Server) stateForScrape() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.raftNode.Stats(), Version: s.version,
 		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()), MetricStreams: s.raftNode.Store().LiveStreams(),
-		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()),
+		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()), LosingNames: len(s.senders.ContinuingLoss(context.Background())),
 	}
 	if s.tlsPolicy.certificates != nil {
 		st.CertificateExpiry = s.tlsPolicy.certificates.Expiry()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
@@ -43,4 +44,11 @@ func AllowedCredentials(t *testing.T) map[string][]string {
 		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}
 	return paths
+}
+
+// RecordOutcome adds a point to the server's table of outcomes.
+func RecordOutcome(s *Server, r outcome.Reason, p outcome.Point) {
+	var tally outcome.Tally
+	tally.Add(r, p)
+	s.rejectionReporter.Table.Record(&tally)
 }

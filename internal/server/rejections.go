@@ -1,11 +1,17 @@
 package server
 
 import (
+	"context"
 	"net/http"
 
+	"connectrpc.com/connect"
+
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // withRejectionSource records the route and client address of a request, which label its rejection
@@ -30,4 +36,34 @@ func ignoreMemberRejections(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// maxSendersListings limits the concurrent listings of outcomes. Each holds the tables of all members.
+const maxSendersListings = 8
+
+// Senders lists the outcomes of histogram points and the rejected writes. It needs no leader.
+func (s *Server) Senders(ctx context.Context, req *connect.Request[dmtv1.SendersRequest]) (*connect.Response[dmtv1.SendersResponse], error) {
+	res, err := s.listSenders(ctx, req.Msg.GetName())
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(res), nil
+}
+
+func (s *Server) listSenders(ctx context.Context, name string) (*dmtv1.SendersResponse, error) {
+	if err := s.sendersLimiter.acquire(maxSendersListings, "listings of senders"); err != nil {
+		return nil, err
+	}
+	defer s.sendersLimiter.release()
+	return s.senders.List(ctx, window.Metric(name).Name()), auth.CallerOf(ctx).Recheck()
+}
+
+// Senders returns this member's own outcomes to another member.
+func (p peerService) Senders(
+	_ context.Context, req *connect.Request[dmtv1.PeerSendersRequest],
+) (*connect.Response[dmtv1.PeerSendersResponse], error) {
+	if err := p.checkClusterID(req.Msg.GetClusterId()); err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(p.senders.Local(req.Msg)), nil
 }

@@ -24,7 +24,7 @@ import (
 func (s *Server) routes(o Options) []route.Route {
 	options := s.handlerOptions()
 	ui := &webui.UI{
-		Reader: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller,
+		Reader: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller, Senders: s.listSenders,
 		MemberID: s.raftNode.ID(), Version: s.version, ClusterID: s.raftNode.ClusterID,
 	}
 	tracker := s.trackerRoutes(options)
@@ -72,6 +72,7 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 		rpc(dmtv1connect.TrackerSketchesProcedure, route.Read, route.ServerStream),
 		rpc(dmtv1connect.TrackerOutliersProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerSendersProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerClockProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerJoinProcedure, route.Admin, route.Unary),

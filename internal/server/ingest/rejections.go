@@ -2,12 +2,17 @@ package ingest
 
 import (
 	"context"
+	"math"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // The leader decides which parts of a write to reject, and lists them in its response. Only the
@@ -38,10 +43,17 @@ func recordRejectedPoints(ctx context.Context, rejections []*dmtv1.PeerRefusal) 
 // recordRejectedEntries records the rejected entries of one batch of sketches.
 func recordRejectedEntries(ctx context.Context, entries []*dmtv1.Entry, rejections []*dmtv1.Refusal) {
 	for _, r := range rejections {
-		rejected := intake.RejectionSummary{Reason: r.GetReason(), Count: 1, Message: r.GetMessage()}
+		var point outcome.Point
 		if r.GetEntry() < uint32(len(entries)) {
-			rejected.Metric = entries[r.GetEntry()].GetMetric()
+			e := entries[r.GetEntry()]
+			point = outcome.Point{Metric: window.Metric(e.GetMetric()), Node: e.GetNode()}
+			if start := e.GetStart(); start > 0 && start < math.MaxInt64/int64(time.Second) {
+				point.At = start * int64(time.Second)
+			}
+			if header, err := sketch.ReadHeader(e.GetSketch()); err == nil { // a corrupt sketch has no known count
+				point.Values = header.Count
+			}
 		}
-		rejection.RecordPoints(ctx, rejected)
+		rejection.RecordSketch(ctx, r.GetReason(), r.GetMessage(), point)
 	}
 }

@@ -13,8 +13,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -27,6 +29,9 @@ import (
 // a request is forwarded whole, because the leader compares its content with the content of the
 // first attempt. Without a key, a client that retries after an error may store the values twice.
 func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+	rejection.SetOnlyPoint(ctx, outcome.Point{
+		Metric: window.Metric(req.Msg.GetMetric()), Node: req.Msg.GetNode(), Values: uint64(len(req.Msg.GetValues()) + len(req.Msg.GetFloats())),
+	})
 	v, err := in.validateValues(req.Msg)
 	if err != nil {
 		return nil, in.errMapper.Map(err)

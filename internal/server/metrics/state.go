@@ -30,6 +30,7 @@ type State struct {
 	Connections       listener.Stats
 	Limits            []*dmtv1.Limit
 	MetricStreams     int
+	LosingNames       int // metric names with continuing loss
 }
 
 // stateCollector is a prometheus.Collector that exports State.
@@ -56,6 +57,8 @@ func newStateCollector(read func() *State) *stateCollector {
 	}
 	st.addRaftMetrics(add(prometheus.GaugeValue), add(prometheus.CounterValue))
 	st.addStoreMetrics(add(prometheus.GaugeValue), add(prometheus.CounterValue))
+	add(prometheus.GaugeValue)("dmt_senders_continuing_loss", "Metric names in the cluster that keep losing values; dmt senders shows why.",
+		func(s *State) float64 { return float64(s.LosingNames) })
 	st.buildInfoDesc = desc("dmt_build_info", "Always 1. The labels hold the versions of dmt and Go.", "version", "go")
 	st.lastLeaderContactDesc = desc("dmt_raft_last_contact_seconds", "Time since this member's last contact with a leader; 0 on the leader, and absent before the first contact.")
 	st.alarmDesc = desc("dmt_alarm", "1 while the alarm is raised; dmt status shows the details.", "alarm")

@@ -127,3 +127,12 @@ func (f *Follower) Changed() <-chan struct{} {
 	defer f.mu.Unlock()
 	return f.leaderChanged
 }
+
+// NoOutcomes implements query.Outcomes for a cluster without senders.
+type NoOutcomes struct{}
+
+// Warnings returns no warnings.
+func (NoOutcomes) Warnings(context.Context, string) []string { return nil }
+
+// ExplainUnknown returns no explanation.
+func (NoOutcomes) ExplainUnknown(context.Context, string) string { return "" }

@@ -88,7 +88,7 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
 			Tracker: dmtv1connect.NewTrackerClient(memberRouteHTTPClient{p}, "http://"+address+api.MemberPrefix, readLimit),
-			Peer:    dmtv1connect.NewPeerClient(p.httpClient, "http://"+address, readLimit),
+			Peer:    dmtv1connect.NewPeerClient(p.httpClient, "http://"+address, connect.WithReadMaxBytes(api.MaxResponseBytes)),
 		}
 		p.clientsByAddress[address] = c
 	}
@@ -238,4 +238,17 @@ func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.Veri
 		return none, fmt.Errorf("get verification result from %s: %w", address, err)
 	}
 	return verificationFromProto(res.Msg), nil
+}
+
+// Senders returns rows of a member's table of outcomes.
+func (p *Pool) Senders(ctx context.Context, address string, req *dmtv1.PeerSendersRequest) (*dmtv1.PeerSendersResponse, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return nil, err
+	}
+	res, err := c.Peer.Senders(ctx, connect.NewRequest(req))
+	if err != nil {
+		return nil, fmt.Errorf("get outcomes from %s: %w", address, err)
+	}
+	return res.Msg, nil
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
@@ -41,6 +42,7 @@ const (
 // Reader is the part of a query.Reader that the API uses.
 type Reader interface {
 	promql.Source
+	query.Outcomes
 	Now() time.Time
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)

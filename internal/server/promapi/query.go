@@ -2,6 +2,7 @@ package promapi
 
 import (
 	"bufio"
+	"context"
 	"math"
 	"strings"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -99,5 +101,29 @@ func (p *apiRequest) evalExpression(expression string, at promql.Instants, prome
 	if err != nil {
 		return nil, err
 	}
-	return promql.Evaluator{Source: p.reader, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers}.Eval(p.ctx, expression, at)
+	evaluator := promql.Evaluator{Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers}
+	return evaluator.Eval(p.ctx, expression, at)
+}
+
+// warningSource adds the senders' problems to a request's warnings. The evaluator resolves the
+// selectors one by one, by passing Names the candidates without suffixes such as _bucket.
+type warningSource struct {
+	promql.Source
+	request *apiRequest
+}
+
+// Names implements promql.Source.
+func (s warningSource) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
+	p := s.request
+	stored, err := s.Source.Names(ctx, f)
+	for _, name := range f.Names {
+		if _, ok := stored[name]; ok {
+			p.Merge(promql.Notes{Warnings: p.reader.Warnings(ctx, name)})
+		} else if len(stored) == 0 && p.upstream == nil && name != "" {
+			if quote := p.reader.ExplainUnknown(ctx, name); quote != "" {
+				p.Warn("%s", quote)
+			}
+		}
+	}
+	return stored, err
 }

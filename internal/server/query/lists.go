@@ -69,7 +69,8 @@ func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bo
 // Nodes lists the nodes that have values of metric.
 func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
 	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
-		return r.raftNode.Nodes(ctx, level, metric)
+		nodes, index, err := r.raftNode.Nodes(ctx, level, metric)
+		return nodes, index, r.quoteOutcomes(ctx, metric, err)
 	})
 }
 

@@ -9,8 +9,10 @@ package query
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
@@ -23,9 +25,17 @@ import (
 
 // Reader serves reads from the local state. It is safe for concurrent use.
 type Reader struct {
+	Outcomes
 	raftNode     *raftfsm.Node
 	forwarder    *forward.Forwarder
 	observeQuery Observer
+}
+
+// Outcomes describes the points that were sent for a metric name. senders.View implements it, and
+// documents the methods. They do not block.
+type Outcomes interface {
+	Warnings(ctx context.Context, name string) []string
+	ExplainUnknown(ctx context.Context, name string) string
 }
 
 // Observer records metrics about a query. It is called after each successful query that merges
@@ -33,8 +43,8 @@ type Reader struct {
 type Observer func(level window.Read, rowsMerged int, took time.Duration)
 
 // NewReader returns a Reader of node's state.
-func NewReader(node *raftfsm.Node, f *forward.Forwarder, observe Observer) *Reader {
-	return &Reader{raftNode: node, forwarder: f, observeQuery: observe}
+func NewReader(node *raftfsm.Node, f *forward.Forwarder, outcomes Outcomes, observe Observer) *Reader {
+	return &Reader{Outcomes: outcomes, raftNode: node, forwarder: f, observeQuery: observe}
 }
 
 // Now returns the wall clock of the member.
@@ -98,7 +108,21 @@ func runStreamingQuery[P any](
 		}
 		return nil, err
 	})
-	return cmp.Or(err, errAfterFirstPart)
+	return r.quoteOutcomes(ctx, q.Metric, cmp.Or(err, errAfterFirstPart))
+}
+
+// quoteOutcomes adds the outcomes of the metric's points to an "unknown metric" error.
+func (r *Reader) quoteOutcomes(ctx context.Context, metric window.Metric, err error) error {
+	if !errors.Is(err, window.ErrUnknownMetric) {
+		return err
+	}
+	quote := r.ExplainUnknown(ctx, metric.Name())
+	if quote == "" {
+		return err
+	}
+	// Clients expect the sentinel's text at the end.
+	subject := strings.TrimSuffix(err.Error(), ": "+window.ErrUnknownMetric.Error())
+	return fmt.Errorf("%s; %s: %w", subject, quote, window.ErrUnknownMetric)
 }
 
 // Query evaluates q. Relative times in q are relative to now.
@@ -106,8 +130,9 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 	began := time.Now()
 	res, err := runQuery(ctx, r, q, now, r.raftNode.Query)
 	if err != nil {
-		return res, err
+		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
+	res.Warnings = r.Warnings(ctx, q.Metric.Name())
 	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
@@ -131,6 +156,7 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		merged = part.BucketsMerged
 		// A part without results is the header of the response, which lists the unmatched nodes.
 		if len(part.Results) == 0 {
+			part.Warnings = r.Warnings(ctx, q.Metric.Name())
 			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
 				return err
 			}
@@ -200,8 +226,9 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 		return r.raftNode.Outliers(ctx, q)
 	})
 	if err != nil {
-		return res, err
+		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
+	res.Warnings = r.Warnings(ctx, q.Metric.Name())
 	res.Unmatched, err = r.Unmatched(ctx, q.Query, res.Nodes > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err

@@ -18,7 +18,7 @@ func TestReader_ValidatesAndRecordsEveryQuery(t *testing.T) {
 		nodetest.Add(t, node, "m", "a", 1)
 		nodetest.Add(t, node, "m", "b", 2)
 		var merged []int
-		r := NewReader(node, forwarder, func(_ window.Read, rows int, _ time.Duration) { merged = append(merged, rows) })
+		r := NewReader(node, forwarder, nodetest.NoOutcomes{}, func(_ window.Read, rows int, _ time.Duration) { merged = append(merged, rows) })
 		ctx, now := t.Context(), r.Now()
 		for name, run := range map[string]func(window.Query) error{
 			"Query":    func(q window.Query) error { _, err := r.Query(ctx, q, now); return err },
@@ -53,7 +53,7 @@ func TestRunStreamingQuery_RetriesOnlyBeforeTheFirstPart(t *testing.T) {
 			return raftfsm.ErrNoLeader
 		}
 		q := window.Query{Metric: "m", Span: window.Last(time.Hour)}
-		err := runStreamingQuery(t.Context(), NewReader(node, forwarder, nil), q, time.Now(), read, func(window.Query, int) error { parts++; return nil })
+		err := runStreamingQuery(t.Context(), NewReader(node, forwarder, nodetest.NoOutcomes{}, nil), q, time.Now(), read, func(window.Query, int) error { parts++; return nil })
 		if !errors.Is(err, raftfsm.ErrNoLeader) || attempts != 3 || parts != 1 {
 			t.Errorf("runStreamingQuery = %v after %d attempts and %d parts, want ErrNoLeader, 3 and 1", err, attempts, parts)
 		}

@@ -4,6 +4,8 @@
 // Middleware and handlers add the source and the errors of a request to a record in its context.
 // [Reporter.Wrap] reports that record once, when the request ends. If no error was recorded, a
 // failure is recognised by the status of the response.
+//
+// A [Table] lists the rejected writes by metric name, together with the outcomes of all histogram points.
 package rejection
 
 import (
@@ -20,6 +22,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 )
 
 const (
@@ -49,6 +52,8 @@ type requestRejections struct {
 	ignored        bool
 	err            error
 	rejectedPoints intake.RejectionSummaries
+	sketches       outcome.Tally // rejected sketches
+	onlyPoint      outcome.Point // the content of a request that writes one series
 }
 
 type rejectionsContextKey struct{}
@@ -81,6 +86,18 @@ func RecordPoints(ctx context.Context, points intake.RejectionSummary) {
 	requestRejectionsFromContext(ctx).rejectedPoints.Add(points)
 }
 
+// RecordSketch is RecordPoints for a client's sketch, and also adds it to the Table. The leader does
+// that for histogram points.
+func RecordSketch(ctx context.Context, reason, message string, sketch outcome.Point) {
+	RecordPoints(ctx, intake.RejectionSummary{Reason: reason, Count: 1, Metric: string(sketch.Metric), Message: message})
+	requestRejectionsFromContext(ctx).sketches.Add(outcome.Rejection(reason, message), sketch)
+}
+
+// SetOnlyPoint describes a request that writes one series, so that the Table lists its failure by name.
+func SetOnlyPoint(ctx context.Context, p outcome.Point) {
+	requestRejectionsFromContext(ctx).onlyPoint = p
+}
+
 // Labels holds the metric labels of a rejection. Each label has a bounded number of values.
 type Labels struct {
 	Protocol, Reason string
@@ -89,6 +106,8 @@ type Labels struct {
 
 // Reporter counts and logs rejections. It is safe for concurrent use.
 type Reporter struct {
+	Table *Table
+
 	log            *slog.Logger
 	countRejection func(l Labels, points uint64)
 
@@ -106,7 +125,10 @@ type logRateState struct {
 // once per request and rejection reason. It receives the number of rejected points, or 0 if the
 // whole request was rejected.
 func NewReporter(log *slog.Logger, count func(l Labels, points uint64)) *Reporter {
-	return &Reporter{log: log, countRejection: count, seenReasons: make(map[string]bool), logStateByLabels: make(map[Labels]logRateState)}
+	return &Reporter{
+		Table: NewTable(log), log: log, countRejection: count,
+		seenReasons: make(map[string]bool), logStateByLabels: make(map[Labels]logRateState),
+	}
 }
 
 // Wrap reports the requests that next rejects. It must be the outermost handler.
@@ -117,8 +139,35 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), rejectionsContextKey{}, rec)))
 		for _, rejected := range rec.rejections(response) {
 			p.countAndLog(r.URL.Path, rec.source, rejected)
+			if rec.source.Write && rejected.Count == 0 {
+				p.addFailedWrite(rec, rejected, response.status)
+			}
+		}
+		if !rec.ignored {
+			for key, s := range rec.sketches.Summaries() {
+				bounded := *s
+				bounded.Reason.Code = p.reasonAsMetricLabel(key.Code)
+				p.Table.add(key.Name, &bounded, 0)
+			}
 		}
 	})
+}
+
+// addFailedWrite adds a write that was rejected whole to the table. It is no loss if the sender retries.
+func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.RejectionSummary, status int) {
+	s := &outcome.Summary{Reason: outcome.Rejection(p.reasonAsMetricLabel(rejected.Reason), rejected.Message)}
+	detail, _ := api.FromError(rec.err) // nil if the error has no api.ErrorDetail
+	code := connect.CodeOf(rec.err)
+	if status >= http.StatusInternalServerError || detail.GetRetryAfterMs() > 0 ||
+		code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
+		s.Reason.Effect = outcome.Expected
+	} else if rec.onlyPoint.Metric != "" {
+		s.Points, s.Values, s.Example = 1, rec.onlyPoint.Values, rec.onlyPoint
+		p.Table.add(s.Example.Metric.Name(), s, 0)
+		return
+	}
+	s.Example.Node = rec.source.Protocol + " from " + rec.source.Client
+	p.Table.add("", s, 1)
 }
 
 // ReportHandshake reports a connection that failed before it could carry a request.

@@ -35,7 +35,9 @@ type metricView struct {
 	// the user's search within a filter menu: the menu's label name and the search text
 	filterMenuSearch formField
 
-	StaleNotice string // notice that the data may be stale
+	Name        string   // metric name without labels
+	Warnings    []string // problems of the name's senders
+	StaleNotice string   // notice that the data may be stale
 	// Units is a notice that the selected metrics have different units, or nil. It lists the units,
 	// and links to the same page grouped by unit.
 	Units     *pageLink
@@ -124,6 +126,9 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 		v.Problem = "No data in this window."
 		if v.Found = ui.findDataOutsideWindow(ctx, form, v.zone); v.Found == nil {
 			v.Problem = "No values have been recorded for this metric yet."
+			if quote := ui.Reader.ExplainUnknown(ctx, v.Name); quote != "" {
+				v.Warnings = []string{quote}
+			}
 		}
 	case code == connect.CodeInvalidArgument:
 		v.Problem, v.Refresh, status = messageOf(ui.Errors.Map(err)), 0, http.StatusBadRequest
@@ -156,6 +161,8 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err != nil {
 		return err
 	}
+	v.Name = parsed.Metric.Name()
+	v.Warnings = ui.Reader.Warnings(ctx, v.Name)
 	span, err := parsed.Span.At(now)
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,6 +35,7 @@ const (
 type overviewView struct {
 	layoutView
 	Alarms []string // active alarms, each with its details
+	Losing string   // metric names with continuing loss
 	Search string
 	Sort   string
 	Name   string // metric name whose label sets the table lists; empty if the table lists metric names
@@ -70,6 +72,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	status := ui.Status(ctx)
 	data := overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
 	data.Search, data.Sort, data.Name = form.Get("q"), form.Get("sort"), form.Get("name")
+	data.Losing = senderview.LosingNames(status.GetContinuingLoss())
 	data.AllNames = "./?" + withParams(form, "name", "").Encode()
 	rows, total, err := ui.findMetrics(ctx, data.Search, data.Name, data.Sort)
 	var input *window.InputError

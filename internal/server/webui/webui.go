@@ -1,5 +1,5 @@
-// Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, and the
-// login page.
+// Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, the table of
+// senders, and the login page.
 //
 // Pages load nothing from other sites, and escape every name. They work without JavaScript, which
 // only makes them update faster. All links are relative, so that a proxy can serve the pages under
@@ -59,6 +59,7 @@ var pageHeaders = map[string]string{
 
 // Reader is the part of a query.Reader that the pages use.
 type Reader interface {
+	query.Outcomes
 	Now() time.Time
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
@@ -85,6 +86,8 @@ type UI struct {
 
 	// Status returns the cluster status, limited to the parts that the caller may see.
 	Status func(context.Context) *dmtv1.StatusResponse
+	// Senders returns the outcomes that the caller may see, for one metric name or for all.
+	Senders func(ctx context.Context, name string) (*dmtv1.SendersResponse, error)
 
 	MemberID, Version string
 	ClusterID         func() string
@@ -99,6 +102,7 @@ func (ui *UI) Routes() []route.Route {
 	return []route.Route{
 		view("/{$}", ui.overviewPage),
 		view("/metric", ui.metricPage),
+		view("/senders", ui.sendersPage),
 		view("/plot.svg", ui.plotPage),
 		// the script is public because the login page loads it too
 		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(loadJavaScriptFile)},

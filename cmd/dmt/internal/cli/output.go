@@ -103,7 +103,7 @@ func (t *Table) WriteCSV(w io.Writer) error {
 }
 
 // untrustedColumns names the columns and fields that contain user-supplied text.
-var untrustedColumns = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member"}
+var untrustedColumns = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member", "remedy"}
 
 // WriteRows writes the rows as CSV, without the header. If user-supplied text, such as a node name,
 // starts like a spreadsheet formula, it is prefixed with an apostrophe. "dmt load" removes that

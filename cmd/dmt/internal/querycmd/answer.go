@@ -16,7 +16,7 @@ import (
 )
 
 // PrintNotes prints the notes and warnings for a result: time zone, missing nodes, quarantines, unmatched
-// nodes and mixed units.
+// nodes, mixed units and problems of senders.
 func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
 	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
@@ -26,6 +26,14 @@ func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 	}
 	WarnUnmatched(to, answer.Unmatched)
 	WarnUnits(to, answer)
+	WarnSenders(to, answer.Warnings)
+}
+
+// WarnSenders prints the cluster's warnings about the senders of a queried metric.
+func WarnSenders(to io.Writer, warnings []string) {
+	for _, w := range warnings {
+		cli.Notef(to, "warning: %s", w)
+	}
 }
 
 // NoData returns an error that matches client.ErrNoData and names the queried metric and span.

@@ -97,7 +97,7 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	if q.Span.IsAll() || q.Span.From == window.MinTime {
 		covered, err := coveredSpan(ctx, c, q)
 		if err != nil {
-			return window.Answer{Unmatched: covered.Unmatched}, 0, err
+			return window.Answer{Unmatched: covered.Unmatched, Warnings: covered.Warnings}, 0, err
 		}
 		q.Span = covered.Span
 	}

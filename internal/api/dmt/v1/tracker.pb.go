@@ -1774,7 +1774,10 @@ type QueryResponse struct {
 	// differ. Absent unless a group mixes at least two.
 	Units *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
 	// The entries of nodes and exclude that match no node of the metric. Absent if all match.
-	Unmatched     *NodeMatches `protobuf:"bytes,51,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	Unmatched *NodeMatches `protobuf:"bytes,51,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	// Human-readable warnings about recent conflicts or losses among the points of the metric name.
+	// Absent if there are none.
+	Warnings      *structpb.ListValue `protobuf:"bytes,52,opt,name=warnings,proto3" json:"warnings,omitempty"` // a list of strings
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1931,6 +1934,13 @@ func (x *QueryResponse) GetUnits() *structpb.ListValue {
 func (x *QueryResponse) GetUnmatched() *NodeMatches {
 	if x != nil {
 		return x.Unmatched
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetWarnings() *structpb.ListValue {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -5129,7 +5139,8 @@ type OutliersResponse struct {
 	// As in Result, for the values of all nodes.
 	Resolutions *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
 	// As in QueryResponse.
-	Unmatched     *NodeMatches `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	Unmatched     *NodeMatches        `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	Warnings      *structpb.ListValue `protobuf:"bytes,18,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5279,6 +5290,13 @@ func (x *OutliersResponse) GetResolutions() *Resolutions {
 func (x *OutliersResponse) GetUnmatched() *NodeMatches {
 	if x != nil {
 		return x.Unmatched
+	}
+	return nil
+}
+
+func (x *OutliersResponse) GetWarnings() *structpb.ListValue {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -5548,9 +5566,12 @@ type StatusResponse struct {
 	ClusterFormat uint32 `protobuf:"varint,53,opt,name=cluster_format,json=clusterFormat,proto3" json:"cluster_format,omitempty"`
 	// Log entries that the leader retains for lagging members, sorted by member. Without a leader,
 	// the entries that the responding member retains.
-	LogHolds      []*LogHold `protobuf:"bytes,60,rep,name=log_holds,json=logHolds,proto3" json:"log_holds,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LogHolds []*LogHold `protobuf:"bytes,60,rep,name=log_holds,json=logHolds,proto3" json:"log_holds,omitempty"`
+	// The sorted metric names that keep losing values, as far as the caller may read them. The empty
+	// name is as in SenderOutcome.
+	ContinuingLoss []string `protobuf:"bytes,61,rep,name=continuing_loss,json=continuingLoss,proto3" json:"continuing_loss,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -5768,6 +5789,13 @@ func (x *StatusResponse) GetClusterFormat() uint32 {
 func (x *StatusResponse) GetLogHolds() []*LogHold {
 	if x != nil {
 		return x.LogHolds
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetContinuingLoss() []string {
+	if x != nil {
+		return x.ContinuingLoss
 	}
 	return nil
 }
@@ -9599,6 +9627,433 @@ func (x *ErrorDetail) GetRetryAfterMs() int64 {
 	return 0
 }
 
+type SendersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A metric name; labels are ignored. Empty selects all names.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SendersRequest) Reset() {
+	*x = SendersRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SendersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SendersRequest) ProtoMessage() {}
+
+func (x *SendersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
+func (*SendersRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+}
+
+func (x *SendersRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type SendersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Problems first, then by name.
+	Outcomes []*SenderOutcome `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	// Sorted by id.
+	Members       []*SendersMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SendersResponse) Reset() {
+	*x = SendersResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SendersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SendersResponse) ProtoMessage() {}
+
+func (x *SendersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
+func (*SendersResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+}
+
+func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+func (x *SendersResponse) GetMembers() []*SendersMember {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+// SenderOutcome summarises the points of one metric name that had the same outcome for the same reason.
+type SenderOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// May be invalid as a metric name. Empty for rejected requests, and for the reason "table_full".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// "counted", "duplicate", "baseline", "ignored" or "rejected".
+	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	Reason  string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// "expected", "suspect" (counts may be wrong) or "loss" (values are missing).
+	Effect string `protobuf:"bytes,4,opt,name=effect,proto3" json:"effect,omitempty"`
+	// True while the loss keeps occurring.
+	Continuing bool   `protobuf:"varint,5,opt,name=continuing,proto3" json:"continuing,omitempty"`
+	Points     uint64 `protobuf:"varint,6,opt,name=points,proto3" json:"points,omitempty"`
+	// The values that were stored, or for other outcomes than "counted", are known to be left out.
+	Values uint64 `protobuf:"varint,7,opt,name=values,proto3" json:"values,omitempty"`
+	// The requests that were rejected whole. Their points are unknown.
+	Requests uint64 `protobuf:"varint,8,opt,name=requests,proto3" json:"requests,omitempty"`
+	// The time at which the latest example was processed. The remaining fields describe that example.
+	Last *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
+	// last minus the timestamp of the point. Absent if unknown.
+	LagMs  *int64 `protobuf:"zigzag64,10,opt,name=lag_ms,json=lagMs,proto3,oneof" json:"lag_ms,omitempty"`
+	Metric string `protobuf:"bytes,11,opt,name=metric,proto3" json:"metric,omitempty"`
+	// For a rejected request, its protocol and client address.
+	Node string `protobuf:"bytes,12,opt,name=node,proto3" json:"node,omitempty"`
+	// The cause and the next step, for people.
+	Remedy        string `protobuf:"bytes,13,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SenderOutcome) Reset() {
+	*x = SenderOutcome{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SenderOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SenderOutcome) ProtoMessage() {}
+
+func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
+func (*SenderOutcome) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *SenderOutcome) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SenderOutcome) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *SenderOutcome) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *SenderOutcome) GetEffect() string {
+	if x != nil {
+		return x.Effect
+	}
+	return ""
+}
+
+func (x *SenderOutcome) GetContinuing() bool {
+	if x != nil {
+		return x.Continuing
+	}
+	return false
+}
+
+func (x *SenderOutcome) GetPoints() uint64 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+func (x *SenderOutcome) GetValues() uint64 {
+	if x != nil {
+		return x.Values
+	}
+	return 0
+}
+
+func (x *SenderOutcome) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *SenderOutcome) GetLast() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *SenderOutcome) GetLagMs() int64 {
+	if x != nil && x.LagMs != nil {
+		return *x.LagMs
+	}
+	return 0
+}
+
+func (x *SenderOutcome) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *SenderOutcome) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SenderOutcome) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+// SendersMember describes one member's contribution to a SendersResponse.
+type SendersMember struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// "ok", "unreachable" or "too_old".
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// The start of the member's counts. Absent unless state is "ok".
+	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SendersMember) Reset() {
+	*x = SendersMember{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SendersMember) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SendersMember) ProtoMessage() {}
+
+func (x *SendersMember) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
+func (*SendersMember) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+}
+
+func (x *SendersMember) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SendersMember) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *SendersMember) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+type PeerSendersRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Empty selects all names.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Selects only recent problems, and the rows that explain why a name has no values.
+	NotableOnly   bool `protobuf:"varint,3,opt,name=notable_only,json=notableOnly,proto3" json:"notable_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerSendersRequest) Reset() {
+	*x = PeerSendersRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerSendersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerSendersRequest) ProtoMessage() {}
+
+func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
+func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *PeerSendersRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *PeerSendersRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PeerSendersRequest) GetNotableOnly() bool {
+	if x != nil {
+		return x.NotableOnly
+	}
+	return false
+}
+
+type PeerSendersResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcomes      []*SenderOutcome       `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	Since         *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerSendersResponse) Reset() {
+	*x = PeerSendersResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerSendersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerSendersResponse) ProtoMessage() {}
+
+func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
+func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+func (x *PeerSendersResponse) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 var File_dmt_v1_tracker_proto protoreflect.FileDescriptor
 
 const file_dmt_v1_tracker_proto_rawDesc = "" +
@@ -9739,7 +10194,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vnode_syntax\x18& \x01(\tH\x01R\n" +
 	"nodeSyntax\x88\x01\x01B\t\n" +
 	"\a_closedB\x0e\n" +
-	"\f_node_syntax\"\xad\x06\n" +
+	"\f_node_syntax\"\xe5\x06\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9759,7 +10214,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12@\n" +
 	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x120\n" +
 	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x121\n" +
-	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatchedB\t\n" +
+	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
+	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarningsB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
@@ -10052,7 +10508,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vnode_syntax\x18\r \x01(\tH\x01R\n" +
 	"nodeSyntax\x88\x01\x01B\x06\n" +
 	"\x04_topB\x0e\n" +
-	"\f_node_syntax\"\xbc\x05\n" +
+	"\f_node_syntax\"\xf4\x05\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -10073,7 +10529,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x03mad\x18\x0e \x01(\v2\x10.dmt.v1.IntervalR\x03mad\x12+\n" +
 	"\boutliers\x18\x0f \x03(\v2\x0f.dmt.v1.OutlierR\boutliers\x125\n" +
 	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x121\n" +
-	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\"\x83\x02\n" +
+	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
+	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -10092,7 +10549,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
 	"\v_open_above\"\x0f\n" +
-	"\rStatusRequest\"\xea\a\n" +
+	"\rStatusRequest\"\x93\b\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -10124,7 +10581,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x10certificate_ends\x183 \x01(\v2\x1a.google.protobuf.TimestampR\x0fcertificateEnds\x12\x1a\n" +
 	"\bwarnings\x184 \x03(\tR\bwarnings\x12%\n" +
 	"\x0ecluster_format\x185 \x01(\rR\rclusterFormat\x12,\n" +
-	"\tlog_holds\x18< \x03(\v2\x0f.dmt.v1.LogHoldR\blogHoldsB\x15\n" +
+	"\tlog_holds\x18< \x03(\v2\x0f.dmt.v1.LogHoldR\blogHolds\x12'\n" +
+	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLossB\x15\n" +
 	"\x13_failures_tolerated\"X\n" +
 	"\aLogHold\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x14\n" +
@@ -10433,7 +10891,42 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\tR\x06leader\x12$\n" +
-	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs2\xa2\x10\n" +
+	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\"$\n" +
+	"\x0eSendersRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"u\n" +
+	"\x0fSendersResponse\x121\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x12/\n" +
+	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\"\xf4\x02\n" +
+	"\rSenderOutcome\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06effect\x18\x04 \x01(\tR\x06effect\x12\x1e\n" +
+	"\n" +
+	"continuing\x18\x05 \x01(\bR\n" +
+	"continuing\x12\x16\n" +
+	"\x06points\x18\x06 \x01(\x04R\x06points\x12\x16\n" +
+	"\x06values\x18\a \x01(\x04R\x06values\x12\x1a\n" +
+	"\brequests\x18\b \x01(\x04R\brequests\x12.\n" +
+	"\x04last\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x1a\n" +
+	"\x06lag_ms\x18\n" +
+	" \x01(\x12H\x00R\x05lagMs\x88\x01\x01\x12\x16\n" +
+	"\x06metric\x18\v \x01(\tR\x06metric\x12\x12\n" +
+	"\x04node\x18\f \x01(\tR\x04node\x12\x16\n" +
+	"\x06remedy\x18\r \x01(\tR\x06remedyB\t\n" +
+	"\a_lag_ms\"g\n" +
+	"\rSendersMember\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"j\n" +
+	"\x12PeerSendersRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
+	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
+	"\x13PeerSendersResponse\x121\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xe3\x10\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -10450,6 +10943,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"MatchNodes\x12\x19.dmt.v1.MatchNodesRequest\x1a\x1a.dmt.v1.MatchNodesResponse\"\x03\x90\x02\x01\x12K\n" +
 	"\vQuarantines\x12\x1a.dmt.v1.QuarantinesRequest\x1a\x1b.dmt.v1.QuarantinesResponse\"\x03\x90\x02\x01\x12?\n" +
+	"\aSenders\x12\x16.dmt.v1.SendersRequest\x1a\x17.dmt.v1.SendersResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
 	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12B\n" +
 	"\bOutliers\x12\x17.dmt.v1.OutliersRequest\x1a\x18.dmt.v1.OutliersResponse\"\x03\x90\x02\x01\x12<\n" +
@@ -10468,7 +10962,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06Verify\x12\x15.dmt.v1.VerifyRequest\x1a\x16.dmt.v1.VerifyResponse\x12N\n" +
 	"\fVerification\x12\x1b.dmt.v1.VerificationRequest\x1a\x1c.dmt.v1.VerificationResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\aCompact\x12\x16.dmt.v1.CompactRequest\x1a\x17.dmt.v1.CompactResponse\x12>\n" +
-	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xdc\x03\n" +
+	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xa0\x04\n" +
 	"\x04Peer\x124\n" +
 	"\x05Hello\x12\x14.dmt.v1.HelloRequest\x1a\x15.dmt.v1.HelloResponse\x12@\n" +
 	"\tHeartbeat\x12\x18.dmt.v1.HeartbeatRequest\x1a\x19.dmt.v1.HeartbeatResponse\x12@\n" +
@@ -10477,7 +10971,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fVerification\x12\x1f.dmt.v1.PeerVerificationRequest\x1a\x1a.dmt.v1.MemberVerification\x12?\n" +
 	"\x06Export\x12\x19.dmt.v1.PeerExportRequest\x1a\x1a.dmt.v1.PeerExportResponse\x12K\n" +
 	"\n" +
-	"ResetToken\x12\x1d.dmt.v1.PeerResetTokenRequest\x1a\x1e.dmt.v1.PeerResetTokenResponseBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
+	"ResetToken\x12\x1d.dmt.v1.PeerResetTokenRequest\x1a\x1e.dmt.v1.PeerResetTokenResponse\x12B\n" +
+	"\aSenders\x12\x1a.dmt.v1.PeerSendersRequest\x1a\x1b.dmt.v1.PeerSendersResponseBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
 
 var (
 	file_dmt_v1_tracker_proto_rawDescOnce sync.Once
@@ -10492,7 +10987,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -10616,12 +11111,18 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*ReadIndexRequest)(nil),        // 119: dmt.v1.ReadIndexRequest
 	(*ReadIndexResponse)(nil),       // 120: dmt.v1.ReadIndexResponse
 	(*ErrorDetail)(nil),             // 121: dmt.v1.ErrorDetail
-	nil,                             // 122: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 123: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 124: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 125: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 126: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 127: google.protobuf.Struct
+	(*SendersRequest)(nil),          // 122: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 123: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 124: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 125: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 126: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 127: dmt.v1.PeerSendersResponse
+	nil,                             // 128: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 129: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 130: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 131: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 132: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 133: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -10640,228 +11141,240 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	124, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	124, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	124, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	124, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	130, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	130, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	130, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	130, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	124, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	125, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	130, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	131, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	24,  // 25: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	23,  // 26: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	22,  // 27: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	31,  // 28: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	28,  // 29: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	124, // 30: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	124, // 31: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	30,  // 32: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	126, // 33: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	126, // 34: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	126, // 35: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	124, // 36: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	124, // 37: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	124, // 38: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	126, // 39: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	126, // 40: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	41,  // 41: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	127, // 42: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	36,  // 43: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	35,  // 44: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	32,  // 45: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	33,  // 46: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 47: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	41,  // 48: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	34,  // 49: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	41,  // 50: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	37,  // 51: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	38,  // 52: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	39,  // 53: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	126, // 54: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	126, // 55: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	126, // 56: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	126, // 57: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	126, // 58: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	40,  // 59: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	40,  // 60: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	126, // 61: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	126, // 62: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	126, // 63: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	126, // 64: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 65: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 66: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	46,  // 67: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	124, // 68: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	124, // 69: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	49,  // 70: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	124, // 71: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	124, // 72: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 73: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 74: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	124, // 75: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	124, // 76: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 77: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 78: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	124, // 79: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	124, // 80: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	124, // 81: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	124, // 82: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 83: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 84: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 85: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	124, // 86: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	124, // 87: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	124, // 88: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	124, // 89: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	124, // 90: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	124, // 91: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	124, // 92: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	124, // 93: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 94: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 95: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 96: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 97: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 98: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 99: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	41,  // 100: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 101: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 102: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	126, // 103: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	126, // 104: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	126, // 105: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	126, // 106: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	124, // 107: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	71,  // 108: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	72,  // 109: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	69,  // 110: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	70,  // 111: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	68,  // 112: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	124, // 113: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	67,  // 114: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	122, // 115: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	72,  // 116: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	81,  // 117: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	124, // 118: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	124, // 119: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	124, // 120: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	81,  // 121: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	87,  // 122: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	93,  // 123: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	124, // 124: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	124, // 125: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	124, // 126: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	124, // 127: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	124, // 128: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	124, // 129: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	124, // 130: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	72,  // 131: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	102, // 132: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	103, // 133: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	108, // 134: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	109, // 135: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	124, // 136: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	124, // 137: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	71,  // 138: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 139: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	124, // 140: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	124, // 141: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	126, // 142: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	126, // 143: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	112, // 144: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 145: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 146: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	126, // 147: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	126, // 148: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	116, // 149: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	116, // 150: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	123, // 151: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	116, // 152: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	68,  // 153: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	116, // 154: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 155: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 156: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 157: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 158: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 159: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 160: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 161: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 162: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 163: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 164: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 165: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 166: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 167: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 168: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 169: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 170: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 171: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	73,  // 172: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	75,  // 173: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	77,  // 174: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	90,  // 175: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	91,  // 176: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	94,  // 177: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	96,  // 178: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	97,  // 179: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	79,  // 180: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	82,  // 181: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	83,  // 182: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	98,  // 183: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	100, // 184: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 185: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	106, // 186: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	114, // 187: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	117, // 188: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	119, // 189: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 190: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	113, // 191: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	85,  // 192: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	88,  // 193: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 194: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 195: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 196: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 197: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 198: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 199: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 200: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 201: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 202: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 203: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 204: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 205: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 206: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 207: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 208: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 209: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 210: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	74,  // 211: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	76,  // 212: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	78,  // 213: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	92,  // 214: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	92,  // 215: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	95,  // 216: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	95,  // 217: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	95,  // 218: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	80,  // 219: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	81,  // 220: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	84,  // 221: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	99,  // 222: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	101, // 223: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 224: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	107, // 225: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	115, // 226: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	118, // 227: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	120, // 228: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 229: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	102, // 230: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	86,  // 231: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	89,  // 232: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	194, // [194:233] is the sub-list for method output_type
-	155, // [155:194] is the sub-list for method input_type
-	155, // [155:155] is the sub-list for extension type_name
-	155, // [155:155] is the sub-list for extension extendee
-	0,   // [0:155] is the sub-list for field type_name
+	131, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	24,  // 26: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	23,  // 27: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	22,  // 28: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	31,  // 29: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	28,  // 30: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	130, // 31: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	130, // 32: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	30,  // 33: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	132, // 34: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	132, // 35: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	132, // 36: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	130, // 37: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	130, // 38: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	130, // 39: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	132, // 40: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	132, // 41: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	41,  // 42: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	133, // 43: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	36,  // 44: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	35,  // 45: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	32,  // 46: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	33,  // 47: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 48: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	41,  // 49: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	34,  // 50: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	41,  // 51: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	37,  // 52: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	38,  // 53: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	39,  // 54: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	132, // 55: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	132, // 56: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	132, // 57: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	132, // 58: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	132, // 59: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	40,  // 60: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	40,  // 61: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	132, // 62: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	132, // 63: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	132, // 64: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	132, // 65: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 66: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 67: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	46,  // 68: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	130, // 69: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	130, // 70: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	49,  // 71: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	130, // 72: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	130, // 73: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	52,  // 74: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 75: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	130, // 76: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	130, // 77: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 78: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 79: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	130, // 80: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	130, // 81: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	130, // 82: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	130, // 83: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 84: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 85: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 86: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	130, // 87: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	130, // 88: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	130, // 89: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	130, // 90: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	130, // 91: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	130, // 92: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	130, // 93: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	130, // 94: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 95: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 96: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 97: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 98: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 99: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 100: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	131, // 101: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	41,  // 102: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 103: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 104: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	132, // 105: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	132, // 106: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	132, // 107: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	132, // 108: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	130, // 109: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	71,  // 110: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	72,  // 111: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	69,  // 112: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	70,  // 113: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	68,  // 114: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	130, // 115: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	67,  // 116: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	128, // 117: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	72,  // 118: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	81,  // 119: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	130, // 120: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	130, // 121: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	130, // 122: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	81,  // 123: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	87,  // 124: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	93,  // 125: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	130, // 126: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	130, // 127: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	130, // 128: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	130, // 129: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	130, // 130: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	130, // 131: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	130, // 132: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	72,  // 133: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	102, // 134: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	103, // 135: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	108, // 136: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	109, // 137: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	130, // 138: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 139: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	71,  // 140: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 141: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	130, // 142: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	130, // 143: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	132, // 144: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	132, // 145: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	112, // 146: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 147: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 148: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	132, // 149: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	132, // 150: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	116, // 151: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	116, // 152: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	129, // 153: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	116, // 154: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	68,  // 155: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	116, // 156: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	124, // 157: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	125, // 158: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	130, // 159: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	130, // 160: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	124, // 161: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	130, // 162: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 163: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 164: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 165: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 166: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 167: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 168: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 169: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 170: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 171: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 172: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 173: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 174: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 175: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	122, // 176: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 177: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 178: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 179: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 180: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	73,  // 181: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	75,  // 182: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	77,  // 183: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	90,  // 184: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	91,  // 185: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	94,  // 186: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	96,  // 187: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	97,  // 188: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	79,  // 189: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	82,  // 190: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	83,  // 191: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	98,  // 192: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	100, // 193: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 194: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	106, // 195: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	114, // 196: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	117, // 197: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	119, // 198: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 199: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	113, // 200: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	85,  // 201: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	88,  // 202: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	126, // 203: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 204: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 205: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 206: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 207: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 208: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 209: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 210: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 211: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 212: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 213: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 214: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 215: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 216: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	123, // 217: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 218: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 219: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 220: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 221: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	74,  // 222: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	76,  // 223: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	78,  // 224: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	92,  // 225: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	92,  // 226: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	95,  // 227: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	95,  // 228: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	95,  // 229: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	80,  // 230: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	81,  // 231: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	84,  // 232: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	99,  // 233: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	101, // 234: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 235: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	107, // 236: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	115, // 237: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	118, // 238: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	120, // 239: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 240: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	102, // 241: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	86,  // 242: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	89,  // 243: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	127, // 244: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	204, // [204:245] is the sub-list for method output_type
+	163, // [163:204] is the sub-list for method input_type
+	163, // [163:163] is the sub-list for extension type_name
+	163, // [163:163] is the sub-list for extension extendee
+	0,   // [0:163] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -10887,13 +11400,14 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[111].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[116].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   123,
+			NumMessages:   129,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -69,6 +69,8 @@ const (
 	TrackerMatchNodesProcedure = "/dmt.v1.Tracker/MatchNodes"
 	// TrackerQuarantinesProcedure is the fully-qualified name of the Tracker's Quarantines RPC.
 	TrackerQuarantinesProcedure = "/dmt.v1.Tracker/Quarantines"
+	// TrackerSendersProcedure is the fully-qualified name of the Tracker's Senders RPC.
+	TrackerSendersProcedure = "/dmt.v1.Tracker/Senders"
 	// TrackerSettledProcedure is the fully-qualified name of the Tracker's Settled RPC.
 	TrackerSettledProcedure = "/dmt.v1.Tracker/Settled"
 	// TrackerHandInStreamsProcedure is the fully-qualified name of the Tracker's HandInStreams RPC.
@@ -121,6 +123,8 @@ const (
 	PeerExportProcedure = "/dmt.v1.Peer/Export"
 	// PeerResetTokenProcedure is the fully-qualified name of the Peer's ResetToken RPC.
 	PeerResetTokenProcedure = "/dmt.v1.Peer/ResetToken"
+	// PeerSendersProcedure is the fully-qualified name of the Peer's Senders RPC.
+	PeerSendersProcedure = "/dmt.v1.Peer/Senders"
 )
 
 // TrackerClient is a client for the dmt.v1.Tracker service.
@@ -158,6 +162,8 @@ type TrackerClient interface {
 	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
 	// Quarantines lists the active and the recently ended quarantines.
 	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
+	// Senders lists the outcomes of histogram points and the rejected writes, summed over the members.
+	Senders(context.Context, *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
@@ -301,6 +307,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		senders: connect.NewClient[v1.SendersRequest, v1.SendersResponse](
+			httpClient,
+			baseURL+TrackerSendersProcedure,
+			connect.WithSchema(trackerMethods.ByName("Senders")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		settled: connect.NewClient[v1.SettledRequest, v1.SettledResponse](
 			httpClient,
 			baseURL+TrackerSettledProcedure,
@@ -441,6 +454,7 @@ type trackerClient struct {
 	quarantine    *connect.Client[v1.QuarantineRequest, v1.QuarantineResponse]
 	matchNodes    *connect.Client[v1.MatchNodesRequest, v1.MatchNodesResponse]
 	quarantines   *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
+	senders       *connect.Client[v1.SendersRequest, v1.SendersResponse]
 	settled       *connect.Client[v1.SettledRequest, v1.SettledResponse]
 	handInStreams *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
 	outliers      *connect.Client[v1.OutliersRequest, v1.OutliersResponse]
@@ -525,6 +539,11 @@ func (c *trackerClient) MatchNodes(ctx context.Context, req *connect.Request[v1.
 // Quarantines calls dmt.v1.Tracker.Quarantines.
 func (c *trackerClient) Quarantines(ctx context.Context, req *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error) {
 	return c.quarantines.CallUnary(ctx, req)
+}
+
+// Senders calls dmt.v1.Tracker.Senders.
+func (c *trackerClient) Senders(ctx context.Context, req *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error) {
+	return c.senders.CallUnary(ctx, req)
 }
 
 // Settled calls dmt.v1.Tracker.Settled.
@@ -657,6 +676,8 @@ type TrackerHandler interface {
 	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
 	// Quarantines lists the active and the recently ended quarantines.
 	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
+	// Senders lists the outcomes of histogram points and the rejected writes, summed over the members.
+	Senders(context.Context, *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
@@ -793,6 +814,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		TrackerQuarantinesProcedure,
 		svc.Quarantines,
 		connect.WithSchema(trackerMethods.ByName("Quarantines")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerSendersHandler := connect.NewUnaryHandler(
+		TrackerSendersProcedure,
+		svc.Senders,
+		connect.WithSchema(trackerMethods.ByName("Senders")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
@@ -946,6 +974,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerMatchNodesHandler.ServeHTTP(w, r)
 		case TrackerQuarantinesProcedure:
 			trackerQuarantinesHandler.ServeHTTP(w, r)
+		case TrackerSendersProcedure:
+			trackerSendersHandler.ServeHTTP(w, r)
 		case TrackerSettledProcedure:
 			trackerSettledHandler.ServeHTTP(w, r)
 		case TrackerHandInStreamsProcedure:
@@ -1045,6 +1075,10 @@ func (UnimplementedTrackerHandler) Quarantines(context.Context, *connect.Request
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Quarantines is not implemented"))
 }
 
+func (UnimplementedTrackerHandler) Senders(context.Context, *connect.Request[v1.SendersRequest]) (*connect.Response[v1.SendersResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Senders is not implemented"))
+}
+
 func (UnimplementedTrackerHandler) Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Settled is not implemented"))
 }
@@ -1140,6 +1174,8 @@ type PeerClient interface {
 	Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error)
 	// ResetToken creates an admin token that was requested through a member's data directory.
 	ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error)
+	// Senders returns the outcomes that this member has counted.
+	Senders(context.Context, *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error)
 }
 
 // NewPeerClient constructs a client for the dmt.v1.Peer service. By default, it uses the Connect
@@ -1195,6 +1231,12 @@ func NewPeerClient(httpClient connect.HTTPClient, baseURL string, opts ...connec
 			connect.WithSchema(peerMethods.ByName("ResetToken")),
 			connect.WithClientOptions(opts...),
 		),
+		senders: connect.NewClient[v1.PeerSendersRequest, v1.PeerSendersResponse](
+			httpClient,
+			baseURL+PeerSendersProcedure,
+			connect.WithSchema(peerMethods.ByName("Senders")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -1207,6 +1249,7 @@ type peerClient struct {
 	verification *connect.Client[v1.PeerVerificationRequest, v1.MemberVerification]
 	export       *connect.Client[v1.PeerExportRequest, v1.PeerExportResponse]
 	resetToken   *connect.Client[v1.PeerResetTokenRequest, v1.PeerResetTokenResponse]
+	senders      *connect.Client[v1.PeerSendersRequest, v1.PeerSendersResponse]
 }
 
 // Hello calls dmt.v1.Peer.Hello.
@@ -1244,6 +1287,11 @@ func (c *peerClient) ResetToken(ctx context.Context, req *connect.Request[v1.Pee
 	return c.resetToken.CallUnary(ctx, req)
 }
 
+// Senders calls dmt.v1.Peer.Senders.
+func (c *peerClient) Senders(ctx context.Context, req *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error) {
+	return c.senders.CallUnary(ctx, req)
+}
+
 // PeerHandler is an implementation of the dmt.v1.Peer service.
 type PeerHandler interface {
 	// Hello is the handshake in which servers exchange their identities and cluster state.
@@ -1263,6 +1311,8 @@ type PeerHandler interface {
 	Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error)
 	// ResetToken creates an admin token that was requested through a member's data directory.
 	ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error)
+	// Senders returns the outcomes that this member has counted.
+	Senders(context.Context, *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error)
 }
 
 // NewPeerHandler builds an HTTP handler from the service implementation. It returns the path on
@@ -1314,6 +1364,12 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 		connect.WithSchema(peerMethods.ByName("ResetToken")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerSendersHandler := connect.NewUnaryHandler(
+		PeerSendersProcedure,
+		svc.Senders,
+		connect.WithSchema(peerMethods.ByName("Senders")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/dmt.v1.Peer/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerHelloProcedure:
@@ -1330,6 +1386,8 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 			peerExportHandler.ServeHTTP(w, r)
 		case PeerResetTokenProcedure:
 			peerResetTokenHandler.ServeHTTP(w, r)
+		case PeerSendersProcedure:
+			peerSendersHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -1365,4 +1423,8 @@ func (UnimplementedPeerHandler) Export(context.Context, *connect.Request[v1.Peer
 
 func (UnimplementedPeerHandler) ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.ResetToken is not implemented"))
+}
+
+func (UnimplementedPeerHandler) Senders(context.Context, *connect.Request[v1.PeerSendersRequest]) (*connect.Response[v1.PeerSendersResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Senders is not implemented"))
 }

@@ -1,0 +1,68 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+)
+
+// Senders holds the outcomes of histogram points from OTLP and remote write, and all rejected writes.
+type Senders struct {
+	Outcomes []SenderOutcome `json:"outcomes"` // problems first
+	Members  []SendersMember `json:"members"`  // sorted by ID
+}
+
+// SenderOutcome summarises the points of one metric name that had the same outcome for the same reason.
+type SenderOutcome struct {
+	Name       string `json:"name"`    // may be invalid; empty for rejected requests and for the reason table_full
+	Outcome    string `json:"outcome"` // counted, duplicate, baseline, ignored or rejected
+	Reason     string `json:"reason"`
+	Effect     string `json:"effect"`     // expected, suspect or loss
+	Continuing bool   `json:"continuing"` // the loss keeps occurring
+
+	Points   uint64 `json:"points,string"`
+	Values   uint64 `json:"values,string"`   // values stored, or for other outcomes than counted, known to be left out
+	Requests uint64 `json:"requests,string"` // requests that were rejected whole; their points are unknown
+
+	// The remaining fields describe the latest example.
+	Last   time.Time     `json:"last"`
+	Lag    time.Duration `json:"lag_ns"` // Last minus the point's timestamp; 0 if unknown
+	Metric string        `json:"metric"`
+	Node   string        `json:"node"` // for a rejected request, its protocol and client address
+	Remedy string        `json:"remedy"`
+}
+
+// SendersMember describes one member's contribution to Senders.
+type SendersMember struct {
+	ID    string    `json:"id"`
+	State string    `json:"state"`          // ok, unreachable or too_old
+	Since time.Time `json:"since,omitzero"` // start of the member's counts; zero unless State is ok
+}
+
+// Senders returns the outcomes for a metric name, or for all names if it is empty. The counts are
+// the sums over the reachable members, each since its start.
+func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
+	name = string([]rune(name)) // replaces invalid UTF-8 in the same way as the members do
+	r, err := callUnary(ctx, c, (*member).Senders, &dmtv1.SendersRequest{Name: name})
+	if err != nil {
+		return nil, err
+	}
+	s := &Senders{}
+	for _, o := range r.GetOutcomes() {
+		s.Outcomes = append(s.Outcomes, SenderOutcome{
+			Name: o.GetName(), Outcome: o.GetOutcome(), Reason: o.GetReason(), Effect: o.GetEffect(), Continuing: o.GetContinuing(),
+			Points: o.GetPoints(), Values: o.GetValues(), Requests: o.GetRequests(),
+			Last: o.GetLast().AsTime(), Lag: time.Duration(o.GetLagMs()) * time.Millisecond,
+			Metric: o.GetMetric(), Node: o.GetNode(), Remedy: o.GetRemedy(),
+		})
+	}
+	for _, m := range r.GetMembers() {
+		source := SendersMember{ID: m.GetId(), State: m.GetState()}
+		if m.Since != nil {
+			source.Since = m.GetSince().AsTime()
+		}
+		s.Members = append(s.Members, source)
+	}
+	return s, nil
+}

@@ -1,0 +1,121 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+)
+
+// maxNameColumnBytes keeps one overlong name from widening every row.
+const maxNameColumnBytes = 100
+
+type sendersArgs struct {
+	cli.RequestFlags
+	name string
+	all  bool
+}
+
+func newSendersCmd(s cli.Streams) *cobra.Command {
+	a := &sendersArgs{}
+	cmd := &cobra.Command{
+		Use:   "senders [NAME]",
+		Short: "Show which points were counted, and why others were not",
+		Long: `Senders shows the outcome of every histogram point from OTLP and remote write, and the
+rejected writes of all protocols, by metric name and reason. Problems come first, and
+their remedies follow the table. Each member counts from its start.
+
+Outcomes:
+  counted    the point's new values are stored
+  duplicate  the point has no new values, or another point delivers them
+  baseline   the point's values may be old, so only later increases are counted
+  ignored    the point is not counted, and its sender received no error
+  rejected   the point is not counted, and its sender received an error
+
+The effect is expected, suspect (counts may be wrong) or loss (values are missing).
+The lag is the age of the example point when it was processed.`,
+		Example: "  dmt senders\n  dmt senders http_request_duration_seconds\n  dmt senders --json",
+		Args:    cli.AtMost("NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				if a.name = args[0]; a.name == "" {
+					return cli.Usagef("NAME is empty")
+				}
+			}
+			return runSenders(cmd.Context(), s, a)
+		},
+	}
+	cmd.Flags().BoolVar(&a.all, "all", false, "list and explain every routine row, instead of adding them up if there are many")
+	a.Flags(cmd)
+	return cmd
+}
+
+func runSenders(ctx context.Context, s cli.Streams, a *sendersArgs) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, answer := api.WithRawResponse(ctx)
+		if _, err := c.Senders(ctx, a.name); err != nil {
+			return err
+		}
+		res := (*answer).(*dmtv1.SendersResponse)
+		view := senderview.New(res, a.all || a.name != "" || a.Format != "table", a.Time)
+		if view.Folded {
+			view.Notes = append(view.Notes, "Routine rows are added up: pass a NAME or --all to list them.")
+		}
+		if len(view.Rows) == 0 {
+			view.Notes = append(view.Notes, "No outcomes were found. A histogram is listed without _bucket, _count or _sum.")
+		}
+		if a.Format != "json" {
+			defer cli.Notef(s.Err, "%s", strings.Join(view.Notes, "\n"))
+		}
+		if a.Format == "table" {
+			return writeSendersText(s.Out, view.Rows)
+		}
+		return a.Write(s.Out, sendersCSVTable(&a.Output, res), res)
+	})
+}
+
+// writeSendersText writes the rows, and then the first remedy for each reason.
+func writeSendersText(w io.Writer, rows []senderview.Row) error {
+	t := cli.Table{Header: []string{"name", "outcome", "reason", "effect", "points", "values", "last", "lag", "example"}}
+	remedies := cli.Table{Header: []string{"reason", "remedy"}}
+	explained := make(map[[2]string]bool)
+	for _, r := range rows {
+		t.Add(intake.Shorten(r.Title, maxNameColumnBytes), r.Outcome, r.Reason, r.Effect, r.Points, r.Values, r.Last, r.Lag, r.Example)
+		if key := [2]string{r.Outcome, r.Reason}; r.Remedy != "" && !explained[key] {
+			explained[key] = true
+			remedies.Add(r.Reason, r.Remedy)
+		}
+	}
+	if err := t.WriteText(w); err != nil || len(remedies.Rows) == 0 {
+		return err
+	}
+	if _, err := fmt.Fprintln(w); err != nil {
+		return err
+	}
+	return remedies.WriteText(w)
+}
+
+func sendersCSVTable(o *cli.Output, res *dmtv1.SendersResponse) cli.Table {
+	t := cli.Table{Header: []string{
+		"name", "outcome", "reason", "effect", "continuing", "points", "values", "requests", "last", "lag_ms", "metric", "node", "remedy",
+	}}
+	for _, r := range res.GetOutcomes() {
+		lag := ""
+		if r.LagMs != nil {
+			lag = fmt.Sprint(r.GetLagMs())
+		}
+		t.Add(r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect(), fmt.Sprint(r.GetContinuing()),
+			fmt.Sprint(r.GetPoints()), fmt.Sprint(r.GetValues()), fmt.Sprint(r.GetRequests()),
+			o.Time(r.GetLast().GetSeconds()), lag, r.GetMetric(), r.GetNode(), r.GetRemedy())
+	}
+	return t
+}

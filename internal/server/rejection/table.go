@@ -1,0 +1,242 @@
+package rejection
+
+import (
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
+)
+
+const (
+	// maxRoutineRows and maxProblemRows bound the rows that have a name. The bounds are separate, so
+	// that neither class displaces the other. A row takes at most 2 KiB.
+	maxRoutineRows, maxProblemRows = 8192, 4096
+
+	// maxRemedyBytes bounds a remedy, which can quote a client's text.
+	maxRemedyBytes = 600
+
+	// Recent is how long a row is protected from eviction, and how long queries warn of a problem.
+	Recent = 15 * time.Minute
+
+	// A loss is continuing once it has occurred minLossStreak times, at least minLossGap apart. It
+	// ends after a pause of MaxLossGap, which must exceed the usual scrape and export intervals.
+	minLossStreak = 3
+	minLossGap    = 30 * time.Second
+	MaxLossGap    = 5 * time.Minute
+
+	// maxLogLines bounds the problems that are logged per logInterval. A row is logged at most once
+	// in the time Recent, so the other rows get their turn.
+	maxLogLines = 20
+)
+
+// Table counts the outcomes on this member by metric name and reason. Rows without a name hold
+// rejected requests, and the points that exceed the table's bounds. It is safe for concurrent use.
+type Table struct {
+	log   *slog.Logger
+	since time.Time
+
+	mu                sync.Mutex // guards the fields below
+	rowsByName        map[string][]*row
+	routine, problems rowClass
+	logPeriodAt       time.Time
+	logLines          int // lines since logPeriodAt
+}
+
+// rowClass is the budget of either the routine rows or the problem rows.
+type rowClass struct {
+	freeRows  int
+	evictedAt time.Time
+}
+
+type row struct {
+	reason                   outcome.Reason
+	points, values, requests uint64
+	example                  outcome.Point
+	lastAt, loggedAt         time.Time
+	lossStreak               int
+	lossStreakAt             time.Time // time of the last increment of lossStreak
+}
+
+// NewTable returns an empty table.
+func NewTable(log *slog.Logger) *Table {
+	return &Table{
+		log: log, since: time.Now(), rowsByName: make(map[string][]*row),
+		routine: rowClass{freeRows: maxRoutineRows}, problems: rowClass{freeRows: maxProblemRows},
+	}
+}
+
+// Since returns the time at which the table began to count.
+func (t *Table) Since() time.Time { return t.since }
+
+// RowName returns the name under which the table lists a metric name, which may be any text.
+func RowName(name string) string { return intake.Shorten(name, maxTextBytes) }
+
+// Record adds the outcomes of a request, and logs its problems.
+func (t *Table) Record(tally *outcome.Tally) {
+	for key, s := range tally.Summaries() {
+		if r := t.add(key.Name, s, 0); s.Reason.Effect != outcome.Expected && t.allowLog(r) {
+			t.log.Warn("sender problem", "metric", RowName(key.Name), "outcome", key.Kind.String(), "reason", key.Code,
+				"effect", s.Reason.Effect.String(), "points", s.Points, "node", intake.Shorten(s.Example.Node, maxTextBytes),
+				"remedy", intake.Shorten(s.Reason.Remedy, maxRemedyBytes))
+		}
+	}
+}
+
+func (t *Table) allowLog(r *row) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	if now.Sub(t.logPeriodAt) >= logInterval {
+		t.logPeriodAt, t.logLines = now, 0
+	}
+	if t.logLines == maxLogLines || now.Sub(r.loggedAt) < Recent {
+		return false
+	}
+	t.logLines++
+	r.loggedAt = now
+	return true
+}
+
+// add counts points or rejected requests, and returns their row. The caller bounds the number of
+// distinct reason codes.
+func (t *Table) add(name string, s *outcome.Summary, requests uint64) *row {
+	name, example := RowName(name), s.Example
+	example.Metric, example.Node = truncate(example.Metric, maxTextBytes), truncate(example.Node, maxTextBytes)
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	r := t.findOrCreateRow(name, s.Reason)
+	if class := t.classOf(s.Reason); r == nil && now.Sub(class.evictedAt) >= time.Minute { // eviction visits every row
+		t.evictIdleRows(class, now)
+		r = t.findOrCreateRow(name, s.Reason)
+	}
+	if r == nil {
+		r = t.overflowRow(s.Reason)
+	} else if s.Reason.Remedy != "" { // only the first rejections of a batch have a message
+		r.reason.Remedy = truncate(s.Reason.Remedy, maxRemedyBytes)
+	}
+	if now.Sub(r.lastAt) >= MaxLossGap {
+		r.lossStreak = 0
+	}
+	if s.Reason.Effect == outcome.Loss && now.Sub(r.lossStreakAt) >= minLossGap {
+		r.lossStreak, r.lossStreakAt = r.lossStreak+1, now
+	}
+	r.merge(&row{points: s.Points, values: s.Values, requests: requests, example: example, lastAt: now})
+	return r
+}
+
+// truncate bounds a text without scanning a short one. row.toProto makes it valid UTF-8.
+func truncate[T ~string](text T, limit int) T {
+	if len(text) <= limit {
+		return text
+	}
+	return text[:limit-3] + "..."
+}
+
+func (r *row) merge(other *row) {
+	r.points, r.requests, r.values = r.points+other.points, r.requests+other.requests, outcome.AddValues(r.values, other.values)
+	if !other.lastAt.Before(r.lastAt) {
+		r.example, r.lastAt = other.example, other.lastAt
+	}
+}
+
+func (t *Table) classOf(reason outcome.Reason) *rowClass {
+	if reason.Effect == outcome.Expected {
+		return &t.routine
+	}
+	return &t.problems
+}
+
+// findOrCreateRow returns nil if a new row would exceed the bounds.
+func (t *Table) findOrCreateRow(name string, reason outcome.Reason) *row {
+	rows := t.rowsByName[name]
+	for _, r := range rows {
+		if r.reason.Kind == reason.Kind && r.reason.Effect == reason.Effect && r.reason.Code == reason.Code {
+			return r
+		}
+	}
+	if name != "" {
+		class := t.classOf(reason)
+		if class.freeRows == 0 {
+			return nil
+		}
+		class.freeRows--
+	}
+	r := &row{reason: reason}
+	t.rowsByName[strings.Clone(name)] = append(rows, r)
+	return r
+}
+
+func (t *Table) overflowRow(reason outcome.Reason) *row {
+	reason.Code = "table_full"
+	reason.Remedy = "there are too many metric names to list, so this row adds up the rest; look for a sender that generates names"
+	return t.findOrCreateRow("", reason)
+}
+
+// evictIdleRows moves the idle rows of one class to the overflow rows.
+func (t *Table) evictIdleRows(class *rowClass, now time.Time) {
+	class.evictedAt = now
+	for name, rows := range t.rowsByName {
+		t.rowsByName[name] = slices.DeleteFunc(rows, func(r *row) bool {
+			if name == "" || t.classOf(r.reason) != class || now.Sub(r.lastAt) < Recent {
+				return false
+			}
+			t.overflowRow(r.reason).merge(r)
+			class.freeRows++
+			return true
+		})
+		if len(t.rowsByName[name]) == 0 {
+			delete(t.rowsByName, name)
+		}
+	}
+}
+
+// Rows returns the rows of a name, or all rows if name is empty, in no order. With notableOnly, it
+// returns only recent problems, and the rows that explain why a name has no values.
+func (t *Table) Rows(name string, notableOnly bool) (list []*dmtv1.SenderOutcome) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	collect := func(name string, rows []*row) {
+		hasValues := slices.ContainsFunc(rows, func(r *row) bool { return r.reason.Kind == outcome.Counted && r.values > 0 })
+		for _, r := range rows {
+			isProblem := r.reason.Effect != outcome.Expected && time.Since(r.lastAt) < Recent
+			if !notableOnly || isProblem || !hasValues && (r.reason.Kind != outcome.Duplicate || len(rows) == 1) {
+				list = append(list, r.toProto(name))
+			}
+		}
+	}
+	if name != "" {
+		name = RowName(name)
+		collect(name, t.rowsByName[name])
+		return list
+	}
+	for name, rows := range t.rowsByName {
+		collect(name, rows)
+	}
+	return list
+}
+
+func (r *row) toProto(name string) *dmtv1.SenderOutcome {
+	m := &dmtv1.SenderOutcome{
+		Name: name, Outcome: r.reason.Kind.String(), Reason: r.reason.Code, Effect: r.reason.Effect.String(),
+		Points: r.points, Values: r.values, Requests: r.requests,
+		Last:       timestamppb.New(r.lastAt),
+		Continuing: r.lossStreak >= minLossStreak && time.Since(r.lastAt) < MaxLossGap,
+		Metric:     intake.Shorten(string(r.example.Metric), maxTextBytes),
+		Node:       intake.Shorten(r.example.Node, maxTextBytes),
+		Remedy:     intake.Shorten(r.reason.Remedy, maxRemedyBytes),
+	}
+	if r.example.At != 0 {
+		m.LagMs = proto.Int64(r.lastAt.Sub(time.Unix(0, r.example.At)).Milliseconds())
+	}
+	return m
+}

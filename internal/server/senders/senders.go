@@ -1,0 +1,232 @@
+// Package senders combines the outcome tables of all members, and applies the caller's token limits.
+//
+// A listing calls every member. Queries, the status and scrapes must not wait for a member, so they
+// use a copy of the other members' notable rows, which is refreshed in the background.
+package senders
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/peer"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// refreshInterval is the delay until a member warns of a problem that another member has seen.
+	// Each refresh costs one call per member.
+	refreshInterval = 5 * time.Second
+
+	// fetchTimeout is how long an unreachable member delays a listing.
+	fetchTimeout = 2 * time.Second
+
+	// maxQuotedRows bounds the rows that a warning or an error quotes.
+	maxQuotedRows = 3
+)
+
+// View is one member's view of the outcomes in the cluster. It is safe for concurrent use.
+type View struct {
+	raftNode *raftfsm.Node
+	peers    *peer.Pool
+	table    *rejection.Table
+	copies   atomic.Pointer[map[string]rowsByName] // notable rows by member ID; never modified
+}
+
+type rowsByName map[string][]*dmtv1.SenderOutcome
+
+// find returns the rows of a name, or all rows if name is empty.
+func (r rowsByName) find(name string) []*dmtv1.SenderOutcome {
+	if name == "" {
+		return slices.Concat(slices.Collect(maps.Values(r))...)
+	}
+	return r[rejection.RowName(name)]
+}
+
+// New returns the View of the member that owns node and table.
+func New(node *raftfsm.Node, peers *peer.Pool, table *rejection.Table) *View {
+	v := &View{raftNode: node, peers: peers, table: table}
+	v.copies.Store(new(map[string]rowsByName))
+	return v
+}
+
+// Local returns rows of this member's table.
+func (v *View) Local(req *dmtv1.PeerSendersRequest) *dmtv1.PeerSendersResponse {
+	return &dmtv1.PeerSendersResponse{Outcomes: v.table.Rows(req.GetName(), req.GetNotableOnly()), Since: timestamppb.New(v.table.Since())}
+}
+
+type memberTable struct {
+	id       string
+	response *dmtv1.PeerSendersResponse
+	err      error
+}
+
+// fetchTables calls the other members concurrently.
+func (v *View) fetchTables(ctx context.Context, req *dmtv1.PeerSendersRequest) []memberTable {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	req.ClusterId = v.raftNode.ClusterID()
+	members := slices.DeleteFunc(v.raftNode.Members(), func(m raftfsm.Member) bool { return m.ID == v.raftNode.ID() })
+	tables := make([]memberTable, len(members))
+	var calls sync.WaitGroup
+	for i, m := range members {
+		calls.Go(func() {
+			response, err := v.peers.Senders(ctx, m.Address, req)
+			tables[i] = memberTable{m.ID, response, err}
+		})
+	}
+	calls.Wait()
+	return tables
+}
+
+// Run refreshes the copies of the other members' rows until ctx ends.
+func (v *View) Run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(refreshInterval):
+		}
+		copies := make(map[string]rowsByName)
+		for _, t := range v.fetchTables(ctx, &dmtv1.PeerSendersRequest{NotableOnly: true}) {
+			if t.err != nil { // List reports such a member
+				copies[t.id] = (*v.copies.Load())[t.id]
+				continue
+			}
+			rows := make(rowsByName)
+			for _, r := range t.response.GetOutcomes() {
+				rows[r.GetName()] = append(rows[r.GetName()], r)
+			}
+			copies[t.id] = rows
+		}
+		v.copies.Store(&copies)
+	}
+}
+
+// List returns the merged rows of all members for a name, or for all names if it is empty.
+func (v *View) List(ctx context.Context, name string) *dmtv1.SendersResponse {
+	req := &dmtv1.PeerSendersRequest{Name: rejection.RowName(name)}
+	res := &dmtv1.SendersResponse{}
+	for _, t := range append(v.fetchTables(ctx, req), memberTable{id: v.raftNode.ID(), response: v.Local(req)}) {
+		member, rows := &dmtv1.SendersMember{Id: t.id, State: "ok", Since: t.response.GetSince()}, t.response.GetOutcomes()
+		if connect.CodeOf(t.err) == connect.CodeUnimplemented {
+			member.State = "too_old"
+		} else if t.err != nil {
+			member.State, rows = "unreachable", (*v.copies.Load())[t.id].find(name)
+		}
+		res.Members, res.Outcomes = append(res.Members, member), append(res.Outcomes, rows...)
+	}
+	slices.SortFunc(res.Members, func(a, b *dmtv1.SendersMember) int { return strings.Compare(a.GetId(), b.GetId()) })
+	res.Outcomes = mergeVisibleRows(auth.CallerOf(ctx), res.Outcomes)
+	return res
+}
+
+// mergeVisibleRows adds up the rows that the caller may see, and sorts them by importance. It does
+// not modify its input. Only metric limits matter, because a token that reads has no node limits.
+func mergeVisibleRows(caller *auth.Caller, rows []*dmtv1.SenderOutcome) (merged []*dmtv1.SenderOutcome) {
+	indexByKey := make(map[[4]string]int)
+	for _, r := range rows {
+		if caller.Scoped && (r.GetName() == "" || !caller.CanSee(window.Metric(r.GetName()))) {
+			continue
+		}
+		r = proto.CloneOf(r)
+		r.Continuing = isContinuing(r)
+		if caller.Scoped && r.GetOutcome() == outcome.Rejected.String() {
+			r.Remedy = "the error can name other metrics, so only a token without limits may read it"
+		}
+		key := [4]string{r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect()}
+		if i, ok := indexByKey[key]; ok {
+			merged[i] = api.MergeOutcomes(merged[i], r)
+		} else {
+			indexByKey[key], merged = len(merged), append(merged, r)
+		}
+	}
+	ranks := make(map[*dmtv1.SenderOutcome]int, len(merged))
+	for _, r := range merged {
+		isLoss := r.GetEffect() == outcome.Loss.String()
+		ranks[r] = slices.Index([]bool{
+			r.GetContinuing(), isRecentProblem(r) && isLoss, isRecentProblem(r), api.IsProblem(r), !api.IsRoutine(r), true,
+		}, true)
+	}
+	slices.SortFunc(merged, func(a, b *dmtv1.SenderOutcome) int {
+		return cmp.Or(ranks[a]-ranks[b], strings.Compare(a.GetName(), b.GetName()),
+			strings.Compare(a.GetOutcome(), b.GetOutcome()), strings.Compare(a.GetReason(), b.GetReason()))
+	})
+	return merged
+}
+
+// isContinuing checks the time again, because the row may be an old copy from an unreachable member.
+func isContinuing(r *dmtv1.SenderOutcome) bool {
+	return r.GetContinuing() && time.Since(r.GetLast().AsTime()) < rejection.MaxLossGap
+}
+
+func isRecentProblem(r *dmtv1.SenderOutcome) bool {
+	return api.IsProblem(r) && time.Since(r.GetLast().AsTime()) < rejection.Recent
+}
+
+// notableRows returns the merged notable rows that keep accepts, without calling a member.
+func (v *View) notableRows(ctx context.Context, name string, keep func(*dmtv1.SenderOutcome) bool) []*dmtv1.SenderOutcome {
+	rows := v.table.Rows(name, true)
+	for _, member := range *v.copies.Load() {
+		rows = append(rows, member.find(name)...)
+	}
+	return mergeVisibleRows(auth.CallerOf(ctx), slices.DeleteFunc(rows, func(r *dmtv1.SenderOutcome) bool { return !keep(r) }))
+}
+
+// Warnings returns the warnings for a query of a metric name. They contain no counts or times, so
+// that a lasting problem does not change the result of a watch.
+func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
+	rows := v.notableRows(ctx, name, isRecentProblem)
+	for _, r := range rows[:min(len(rows), maxQuotedRows)] {
+		consequence := "may be miscounted"
+		if r.GetEffect() == outcome.Loss.String() {
+			consequence = "lacks values"
+		}
+		warnings = append(warnings, fmt.Sprintf(`%s %s: recent points have the outcome %s (%s); see "dmt senders %[1]s"`,
+			r.GetName(), consequence, r.GetOutcome(), r.GetReason()))
+	}
+	return warnings
+}
+
+// ExplainUnknown quotes the rows of a metric name that has no values. It returns "" if there are none.
+func (v *View) ExplainUnknown(ctx context.Context, name string) string {
+	rows := v.notableRows(ctx, name, func(*dmtv1.SenderOutcome) bool { return true })
+	if len(rows) == 0 {
+		return ""
+	}
+	var quotes []string
+	for _, r := range rows[:min(len(rows), maxQuotedRows)] {
+		cause := strings.TrimSuffix(r.GetReason()+": "+r.GetRemedy(), ": ")
+		quotes = append(quotes, fmt.Sprintf("%d %s (%s)", r.GetPoints(), r.GetOutcome(), cause))
+	}
+	return fmt.Sprintf(`"dmt senders %s" lists these points: %s`, name, strings.Join(quotes, ", "))
+}
+
+// ContinuingLoss returns the sorted names that keep losing values, if the caller may read. The empty
+// name stands for the rows without a name.
+func (v *View) ContinuingLoss(ctx context.Context) (names []string) {
+	if auth.CallerOf(ctx).Require(route.Read) != nil {
+		return nil
+	}
+	for _, r := range v.notableRows(ctx, "", isContinuing) {
+		names = append(names, r.GetName())
+	}
+	return slices.Compact(names)
+}
