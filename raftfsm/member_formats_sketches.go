@@ -23,9 +23,12 @@ func (n *Node) CheckSketch(encoded []byte) error {
 }
 
 // CheckCheckpoint checks that an encoded stream checkpoint may enter the log. It returns a
-// *FormatError if the checkpoint needs cluster format 3 and that format is not enabled yet. It
-// works on followers too.
+// *FormatError if the checkpoint needs a cluster format that is not enabled yet. It works
+// on followers too.
 func (n *Node) CheckCheckpoint(checkpoint []byte) error {
+	if stream.NeedsFormat7(checkpoint) {
+		return n.checkMembersSupportEntryKind(formatGatedEntryKind{clusterFormatKey, storage.ClusterFormat7})
+	}
 	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {
 		return nil
 	}

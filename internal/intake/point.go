@@ -24,8 +24,8 @@ type Point struct {
 }
 
 // Describe returns the point's description for an outcome.Tally.
-func (p *Point) Describe() outcome.Point {
-	return outcome.Point{Metric: p.Metric, Node: p.Node, At: p.At}
+func (p *Point) Describe(values uint64) outcome.Point {
+	return outcome.Point{Metric: p.Metric, Node: p.Node, At: p.At, Values: values}
 }
 
 // MetricOrName returns m, or the stored form of the incoming name if m is empty, as it is for a

@@ -53,6 +53,7 @@ type resourceInfo struct {
 	labels              []window.Label    // resource labels, without the unit
 
 	sender                  *stream.Sender
+	hostAttribute           uint32 // see stream.Identity.HostAttribute
 	serviceName, instanceID string
 	// processIdentity is the serialised identity of the sending process: its node name and the
 	// attributes in processAttributes. At cluster format 1, it is the prefix of the identity of
@@ -68,7 +69,7 @@ type resourceInfo struct {
 func newResourceInfo(from attributeList, o Options) resourceInfo {
 	r := resourceInfo{serviceName: attributeText(from, serviceName), instanceID: attributeText(from, instanceID)}
 	r.node, r.nodeWarning, r.nodeRejection = nodeNameOf(from, o.NodeAttribute)
-	r.sender = senderOf(from, r.node, o.NodeAttribute)
+	r.sender, r.hostAttribute = senderOf(from, r.node, o.NodeAttribute)
 
 	// The JavaScript SDK has a clock with only millisecond resolution. That does not matter if a
 	// Collector has scraped the program, because the Collector then sets the timestamps. A scraped
@@ -120,10 +121,11 @@ func appendResourceLabel(labels []window.Label, name, value string) []window.Lab
 
 // senderOf returns the identity of the process that an OTLP resource describes. Without an instance
 // ID, all attributes of the resource are hashed. With an instance ID, only the node name and
-// processAttributes are hashed, so the other attributes may change.
-func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
+// processAttributes are hashed, so the other attributes may change. The second result is then the
+// hash of the host name.
+func senderOf(from attributeList, node, nodeAttribute string) (s *stream.Sender, host uint32) {
 	hasID := attributeText(from, instanceID) != ""
-	s := new(stream.Sender)
+	s = new(stream.Sender)
 	var identity []uint64
 	for _, a := range from {
 		name := a.GetKey()
@@ -135,6 +137,9 @@ func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 			continue
 		}
 		hash := hashAttribute(a)
+		if hasID && name == "host.name" {
+			host = uint32(hash)
+		}
 		if s.Attributes = append(s.Attributes, uint32(hash)); identifies {
 			identity = append(identity, hash)
 		}
@@ -150,7 +155,7 @@ func senderOf(from attributeList, node, nodeAttribute string) *stream.Sender {
 		b = binary.BigEndian.AppendUint64(b, hash)
 	}
 	s.ID = intake.Hash(b)
-	return s
+	return s, host
 }
 
 func hashAttribute(a *common.KeyValue) uint64 {
@@ -182,6 +187,7 @@ func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Po
 	if p.Cumulative {
 		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
 		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument...)
+		id.HostAttribute = r.hostAttribute
 		id.Group = intake.GroupOfHash(r.nameAndStartTimeHasher.Hash(text))
 	} else {
 		id.Key = intake.StreamKey(r.senderHash, text)

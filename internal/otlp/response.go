@@ -54,7 +54,7 @@ func (r *Response) Outcomes() *outcome.Tally { return &r.outcomes }
 
 // Reject records that a point was rejected, and the reason.
 func (r *Response) Reject(p Point, rejection *intake.Rejection) {
-	r.rejectPoint(p.Metric.Name(), p.Describe(), rejection)
+	r.rejectPoint(p.Metric.Name(), p.Describe(0), rejection)
 }
 
 // RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and

@@ -120,7 +120,7 @@ func (r *Report) Reject(p intake.Point, rejection *intake.Rejection) {
 		written = &r.Written.Samples
 	}
 	*written -= min(1, *written)
-	r.rejectHistogram(p.Metric.Name(), p.Describe(), rejection)
+	r.rejectHistogram(p.Metric.Name(), p.Describe(0), rejection)
 }
 
 // RejectSample records that a sample of Request.Classic was rejected before assembly, and the

@@ -3,10 +3,12 @@ package stream
 import "slices"
 
 // A stream's key can change while its process keeps running. That happens when the cluster is
-// upgraded from format 1, and when the process gains or loses resource attributes. A stream without
-// a checkpoint therefore looks for its checkpoint under such earlier keys, and adopts it. The
-// checkpoint moves to the new key in the same commit as the point's values, so that the process
-// always has exactly one checkpoint.
+// upgraded from format 1, when the process gains or loses resource attributes, and when a relay
+// overwrites its host name. A stream without a checkpoint therefore looks for one under such
+// earlier keys, and adopts it.
+//
+// The checkpoint moves to the new key in the same commit as the point's values, so that the
+// process always has exactly one checkpoint.
 
 // maxFamilyScan limits how many streams are examined in the search for a checkpoint under an
 // earlier key. Beyond the limit, a sender that gains attributes is not recognised.
@@ -35,7 +37,9 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 		bare, _ := s.store.StreamFamily(id.BareFamily, maxFamilyScan)
 		relatives = append(relatives, bare...)
 	}
-	isRelated := func(other *Sender) bool { return isProperSubsetOrSuperset(other.Attributes, id.Sender.Attributes) }
+	isRelated := func(other *Sender) bool {
+		return isProperSubsetOrSuperset(other.Attributes, id.Sender.Attributes) || id.differsOnlyInHost(other.Attributes)
+	}
 	if slices.ContainsFunc(s.newSendersByFamilyHash[id.Family], isRelated) || slices.ContainsFunc(s.newSendersByFamilyHash[id.BareFamily], isRelated) {
 		return ErrDeferred
 	}
@@ -52,11 +56,15 @@ func (st *Stream) adoptCheckpoint(p Point) error {
 
 // adoptIfSameProcess moves the checkpoint of the stream m to this stream, and reports whether it
 // did. Both streams must appear to come from the same process. In particular, the attributes of one
-// sender must be a subset of the other sender's attributes.
+// sender must be a subset of the other sender's attributes, or differ only in the host name.
 func (st *Stream) adoptIfSameProcess(m Ref, p Point) (bool, error) {
 	other, err := st.session.loadSender(m.Sender)
-	if err != nil || !isProperSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
+	if err != nil {
 		return false, err
+	}
+	isRelayed := st.id.differsOnlyInHost(other.attributeHashes)
+	if !isRelayed && !isProperSubsetOrSuperset(other.attributeHashes, st.id.Sender.Attributes) {
+		return false, nil
 	}
 	stored, err := st.session.readMark(m.Key)
 	if err != nil {
@@ -65,15 +73,26 @@ func (st *Stream) adoptIfSameProcess(m Ref, p Point) (bool, error) {
 	if stored == nil {
 		return false, ErrDeferred // another request has just moved the checkpoint
 	}
-	header, body := Split(stored)
+	_, body := Split(stored)
 	if p.Cumulative {
 		processes, err := decodeProcessStates(body)
 		if err != nil || !processes[0].mayBeSameProcess(p) {
 			return false, err
 		}
 	}
-	st.state.Header, st.state.checkpointBody, st.oldCheckpointRemoval = header, body, &Write{Key: m.Key, Before: stored}
-	return true, nil
+	if st.oldCheckpointRemoval = (&Write{Key: m.Key, Before: stored}); isRelayed {
+		st.previousSender = &other.senderRecord
+	}
+	return true, st.state.load(stored)
+}
+
+// differsOnlyInHost reports whether the attributes of another sender equal those of the stream's
+// sender, except for the host name.
+func (id *Identity) differsOnlyInHost(other []uint32) bool {
+	if id.HostAttribute == 0 || len(other) == 0 || len(other) != len(id.Sender.Attributes) || slices.Contains(other, id.HostAttribute) {
+		return false
+	}
+	return !slices.ContainsFunc(id.Sender.Attributes, func(a uint32) bool { return a != id.HostAttribute && !slices.Contains(other, a) })
 }
 
 // adoptFormat1Checkpoint moves the stream's state out of a checkpoint written at cluster format 1.
@@ -111,5 +130,6 @@ func (r processState) mayBeSameProcess(p Point) bool {
 		return true
 	}
 	c, err := newHistogram(p)
-	return err == nil && (p.At < r.lastPointAt || c.contains(r.lastHistogram)) && (p.At > r.lastPointAt || r.lastHistogram.contains(c))
+	return err == nil && (p.At < r.lastPointAt || c.mayBeLaterStateOf(r.lastHistogram)) &&
+		(p.At > r.lastPointAt || r.lastHistogram.mayBeLaterStateOf(c))
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
@@ -40,73 +39,51 @@ type processState struct {
 	lastHistogram          histogram
 }
 
-// applyCumulativePoint computes the new values in p, by subtracting the last point of the same
+// applyCumulativePoint computes the new values of an OTLP point, by subtracting the last point of the same
 // process. A process is identified by its start time. (From cluster format 2 on, a checkpoint holds
 // only one process, and Stream.applyFirstPoint handles its first point.)
 //
 // An unknown process is added to the checkpoint. Its first point is counted in full if isNewProcess
 // holds, and otherwise becomes a baseline.
-//
-// If the counts decrease and the point has no start time, the process has restarted.
-func applyCumulativePoint(checkpoint []byte, p Point, now time.Time, buf *binBuffer) (*sketch.Sketch, []byte, Verdict, error) {
+func (c *comparison) applyCumulativePoint(checkpoint []byte, now time.Time, buf *binBuffer) (next []byte, d decision, err error) {
 	processes, err := buf.decodeProcessStates(checkpoint)
 	if err != nil {
-		return nil, nil, 0, err
+		return nil, d, err
 	}
-	all, err := newHistogram(p)
-	if err != nil {
-		return nil, nil, 0, err
-	}
+	p, all := &c.point, c.histogram
 	i, found := slices.BinarySearchFunc(processes, p.Start, func(r processState, start int64) int { return cmp.Compare(r.startedAt, start) })
-	verdict, added := Counted, all
-	switch {
-	case !found:
+	if found {
+		if c.last = processes[i]; p.At < c.last.lastPointAt {
+			return checkpoint, c.decideLate(), nil
+		}
+		if d = c.decide(all.minus(c.last.lastHistogram)); d.move == stay {
+			return checkpoint, d, nil
+		}
+		if d.verdict == Repeated {
+			var better bool
+			if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && p.At-c.last.lastPointAt < int64(Refresh) {
+				return checkpoint, d, nil
+			}
+		}
+		processes[i].valuesIngestedSince = d.ingestedSince(c.last.valuesIngestedSince, p.At)
+	} else {
 		begun := processState{startedAt: p.Start}
+		d = decision{verdict: Counted, added: all}
 		if p.hasUnknownStart() || !isNewProcess(processes, p.Start, now) {
-			verdict = Baseline
+			if !all.isEmpty() {
+				d.verdict = Baseline
+			}
 			if !all.isEmpty() || p.Start == 0 {
 				begun.valuesIngestedSince = p.At
 			}
 		}
 		processes = slices.Insert(processes, i, begun)
-	case p.At < processes[i].lastPointAt:
-		return nil, checkpoint, Late, nil
-	default:
-		d, grew := all.minus(processes[i].lastHistogram)
-		switch {
-		case grew && d.isEmpty():
-			var better bool
-			if all, better = processes[i].lastHistogram.chooseFinerHistogram(all); !better && p.At-processes[i].lastPointAt < int64(Refresh) {
-				return nil, checkpoint, Repeated, nil
-			}
-			verdict = Repeated
-		case grew:
-			added = d
-		case p.At == processes[i].lastPointAt:
-			return nil, checkpoint, Late, nil
-		case p.Start != 0:
-			// The counts decreased, but a restart would have changed the start time. So several
-			// processes send under one identity, as forked workers do: they inherit their parent's
-			// start time and identity. Counting each point in full would count values repeatedly.
-			return nil, checkpoint, Conflict, nil
-		default: // the process has restarted
-			// the point's values are ingested, so ingestion starts just before its timestamp
-			processes[i].valuesIngestedSince = p.At - 1
-		}
 	}
 	processes[i].lastPointAt, processes[i].lastHistogram = p.At, all
 	if processes = dropExpiredProcessStates(processes); len(processes) > maxStartTimes {
-		return nil, checkpoint, Conflict, nil
+		return checkpoint, decision{verdict: Conflict}, nil
 	}
-	next := encodeProcessStates(processes)
-	if added.isEmpty() {
-		return nil, next, Repeated, nil
-	}
-	if verdict != Counted {
-		return nil, next, verdict, nil
-	}
-	adds, err := added.toSketch()
-	return adds, next, Counted, err
+	return encodeProcessStates(processes), d, nil
 }
 
 // isNewProcess reports whether all values in the first point of a process can be ingested. That is

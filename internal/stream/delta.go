@@ -3,6 +3,8 @@ package stream
 import (
 	"cmp"
 	"encoding/binary"
+	"hash/crc32"
+	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -142,6 +144,7 @@ const numUnmergedPoints = 8
 type ingestedInterval struct {
 	interval
 	maySpanSeveralPoints bool
+	contentHash          uint32 // hash of the point's values, or 0 if unknown; stored in the evidence
 }
 
 // applyDeltaPoint ingests a delta point, unless its time interval overlaps an ingested interval. It
@@ -149,39 +152,75 @@ type ingestedInterval struct {
 //
 // An overlapping point may be a retry only if it starts where an ingested point may have started.
 // It is then Repeated if its whole interval was ingested, and otherwise a Conflict. With any other
-// start time, it must come from another process, and is Concurrent.
-func applyDeltaPoint(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
-	intervals, err := decodeIngestedIntervals(checkpoint)
-	if err != nil {
-		return nil, nil, 0, err
-	}
+// start time, it must come from another process, and is Concurrent. So is a point with the interval
+// of an ingested point, but other content.
+func (st *Stream) applyDeltaPoint(intervals []ingestedInterval, p Point, r *Result) error {
+	r.Verdict = Repeated
 	adds, err := p.deltaSketch()
 	if err != nil || adds.Empty() {
-		return nil, checkpoint, Repeated, err
+		return err
 	}
-	in := intervalOf(p)
-	if !slices.ContainsFunc(intervals, func(c ingestedInterval) bool { return c.start < in.end && in.start < c.end }) {
-		return adds, encodeIngestedIntervals(insertIngestedInterval(intervals, in)), Counted, nil
+	content, err := p.canonicalContent()
+	if err != nil {
+		return err
 	}
+	in := ingestedInterval{interval: intervalOf(p), contentHash: max(1, crc32.ChecksumIEEE(content))}
+	hashes := r.nextState.evidence.contentHashes
+	for i := range min(len(hashes), len(intervals)) {
+		intervals[len(intervals)-1-i].contentHash = hashes[len(hashes)-1-i]
+	}
+	overlaps := func(c ingestedInterval) bool { return c.start < in.end && in.start < c.end }
 	mayShareStart := func(c ingestedInterval) bool {
 		return c.start == in.start || c.maySpanSeveralPoints && c.start < in.start && in.start < c.end
 	}
-	if in.start == p.Start && !slices.ContainsFunc(intervals, mayShareStart) {
-		return nil, checkpoint, Concurrent, nil
+	hasOtherContent := func(c ingestedInterval) bool {
+		return c.interval == in.interval && !c.maySpanSeveralPoints && c.contentHash != 0 && c.contentHash != in.contentHash
 	}
-	_, verdict := addInterval(mergeAdjacentIntervals(intervals), in)
-	return nil, checkpoint, verdict, nil
+	switch {
+	case !isCountable(adds.Count(), p.Start, p.At):
+		r.omitImplausible(adds.Count())
+	case !slices.ContainsFunc(intervals, overlaps):
+		intervals, hashes = insertIngestedInterval(intervals, in), make([]uint32, 0, numUnmergedPoints)
+		for _, c := range intervals[max(0, len(intervals)-numUnmergedPoints):] {
+			hashes = append(hashes, c.contentHash)
+		}
+		r.Verdict, r.NewValues = Counted, adds
+		r.nextState.checkpointBody, r.nextState.evidence.contentHashes = encodeIngestedIntervals(intervals), hashes
+	case in.start == p.Start && !slices.ContainsFunc(intervals, mayShareStart):
+		r.Verdict, r.SideStream = Concurrent, p.Start
+	case !slices.ContainsFunc(intervals, hasOtherContent):
+		_, r.Verdict = addInterval(mergeAdjacentIntervals(intervals), in.interval)
+	case st.session.StoresEvidence:
+		// The result is negative, so it never equals a start time.
+		r.Verdict, r.SideStream = Concurrent, ^(p.At ^ int64(in.contentHash)<<31)
+	default: // the other point is in this request
+		r.Verdict = Conflict
+	}
+	return nil
+}
+
+// canonicalContent returns bytes that identify the values of a delta point, whatever the encoding
+// of its request. They must never change, or a retry across an upgrade would count again.
+func (p Point) canonicalContent() ([]byte, error) {
+	if p.Value != nil {
+		return binary.BigEndian.AppendUint64(nil, math.Float64bits(p.Value.Float64())), nil
+	}
+	h, err := newHistogram(p)
+	if err != nil {
+		return nil, err
+	}
+	return h.appendTo(make([]byte, 0, h.sizeHint())), nil
 }
 
 // insertIngestedInterval adds an interval to the list. The interval must not overlap the list. To
 // keep the list short, adjacent intervals are then merged, except for the most recent ones
 // (numUnmergedPoints).
-func insertIngestedInterval(intervals []ingestedInterval, in interval) []ingestedInterval {
+func insertIngestedInterval(intervals []ingestedInterval, in ingestedInterval) []ingestedInterval {
 	at := slices.IndexFunc(intervals, func(c ingestedInterval) bool { return c.start >= in.end })
 	if at < 0 {
 		at = len(intervals)
 	}
-	intervals = slices.Insert(intervals, at, ingestedInterval{interval: in})
+	intervals = slices.Insert(intervals, at, in)
 	kept := intervals[:1]
 	for i, c := range intervals[1:] {
 		// Merge adjacent intervals. An interval that starts at 0 stays separate: it may include
@@ -242,7 +281,7 @@ func decodeIngestedIntervals(b []byte) (intervals []ingestedInterval, err error)
 	if len(b) == 0 || b[0] != deltaSegmentsVersion {
 		covered, err := decodeFormat1Intervals(b)
 		for _, in := range covered {
-			intervals = append(intervals, ingestedInterval{in, true})
+			intervals = append(intervals, ingestedInterval{interval: in, maySpanSeveralPoints: true})
 		}
 		return intervals, err
 	}
@@ -250,7 +289,7 @@ func decodeIngestedIntervals(b []byte) (intervals []ingestedInterval, err error)
 	end := int64(0)
 	for r.Err == nil && len(r.Rest) > 0 {
 		gap := r.Uvarint("gap")
-		c := ingestedInterval{interval{start: end + int64(gap>>1)}, gap&1 == 1}
+		c := ingestedInterval{interval: interval{start: end + int64(gap>>1)}, maySpanSeveralPoints: gap&1 == 1}
 		r.failUnless(c.start >= end)
 		c.end = r.readTime(max(0, c.start))
 		r.failUnless(c.start < c.end && len(intervals) < maxIntervals)

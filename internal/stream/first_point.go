@@ -70,7 +70,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	}
 	switch {
 	case !p.Cumulative:
-		return applyFirstDelta(p, &sender.senderRecord, r)
+		return st.applyFirstDelta(p, &sender.senderRecord, r)
 	case p.At <= sender.possibleDuplicateCutoff():
 		// The point may be resent data of a stream whose checkpoint was evicted. Do not write a new
 		// checkpoint. Further resent points would be subtracted from it, and their values would be
@@ -86,48 +86,47 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		return r.recordInvalidPointError(err)
 	}
 	isCountedInFull := all.isEmpty()
-	if !isCountedInFull {
-		if isCountedInFull, r.Baseline, err = st.hasOnlyNewValues(p, all, sender); err != nil {
+	if !isCountedInFull && !p.Conflicting {
+		if isCountedInFull, r.Baseline, err = st.hasOnlyNewValues(p, all, sender, r); err != nil {
 			return err
 		}
 	}
 	if p.Provisional {
 		g := st.session.sameNameStreamsOf(st.id)
 		if err := g.load(st.session.store); err != nil || isCountedInFull && !all.isEmpty() || g.hasStreamIngestedBefore(p.At) {
-			r.Verdict = Superseded
+			r.Verdict, r.Awaits = Superseded, nil
 			return err
 		}
 	}
 	r.nextState.checkpointBody = firstCheckpointBody(p, all, isCountedInFull)
-	switch {
-	case all.isEmpty():
-		r.Verdict = Repeated
-	case isCountedInFull:
-		r.NewValues, err = all.toSketch()
-	default:
-		r.Verdict = Baseline
+	if isCountedInFull {
+		r.setDecision(&decision{verdict: Counted, added: all}, p.At)
+		r.FromZero = true
+		return nil
 	}
-	return r.recordInvalidPointError(err)
+	r.Verdict, r.Omitted = Baseline, all.totalCount()
+	st.holdFirstPoint(p, all, r)
+	return nil
 }
 
 // applyFirstDelta ingests the first point of a delta stream. It rejects the point if it may be a
 // retry from before the stream's checkpoint was evicted.
-func applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
+func (st *Stream) applyFirstDelta(p Point, sender *senderRecord, r *Result) error {
 	in, cutoff := intervalOf(p), sender.possibleDuplicateCutoff()
-	var err error
-	if r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(nil, p); err != nil || r.nextState.checkpointBody == nil {
+	// Evicted checkpoints may have covered any time up to cutoff. Record that time as ingested, so
+	// that retries of old points are rejected.
+	var intervals []ingestedInterval
+	if end := min(cutoff, in.start); end > 0 {
+		intervals = []ingestedInterval{{interval: interval{0, end}, maySpanSeveralPoints: true}}
+	}
+	if err := st.applyDeltaPoint(intervals, p, r); err != nil || r.Verdict != Counted {
 		return r.recordInvalidPointError(err)
 	}
 	// Reject a point that may have been ingested under a checkpoint that is now evicted. The second
 	// condition covers a point that overlaps one of the sender's own evicted streams. Overlapping
 	// points are ingested under separate keys (Identity.SideStream), so this one may have been too.
 	if p.At <= cutoff || in.start < sender.newestEvictedPointAt {
-		return r.recordInvalidPointError(errForgotten)
-	}
-	// Evicted checkpoints may have covered any time up to cutoff. Record that time as ingested, so
-	// that retries of old points are rejected.
-	if min(cutoff, in.start) > 0 {
-		r.nextState.checkpointBody = encodeIngestedIntervals([]ingestedInterval{{interval{0, min(cutoff, in.start)}, true}, {in, false}})
+		*r = Result{Invalid: errForgotten, nextState: st.state}
 	}
 	return nil
 }
@@ -149,20 +148,25 @@ func firstCheckpointBody(p Point, all histogram, isCountedInFull bool) []byte {
 }
 
 // hasOnlyNewValues reports whether all values in a stream's first point are new, and so can be
-// ingested. If not, the point must be a baseline, and the returned Cause says why.
-func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender) (bool, Cause, error) {
+// ingested. If not, the point must be a baseline, and the returned Cause says why. If the cause is
+// a stream that may only be delayed, it sets r.Awaits.
+func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender, r *Result) (bool, Cause, error) {
 	if p.hasUnknownStart() {
 		return false, UnknownAge, nil
 	}
 	startedRecently := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
 	appeared := cmp.Or(p.Appeared, p.At)
 	isAfterFirstExport := sender.isStored && appeared-sender.firstPointAt > int64(sameExportWindow)
+	lastRestartAt := sender.lastRestartAt
+	if p.Recheck && lastRestartAt > p.At {
+		lastRestartAt = 0 // a later restart says nothing about this point
+	}
 	switch {
 	case p.Start != 0 && p.Start <= sender.possibleDuplicateCutoff():
 		return false, Forgotten, nil
 	case !isAfterFirstExport:
 		return startedRecently, UnknownAge, nil
-	case p.Start == 0 && sender.newestEvictedPointAt > sender.lastRestartAt:
+	case p.Start == 0 && sender.newestEvictedPointAt > lastRestartAt:
 		return false, Forgotten, nil
 	case !startedRecently && all.totalCount() > MaxFirstValues:
 		return false, Ambiguous, nil
@@ -171,12 +175,16 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender)
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) && !g.hasRestartedStream(appeared, sender.lastRestartAt) {
+	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) && !g.hasRestartedStream(appeared, lastRestartAt) {
 		// This metric name is new for a long-running sender. Its values may still be old, because a
 		// filter may have dropped the metric until now.
 		return false, Ambiguous, nil
 	}
-	return !g.mayBeRelabelled(p, all, sender.lastRestartAt, st.session.lastPointAtByKey), Ambiguous, nil
+	if g.hasTooManyStreams {
+		return false, Ambiguous, nil
+	}
+	r.Awaits = st.findPossibleOriginal(g, p, all, lastRestartAt)
+	return r.Awaits == nil, Ambiguous, nil
 }
 
 type sameNameStreamsKey struct {
@@ -193,8 +201,9 @@ type sameNameStreams struct {
 }
 
 type sameNameStream struct {
-	key     Key
-	endedAt int64 // time of the stream's end marker, or 0
+	key         Key
+	endedAt     int64 // time of the stream's end marker, or 0
+	replicaHash uint64
 	processState
 }
 
@@ -241,12 +250,12 @@ func (g *sameNameStreams) addStream(key Key, header Header, body []byte) error {
 	ended := header.EndedMs * int64(time.Millisecond)
 	if body[0] == scrapedVersion || body[0] == scrapedExtendedVersion {
 		s, _, err := decodeScrapedState(body)
-		g.streams = append(g.streams, sameNameStream{key, ended, processState{startedAt: s.startedAt, lastPointAt: s.lastPointAt, valuesIngestedSince: s.valuesIngestedSince, lastHistogram: s.lastHistogram}})
+		g.streams = append(g.streams, sameNameStream{key, ended, s.activeReplicaHash, s.process()})
 		return err
 	}
 	processes, err := decodeProcessStates(body)
 	if err == nil {
-		g.streams = append(g.streams, sameNameStream{key, ended, processes[0]})
+		g.streams = append(g.streams, sameNameStream{key, ended, 0, processes[0]})
 	}
 	return err
 }
@@ -270,36 +279,48 @@ func (g *sameNameStreams) hasRestartedStream(t, lastRestartAt int64) bool {
 	return lastRestartAt-t < int64(scrapeSlack) && slices.ContainsFunc(g.streams, func(m sameNameStream) bool { return m.valuesIngestedSince == lastRestartAt-1 })
 }
 
-// mayBeRelabelled reports whether the new series of p may be an old stream in g under new labels.
-// An old stream is a candidate if all of these hold:
+// findPossibleOriginal returns an old stream in g that the new series of p may continue under new
+// labels, or nil. An old stream is a candidate if all of these hold:
 //
 //   - It has no point at the time of p.
 //   - It is not known to have ended for another reason.
 //   - p contains all its values.
-func (g *sameNameStreams) mayBeRelabelled(p Point, all histogram, lastRestartAt int64, lastPointAtByKey map[Key]int64) bool {
+func (st *Stream) findPossibleOriginal(g *sameNameStreams, p Point, all histogram, lastRestartAt int64) *Sibling {
+	s, notBefore := st.session, p.At-int64(sameExportWindow)
 	// A relabelled series replaces the old series immediately. So a stream cannot be the old series
 	// if the metric's other streams went on long after it stopped. To check that, find the newest
 	// point of the streams that began well before p.
 	var lastGroupActivity int64
 	for _, m := range g.streams {
 		if p.At-m.valuesIngestedSince > int64(scrapeSlack) {
-			lastGroupActivity = max(lastGroupActivity, m.lastPointAt, lastPointAtByKey[m.key])
+			lastGroupActivity = min(p.At, max(lastGroupActivity, m.lastPointAt, s.lastPointAtByKey[m.key]))
 		}
 	}
 	for _, m := range g.streams {
-		seen := max(m.lastPointAt, lastPointAtByKey[m.key])
+		seen := m.lastPointAt
+		if !p.Recheck {
+			seen = max(seen, s.lastPointAtByKey[m.key])
+		}
+		isCandidate := false
 		switch {
-		case p.At-seen <= int64(sameExportWindow), m.lastHistogram.isEmpty():
+		case m.key == st.id.Key:
+		// Another replica may lack the relabelling rule, so its later points prove nothing.
+		case p.Recheck && seen >= notBefore && m.replicaHash != p.Replica:
+			isCandidate = true
+		case seen >= notBefore, m.lastHistogram.isEmpty():
 		// The new series started after the last point of the old stream m, so it cannot hold the
 		// old values.
 		case p.Replica != 0 && p.Start != 0 && m.startedAt != 0 && p.Start > seen:
 		case m.endedAt != 0 && (m.endedAt <= lastRestartAt || lastGroupActivity-m.endedAt > int64(scrapeSlack)):
 		case lastGroupActivity-seen > int64(2*Refresh):
-		case all.mayBeLaterStateOf(m.lastHistogram):
-			return true
+		default:
+			isCandidate = all.mayBeLaterStateOf(m.lastHistogram)
+		}
+		if sibling := (Sibling{m.key, p.Replica, notBefore}); isCandidate && (s.HasArrived == nil || !s.HasArrived(sibling)) {
+			return new(sibling)
 		}
 	}
-	return g.hasTooManyStreams
+	return nil
 }
 
 // mayBeLaterStateOf reports whether the histogram h can have grown out of the earlier histogram. If

@@ -31,21 +31,23 @@ const (
 	flagHasGroup = 1 << iota
 	flagHasFamily
 	flagHasEnd
-	allHeaderFlags = flagHasGroup | flagHasFamily | flagHasEnd
+	flagHasEvidence
+	allHeaderFlags = flagHasGroup | flagHasFamily | flagHasEnd | flagHasEvidence
 )
 
 // maxTimestampMs is the greatest time in milliseconds whose nanoseconds fit an int64.
 const maxTimestampMs = math.MaxInt64 / int64(time.Millisecond)
 
-// encodeWithBody returns a checkpoint that consists of this header and body, the state of a delta,
-// cumulative or scraped stream. Times are uvarints. An optional field is omitted if it is 0.
+// encodeWithBody returns a checkpoint that consists of this header, the encoded evidence, and body,
+// the state of a delta, cumulative or scraped stream. Times are uvarints, and so is the length that
+// precedes the evidence. An optional field is omitted if it is 0 or empty.
 //
 //	0      1       2
-//	+------+-------+--------------+------+-------------+--------------+-------+------+
-//	| 0x41 | flags | sender, 8 BE | last | group, 4 BE | family, 8 BE | ended | body |
-//	+------+-------+--------------+------+-------------+--------------+-------+------+
-func (h Header) encodeWithBody(body []byte) []byte {
-	b := append(make([]byte, 0, 40+len(body)), headerVersion, 0)
+//	+------+-------+--------------+------+-------------+--------------+-------+----------+------+
+//	| 0x41 | flags | sender, 8 BE | last | group, 4 BE | family, 8 BE | ended | evidence | body |
+//	+------+-------+--------------+------+-------------+--------------+-------+----------+------+
+func (h Header) encodeWithBody(evidence, body []byte) []byte {
+	b := append(make([]byte, 0, 40+len(evidence)+len(body)), headerVersion, 0)
 	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, h.Sender), uint64(h.LastMs))
 	if h.Group != 0 {
 		b[1] |= flagHasGroup
@@ -59,14 +61,24 @@ func (h Header) encodeWithBody(body []byte) []byte {
 		b[1] |= flagHasEnd
 		b = binary.AppendUvarint(b, uint64(h.EndedMs))
 	}
+	if len(evidence) > 0 {
+		b[1] |= flagHasEvidence
+		b = append(binary.AppendUvarint(b, uint64(len(evidence))), evidence...)
+	}
 	return append(b, body...)
 }
 
 // Split returns the header and the body of a checkpoint. Without a valid header, it
 // returns the zero Header and the whole checkpoint.
 func Split(checkpoint []byte) (h Header, body []byte) {
+	h, _, body = splitCheckpoint(checkpoint)
+	return h, body
+}
+
+// splitCheckpoint is like Split, and also returns the encoded evidence.
+func splitCheckpoint(checkpoint []byte) (h Header, evidence, body []byte) {
 	if len(checkpoint) == 0 || checkpoint[0] != headerVersion {
-		return Header{}, checkpoint
+		return Header{}, nil, checkpoint
 	}
 	r := newDecoder(checkpoint[1:])
 	flags := r.Byte("flags")
@@ -84,10 +96,14 @@ func Split(checkpoint []byte) (h Header, body []byte) {
 		h.EndedMs = int64(r.Number("ended", uint64(maxTimestampMs)))
 		r.failUnless(h.EndedMs != 0)
 	}
-	if r.Err != nil || flags&^allHeaderFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
-		return Header{}, checkpoint
+	if flags&flagHasEvidence != 0 {
+		evidence = r.Next("evidence", int(r.Number("length", uint64(len(r.Rest)))))
+		r.failUnless(len(evidence) > 0)
 	}
-	return h, r.Rest
+	if r.Err != nil || flags&^allHeaderFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
+		return Header{}, nil, checkpoint
+	}
+	return h, evidence, r.Rest
 }
 
 // ceilMs converts positive Unix nanoseconds to milliseconds, rounding up.

@@ -25,7 +25,9 @@ func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err err
 	own, ownBody := Split(checkpoint)
 	_, fromBody := Split(from)
 	header, toBody := Split(to)
-	if next, verdict, err = salvageCheckpointBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {
+	if bytes.Equal(checkpoint, from) && !bytes.Equal(from, to) && len(toBody) > 0 {
+		next = toBody // the bodies may be equal, if the write has only confirmed held values
+	} else if next, verdict, err = salvageCheckpointBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {
 		return checkpoint, verdict, err
 	}
 	if own.LastMs > header.LastMs {
@@ -35,7 +37,8 @@ func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err err
 		return next, Counted, nil
 	}
 	header.LastMs = max(header.LastMs, ceilMs(lastPointTime(next)))
-	return header.encodeWithBody(next), Counted, nil
+	// The evidence describes other points than the merged body, so it is dropped.
+	return header.encodeWithBody(nil, next), Counted, nil
 }
 
 // salvageCheckpointBody implements Salvage on checkpoint bodies, without their headers.
@@ -98,7 +101,7 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 	}
 	intervals := make([]ingestedInterval, len(covered))
 	for i, in := range covered {
-		intervals[i] = ingestedInterval{in, true}
+		intervals[i] = ingestedInterval{interval: in, maySpanSeveralPoints: true}
 	}
 	return encodeIngestedIntervals(intervals), verdicts.combinedVerdict(), nil
 }

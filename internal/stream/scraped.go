@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // A stream ingests the points of one Prometheus replica at a time. replicaTimeout is how long that
@@ -31,7 +29,7 @@ type scrapedState struct {
 	lastHistogram         histogram // histogram of the last counted point
 }
 
-// applyScrapedPoint computes the new values in p, by subtracting the stream's last ingested point.
+// applyScrapedPoint computes the point's new values, by subtracting the last ingested point.
 // The two points may come from different Prometheus replicas, since all replicas scrape the same
 // counters.
 //
@@ -42,87 +40,80 @@ type scrapedState struct {
 //   - A process that only one replica can reach is still ingested.
 //   - Separate pairs of Prometheus servers can use the same replica names.
 //
-// A new start time means that the process has restarted. So do lower counts from the same replica.
-// Lower counts from another replica may only be outdated, and mean a restart once they have lasted
-// for replicaTimeout.
-func applyScrapedPoint(checkpoint []byte, p Point, buf *binBuffer) (adds *sketch.Sketch, body []byte, verdict Verdict, restarted bool, err error) {
-	last, exists, err := buf.decodeScrapedState(checkpoint)
-	if err != nil {
-		return nil, nil, 0, false, err
-	}
-	all, err := newHistogram(p)
-	switch {
+// Lower counts from another replica may only be outdated, so they are judged as a fall only once
+// they have lasted for replicaTimeout.
+func (c *comparison) applyScrapedPoint(checkpoint []byte, buf *binBuffer) (next []byte, d decision, err error) {
+	s, exists, err := buf.decodeScrapedState(checkpoint)
+	c.last = s.process()
+	switch p := &c.point; {
 	case err != nil:
-		return nil, nil, 0, false, err
+		return nil, d, err
 	case !exists:
-		return nil, firstCheckpointBody(p, all, false), Baseline, false, nil
-	case p.At < last.lastPointAt:
-		return nil, checkpoint, Late, false, nil
+		return firstCheckpointBody(*p, c.histogram, false), decision{verdict: Baseline}, nil
+	case p.At < s.lastPointAt && p.Replica != s.activeReplicaHash:
+		return checkpoint, decision{verdict: Late, reason: &ReasonSuperseded}, nil
+	case p.At < s.lastPointAt:
+		return checkpoint, c.decideLate(), nil
+	case s.countsDecreasedAt != 0: // the histogram is still that of the previous replica
+		c.last.lastPointAt = s.countsDecreasedAt - int64(replicaTimeout)
 	}
-	next := last
-	added, verdict, changed := next.applyPoint(p, all)
+	d, changed := s.applyPoint(c)
 	if !changed {
-		return nil, checkpoint, verdict, false, nil
+		return checkpoint, d, nil
 	}
-	if verdict == Counted {
-		adds, err = added.toSketch()
-	}
-	return adds, next.encode(), verdict, next.valuesIngestedSince != last.valuesIngestedSince && verdict != Baseline, err
+	return s.encode(), d, nil
 }
 
-// applyPoint updates the checkpoint s with the point p, and reports whether s changed. If the
-// verdict is Counted, it also returns the point's new values. The point must not be older than the
-// checkpoint. The argument all is the point's histogram.
-func (s *scrapedState) applyPoint(p Point, all histogram) (added histogram, verdict Verdict, changed bool) {
+// process returns the part of the state that scraped streams share with OTLP streams.
+func (s *scrapedState) process() processState {
+	return processState{startedAt: s.startedAt, lastPointAt: s.lastPointAt, valuesIngestedSince: s.valuesIngestedSince, lastHistogram: s.lastHistogram}
+}
+
+// applyPoint updates the checkpoint s with the point of c, and reports whether s changed. The point
+// must not be older than the checkpoint.
+func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
+	p, all := c.point, c.histogram
 	if p.Provisional && (p.At != s.lastPointAt || all.totalCount() != s.lastHistogram.totalCount()) {
-		return histogram{}, Superseded, false
+		return decision{verdict: Superseded}, false
 	}
 	if p.Classic {
-		if waiting, wait := s.waitForNativePoint(p, all); wait {
-			*s = waiting
-			return histogram{}, Superseded, true
+		if move, wait := s.waitForNativePoint(c); wait {
+			return decision{move: move, verdict: Superseded}, true
 		}
 	}
-	next := scrapedState{lastPointAt: p.At, valuesIngestedSince: s.valuesIngestedSince, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}
+	next := scrapedState{lastPointAt: p.At, startedAt: p.Start, activeReplicaHash: p.Replica, lastHistogram: all}
 	added, grew := all.minus(s.lastHistogram)
-	newStart := s.startTimeShowsRestart(p)
-	grew = grew && !newStart
-	same, better := grew && added.isEmpty(), false
-	if same {
+	newStart, sinceLastPoint := s.startTimeShowsRestart(p) && !p.Conflicting, p.At-s.lastPointAt
+	isRedundant := false
+	if grew && !newStart && added.isEmpty() {
+		var better bool
 		next.lastHistogram, better = s.chooseFinerHistogram(p, all)
+		isRedundant = !better && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh)
 	}
-	switch sinceLastPoint := p.At - s.lastPointAt; {
-	case same && !better && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh):
-		return added, Repeated, false // the point has no new values, so it does not matter which replica sent it
-	case p.Replica != s.activeReplicaHash && sinceLastPoint < int64(replicaTimeout):
-		return added, Superseded, false
-	case same:
-		verdict = Repeated
-	case grew:
-		verdict = Counted
-	case !newStart && s.mayLackNonFiniteValues(p):
-		next.valuesIngestedSince, verdict = p.At, Baseline
-	case !newStart && sinceLastPoint == 0:
-		return added, Late, false
-	case !newStart && s.mayBeFromLaggingReplica(p):
-		next.countsDecreasedAt, next.startedAt, next.lastHistogram, verdict = cmp.Or(s.countsDecreasedAt, p.At), s.startedAt, s.lastHistogram, Late
-		if p.Classic {
+	switch {
+	case !isRedundant && p.Replica != s.activeReplicaHash && sinceLastPoint < int64(replicaTimeout):
+		return decision{verdict: Superseded}, false
+	case newStart:
+		d = c.acceptRestart()
+	case !grew && s.mayLackNonFiniteValues(p):
+		d = decision{move: rebase, verdict: Baseline}
+	case !grew && s.mayBeFromLaggingReplica(p):
+		next.countsDecreasedAt, next.startedAt, next.lastHistogram = cmp.Or(s.countsDecreasedAt, p.At), s.startedAt, s.lastHistogram
+		if d = (decision{verdict: Late, reason: &ReasonSuperseded}); p.Classic {
 			next.waitingForNativeSince = s.waitingForNativeSince
 		}
-	default: // the process has restarted
-		// the point's values are ingested, so ingestion starts just before its timestamp
-		next.valuesIngestedSince = p.At - 1
-		if added, verdict = all, Counted; all.isEmpty() {
-			verdict = Repeated
+	default:
+		if d = c.decide(added, grew); d.move == stay || d.move == advance && isRedundant {
+			return d, false
 		}
 	}
+	next.valuesIngestedSince = d.ingestedSince(s.valuesIngestedSince, p.At)
 	*s = next
-	return added, verdict, true
+	return d, true
 }
 
 // mayBeFromLaggingReplica is called for a point with fewer values than the checkpoint. It reports
-// whether the point may be an outdated scrape from another Prometheus replica. If not, the process
-// has restarted.
+// whether the point may be an outdated scrape from another Prometheus replica.
 func (s scrapedState) mayBeFromLaggingReplica(p Point) bool {
 	if s.countsDecreasedAt == 0 {
 		return p.Replica != s.activeReplicaHash
@@ -260,28 +251,33 @@ func isIngestingNativeForm(body []byte) bool {
 	return exists && !s.lastHistogram.isExplicit() && s.waitingForNativeSince == 0
 }
 
-// waitForNativePoint reports whether the classic point p must be ignored, because the same values
-// may still arrive as a native histogram. If so, the caller must store the returned state as the
-// checkpoint. The point must not be older than the checkpoint s.
-func (s scrapedState) waitForNativePoint(p Point, all histogram) (next scrapedState, wait bool) {
-	switch {
+// waitForNativePoint reports whether the classic point of c must be ignored, because the same
+// values may still arrive as a native histogram. If so, the caller must store s as the checkpoint.
+// The point must not be older than the checkpoint.
+func (s *scrapedState) waitForNativePoint(c *comparison) (_ move, wait bool) {
+	switch p := c.point; {
 	case s.lastHistogram.isExplicit():
-		return s, false
+		return stay, false
 	case p.At == s.lastPointAt:
-		return s, true
-	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (all.totalCount() < s.lastHistogram.totalCount() || s.startTimeShowsRestart(p)):
+		return stay, true
+	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (c.isRestart() || s.startTimeShowsRestart(p)):
 		// The classic point shows that the process has restarted. Record the restart now, and do
 		// not wait for a native point. By then the counts might have regained their old level,
 		// which would hide the restart.
+		c.leaveCounter()
 		empty, _ := newHistogram(Point{}) // building an empty histogram cannot fail
-		return scrapedState{lastPointAt: p.At - 1, valuesIngestedSince: p.At - 1, startedAt: min(p.Start, p.At-1), activeReplicaHash: p.Replica, waitingForNativeSince: p.At, lastHistogram: empty}, true
+		*s = scrapedState{
+			lastPointAt: p.At - 1, valuesIngestedSince: p.At - 1, startedAt: min(p.Start, p.At-1),
+			activeReplicaHash: p.Replica, waitingForNativeSince: p.At, lastHistogram: empty,
+		}
+		return restart, true
 	case s.waitingForNativeSince != 0:
-		return s, p.At-s.waitingForNativeSince < int64(nativeTimeout)
-	case all.totalCount() == s.lastHistogram.totalCount():
-		return s, false // the classic point has no new values, so there is no reason to wait for a native point
+		return stay, p.At-s.waitingForNativeSince < int64(nativeTimeout)
+	case c.histogram.totalCount() == s.lastHistogram.totalCount():
+		return stay, false // the classic point has no new values, so there is no reason to wait for a native point
 	}
-	s.waitingForNativeSince = p.At
-	return s, true
+	s.waitingForNativeSince = c.point.At
+	return stay, true
 }
 
 // chooseFinerHistogram picks the histogram to keep in the checkpoint when p adds no values: the

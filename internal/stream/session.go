@@ -6,9 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/internal/outcome"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // ErrDeferred means that a stream cannot be processed until an earlier change of the Session is
@@ -28,6 +25,10 @@ type Identity struct {
 	// of the metric name and, for OTLP, the start time. It is 0 unless the stream is cumulative.
 	Group uint32
 
+	// HostAttribute is the element of Sender.Attributes for the host name, which relays overwrite
+	// with their own. It is 0 unless the stream has an instance ID and is cumulative.
+	HostAttribute uint32
+
 	// Family is a hash that finds the stream's checkpoint after the sender has gained or lost
 	// attributes. It covers the stream's identity, but of the sender's attributes only the service
 	// name and the instance ID. BareFamily also leaves out the instance ID. Each is 0 if unused.
@@ -37,11 +38,11 @@ type Identity struct {
 	isSideStream bool
 }
 
-// SideStream returns the identity of an extra stream for a single delta point with the given start
-// time. It is used when two processes send under one identity and their points overlap in time
-// (verdict Concurrent). The overlapping point is then ingested into the extra stream.
-func (id Identity) SideStream(start int64) Identity {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(start)))
+// SideStream returns the identity of an extra stream for a single delta point, given its
+// Result.SideStream. It is used when two processes send under one identity and their points overlap
+// in time (verdict Concurrent). The overlapping point is then ingested into the extra stream.
+func (id Identity) SideStream(number int64) Identity {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64(id.Key[:], uint64(number)))
 	copy(id.Key[4:], sum[:])
 	return Identity{Key: id.Key, LegacyKey: id.Key, Sender: id.Sender, isSideStream: true}
 }
@@ -95,6 +96,12 @@ type Change struct {
 // entry. The caller must commit the results of Stream.Change in the order in which it obtained
 // them. A Session is not safe for concurrent use.
 type Session struct {
+	// StoresEvidence must be set from cluster format 7 on.
+	StoresEvidence bool
+	// HasArrived, if not nil, reports whether the leader has received a point. The checkpoints do
+	// not show that for a point without new values.
+	HasArrived func(Sibling) bool
+
 	store            Store
 	now              time.Time
 	lastPointAtByKey map[Key]int64 // newest point time of each stream in the request
@@ -194,15 +201,25 @@ type Stream struct {
 	// numStreamsInFamily is the number of stored streams that differ from this one only in their
 	// sender's attributes. It is set only for a new stream.
 	numStreamsInFamily int
+	// previousSender is set if the checkpoint came from the same process under another host name.
+	previousSender *senderRecord
 }
 
 // streamState is the part of a Stream that changes as points are applied.
 type streamState struct {
 	Header
+	evidence       evidence
 	checkpointBody []byte
 
 	firstAppliedPoint pointTimeAndReplica // the first point that changed the checkpoint since Session.Open
 	lastRestartAt     int64               // time of the newest point that revealed a restart
+}
+
+func (s *streamState) load(checkpoint []byte) (err error) {
+	var encoded []byte
+	s.Header, encoded, s.checkpointBody = splitCheckpoint(checkpoint)
+	s.evidence, err = decodeEvidence(encoded)
+	return err
 }
 
 // pointTimeAndReplica holds the timestamp of a point and the Prometheus replica that sent it.
@@ -211,56 +228,40 @@ type pointTimeAndReplica struct {
 	replicaHash uint64
 }
 
-// Result is the outcome of one point.
-type Result struct {
-	Verdict Verdict
-	// NewValues holds the new values if the verdict is Counted.
-	NewValues *sketch.Sketch
-	// Since is the time after which NewValues were measured, in Unix nanoseconds, or 0 if unknown.
-	// For a cumulative stream it comes from the checkpoint, so after points without new values it
-	// can be up to Refresh before the previous point.
-	Since int64
-	// Baseline is the reason why the point's values were not ingested. The field is meaningful only
-	// if Verdict is Baseline.
-	Baseline Cause
-	// Invalid is the reason why the point is invalid, or nil. If it is set, the other fields are
-	// meaningless.
-	Invalid error
-
-	reason    *outcome.Reason // nil if the verdict implies the reason
-	nextState streamState
-}
-
 // Open prepares a Stream for applying points. It takes the stream's stored checkpoint, which is nil
 // for a new stream, and the stream's first point in the request. Any error is ErrDeferred,
 // ErrCorrupt or an error from the Store.
 func (s *Session) Open(id Identity, stored []byte, first Point) (Stream, error) {
 	st := Stream{session: s, id: id, storedCheckpoint: stored}
-	if st.state.Header, st.state.checkpointBody = Split(stored); stored != nil {
-		return st, nil
+	err := st.state.load(stored)
+	if stored == nil && !first.Recheck {
+		err = st.adoptCheckpoint(first)
 	}
-	err := st.adoptCheckpoint(first)
 	return st, err
 }
 
 // Next computes the outcome of a point. The stream does not change until the result is passed to
 // Accept. Next returns the same errors as Session.Open.
 func (st *Stream) Next(p Point) (Result, error) {
-	r := Result{nextState: st.state}
+	r := Result{Since: p.Start, nextState: st.state}
 	if r.Invalid = p.validate(st.session.now); r.Invalid != nil {
 		return r, nil
 	}
-	if p.End {
-		st.applyEndMarker(p, &r)
-		return r, nil
-	}
 	var err error
-	if st.state.checkpointBody == nil {
+	switch {
+	case p.Recheck:
+		r.Verdict = Superseded
+	case p.End:
+		st.applyEndMarker(p, &r)
+	case st.state.checkpointBody == nil:
 		err = st.applyFirstPoint(p, &r)
-	} else {
+	default:
 		err = st.applyPointToCheckpoint(p, &r)
 	}
-	if err != nil || r.Invalid != nil {
+	if err == nil && r.Invalid == nil {
+		err = st.reviewHeldValues(p, &r)
+	}
+	if err != nil || p.End || p.Recheck {
 		return r, err
 	}
 	n := &r.nextState
@@ -307,48 +308,54 @@ func (st *Stream) applyEndMarker(p Point, r *Result) {
 
 // applyPointToCheckpoint applies a point to a stream that has a checkpoint.
 func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
-	body := st.state.checkpointBody
-	if r.Since = p.Start; p.Cumulative {
-		r.Since = max(p.Start, st.state.LastMs*int64(time.Millisecond))
-	}
-	var err error
-	switch {
-	case p.Replica != 0:
-		if ceilMs(p.At) == st.state.EndedMs {
-			// A stale marker in this same scrape has ended the native histogram, so no native point
-			// will follow. Clear p.Classic to ingest the classic point without waiting.
-			p.Classic = false
+	if !p.Cumulative {
+		intervals, err := decodeIngestedIntervals(st.state.checkpointBody)
+		if err == nil {
+			err = st.applyDeltaPoint(intervals, p, r)
 		}
-		var restarted bool
-		if r.NewValues, r.nextState.checkpointBody, r.Verdict, restarted, err = applyScrapedPoint(body, p, &st.session.binBuffer); restarted {
-			r.nextState.lastRestartAt = p.At
-		}
-	case p.Cumulative:
-		r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyCumulativePoint(body, p, st.session.now, &st.session.binBuffer)
-	default:
-		r.NewValues, r.nextState.checkpointBody, r.Verdict, err = applyDeltaPoint(body, p)
+		return r.recordInvalidPointError(err)
 	}
-	return r.recordInvalidPointError(err)
+	if ceilMs(p.At) == st.state.EndedMs {
+		// A stale marker in this same scrape has ended the native histogram, so no native point
+		// will follow. Clear p.Classic to ingest the classic point without waiting.
+		p.Classic = false
+	}
+	r.Since = max(p.Start, st.state.LastMs*int64(time.Millisecond))
+	return st.session.subtractCheckpoint(p, r)
 }
 
-// recordInvalidPointError stores err in r.Invalid and returns nil. If err is ErrCorrupt, which is
-// not the point's fault, it returns err instead.
-func (r *Result) recordInvalidPointError(err error) error {
-	if errors.Is(err, ErrCorrupt) {
-		return err
+// subtractCheckpoint applies a cumulative point to the checkpoint in r.nextState.
+func (s *Session) subtractCheckpoint(p Point, r *Result) error {
+	all, err := newHistogram(p)
+	if err != nil {
+		return r.recordInvalidPointError(err)
 	}
-	r.Invalid = err
-	return nil
+	n := &r.nextState
+	c := comparison{evidence: n.evidence, canHold: s.StoresEvidence, point: p, histogram: all}
+	var d decision
+	if p.Replica == 0 {
+		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, s.now, &s.binBuffer)
+	} else if n.checkpointBody, d, err = c.applyScrapedPoint(n.checkpointBody, &s.binBuffer); d.move == restart {
+		n.lastRestartAt = p.At
+	}
+	n.evidence = c.evidence
+	r.setDecision(&d, p.At)
+	r.CompletesBaseline = p.Classic && d.verdict == Repeated && p.At == c.last.valuesIngestedSince
+	return err
 }
 
 // Change returns the writes that store the stream's checkpoint, including all points passed to
 // Accept. It returns the same errors as Session.Open.
 func (st *Stream) Change() (Change, error) {
 	s, state := st.session, st.state
-	old, oldBody := Split(st.storedCheckpoint)
+	old, oldEvidence, oldBody := splitCheckpoint(st.storedCheckpoint)
+	var evidence []byte
+	if s.StoresEvidence || len(oldEvidence) > 0 { // the format may have been raised since the session began
+		evidence = state.evidence.appendTo(make([]byte, 0, 64))
+	}
 	// A checkpoint names no sender if the stream is new, or if it was written at cluster format 1.
 	isUnlinked := old.Sender == 0
-	unchanged := bytes.Equal(state.checkpointBody, oldBody) && state.EndedMs == old.EndedMs
+	unchanged := bytes.Equal(state.checkpointBody, oldBody) && bytes.Equal(evidence, oldEvidence) && state.EndedMs == old.EndedMs
 	if state.checkpointBody == nil || unchanged && !isUnlinked || isUnlinked && state.firstAppliedPoint.timestamp == 0 {
 		return Change{}, nil
 	}
@@ -362,7 +369,7 @@ func (st *Stream) Change() (Change, error) {
 	if state.Family == 0 || state.Family != st.id.BareFamily {
 		state.Family = st.id.Family
 	}
-	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: state.encodeWithBody(state.checkpointBody)}}}
+	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.storedCheckpoint, After: state.encodeWithBody(evidence, state.checkpointBody)}}}
 	if st.oldCheckpointRemoval != nil {
 		c.Writes = append(c.Writes, *st.oldCheckpointRemoval)
 	}
@@ -378,8 +385,16 @@ func (st *Stream) Change() (Change, error) {
 	if err != nil {
 		return Change{}, err
 	}
-	if !sender.isStored {
-		sender.firstPointAt, sender.firstReplicaHash, sender.attributeHashes = state.firstAppliedPoint.timestamp, state.firstAppliedPoint.replicaHash, st.id.Sender.Attributes
+	switch first := state.firstAppliedPoint; {
+	case !sender.isStored:
+		sender.firstPointAt, sender.firstReplicaHash = first.timestamp, first.replicaHash
+		if st.previousSender != nil {
+			sender.senderRecord = *st.previousSender
+		}
+		sender.attributeHashes = st.id.Sender.Attributes
+	case isUnlinked && first.replicaHash != 0 && first.replicaHash == sender.firstReplicaHash && sender.firstPointAt-first.timestamp < int64(scrapeSlack):
+		// The target's first scrape may arrive after a later one, from a slower shard.
+		sender.firstPointAt = min(sender.firstPointAt, first.timestamp)
 	}
 	sender.lastRestartAt = max(sender.lastRestartAt, state.lastRestartAt)
 	c.Sender = sender.prepareWrite()

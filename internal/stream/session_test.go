@@ -271,8 +271,8 @@ const (
 )
 
 func TestCheckpoint_BytesArePinned(t *testing.T) {
-	segments := encodeIngestedIntervals([]ingestedInterval{{interval{0, 10}, true}, {interval{12, 17}, false}})
-	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.encodeWithBody(segments)
+	segments := encodeIngestedIntervals([]ingestedInterval{{interval{0, 10}, true, 0}, {interval{12, 17}, false, 0}})
+	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.encodeWithBody(nil, segments)
 	sender := senderRecord{firstReplicaHash: 1, firstPointAt: 2, watermarkAtCreation: 3, newestEvictedPointAt: 4, lastRestartAt: 5, attributeHashes: []uint32{6, 7}}
 	if got := hex.EncodeToString(checkpoint); got != pinnedCheckpoint {
 		t.Errorf("checkpoint = %s, want %s", got, pinnedCheckpoint)
@@ -293,9 +293,9 @@ func FuzzCheckpoint(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		h, body := Split(b)
-		if h.Sender != 0 && !bytes.Equal(h.encodeWithBody(body), b) {
-			t.Errorf("checkpoint %x is also %x", b, h.encodeWithBody(body))
+		h, evidence, body := splitCheckpoint(b)
+		if h.Sender != 0 && !bytes.Equal(h.encodeWithBody(evidence, body), b) {
+			t.Errorf("checkpoint %x is also %x", b, h.encodeWithBody(evidence, body))
 		}
 		if segments, err := decodeIngestedIntervals(body); err == nil && slices.Index(body, deltaSegmentsVersion) == 0 && !bytes.Equal(encodeIngestedIntervals(segments), body) {
 			t.Errorf("segments %x are re-encoded as %x", body, encodeIngestedIntervals(segments))

@@ -13,6 +13,7 @@
 package stream
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -81,6 +82,10 @@ type Point struct {
 	// stream. Only a Session accepts end markers.
 	End bool
 
+	// Recheck is true if the point has no values, and only asks whether the stream's baseline can
+	// now be confirmed as new. See Result.Awaits.
+	Recheck bool
+
 	// Histogram holds the values of an exponential histogram. Next does not modify its bins. If its
 	// zero threshold is at most 2^-128, the values in its zero bucket are treated as exactly 0.
 	Histogram sketch.Exponential
@@ -120,11 +125,11 @@ const (
 	// all values of this point.
 	Late
 
-	// Baseline means that the point is the first of a cumulative stream and may hold old values.
+	// Baseline means that the point may hold old values, as the first of a cumulative stream does.
 	// Its values are not counted, but the increase in later points is.
 	Baseline
 
-	// Conflict means that the point is rejected, because its new values cannot be separated from
+	// Conflict means that the point is not counted, because its new values cannot be separated from
 	// values that may already have been counted. The usual cause is two processes that send under
 	// one identity.
 	Conflict
@@ -140,11 +145,15 @@ const (
 
 	// Ended means that the point was an end marker, and its stream is now marked as ended.
 	Ended
+
+	// Implausible means that the point is ignored, because it adds more values than a process can
+	// measure.
+	Implausible
 )
 
 // String returns the verdict in one word.
 func (v Verdict) String() string {
-	return [...]string{"counted", "repeated", "late", "baseline", "conflict", "unheard", "concurrent", "ended"}[v]
+	return [...]string{"counted", "repeated", "late", "baseline", "conflict", "unheard", "concurrent", "ended", "implausible"}[v]
 }
 
 // Next applies a point by the rules of cluster format 1, which stores one checkpoint per key and no
@@ -164,12 +173,11 @@ func Next(checkpoint []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 	if err := p.validate(now); err != nil {
 		return nil, checkpoint, Conflict, err
 	}
-	switch {
-	case p.Replica != 0:
-		adds, next, verdict, _, err = applyScrapedPoint(checkpoint, p, nil)
-	case p.Cumulative:
-		adds, next, verdict, err = applyCumulativePoint(checkpoint, p, now, nil)
-	default:
+	if p.Cumulative {
+		s, r := Session{now: now}, Result{nextState: streamState{checkpointBody: checkpoint}}
+		err = s.subtractCheckpoint(p, &r)
+		adds, next, verdict, err = r.NewValues, r.nextState.checkpointBody, r.Verdict, cmp.Or(err, r.Invalid)
+	} else {
 		adds, next, verdict, err = applyDeltaPointFormat1(checkpoint, p)
 	}
 	if err != nil {
@@ -180,9 +188,9 @@ func Next(checkpoint []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 
 // Check returns ErrCorrupt unless the checkpoint has an encoding that Next or a Session writes.
 func Check(checkpoint []byte) error {
-	_, body := Split(checkpoint)
+	_, encoded, body := splitCheckpoint(checkpoint)
 	err := ErrCorrupt
-	if len(body) == 0 {
+	if _, invalid := decodeEvidence(encoded); invalid != nil || len(body) == 0 {
 		return err
 	}
 	switch body[0] {

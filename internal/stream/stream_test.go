@@ -163,7 +163,7 @@ func TestCumulative_DecreaseWithoutStartIsARestart(t *testing.T) {
 	}
 	f(0, []uint64{5, 5}, Baseline, 0)
 	f(1, []uint64{5, 6}, Counted, 1)
-	f(2, []uint64{4, 9}, Counted, 13) // the total has grown, but one bin has decreased
+	f(2, []uint64{3, 9}, Counted, 12) // the total has grown, but one bin has clearly fallen
 	f(1.5, []uint64{5, 7}, Late, 0)
 	f(3, []uint64{4}, Counted, 4)
 }

@@ -7,15 +7,12 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
-	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // OTLP and remote write requests have no sequence numbers, so they are deduplicated differently.
@@ -47,27 +44,6 @@ var (
 	errCheckpointTooLarge = intake.NewRejection("too_many_buckets",
 		"the histograms have more buckets than fit into a stream's checkpoint; set a smaller maximum size or scale, or fewer boundaries")
 )
-
-// streamUpdate holds the points of one metric stream in one request.
-type streamUpdate struct {
-	points         []intake.Point
-	outcomesBuffer [1]pointOutcome // backing array for the outcomes field in the usual case of a single point
-
-	// The fields below are rebuilt for each attempt to commit the points.
-	batch    validate.Batch
-	outcomes []pointOutcome // the outcome of each point, which may change until the batch is committed
-}
-
-// pointOutcome is the outcome of one point: either a rejection, or the result of comparing the
-// point with its stream's checkpoint.
-type pointOutcome struct {
-	rejection     *intake.Rejection
-	verdict       stream.Verdict
-	baselineCause stream.Cause
-	err           error
-	reason        outcome.Reason
-	values        uint64 // see outcome.Point.Values
-}
 
 // pointCommitter holds the state of one request while its points are committed.
 type pointCommitter struct {
@@ -127,7 +103,7 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	if !in.raftNode.FormatEnabled(storage.ClusterFormat3) {
 		points = flattenPoints(points, report)
 	}
-	c.enqueueByStream(points)
+	c.enqueueByStream(append(points, in.activity.observeArrivals(points)...))
 	for len(c.pendingUpdates) > 0 {
 		if c.isBelowClusterFormat2 && in.raftNode.FormatEnabled(storage.ClusterFormat2) {
 			c.rekeyAfterFormatUpgrade()
@@ -164,7 +140,7 @@ func (c *pointCommitter) enqueueByStream(points []intake.Point) {
 			u = &c.updates[len(c.updates)-1]
 			u.outcomes, c.updatesByStream[key], c.pendingUpdates = u.outcomesBuffer[:], u, append(c.pendingUpdates, u)
 		}
-		if !p.End {
+		if !p.End && !p.Recheck {
 			c.newestPointTimeByStream[key] = max(c.newestPointTimeByStream[key], p.At)
 		}
 	}
@@ -200,11 +176,14 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 		return err
 	}
 	var conflicted []*streamUpdate
-	var concurrent []intake.Point
+	var followUps []intake.Point
 	for i, u := range prepared {
 		switch outcomes[i].Status {
+		case storage.TotalOverflow: // waiting would not help, so the sender must not retry
+			u.batch.RejectAll(api.ReasonTotalOverflow, "the cluster would hold more than 2^62 values")
+			fallthrough
 		case storage.Applied, storage.Duplicate:
-			concurrent = append(concurrent, c.reportOutcomes(u)...)
+			followUps = append(followUps, c.reportOutcomes(u)...)
 		case storage.Moved:
 			conflicted = append(conflicted, u)
 		default:
@@ -212,8 +191,8 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 		}
 		u.batch = validate.Batch{} // lets the garbage collector free the checkpoint
 	}
-	if c.pendingUpdates = append(conflicted, c.pendingUpdates...); len(concurrent) > 0 {
-		c.enqueueByStream(concurrent)
+	if c.pendingUpdates = append(conflicted, c.pendingUpdates...); len(followUps) > 0 {
+		c.enqueueByStream(followUps)
 	}
 	return nil
 }
@@ -230,9 +209,10 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 	}
 	now := c.ingester.raftNode.Now()
 	session := stream.NewSession(streamStore{ctx, c.ingester.raftNode.Store()}, now, c.newestPointTimeByStream)
+	session.StoresEvidence, session.HasArrived = c.ingester.raftNode.FormatEnabled(storage.ClusterFormat7), c.ingester.activity.hasArrived
+	limits := entryLimits{&validator, c.ingester.cardinalityLimiter.SpareValues()}
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
 	var deferred []*streamUpdate
-	var values uint64
 	for size := 0; size < maxCommitBytes && len(c.pendingUpdates) > 0; {
 		group := c.pendingUpdates[:min(len(c.pendingUpdates), checkpointsPerRead)]
 		c.pendingUpdates = c.pendingUpdates[len(group):]
@@ -246,9 +226,9 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 		}
 		for i, u := range group {
 			if c.isBelowClusterFormat2 {
-				err = u.prepareFormat1Batch(c.ingester, &validator, checkpoints[i], now)
+				err = u.prepareFormat1Batch(c.ingester, &limits, checkpoints[i], now)
 			} else {
-				err = u.prepareBatch(c.ingester, &validator, checkpoints[i], session)
+				err = u.prepareBatch(c.ingester, &limits, checkpoints[i], session)
 			}
 			switch {
 			case errors.Is(err, stream.ErrDeferred):
@@ -257,187 +237,65 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 				return nil, err
 			default:
 				prepared = append(prepared, u)
-				values += u.batch.ValueCount()
 				size += u.estimateLogBytes()
 			}
 		}
 	}
 	c.pendingUpdates = append(deferred, c.pendingUpdates...)
-	// Reject an entry with too many values permanently. The rate limit on values might never admit
-	// it, and the sender would retry forever.
-	return prepared, validate.CheckValueCount(values, "body")
+	return prepared, nil
 }
 
-// prepareBatch builds the batch for one stream. It compares the points with the stored checkpoint
-// to find the new values. The batch holds those values and the new checkpoint.
-func (u *streamUpdate) prepareBatch(in *Ingester, v *validate.Validator, stored storage.Mark, session *stream.Session) error {
-	u.reset()
-	st, err := session.Open(u.points[0].Stream, stored.Value, u.points[0].Point)
-	if err != nil {
-		return err
-	}
-	var reports []storage.SeriesReport
-	for i, p := range u.points {
-		r, err := st.Next(p.Point)
-		if err != nil {
-			return err
-		}
-		if ok, err := u.addPointResult(v, i, p.Metric, r); err != nil {
-			return err
-		} else if !ok {
-			continue
-		}
-		st.Accept(r)
-		if start := bucketStartOf(v, p); isLivenessReport(p, r.Verdict) && start >= v.OldestStart {
-			reports = append(reports, storage.SeriesReport{Metric: string(p.Metric), Node: p.Node, At: start, Ended: p.End})
-		}
-	}
-	change, err := st.Change()
-	if err != nil {
-		return err
-	}
-	u.batch.StreamFields = storage.Marked{Sender: streamWriteToMark(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
-	if len(reports) > 0 {
-		u.batch.StreamFields.Reports = in.raftNode.Store().NeededReports(reports)
-	}
-	u.setCheckpoints(stored, change.Writes...)
-	return nil
-}
-
-// isLivenessReport reports whether a point adds no values but shows that its series is live or has
-// ended.
-func isLivenessReport(p intake.Point, verdict stream.Verdict) bool {
-	if p.End {
-		return verdict == stream.Ended
-	}
-	return verdict == stream.Repeated || verdict == stream.Baseline || verdict == stream.Superseded
-}
-
-func (u *streamUpdate) reset() {
-	u.batch = validate.Batch{Stream: true, Atomic: true}
-	clear(u.outcomes)
-}
-
-// bucketStartOf returns the start of the base bucket that receives a point's values. That is the
-// bucket of the last instant before the point's timestamp.
-func bucketStartOf(v *validate.Validator, p intake.Point) int64 {
-	return v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
-}
-
-// addPointResult adds the new values of point i to the batch, and records the point's outcome. It
-// returns false if the point is rejected. The caller must then not advance the checkpoint.
-func (u *streamUpdate) addPointResult(v *validate.Validator, i int, metric window.Metric, r stream.Result) (bool, error) {
-	p := u.points[i]
-	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, reason: r.Reason()}
-	switch {
-	case p.End:
-		return r.Invalid == nil, nil
-	case r.Invalid != nil:
-		u.batch.CountRejected(intake.ReasonBadPoint)
-		return false, nil
-	case r.Verdict == stream.Conflict:
-		u.batch.CountRejected(intake.ReasonSharedStream)
-		return false, nil
-	case r.NewValues == nil:
-		return true, nil
-	}
-	start := bucketStartOf(v, p)
-	rejection, err := v.CheckTime(start)
-	if err != nil {
-		return false, err
-	}
-	if rejection != nil {
-		u.rejectPoint(i, intake.NewRejection(rejection.Reason, rejection.Message))
-		return false, nil
-	}
-	encoded, err := v.Encode(r.NewValues)
-	if err != nil {
-		return false, err
-	}
-	u.outcomes[i].values = r.NewValues.Count()
-	u.batch.Data.Deltas = append(u.batch.Data.Deltas, storage.Delta{Metric: string(metric), Node: p.Node, Start: start, Sketch: encoded, Count: r.NewValues.Count()})
-	return true, nil
-}
-
-func (u *streamUpdate) rejectPoint(i int, rejection *intake.Rejection) {
-	u.outcomes[i].rejection = rejection
-	u.batch.CountRejected(rejection.Reason)
-}
-
-// setCheckpoints adds checkpoint writes to the batch. It rejects the batch if a checkpoint is too
-// large.
-func (u *streamUpdate) setCheckpoints(stored storage.Mark, writes ...stream.Write) {
-	for i := range writes {
-		if len(writes[i].After) > storage.MaxMarkBytes {
-			u.batch.Checkpoints = nil
-			u.batch.RejectAll(errCheckpointTooLarge.Reason, errCheckpointTooLarge.Message)
-			return
-		}
-		if i == 0 {
-			// The first write replaces the stored checkpoint. Reuse its hash instead of computing it.
-			stored.Value = writes[i].After
-			u.batch.Checkpoints = append(u.batch.Checkpoints, stored)
-		} else {
-			u.batch.Checkpoints = append(u.batch.Checkpoints, *streamWriteToMark(&writes[i]))
-		}
-	}
-}
-
-// streamWriteToMark converts a stream.Write to a storage.Mark. It returns nil if w is nil.
-func streamWriteToMark(w *stream.Write) *storage.Mark {
-	if w == nil {
-		return nil
-	}
-	return &storage.Mark{Key: w.Key, Before: storage.MarkHash(w.Before), Value: w.After}
-}
-
-// estimateLogBytes estimates the size of the prepared batch in the log.
-func (u *streamUpdate) estimateLogBytes() int {
-	size := streamOverheadBytes
-	for _, c := range u.batch.Checkpoints {
-		size += len(c.Value)
-	}
-	for _, d := range u.batch.Data.Deltas {
-		size += len(d.Metric) + len(d.Node) + len(d.Sketch)
-	}
-	if s := u.batch.StreamFields.Sender; s != nil {
-		size += len(s.Value)
-	}
-	for _, r := range u.batch.StreamFields.Reports {
-		size += len(r.Metric) + len(r.Node)
-	}
-	return size
-}
-
-// reportOutcomes records the outcome of each point after a commit. If two senders write to the same
-// stream at once, it returns the second sender's points instead. It gives those points a stream of
-// their own, and the caller must commit them again.
-func (c *pointCommitter) reportOutcomes(u *streamUpdate) (concurrent []intake.Point) {
+// reportOutcomes records the outcome of each point after a commit. It returns the points that the
+// caller must commit next: those of a second sender that need a stream of their own, and a Recheck
+// point if held values can now be confirmed.
+func (c *pointCommitter) reportOutcomes(u *streamUpdate) (followUps []intake.Point) {
 	var batchRejection *intake.Rejection
 	if u.batch.Rejected() {
 		batchRejection = intake.NewRejection(u.batch.Rejections[0].Reason, u.batch.Rejections[0].Message)
 	}
-	for i, p := range u.points {
-		o := u.outcomes[i]
-		switch rejection := cmp.Or(batchRejection, o.rejection); {
-		case p.End:
+	for i := range u.points {
+		p, o := &u.points[i], &u.outcomes[i]
+		rejection := cmp.Or(batchRejection, o.rejection)
+		switch {
+		case p.End || p.Recheck:
 		case rejection != nil:
-			c.report.Reject(p, rejection)
+			c.report.Reject(*p, rejection)
 		case o.err == nil && o.verdict == stream.Concurrent:
-			p.Stream = p.Stream.SideStream(p.Start)
-			concurrent = append(concurrent, p)
+			side := *p
+			side.Stream = p.Stream.SideStream(o.sideStream)
+			followUps = append(followUps, side)
 		default:
-			if c.report.RecordVerdict(p, o.verdict, o.err); o.err == nil && o.verdict == stream.Baseline {
-				c.ingester.metrics.ObserveBaseline(o.baselineCause)
-			}
-			if o.err == nil && o.verdict != stream.Conflict {
-				described := p.Describe()
-				described.Values = o.values
-				c.report.Outcomes().Add(o.reason, described)
+			c.reportVerdict(p, o)
+		}
+		if rejection != nil {
+			continue
+		}
+		if o.confirmedValues > 0 {
+			c.report.Outcomes().Add(stream.ReasonConfirmed, p.Describe(o.confirmedValues))
+		}
+		if o.awaits != nil && i == len(u.points)-1 {
+			if recheck := c.ingester.activity.await(*o.awaits, p); recheck != nil {
+				followUps = append(followUps, *recheck)
 			}
 		}
 	}
-	return concurrent
+	return followUps
+}
+
+// reportVerdict records the result of comparing a point with its checkpoint.
+func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
+	c.report.RecordVerdict(*p, o.verdict, o.err)
+	switch {
+	case o.err != nil || isRejectedConflict(p, o.verdict):
+		return // the Report has recorded a rejection
+	case o.verdict == stream.Baseline:
+		c.ingester.metrics.ObserveBaseline(o.baselineCause)
+	case p.Provisional || o.completesBaseline:
+		return // a scrape has one outcome, although it is committed in several steps
+	case o.isFromZero && o.verdict != stream.Implausible && c.ingester.activity.observeRestart(p):
+		o.reason = stream.ReasonKeepsRestarting
+	}
+	c.report.Outcomes().Add(o.reason, p.Describe(o.values))
 }
 
 // streamStore adapts a storage.DB to the interface stream.Store. Its reads use the context of one

@@ -13,7 +13,6 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
-	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -120,7 +119,7 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 // prepareFormat1Batch replaces prepareBatch while the cluster is below storage.ClusterFormat2. Like
 // older releases, it stores no resource labels, and records neither senders nor the end of a
 // stream.
-func (u *streamUpdate) prepareFormat1Batch(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
+func (u *streamUpdate) prepareFormat1Batch(in *Ingester, v *entryLimits, stored storage.Mark, now time.Time) error {
 	u.reset()
 	checkpoint := stored.Value
 	for i, p := range u.points {

@@ -139,7 +139,7 @@ func (m *Metrics) initLabelValues() {
 	for _, s := range []string{"taken", "refused", "ignored"} {
 		m.otlpPoints.WithLabelValues(s)
 	}
-	for _, v := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late, stream.Baseline, stream.Superseded} {
+	for _, v := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late, stream.Baseline, stream.Superseded, stream.Conflict, stream.Implausible} {
 		m.remoteWriteHistograms.WithLabelValues(v.String())
 	}
 	m.remoteWriteHistograms.WithLabelValues("refused")

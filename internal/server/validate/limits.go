@@ -178,7 +178,7 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 	for i, b := range batches {
 		n := b.ValueCount()
 		if n > maxBatchValues {
-			return nil, CheckValueCount(n, field(i))
+			return nil, checkValueCount(n, field(i))
 		}
 		values += n
 	}
@@ -241,8 +241,8 @@ func oldestDeltaStart(batches []*Batch) int64 {
 	return oldest
 }
 
-// CheckValueCount returns an error if n values are more than one batch may hold.
-func CheckValueCount(n uint64, field string) error {
+// checkValueCount returns an error if n values are more than one batch may hold.
+func checkValueCount(n uint64, field string) error {
 	if n <= maxBatchValues {
 		return nil
 	}
@@ -264,9 +264,17 @@ func (l *Limiter) isFarBelowLimits(usage, upper limitCounts) bool {
 	return true
 }
 
-// takeValueRateTokens takes n tokens from the token bucket that limits the rate of values. The
-// caller holds mu.
-func (l *Limiter) takeValueRateTokens(n uint64) error {
+// SpareValues returns how many values very large points of metric streams may add in one log
+// entry. They may use only the upper half of the token bucket, so they never delay other writes.
+func (l *Limiter) SpareValues() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.refillValueRateTokens()
+	return min(maxBatchValues/2, l.valueRateTokens-min(l.valueRateTokens, maxValueBurst/2))
+}
+
+// refillValueRateTokens adds the tokens for the time since the last call. The caller holds mu.
+func (l *Limiter) refillValueRateTokens() {
 	now := l.now()
 	if d := now.Sub(l.lastRefillAt); d > 0 {
 		// To avoid an overflow, count no more elapsed time than it takes to refill the token bucket
@@ -275,6 +283,12 @@ func (l *Limiter) takeValueRateTokens(n uint64) error {
 		l.valueRateTokens = min(maxValueBurst, l.valueRateTokens+ms*(maxValuesPerSecond/1000))
 		l.lastRefillAt = l.lastRefillAt.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
 	}
+}
+
+// takeValueRateTokens takes n tokens from the token bucket that limits the rate of values. The
+// caller holds mu.
+func (l *Limiter) takeValueRateTokens(n uint64) error {
+	l.refillValueRateTokens()
 	if n <= l.valueRateTokens {
 		l.valueRateTokens -= n
 		return nil

@@ -1,0 +1,123 @@
+package stream
+
+import "encoding/binary"
+
+// evidence is the part of a checkpoint that describes earlier points, and so tells a restart or a
+// retry from a second sender. Checkpoints store it from cluster format 7 on. The zero value means
+// that nothing is known.
+type evidence struct {
+	// peakRate is one more than the highest recent rate in values per second, or 0 if unknown.
+	peakRate uint64
+	// formerTotal is the total before the last restart, until the stream reaches it again.
+	formerTotal uint64
+	// doubtedAt is the time of the last sign that several counters share the stream.
+	doubtedAt int64
+
+	// lower is a histogram below the checkpoint's that may belong to a second counter. lowerSince
+	// is the time since which all points were below the checkpoint, or 0.
+	lower      *histogram
+	lowerSince int64
+
+	held heldValues
+
+	// contentHashes has one hash for each of the newest intervals of a delta stream, or 0 for an
+	// interval with unknown content.
+	contentHashes []uint32
+}
+
+// maxEvidenceHistogramBytes limits a histogram in the evidence, so that the checkpoint still fits
+// into the store. A larger histogram is not kept, and its values are not counted.
+const maxEvidenceHistogramBytes = 8 << 10
+
+func (h *histogram) fitsEvidence() bool { return h.sizeHint() <= maxEvidenceHistogramBytes }
+
+// Flags for the optional parts of encoded evidence.
+const (
+	flagHasRate = 1 << iota
+	flagHasDoubt
+	flagHasLower
+	flagHasHeld
+	flagHasHashes
+)
+
+// flags returns the parts of the evidence that are not zero.
+func (e *evidence) flags() (flags byte) {
+	hasDoubt := e.formerTotal != 0 || e.doubtedAt != 0 || e.lowerSince != 0
+	for i, present := range []bool{e.peakRate != 0, hasDoubt, e.lower != nil, e.held.kind != notHeld, len(e.contentHashes) > 0} {
+		if present {
+			flags |= 1 << i
+		}
+	}
+	return flags
+}
+
+// appendTo appends the stored form of the evidence, which is empty for the zero value. Each part is
+// present only if its flag is set. Numbers without a size are uvarints.
+//
+//	+-------+------+-------+-----------------+------+-------------------+
+//	| flags | rate | doubt | lower histogram | held | hashes, 4 BE each |
+//	+-------+------+-------+-----------------+------+-------------------+
+//
+//	doubt  formerTotal | doubtedAt | lowerSince
+//	held   kind | since | at - since | replica, 8 BE | histogram
+func (e *evidence) appendTo(b []byte) []byte {
+	flags := e.flags()
+	if flags == 0 {
+		return b
+	}
+	b = append(b, flags)
+	if flags&flagHasRate != 0 {
+		b = binary.AppendUvarint(b, e.peakRate)
+	}
+	if flags&flagHasDoubt != 0 {
+		for _, n := range []uint64{e.formerTotal, uint64(e.doubtedAt), uint64(e.lowerSince)} {
+			b = binary.AppendUvarint(b, n)
+		}
+	}
+	if flags&flagHasLower != 0 {
+		b = e.lower.appendTo(b)
+	}
+	if h := e.held; flags&flagHasHeld != 0 {
+		for _, n := range []uint64{uint64(h.kind), uint64(h.since), uint64(h.at - h.since)} {
+			b = binary.AppendUvarint(b, n)
+		}
+		b = h.values.appendTo(binary.BigEndian.AppendUint64(b, h.replicaHash))
+	}
+	for _, hash := range e.contentHashes {
+		b = binary.BigEndian.AppendUint32(b, hash)
+	}
+	return b
+}
+
+func decodeEvidence(b []byte) (e evidence, err error) {
+	if len(b) == 0 {
+		return e, nil
+	}
+	r, flags := newDecoder(b[1:]), b[0]
+	if flags&flagHasRate != 0 {
+		e.peakRate = r.Uvarint("rate")
+	}
+	if flags&flagHasDoubt != 0 {
+		e.formerTotal, e.doubtedAt, e.lowerSince = r.Number("total", maxTotalCount), r.readTime(0), r.readTime(0)
+	}
+	if flags&flagHasLower != 0 {
+		e.lower = new(r.readHistogram())
+	}
+	if h := &e.held; flags&flagHasHeld != 0 {
+		h.kind, h.since = heldKind(r.Number("kind", uint64(heldForNextPoint))), r.readTime(0)
+		h.at, h.replicaHash, h.values = r.readTime(h.since), r.Uint64("replica"), new(r.readHistogram())
+	}
+	for r.Err == nil && len(r.Rest) > 0 && len(e.contentHashes) < numUnmergedPoints {
+		e.contentHashes = append(e.contentHashes, r.readUint32())
+	}
+	if r.Err != nil || len(r.Rest) > 0 || flags == 0 || flags != e.flags() {
+		return evidence{}, ErrCorrupt
+	}
+	return e, nil
+}
+
+// NeedsFormat7 reports whether a checkpoint has evidence, which needs cluster format 7.
+func NeedsFormat7(checkpoint []byte) bool {
+	_, encoded, _ := splitCheckpoint(checkpoint)
+	return len(encoded) > 0
+}
