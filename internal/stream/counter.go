@@ -92,7 +92,7 @@ func (d *decision) ingestedSince(before, at int64) int64 {
 // comparison applies the rules to one cumulative point, and updates the evidence.
 type comparison struct {
 	evidence
-	canHold bool // the evidence will be stored, so values can wait in it
+	storesEvidence bool
 
 	point     Point
 	histogram histogram    // of the point
@@ -163,33 +163,67 @@ func (c *comparison) decideRise(added histogram) decision {
 		return decision{move: advance, verdict: Repeated}
 	}
 	plausible := c.plausibleIncrease(usualInterval)
-	hasSameStart := c.point.Start != 0 && c.point.Start == c.last.startedAt
 	switch {
 	case c.isInDoubt() && float64(increase) > plausible:
-		c.observeIncrease(plausible) // a lasting rise in traffic becomes plausible after a few points
+		c.peakRate = max(minPlausibleRate/burstFactor, 2*c.peakRate) // a lasting rise in traffic becomes plausible after some points
 		return c.rebaseAfterConflict()
-	case (c.isInDoubt() || !hasSameStart) && c.isFormerCounter(plausible):
+	case !c.isInDoubt() && c.point.Start != 0 && c.point.Start == c.last.startedAt: // certainly the same process
+		c.formerTotal = 0
+	case c.isFormerCounter(plausible):
 		return c.rebaseAfterConflict()
 	}
-	isJump := !hasSameStart && before > MaxFirstValues && float64(increase) > jumpFactor*plausible
-	hasRegained := c.formerTotal != 0 && before+increase >= c.formerTotal
+	isJump := float64(increase) > jumpFactor*plausible && before > 0 && (c.point.Start == 0 || c.point.Start != c.last.startedAt)
+	if isJump && c.holdJump(added) {
+		return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: increase}
+	}
+	c.learnFromRise(increase, isJump)
+	return decision{move: advance, verdict: Counted, added: added}
+}
+
+// holdJump keeps the values of a rise for the next point to confirm, and reports whether it did.
+// Only a scraped stream is sure to send another point or an end marker.
+func (c *comparison) holdJump(added histogram) bool {
+	hasPast := c.peakRate != 0 || c.last.lastHistogram.totalCount() > MaxFirstValues
+	switch {
+	case !c.storesEvidence || c.point.Replica == 0 || !hasPast || c.lowerSince != 0 || !c.histogram.fitsEvidence():
+		return false
+	case !isCountable(added.totalCount(), c.last.lastPointAt, c.point.At):
+		return false
+	case c.held.kind == notHeld:
+		c.rememberLower(c.last.lastHistogram)
+		c.held = heldValues{kind: heldForNextPoint, since: c.last.lastPointAt, at: c.point.At, values: new(added)}
+		return true
+	case c.held.kind != heldForNextPoint || c.lower == nil || c.point.At-c.held.since > int64(usualInterval):
+		return false
+	}
+	// A second jump so soon may come from a third counter, and confirms nothing.
+	both, ok := c.histogram.minus(*c.lower)
+	if ok {
+		c.held.at, c.held.values = c.point.At, new(both)
+	}
+	return ok
+}
+
+// learnFromRise updates the evidence after a rise that is counted.
+func (c *comparison) learnFromRise(increase uint64, isJump bool) {
+	hasRegained := c.formerTotal != 0 && c.histogram.totalCount() >= c.formerTotal
 	if c.lowerSince == 0 {
 		// A fall back to the previous point would show that this rise came from a second counter.
-		if c.lower = nil; isJump || hasRegained && !hasSameStart && c.hasJustRestarted() {
+		if c.lower = nil; isJump || hasRegained && c.hasJustRestarted() {
 			c.rememberLower(c.last.lastHistogram)
 		}
 	}
-	if hasRegained {
-		c.formerTotal = 0
+	// A counted jump may still be a second counter's total, which must not become plausible at once.
+	rate := float64(increase) / c.activeSeconds(time.Second)
+	if isJump && c.peakRate != 0 {
+		rate = min(rate, max(minPlausibleRate, c.burstRate()))
 	}
-	c.observeIncrease(float64(increase))
-	// Only a scraped stream is sure to send another point or an end marker.
-	if isJump && c.canHold && c.point.Replica != 0 && c.held.kind == notHeld && added.fitsEvidence() &&
-		isCountable(increase, c.last.lastPointAt, c.point.At) {
-		c.held = heldValues{kind: heldForNextPoint, since: c.last.lastPointAt, at: c.point.At, values: new(added)}
-		return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: increase}
+	if c.peakRate = max(1+uint64(rate), c.peakRate-c.peakRate/peakDecayDivisor); hasRegained {
+		// After so short a cycle, the rate may only reflect the distance between several counters.
+		if c.formerTotal = 0; c.point.At-c.last.valuesIngestedSince <= int64(time.Minute) {
+			c.peakRate = 1
+		}
 	}
-	return decision{move: advance, verdict: Counted, added: added}
 }
 
 // isFormerCounter reports whether a rise leads back to the counter that seemed to have restarted.
@@ -200,7 +234,7 @@ func (c *comparison) isFormerCounter(plausible float64) bool {
 	}
 	regained, beyond := float64(former-before), float64(total)-float64(former)
 	// Below the plausible increase, the point must land unusually near the former total.
-	isTooPrecise := regained > max(minRegainedValues, clearFallDivisor*beyond, c.burstRate()*c.activeSeconds(time.Second))
+	isTooPrecise := regained > max(minRegainedValues, clearFallDivisor*beyond, min(MaxFirstValues, c.burstRate()*c.activeSeconds(time.Second)))
 	return c.isInDoubt() || regained > max(plausible, beyond) || c.hasJustRestarted() && isTooPrecise
 }
 
@@ -274,10 +308,10 @@ func (c *comparison) rememberLower(h histogram) {
 	}
 }
 
-// refuteJump discards a rise that waits for confirmation, and the rate that was learned from it.
+// refuteJump discards a rise that waits for confirmation.
 func (c *comparison) refuteJump() {
 	if c.held.kind == heldForNextPoint {
-		c.held, c.peakRate = heldValues{}, 0
+		c.held, c.doubtedAt = heldValues{}, c.point.At
 	}
 }
 
@@ -303,18 +337,18 @@ func (c *comparison) activeSeconds(least time.Duration) float64 {
 
 // burstRate returns the highest rate that the stream's past suggests, in values per second.
 func (c *comparison) burstRate() float64 {
-	if c.peakRate == 0 {
-		return burstFactor * float64(max(c.formerTotal, c.last.lastHistogram.totalCount())) / assumedAge.Seconds()
+	if c.peakRate != 0 || c.isInDoubt() {
+		return burstFactor * float64(c.peakRate)
 	}
-	return burstFactor * float64(c.peakRate)
+	rate := float64(max(c.formerTotal, c.last.lastHistogram.totalCount())) / assumedAge.Seconds()
+	if c.storesEvidence {
+		return rate
+	}
+	return burstFactor * rate // without evidence, this estimate must also serve busy streams
 }
 
 // plausibleIncrease returns the most values that can have arisen since the checkpoint's point, or
 // in the given time if that is longer.
 func (c *comparison) plausibleIncrease(least time.Duration) float64 {
 	return max(minPlausibleRate, c.burstRate()) * c.activeSeconds(least)
-}
-
-func (c *comparison) observeIncrease(values float64) {
-	c.peakRate = max(1+uint64(values/c.activeSeconds(time.Second)), c.peakRate-c.peakRate/peakDecayDivisor)
 }

@@ -15,6 +15,9 @@ type fakeStore struct {
 	t           *testing.T
 	values      map[Key][]byte
 	forgottenMs int64
+
+	storesEvidence bool
+	hasArrived     func(Sibling) bool
 }
 
 func newFakeStore(t *testing.T) *fakeStore { return &fakeStore{t: t, values: make(map[Key][]byte)} }
@@ -45,11 +48,33 @@ func (s *fakeStore) StreamFamily(family uint64, _ int) ([]Ref, int) {
 
 func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 
-func (s *fakeStore) session() *Session { return NewSession(s, noon.Add(24*time.Hour), nil) }
+func (s *fakeStore) session() *Session {
+	session := NewSession(s, noon.Add(24*time.Hour), nil)
+	session.StoresEvidence, session.HasArrived = s.storesEvidence, s.hasArrived
+	return session
+}
 
 // send applies and commits a point. want is the number of values added, the cause of a baseline, or
 // the verdict.
 func (s *fakeStore) send(id Identity, p Point, want string) {
+	s.t.Helper()
+	r := s.apply(id, p)
+	got := r.Verdict.String()
+	switch {
+	case r.Invalid != nil:
+		got = "invalid"
+	case r.NewValues != nil:
+		got = fmt.Sprint(r.NewValues.Count())
+	case r.Verdict == Baseline:
+		got = r.Baseline.String()
+	}
+	if got != want {
+		s.t.Errorf("Next(point at %v) = %s, want %s", time.Duration(p.At-at(0)), got, want)
+	}
+}
+
+// apply applies and commits a point.
+func (s *fakeStore) apply(id Identity, p Point) Result {
 	s.t.Helper()
 	st, err := s.session().Open(id, s.values[id.Key], p)
 	if err != nil {
@@ -58,18 +83,6 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 	r, err := st.Next(p)
 	if err != nil {
 		s.t.Fatalf("Next = %v", err)
-	}
-	got := r.Verdict.String()
-	switch {
-	case r.Invalid != nil:
-		got, r.nextState = "invalid", st.state
-	case r.NewValues != nil:
-		got = fmt.Sprint(r.NewValues.Count())
-	case r.Verdict == Baseline:
-		got = r.Baseline.String()
-	}
-	if got != want {
-		s.t.Errorf("Next(point at %v) = %s, want %s", time.Duration(p.At-at(0)), got, want)
 	}
 	st.Accept(r)
 	c, err := st.Change()
@@ -85,6 +98,7 @@ func (s *fakeStore) send(id Identity, p Point, want string) {
 		}
 		s.values[w.Key] = w.After
 	}
+	return r
 }
 
 func (s *fakeStore) forget(id Identity) {
@@ -285,7 +299,7 @@ func TestCheckpoint_BytesArePinned(t *testing.T) {
 // FuzzCheckpoint checks that headers, delta segments and sender records each have exactly one
 // encoding.
 func FuzzCheckpoint(f *testing.F) {
-	for _, seed := range []string{pinnedCheckpoint, pinnedSender} {
+	for _, seed := range []string{pinnedCheckpoint, pinnedSender, pinnedEvidence} {
 		b, err := hex.DecodeString(seed)
 		if err != nil {
 			f.Fatal(err)
@@ -299,6 +313,9 @@ func FuzzCheckpoint(f *testing.F) {
 		}
 		if segments, err := decodeIngestedIntervals(body); err == nil && slices.Index(body, deltaSegmentsVersion) == 0 && !bytes.Equal(encodeIngestedIntervals(segments), body) {
 			t.Errorf("segments %x are re-encoded as %x", body, encodeIngestedIntervals(segments))
+		}
+		if e, err := decodeEvidence(evidence); err == nil && !bytes.Equal(e.appendTo(nil), evidence) {
+			t.Errorf("evidence %x is also %x", evidence, e.appendTo(nil))
 		}
 		if s, err := decodeSender(b); err == nil && !bytes.Equal(s.encode(), b) {
 			t.Errorf("sender %x is also %x", b, s.encode())

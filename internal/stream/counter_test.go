@@ -1,0 +1,165 @@
+package stream
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+func newFormat7Store(t *testing.T) *fakeStore {
+	s := newFakeStore(t)
+	s.storesEvidence = true
+	return s
+}
+
+// describeResult returns the number of new values or else the reason, and any confirmed values.
+func describeResult(r Result) string {
+	text := r.Reason().Code
+	if r.NewValues != nil {
+		text = fmt.Sprint(r.NewValues.Count())
+	}
+	if r.Confirmed != nil {
+		text += fmt.Sprint("+", r.Confirmed.Values.Count())
+	}
+	return text
+}
+
+func countedValues(r Result) (n uint64) {
+	if r.NewValues != nil {
+		n = r.NewValues.Count()
+	}
+	if r.Confirmed != nil {
+		n += r.Confirmed.Values.Count()
+	}
+	return n
+}
+
+// pointForms build a cumulative point without a start time, in each form that the rules serve.
+var pointForms = map[string]func(seconds float64, counts ...uint64) Point{
+	"native": func(seconds float64, counts ...uint64) Point { return scrapedBy(1, seconds, counts...) },
+	"classic": func(seconds float64, counts ...uint64) Point {
+		e := &sketch.Explicit{Edges: []float64{1, 2, 4}[:len(counts)-1], Counts: counts}
+		return Point{At: at(seconds), Cumulative: true, Replica: 1, Classic: true, Explicit: e}
+	},
+	"otlp": func(seconds float64, counts ...uint64) Point {
+		return Point{At: at(seconds), Cumulative: true, Histogram: withBinCounts(counts...)}
+	},
+}
+
+// play sends a script of points, each written as seconds:total=result.
+func (s *fakeStore) play(script string, form func(float64, ...uint64) Point) {
+	s.t.Helper()
+	for step := range strings.FieldsSeq(script) {
+		var seconds float64
+		var total uint64
+		var want string
+		if _, err := fmt.Sscanf(step, "%g:%d=%s", &seconds, &total, &want); err != nil {
+			s.t.Fatalf("step %q: %v", step, err)
+		}
+		if got := describeResult(s.apply(scrapedIdentity("a"), form(seconds, total))); got != want {
+			s.t.Errorf("Next(%d values at %g s) = %s, want %s", total, seconds, got, want)
+		}
+	}
+}
+
+func TestRules_AreTheSameForAllProtocols(t *testing.T) {
+	const running = "0:50000=unknown_age 15:50100=100 "
+	for name, script := range map[string]string{
+		"race":                running + "15.004:50099=count_fell 30:50200=100 45:60=60",
+		"race at one time":    running + "15:50101=race 15:50099=race 30:50200=100",
+		"race of few values":  "0:0=no_new_values 15:5=5 15.004:4=count_fell 30:9=4",
+		"restart":             running + "30:60=60 45:160=100",
+		"restart to zero":     running + "30:0=restart 45:5000=5000",
+		"busy restart":        "0:9000000=unknown_age 15:9100000=100000 30:700000=700000",
+		"restart in a gap":    running + "3600:20000=20000",
+		"sparse restart":      "0:3=unknown_age 15:1=1 30:4=3 45:5=1 60:2=2",
+		"crash loop":          running + "30:50=50 45:150=100 60:250=100 75:50=50 90:150=100 105:250=100 120:50=50",
+		"other process":       running + "30:20000=count_fell 45:20100=count_fell 60:20200=unclear_restart+200 75:20300=100",
+		"and back much later": running + "30:20000=count_fell 60:20200=unclear_restart+200 700:20300=100 715:55000=conflict 730:55100=100",
+		"false zero":          running + "30:0=restart 45:50300=conflict 60:50400=100",
+		"old second sender":   running + "22:20000=count_fell 30:50200=100 37:20100=conflict 45:50300=100",
+		"new second sender":   running + "22:60=60 30:50200=conflict 37:160=conflict 45:50300=100",
+		"small senders":       "0:900=unknown_age 15:910=10 22:100=100 30:920=conflict 37:110=conflict 45:930=10",
+		"first sender ends":   running + "22:20000=count_fell 30:50200=100 37:20100=conflict 97:20500=conflict 157:20900=unclear_restart+800",
+		"dropped label":       "0:4000=unknown_age 0:30000=conflict 15:4050=conflict 15:30100=100 30:30200=100 30:4100=conflict",
+		"backfill":            running + "-600:100=late 0:50000=no_new_values 7:90000=conflict",
+		"nanoseconds":         "0:0=no_new_values 15:15000000000=implausible_rate 80000:2000000000000=implausible_rate 80015:2000000000007=7",
+	} {
+		for formName, form := range pointForms {
+			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+		}
+	}
+}
+
+func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
+	const jump = "0:50000=unknown_age 15:50100=100 22:950100=jump 22:950100=no_new_values "
+	for _, next := range []string{"37:950100=no_new_values+900000 52:950200=100", "37:5=5+900000", "30:50200=conflict 37:950200=100 45:50300=conflict"} {
+		newFormat7Store(t).play(jump+next, pointForms["native"])
+	}
+	s := newFormat7Store(t)
+	s.play(jump, pointForms["classic"])
+	r := s.apply(scrapedIdentity("a"), Point{At: at(37), Cumulative: true, Replica: 1, End: true})
+	if countedValues(r) != 900000 || r.Confirmed.At != at(22) {
+		t.Errorf("Next(end marker) confirms %+v, want 900000 values at the time of the jump", r.Confirmed)
+	}
+}
+
+func TestRules_NeedNoEvidenceToResume(t *testing.T) {
+	s := newFakeStore(t)
+	s.play("0:50000=unknown_age 15:950000=900000 15.004:949999=count_fell 30:500000=count_fell 800:948000=unclear_restart 815:948100=100 830:7=7",
+		pointForms["native"])
+	if checkpoint := s.values[scrapedIdentity("a").Key]; NeedsFormat7(checkpoint) {
+		t.Errorf("checkpoint %x needs format 7, want one that the last release reads", checkpoint)
+	}
+}
+
+func TestRules_ResumeAfterAFallWithTheSameStartTime(t *testing.T) {
+	newFormat7Store(t).play("60:500=500 120:20=count_fell 180:30=unclear_restart+10 240:45=15",
+		func(seconds float64, counts ...uint64) Point { return cumulativePoint(0, seconds, counts...) })
+}
+
+// Several long-running counters share one stream, at any offsets and intervals. Their history is
+// much larger than their growth, so counting any history exceeds the bound.
+func TestRules_NeverCountTheHistoryOfSharedCounters(t *testing.T) {
+	type counter struct {
+		bins                 [3]uint64
+		offset, every, until int
+		restartAt            int
+	}
+seeds:
+	for seed := range uint64(600) {
+		random, s := rand.New(rand.NewPCG(seed, 0)), newFormat7Store(t)
+		form := pointForms[[]string{"native", "classic"}[seed%2]]
+		counters := make([]counter, 2+random.IntN(3))
+		for i, size := range random.Perm(len(counters)) {
+			counters[i] = counter{offset: random.IntN(15) * random.IntN(2), every: 15, until: 100 + random.IntN(1500), restartAt: 100 + random.IntN(3000)}
+			for b := range counters[i].bins {
+				counters[i].bins[b] = (100_000 + random.Uint64N(50_000)) << (2 * size)
+			}
+		}
+		var grown, counted uint64
+		var log []string
+		for now := range 1200 {
+			for _, i := range random.Perm(len(counters)) {
+				c := &counters[i]
+				if now == c.restartAt {
+					c.bins = [3]uint64{}
+				}
+				if now%c.every != c.offset || now > c.until {
+					continue
+				}
+				n := random.Uint64N(50)
+				c.bins[random.IntN(3)] += n
+				r := s.apply(scrapedIdentity("a"), form(float64(now), c.bins[:]...))
+				log = append(log, fmt.Sprint(now, ":", c.bins, "=", describeResult(r)))
+				if grown, counted = grown+n, counted+countedValues(r); counted > grown {
+					t.Errorf("seed %d: %d values are counted, want at most %d; last points: %v", seed, counted, grown, log[max(0, len(log)-7):])
+					continue seeds
+				}
+			}
+		}
+	}
+}
