@@ -85,8 +85,12 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 	// the header. Nested JSON keys are always hidden. With --at, the --value-column is hidden too,
 	// because it may be called "time".
 	candidates := slices.Clone(header)
+	valueColumn := -1
+	if !d.At.IsZero() && d.ValueColumn != "" {
+		valueColumn, _ = findColumn(header, d.ValueColumn, "") // the second lookup below reports any error
+	}
 	for i, name := range header {
-		if d.isNestedKey[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
+		if d.isNestedKey[name] || i == valueColumn {
 			candidates[i] = ""
 		}
 	}
@@ -187,6 +191,10 @@ func findColumn(header []string, requested, flag string) (int, error) {
 		return requested != "" && strings.EqualFold(strings.TrimSpace(name), strings.TrimSpace(requested))
 	}
 	if i, err := findUniqueColumn(header, flag, same); i >= 0 || err != nil {
+		return i, err
+	}
+	respelled := func(name string) bool { return requested != "" && flagMatchesName(requested, name) }
+	if i, err := findUniqueColumn(header, flag, respelled); i >= 0 || err != nil {
 		return i, err
 	}
 	if n, err := strconv.Atoi(requested); err == nil && 1 <= n && n <= len(header) {

@@ -374,3 +374,30 @@ func TestRows_IgnoreBytesAppendedAfterOpen(t *testing.T) {
 		t.Errorf("Read() = %+v, %v; want the value 1 without a line end", row, err)
 	}
 }
+
+func TestRead_StatesAnAssumedUnit(t *testing.T) {
+	for _, c := range []struct {
+		column, cell, metric, unit string
+		assumed                    bool
+	}{
+		{"value", "1", "m_ms", "", true},
+		{"value", "1", "m", "", false},
+		{"value", "1", "m_ms", "s", false},
+		{"value", "1", "m_ms", "none", false},
+		{"value", "1 s", "m_ms", "", false},
+		{"value_ms", "1", "m_ms", "", false},
+		{"value,unit", "1,ms", "m_ms", "", false},
+	} {
+		_, form, err := readAll(strings.NewReader(csvTable("time,node,"+c.column, "a,"+c.cell)), Options{Metric: c.metric, Unit: c.unit})
+		if err != nil || strings.Contains(form, "no unit stated, taken as ms") != c.assumed {
+			t.Errorf("%+v has the format %q, %v", c, form, err)
+		}
+	}
+}
+
+func TestRead_TriesSpacesLast(t *testing.T) {
+	o := Options{Node: "a", Quotes: "csv", TimeColumn: "2", ValueColumn: "3"}
+	wantRows(t, strings.Repeat(`h2 2026-11-23T10:00:00Z 7 "Viewer (a; b, c|d)"`+"\n", 2), o, rowsAtFixedTime("a 7", "a 7")...)
+	wantRows(t, "time node value tags\n"+strings.Repeat("1795428000 a 7 x,y\n", 2), Options{}, rowsAtFixedTime("a 7", "a 7")...)
+	wantError(t, strings.Repeat("2026-11-23 10:00:00,web,took 12 tries\n", 3), Options{Node: "a"}, "column")
+}

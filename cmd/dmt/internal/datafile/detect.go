@@ -144,8 +144,8 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 	var bestErr error
 	mostFields := -1
 	for _, delimiter := range candidates {
-		// Try a space as the delimiter only if no other delimiter splits the rows, because the
-		// cells of any file may contain spaces.
+		// The cells of any file may contain spaces, so try a space only if no other delimiter splits
+		// the rows, or as a last resort below.
 		fallback := delimiter == ' ' && len(candidates) > 1
 		if fallback && mostFields > 1 {
 			break
@@ -178,11 +178,34 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 	}
 	switch len(found) {
 	case 0:
+		if len(candidates) > 1 && mostFields > 1 {
+			if f, ok := d.detectSpacesAsLastResort(top, whole, candidates[:len(candidates)-1]); ok {
+				return f, nil
+			}
+		}
 		return fileFormat{}, bestErr
 	case 1:
 		return found[0], nil
 	}
 	return fileFormat{}, ambiguousFormatErrorf("fields could be separated by %s or %s: use --delimiter", delimiterName(found[0].delimiter), delimiterName(found[1].delimiter))
+}
+
+// detectSpacesAsLastResort detects a space-separated file whose cells contain other delimiters. It
+// fails if one of these isolates a time in most rows: that is then the real delimiter, and a space
+// would pick numbers out of a text.
+func (d formatDetector) detectSpacesAsLastResort(top []byte, whole bool, others []byte) (fileFormat, bool) {
+	if d.hasNoTimeColumn && d.ValueColumn == "" {
+		return fileFormat{}, false // neither a time nor a flag could confirm the columns
+	}
+	for _, delimiter := range others {
+		rows := readSample(top, whole, dialect{delimiter: delimiter, quoteMode: d.Quotes})
+		if timed := slices.DeleteFunc(rows, func(r sampleRow) bool { return !hasTime(r.cells) }); 2*len(timed) >= max(1, len(rows)) {
+			return fileFormat{}, false
+		}
+	}
+	dia := dialect{delimiter: ' ', quoteMode: d.Quotes}
+	f, fields, err := d.detectTable(readSample(top, whole, dia), dia)
+	return f, err == nil && fields > 1
 }
 
 var fieldsLinePattern = regexp.MustCompile(`(?m)^(#[Ff]ields[:\t].*)\n(?:#.*\n)*([^#\s].*)`)

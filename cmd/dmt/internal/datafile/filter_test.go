@@ -93,3 +93,16 @@ func TestRead_LabelColumns(t *testing.T) {
 		t.Errorf("%d label sets give %v", len(ids), err)
 	}
 }
+
+func TestRead_FlagsMatchRespelledColumns(t *testing.T) {
+	o := Options{Metric: "m", TimeColumn: "seen_at", NodeColumn: "probe-id", ValueColumn: "round_trip",
+		Where: []string{"metric_name=rtt"}, LabelColumns: []string{"code=status_code"}}
+	want := rowsAtFixedTime(`a 1 m{code="200"}`)
+	wantRows(t, csvTable("Seen At,Probe ID,Round Trip (ms),Metric Name,StatusCode", "a,1,rtt,200", "a,2,dns,200"), o, want...)
+	wantRows(t, `{"seenAt":1795428000,"probeId":"a","roundTrip":1,"metricName":"rtt","statusCode":200}`, o, want...)
+
+	text := csvTable("time,node,a_b,a-b,wait_us", "n,1,2,3")
+	wantRows(t, text, Options{ValueColumn: "A-B"}, rowsAtFixedTime("n 2")...)
+	wantError(t, text, Options{ValueColumn: "ab"}, "both match")
+	wantError(t, text, Options{ValueColumn: "wait_ms"}, "no column")
+}

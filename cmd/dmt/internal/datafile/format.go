@@ -163,6 +163,8 @@ func (r *Reader) DescribeFormat() string {
 	}
 	if unit := cmp.Or(f.numberParser.cellUnit, strings.TrimSuffix(f.options.Unit, noUnit)); unit != "" {
 		b.WriteString(" in " + unit)
+	} else if !f.hasUnit && f.options.Unit == "" && f.numberParser.targetUnit != "" {
+		b.WriteString(" (no unit stated, taken as " + f.numberParser.targetUnit + ")")
 	}
 	if c, _ := findConversion(f.numberParser.cellUnit, f.numberParser.targetUnit); c != (unitConversion{}) || slices.ContainsFunc(f.unitConversionByColumn, func(c unitConversion) bool { return c != unitConversion{} }) {
 		b.WriteString(" counted in " + f.numberParser.targetUnit)

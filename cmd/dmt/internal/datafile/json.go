@@ -130,9 +130,9 @@ func firstJSONObjectLine(sample []byte) (first int) {
 // are collected only from the first kindSampleRows rows. Keys that a flag names, and keys such as
 // "unit" or "metric", are collected from all rows.
 func (d *formatDetector) collectKeys(rows []sampleRow) []string {
-	flagged := map[string]bool{}
-	for _, name := range d.columnsNamedByFlags() {
-		flagged[strings.ToLower(name)] = true
+	flags := d.columnsNamedByFlags()
+	isFlagged := func(path string) bool {
+		return slices.ContainsFunc(flags, func(flag string) bool { return flagMatchesName(flag, path) })
 	}
 	d.isNestedKey = map[string]bool{}
 	for i, r := range rows {
@@ -147,7 +147,7 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 				d.isNestedKey[path] = wasNested && nested
 			case len(d.isNestedKey) >= 3*maxJSONKeys:
 				d.hasTooManyJSONKeys = true
-			case flagged[strings.ToLower(path)], !nested && isUnitOrQuantityNameColumn(path):
+			case isFlagged(path), !nested && isUnitOrQuantityNameColumn(path):
 				d.isNestedKey[path] = nested
 			case i >= kindSampleRows:
 			case len(d.isNestedKey) < maxJSONKeys, !nested && isWellKnownColumnName(path):
@@ -161,8 +161,8 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 	if d.formatOfOriginalFile != nil && len(d.isNestedKey) > 0 {
 		// In a file of rejected rows, a key that a flag names may be missing from every row. Treat
 		// it as a column anyway.
-		for _, name := range d.columnsNamedByFlags() {
-			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return strings.EqualFold(key, name) }) {
+		for _, name := range flags {
+			if !slices.ContainsFunc(slices.Collect(maps.Keys(d.isNestedKey)), func(key string) bool { return flagMatchesName(name, key) }) {
 				d.isNestedKey[name] = true
 			}
 		}

@@ -37,6 +37,21 @@ func canonicalName(name string) string {
 	return strings.Join(words, "")
 }
 
+// lettersAndDigits converts a name to lower case, and removes spaces and punctuation.
+func lettersAndDigits(name string) string {
+	return strings.Join(strings.FieldsFunc(strings.ToLower(name), isPunctuation), "")
+}
+
+// flagMatchesName reports whether a flag's value may refer to a column name. Case, spaces and
+// punctuation do not matter, and the flag may omit the name's unit.
+func flagMatchesName(requested, name string) bool {
+	if !strings.ContainsFunc(requested, unicode.IsLetter) {
+		return requested == name // the column number 12 must not match the cell 1.2
+	}
+	key := lettersAndDigits(requested)
+	return key == lettersAndDigits(name) || key == canonicalName(name)
+}
+
 // nameWithoutUnitOrZone converts a column name to lower case, and removes punctuation, bracketed
 // text and any unit or time zone. For example, "Duration (min)" and durationMs both become
 // duration.
