@@ -182,11 +182,11 @@ func (db *DB) ingestDeltas(deltas []Delta, index uint64) bool {
 		}
 		total += deltas[i].Count
 	}
-	db.appliedState.ingestedValueCount = total
 	db.currentHead.needsFlush = true
 	var m *metric
 	for i := range deltas {
 		m = db.applyDelta(&deltas[i], m, index)
+		db.appliedState.ingestedValueCount += deltas[i].Count
 	}
 	return true
 }
@@ -212,6 +212,9 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	db.applyLivenessSignal(m, node, start, rows.SignalValue)
 	db.currentHead.add(m.number, start, node, d, start < db.appliedState.cutoffs.fleetRows[0])
 	db.currentHead.addToTotals(m.containingTotals, start)
+	if d.GapSeconds > 0 && db.cluster.Format >= ClusterFormat7 {
+		db.applyGap(m, d)
+	}
 	return m
 }
 

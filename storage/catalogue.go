@@ -60,6 +60,10 @@ type metric struct {
 	// guards it.
 	liveSpan window.Span
 
+	// gapSpans covers the spans of the metric's gap rows, in ascending order. It only grows. DB.mu
+	// guards it.
+	gapSpans []window.Span
+
 	// hasLowResolutionSpans is true if a delete or quarantine has reduced the time resolution of
 	// some of the metric's fleet rows. The metric is then listed in family.lowResolutionMetrics.
 	// DB.mu guards it.

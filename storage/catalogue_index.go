@@ -42,6 +42,8 @@ type metricFamily struct {
 	// lowResolutionMetrics lists the metrics in which a delete or quarantine has reduced, or is
 	// about to reduce, the resolution of fleet rows.
 	lowResolutionMetrics []*metric
+	// gapSpans is the union of the gapSpans of the metrics.
+	gapSpans []window.Span
 
 	livenessNodeGroups runLengthSet // groups of 64 nodes in which a metric of the family may have a liveness row
 	// number of metrics with an open series: one that was written recently and has not ended

@@ -142,6 +142,9 @@ type Delta struct {
 	Sketch []byte
 	// Count is the number of values in Sketch. A delta with a count of 0 is ignored.
 	Count uint64
+	// GapSeconds, if not 0, says that the values were measured at unknown times in this many seconds
+	// before the end of the bucket. It needs ClusterFormat7, and the log keeps it only in a Marked.
+	GapSeconds uint32
 }
 
 // Status is the result of applying a Batch or a Marked.

@@ -179,6 +179,9 @@ func (f *flusher) write() error {
 	if err := f.writeLiveness(); err != nil {
 		return err
 	}
+	if err := f.writeGaps(); err != nil {
+		return err
+	}
 	f.writeNewCatalogueNames()
 	f.writeTotalSets()
 	f.writeProducers()

@@ -42,7 +42,8 @@ const (
 	// series is live before its first value. It adds no log entries.
 	ClusterFormat6 ClusterFormat = 6
 
-	// ClusterFormat7 adds stream checkpoints with evidence about earlier points.
+	// ClusterFormat7 adds stream checkpoints with evidence about earlier points. It also adds gaps:
+	// Delta.GapSeconds in the log, and the table of gap rows in the file.
 	ClusterFormat7 ClusterFormat = 7
 
 	latestClusterFormat = ClusterFormat7

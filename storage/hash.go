@@ -94,6 +94,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	if err := v.hashLiveness(ctx, d); err != nil {
 		return sum, 0, err
 	}
+	if err := v.hashGaps(ctx, d); err != nil {
+		return sum, 0, err
+	}
 	err = v.walk(ctx, func(r Row) error {
 		if n++; progress != nil && n%recordsPerProgressReport == 0 {
 			progress(n)

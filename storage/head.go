@@ -71,6 +71,7 @@ type head struct {
 	markUpdateCount   int                // number of mark updates in this head
 	skippedFlushCount int                // number of periodic flushes that were skipped
 	liveness          livenessLog
+	gaps              []rows.Gap // in log order; append-only
 	appliedBatches    []appliedBatch
 	needsFlush        bool // true if the head has changes other than an advanced log clock
 
@@ -97,12 +98,13 @@ const deltaOverheadBytes = 64
 type headSegment struct {
 	bucketsByMetric map[uint32]map[int64]*headBucket
 	removal         *removal
+	gapCount        int // length of head.gaps at the cut
 }
 
 // splitAtRemoval queues a delete or quarantine, and keeps the deltas applied so far apart from
 // later ones.
 func (h *head) splitAtRemoval(r *removal) {
-	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, r})
+	h.segmentsBeforeRemovals = append(h.segmentsBeforeRemovals, headSegment{h.bucketsByMetric, r, len(h.gaps)})
 	h.bucketsByMetric, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
 }
 

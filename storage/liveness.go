@@ -44,6 +44,13 @@ type SeriesReport struct {
 	Ended bool
 }
 
+func (r SeriesReport) signal() rows.Signal {
+	if r.Ended {
+		return rows.SignalEnd
+	}
+	return rows.SignalReport
+}
+
 // livenessLog holds the liveness events of a head in log order. Its slices are append-only, so a
 // copy is a snapshot.
 type livenessLog struct {
@@ -129,11 +136,7 @@ func (db *DB) applyLivenessReports(list []SeriesReport) {
 		if m == nil || !ok {
 			continue
 		}
-		signal := rows.SignalReport
-		if r.Ended {
-			signal = rows.SignalEnd
-		}
-		db.applyLivenessSignal(m, node, db.cluster.Tiers.Base().Floor(r.At), signal)
+		db.applyLivenessSignal(m, node, db.cluster.Tiers.Base().Floor(r.At), r.signal())
 	}
 }
 

@@ -71,6 +71,9 @@ type Marked struct {
 
 // Format returns the cluster format that m needs.
 func (m *Marked) Format() ClusterFormat {
+	if slices.ContainsFunc(m.Deltas, func(d Delta) bool { return d.GapSeconds > 0 }) {
+		return ClusterFormat7
+	}
 	if m.Sender != nil || m.Family != 0 || m.Forget || len(m.Reports) > 0 {
 		return ClusterFormat2
 	}

@@ -47,6 +47,7 @@ func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 		target, _ := db.catalogue.ensureMetric(into + string(source.nameWithLabels()))
 		r.isQuarantineOrRelease, r.removesWholeMetric, r.destinationMetric, target.lastChangeLogIndex = true, false, target.number, index
 		target.nodeSetIncomplete = true
+		target.addGapSpans(source.gapSpans...)
 		if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
 			target.extendValueSpan(source.valueSpan.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
 		}

@@ -134,7 +134,7 @@ func (s *queryExecution) run() error {
 			return err
 		}
 	}
-	return nil
+	return s.sendGaps()
 }
 
 // evaluateGroup computes the results for one group of metrics.

@@ -28,6 +28,11 @@ type WindowsQuery struct {
 	// If Query requests no estimates, only the headers of sketches are read. Each result then has
 	// only its labels, node, span, and numbers of values and nodes.
 	Query window.Query
+	// OnGap, if not nil, receives the selected values that arrived after a gap (Delta.GapSeconds), for
+	// each gap that overlaps the time from the first to the last window. The Span of such a result is
+	// the gap. The results of the windows have these values in the gap's last base bucket. GroupKey
+	// does not apply. OnGap must not block.
+	OnGap func(*window.Result) error
 }
 
 // StoredWindow describes how a requested window maps to the retained buckets.

@@ -166,14 +166,16 @@ func (t *mergeWorker) mergeValueCountOnly(encoded []byte, precision int) error {
 	return nil
 }
 
-func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
-	var err error
-	if m.needsOnlyCounts {
-		err = t.mergeValueCountOnly(g.sketch, m.cluster.Precision)
-	} else {
-		err = t.acc.MergeCompact(g.sketch)
+// mergeSketch adds a compact sketch to the worker's accumulator.
+func (s *queryExecution) mergeSketch(t *mergeWorker, encoded []byte) error {
+	if s.needsOnlyCounts {
+		return t.mergeValueCountOnly(encoded, s.cluster.Precision)
 	}
-	if err != nil {
+	return t.acc.MergeCompact(encoded)
+}
+
+func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
+	if err := m.mergeSketch(t, g.sketch); err != nil {
 		table, node := rows.NodeTable(g.Width), window.AllNodes
 		if g.node == fleetRowNodeNumber {
 			table = rows.FleetTable(g.Width)

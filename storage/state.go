@@ -46,6 +46,7 @@ const (
 //	uvarint rows in the marks table
 //	uvarint rows in the liveness table . zigzag start of liveness records (s)
 //	uvarint sets of totals . uvarint totals
+//	uvarint rows in the gaps table
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -96,11 +97,13 @@ type state struct {
 	// numTotals is the number of totals that this member has created. numTotalSets is the number of
 	// sets of totals, one per metric name and label. Neither is replicated.
 	numTotalSets, numTotals uint32
+	// gapRowCount is the number of rows in the gaps table. Only the flush maintains it.
+	gapRowCount uint64
 }
 
 // hasLivenessFields reports whether the encoded state includes the liveness fields.
 func (s *state) hasLivenessFields() bool {
-	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0
+	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0 || s.gapRowCount > 0
 }
 
 // retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
@@ -212,8 +215,11 @@ func (s *state) appendOptionalFields(b []byte) []byte {
 	if s.hasLivenessFields() {
 		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRowCount), s.livenessEnabledAt)
 	}
-	if s.numTotalSets > 0 {
+	if s.numTotalSets > 0 || s.gapRowCount > 0 {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.numTotalSets)), uint64(s.numTotals))
+	}
+	if s.gapRowCount > 0 {
+		b = binary.AppendUvarint(b, s.gapRowCount)
 	}
 	return b
 }
@@ -307,8 +313,14 @@ func readOptionalStateFields(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.numTotalSets, s.numTotals = uint32(r.Number("total sets", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.numTotalSets == 0 {
+		s.numTotalSets, s.numTotals = uint32(r.Number("total sets", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1))
+		if s.numTotalSets == 0 && (s.numTotals > 0 || len(r.Rest) == 0) {
 			r.Fail("total sets: section is present but empty")
+		}
+	}
+	if r.Err == nil && len(r.Rest) > 0 {
+		if s.gapRowCount = r.Uvarint("gap rows"); s.gapRowCount == 0 {
+			r.Fail("gaps: section is present but empty")
 		}
 	}
 	if r.Err == nil && n == 0 && !some && len(s.coarseSpans) == 0 && len(s.tokens) == 0 && s.markCount == 0 && !s.hasLivenessFields() {

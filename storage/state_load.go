@@ -106,6 +106,9 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if err := l.readLiveness(tx); err != nil {
 		return err
 	}
+	if err := l.readGaps(tx); err != nil {
+		return err
+	}
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}

@@ -210,6 +210,7 @@ type flushedFileCache struct {
 	oldestFlushedRowByTier []int64
 	producers              *storedProducers
 	livenessExpiry         livenessExpiryProgress
+	nextGapExpiryKey       []byte // gap row at which the search for expired rows continues
 	// stored record of each set of totals, indexed by totalSet.number
 	totalSets []storedTotalSet
 }

@@ -223,7 +223,8 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + uint64(v.state.numTotalSets) + uint64(v.state.numTotals) +
+		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + v.state.gapRowCount +
+			uint64(v.state.numTotalSets) + uint64(v.state.numTotals) +
 			uint64(v.storedProducers.storedRowCount) + uint64(len(v.cluster.Tiers)) + metaRecordCount
 		v.checkTables()
 	} else {

@@ -230,6 +230,7 @@ func (v *verifier) checkTableNamesAndCounts() error {
 	if v.state.numTotalSets > 0 {
 		want[rows.TableTotalSets], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
 	}
+	known[rows.TableGaps] = v.state.gapRowCount > 0
 	known[rows.TableLiveness] = v.state.livenessRowCount > 0
 	if v.state.markCount > 0 {
 		known[rows.TableMarks] = true

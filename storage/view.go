@@ -48,6 +48,7 @@ type headView struct {
 	lastIndex  uint64 // log index of the head's last entry
 	deltaCount uint32
 	liveness   livenessLog
+	gaps       []rows.Gap
 }
 
 // openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
@@ -168,9 +169,9 @@ func (v *view) captureHeads() error {
 	}
 	v.file, v.cluster, v.catalogue, v.appliedState, v.index = db.file, db.cluster, db.catalogue, db.appliedState, db.appliedState.index
 	if h := db.frozenHead; h != nil {
-		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness}
+		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
 	}
-	v.heads[1] = headView{db.currentHead, db.appliedState.index, db.currentHead.deltaCount, db.currentHead.liveness}
+	v.heads[1] = headView{db.currentHead, db.appliedState.index, db.currentHead.deltaCount, db.currentHead.liveness, db.currentHead.gaps}
 	return nil
 }
 

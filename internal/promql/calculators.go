@@ -135,6 +135,7 @@ func (r *sketchQuery) countCalculator() windowResultCalculator[float64, float64]
 		reduceResult:             func(result *window.Result) float64 { return float64(result.Count) },
 		needsFullyCoveredBuckets: r.estimateOrBound != upperBound,
 		computeValue:             r.prorateCountToWindow,
+		addWeighted:              addCounts,
 	}
 }
 
@@ -163,6 +164,7 @@ func (r *sketchQuery) resultWhenUnknown() float64 {
 func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats, float64] {
 	return windowResultCalculator[sumOrMeanStats, float64]{
 		query: window.Query{Stats: []window.Stat{{Kind: window.Sum}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: true,
+		addWeighted: r.addSums,
 		computeValue: func(outer, inner sumOrMeanStats, w windowWithStoredSpans) float64 {
 			total := inner.sumOrMean
 			switch additional := outer.count - inner.count; {
@@ -181,6 +183,7 @@ func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats, flo
 func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats, float64] {
 	return windowResultCalculator[sumOrMeanStats, float64]{
 		query: window.Query{Stats: []window.Stat{{Kind: window.Mean}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: r.estimateOrBound != estimate,
+		addWeighted: r.addMeans,
 		computeValue: func(outer, inner sumOrMeanStats, w windowWithStoredSpans) float64 {
 			switch additional := outer.count - inner.count; {
 			case r.estimateOrBound != estimate && w.Expired:
@@ -218,6 +221,7 @@ func (r *sketchQuery) fractionSeries(v *evaluation) ([]prom.Series, error) {
 			return fractionCounts{r.pickRangeCount(result.Counts[0]), float64(result.Count)}
 		},
 		needsFullyCoveredBuckets: r.estimateOrBound != estimate,
+		addWeighted:              addFractionCounts,
 		computeValue: func(outer, inner fractionCounts, w windowWithStoredSpans) float64 {
 			if r.estimateOrBound != estimate && w.Expired {
 				return r.estimateOrBound.pick(0, 0, 1)
@@ -289,6 +293,8 @@ var outsideFractions = [...]float64{0, 0.002, 0.02, 0.1, 0.3, 1}
 type quantileBounds struct {
 	count           float64
 	candidateBounds [len(outsideFractions)]float64
+	unreadCount     float64 // number of values that may belong to the window, but are stored after it
+	extreme         float64 // bound of the minimum or maximum, including the unread values
 }
 
 // quantileBoundCalculator computes the lower or upper bound of the q-quantile in the requested
@@ -300,6 +306,10 @@ type quantileBounds struct {
 //
 //	lower: q - q*f
 //	upper: q + (1-q)*f
+//
+// The window may also have up to u unread values, of gaps that end after it. In the worst case they
+// all lie beyond the bound. They then count like u*(1-q)/q more values in e for the lower bound,
+// and u*q/(1-q) for the upper. If f exceeds 1, the bound is the extreme of all values.
 func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[quantileBounds, float64] {
 	calc := windowResultCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
 	for _, f := range outsideFractions {
@@ -310,16 +320,25 @@ func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[
 		for i, e := range result.Estimates {
 			b.candidateBounds[i] = r.estimateOrBound.pick(lowerBoundOf(e.Estimate), 0, upperBoundOf(e.Estimate))
 		}
+		b.extreme = b.candidateBounds[len(outsideFractions)-1]
 		return b
 	}
+	calc.addWeighted = r.addQuantileBounds
 	calc.computeValue = func(outer, inner quantileBounds, w windowWithStoredSpans) float64 {
 		switch {
 		case w.Expired:
 			return r.resultWhenUnknown()
-		case outer.count == 0:
+		case outer.count+outer.unreadCount == 0:
 			return math.NaN()
 		}
-		uncertain := min(1, (outer.count-inner.count)/max(1, outer.count-1))
+		outside := outer.count - inner.count
+		if outer.unreadCount > 0 {
+			outside += outer.unreadCount * r.estimateOrBound.pick((1-q)/q, 0, q/(1-q))
+		}
+		if outside > outer.count-1 {
+			return outer.extreme
+		}
+		uncertain := outside / max(1, outer.count-1)
 		return outer.candidateBounds[slices.IndexFunc(outsideFractions[:], func(f float64) bool { return f >= uncertain })]
 	}
 	return calc

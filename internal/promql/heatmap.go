@@ -32,7 +32,10 @@ type Histogram struct {
 }
 
 // Bin counts the values in [From, To), or in (From, To] if the histogram is ClosedRight.
-type Bin struct{ From, To, Count float64 }
+type Bin struct {
+	From, To, Count float64
+	row             int // position among all bins of the heat map
+}
 
 // planHeatMap returns the sketch query for an expression that evaluates to histograms, or nil for
 // any other expression.
@@ -67,6 +70,7 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result
 		query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
 		// Most bins are empty, so only a quarter of them count towards the limit maxPoints.
 		reduceResult: r.histogramOf, computeValue: r.applyRateToHistogram, pointsChargedPerValue: 1 + len(edges)/4,
+		addWeighted: addHistograms,
 	})
 	if err != nil {
 		return nil, err
@@ -99,7 +103,7 @@ func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
 	// The query had no bin edges, because the metric was still empty when the edges were chosen.
 	// Put all values into one bin.
 	if result.Histogram == nil {
-		h.Bins = []Bin{{least, greatest, h.Count}}
+		h.Bins = []Bin{{least, greatest, h.Count, 0}}
 		return h
 	}
 	edges := result.Histogram.Edges
@@ -114,7 +118,7 @@ func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
 		if i < len(edges) {
 			to = edges[i].Float64()
 		}
-		h.Bins = append(h.Bins, Bin{from, to, float64(c.Value)})
+		h.Bins = append(h.Bins, Bin{from, to, float64(c.Value), i})
 	}
 	return h
 }
@@ -129,7 +133,7 @@ func (r *sketchQuery) applyRateToHistogram(h, _ Histogram, w windowWithStoredSpa
 	scale := r.applyRateAndConstantFactors(float64(w.requested.Intersect(w.Outer).Seconds())/float64(w.Outer.Seconds()), w)
 	bins := make([]Bin, len(h.Bins)) // copy the bins, because several windows may share h
 	for i, b := range h.Bins {
-		bins[i] = Bin{b.From, b.To, b.Count * scale}
+		bins[i] = Bin{b.From, b.To, b.Count * scale, b.row}
 	}
 	return Histogram{Count: h.Count * scale, Sum: h.Sum * scale, Bins: bins, ClosedRight: h.ClosedRight}
 }
@@ -144,12 +148,22 @@ func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed 
 	}
 	q := r.storageQuery(window.Query{Bins: maxHeatMapRows, BinScale: window.LogBins, Closed: window.ClosedAuto})
 	q.Windows = []window.Span{{From: windows[0].From, To: windows[len(windows)-1].To}}
-	err = v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
+	end := q.Windows[0].To
+	q.OnGap = func(gap *window.Result) error {
+		end = max(end, gap.Span.To)
+		return nil
+	}
+	takeEdges := func(part storage.WindowsPart) error {
 		if len(part.Results) > 0 && part.Results[0].Histogram != nil {
 			edges, closed = part.Results[0].Histogram.Edges, part.Results[0].Closed
 		}
 		return nil
-	})
+	}
+	if err = v.Source.QueryWindows(v.ctx, q, takeEdges); err == nil && end > q.Windows[0].To {
+		// The windows get a share of values that are stored after them.
+		q.Windows[0].To, q.OnGap = end, nil
+		err = v.Source.QueryWindows(v.ctx, q, takeEdges)
+	}
 	return edges, closed, ignoreUnknownMetric(err)
 }
 
@@ -214,6 +228,7 @@ func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowResultCalculato
 		}
 		return counts
 	}
+	calc.addWeighted = addBucketCounts
 	zeros := make([]float64, len(buckets))
 	calc.computeValue = func(outer, inner []float64, w windowWithStoredSpans) []float64 {
 		if outer == nil {

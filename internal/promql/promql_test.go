@@ -155,7 +155,10 @@ func TestEval_HeatMap(t *testing.T) {
 	s.add("x", "n0", begin+80)
 	r := s.mustEval("sum(increase(x{node='n0'}[20s]))", graph(20, 80, 60))
 	want := []Histogram{
-		{T: (begin + 20) * 1000, Count: 10, Sum: 100, Bins: []Bin{{1, 1.25, 1}, {2.5, 3.15, 1}, {5, 6.3, 1}, {6.3, 8, 1}, {8, 10, 1}, {10, 12.5, 1}, {12.5, 16, 2}, {16, 20, 2}}},
+		{T: (begin + 20) * 1000, Count: 10, Sum: 100, Bins: []Bin{
+			{1, 1.25, 1, 1}, {2.5, 3.15, 1, 5}, {5, 6.3, 1, 8}, {6.3, 8, 1, 9},
+			{8, 10, 1, 10}, {10, 12.5, 1, 11}, {12.5, 16, 2, 12}, {16, 20, 2, 13},
+		}},
 		{T: (begin + 80) * 1000},
 	}
 	if len(r.HeatMaps) != 1 || !reflect.DeepEqual(r.HeatMaps[0].Histograms, want) {

@@ -20,6 +20,7 @@ import (
 //  2. If needed, also query the "inner" window: the buckets that lie entirely inside the requested
 //     window. The true result lies between the inner and the outer result.
 //  3. Add an empty sample wherever a label set was live but had no values.
+//  4. Correct the windows that cut a gap (gaps.go).
 
 // maxEstimatesPerQuery limits the total number of estimates that one storage query requests, over
 // all its windows. It is below the store's own limit.
@@ -37,6 +38,9 @@ type windowResultCalculator[R, V any] struct {
 	// needsFullyCoveredBuckets is set, the first summary is passed twice.
 	computeValue          func(outer, inner R, w windowWithStoredSpans) V
 	pointsChargedPerValue int // weight of one computed value in the limit maxPoints; 0 means 1
+	// addWeighted returns the summary a plus a multiple of the values of b, without modifying either.
+	// The weight is between -1 and 1. If it is nil, the values of a gap stay in the gap's last bucket.
+	addWeighted func(a, b R, weight float64) R
 }
 
 // windowWithStoredSpans is a requested window, together with that window rounded outwards (Outer)
@@ -58,6 +62,7 @@ type stepSample[T any] struct {
 type labelGroup[T any] struct {
 	labels  labels.Labels
 	samples []stepSample[T]
+	gaps    []gapSummary[T]
 }
 
 // groupsByLabels holds the samples of each label set, keyed by the serialised labels.
@@ -80,6 +85,7 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowResultCa
 	plan := v.planResultLabels(r)
 	calc.query.GroupBy, calc.query.ByNode = plan.groupBy, len(plan.nodeLabelNames) > 0
 	outer := windowFetcher[R, V]{evaluation: v, calculator: calc, labelPlan: plan, groups: make(groupsByLabels[R])}
+	outer.readsGaps = r.resultKind != kindPresence
 	if err := outer.fetchWindows(r, requested); err != nil {
 		return nil, err
 	}
@@ -96,8 +102,12 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowResultCa
 	}
 	var list []labelGroup[V]
 	for _, key := range slices.Collect(maps.Keys(outer.groups)) {
-		if g := outer.groups[key]; len(g.samples) > 0 {
-			list = append(list, calc.computeGroupValues(g, inner[key], windows))
+		g, err := outer.computeGroupValues(r, outer.groups[key], inner[key], windows)
+		if err != nil {
+			return nil, err
+		}
+		if len(g.samples) > 0 {
+			list = append(list, g)
 		}
 		delete(outer.groups, key)
 	}
@@ -113,15 +123,17 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowResultCa
 // computeGroupValues computes one label set's value in each window, by calling computeValue. The
 // summaries in outer include partly covered time buckets, and the summaries in inner exclude them.
 // A nil inner means no data.
-func (calc windowResultCalculator[R, V]) computeGroupValues(outer, inner *labelGroup[R], windows []windowWithStoredSpans) labelGroup[V] {
+func (f *windowFetcher[R, V]) computeGroupValues(r *sketchQuery, outer, inner *labelGroup[R],
+	windows []windowWithStoredSpans,
+) (g labelGroup[V], err error) {
 	var rest []stepSample[R]
 	if inner != nil {
 		rest = inner.samples
 	}
-	g := labelGroup[V]{outer.labels, make([]stepSample[V], len(outer.samples))}
-	for i, s := range outer.samples {
+	f.pairs = slices.Grow(f.pairs[:0], len(outer.samples))
+	for _, s := range outer.samples {
 		within, w := s.value, windows[s.stepIndex]
-		if calc.needsFullyCoveredBuckets && w.isWidened() {
+		if f.calculator.needsFullyCoveredBuckets && w.isWidened() {
 			for len(rest) > 0 && rest[0].stepIndex < s.stepIndex {
 				rest = rest[1:]
 			}
@@ -129,9 +141,18 @@ func (calc windowResultCalculator[R, V]) computeGroupValues(outer, inner *labelG
 				within = rest[0].value
 			}
 		}
-		g.samples[i] = stepSample[V]{s.stepIndex, calc.computeValue(s.value, within, w)}
+		f.pairs = append(f.pairs, stepSample[summaryPair[R]]{s.stepIndex, summaryPair[R]{s.value, within}})
 	}
-	return g
+	if len(outer.gaps) > 0 {
+		if f.pairs, err = f.apportionGaps(r, outer.gaps, f.pairs, windows); err != nil {
+			return g, err
+		}
+	}
+	g.labels, g.samples = outer.labels, make([]stepSample[V], len(f.pairs))
+	for i, s := range f.pairs {
+		g.samples[i] = stepSample[V]{s.stepIndex, f.calculator.computeValue(s.value.outer, s.value.inner, windows[s.stepIndex])}
+	}
+	return g, nil
 }
 
 // windowFetcher queries storage for a list of windows, and collects the reduced result of each
@@ -143,6 +164,8 @@ type windowFetcher[R, V any] struct {
 	groups        groupsByLabels[R]
 	storedWindows []storage.StoredWindow // each requested window, rounded to stored time buckets
 	completeness  *window.Completeness
+	readsGaps     bool
+	pairs         []stepSample[summaryPair[R]] // buffer of computeGroupValues
 }
 
 func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span) error {
@@ -150,6 +173,13 @@ func (f *windowFetcher[R, V]) fetchWindows(r *sketchQuery, windows []window.Span
 	q.GroupKey = f.labelPlan.groupKeyFunc()
 	f.storedWindows = make([]storage.StoredWindow, len(windows))
 	first := 0
+	if f.readsGaps {
+		q.OnGap = func(result *window.Result) error {
+			g := f.groups.getOrCreate(f.labelPlan.labelsOf(result.Labels, result.Node))
+			g.gaps = append(g.gaps, gapSummary[R]{result.Span, f.calculator.reduceResult(result), first, first + len(q.Windows)})
+			return f.addToPointCount(max(1, f.calculator.pointsChargedPerValue))
+		}
+	}
 	for q.Windows = range slices.Chunk(windows, maxEstimatesPerQuery/max(1, q.Query.Estimates())) {
 		err := f.Source.QueryWindows(f.ctx, q, func(part storage.WindowsPart) error {
 			copy(f.storedWindows[first:], part.Windows)

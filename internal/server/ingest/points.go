@@ -171,6 +171,9 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 	for i, u := range prepared {
 		batches[i] = &u.batch
 	}
+	if err := c.ingester.confirmGaps(ctx, batches); err != nil {
+		return err
+	}
 	outcomes, err := c.ingester.commit(ctx, batches, func(int) string { return "body" })
 	if err != nil {
 		return err

@@ -181,6 +181,7 @@ func (u *streamUpdate) addValues(v *validate.Validator, p intake.Point, since in
 	}
 	u.batch.Data.Deltas = append(u.batch.Data.Deltas, storage.Delta{
 		Metric: string(p.Metric), Node: p.Node, Start: start, Sketch: encoded, Count: values.Count(),
+		GapSeconds: possibleGapSeconds(v, p, since),
 	})
 	return nil, nil
 }

@@ -302,3 +302,21 @@ func TestBatchPayload_RejectsEntriesTooLargeToDecode(t *testing.T) {
 		t.Errorf("Decode of MaxBatches batches = %v", err)
 	}
 }
+
+func TestEntry_DecodesGaps(t *testing.T) {
+	list := []storage.Marked{{Marks: []storage.Mark{}, Deltas: []storage.Delta{
+		{Metric: "m", Node: "n", Start: 10, Sketch: []byte{0xaa}, Count: 1},
+		{Metric: "m", Node: "n", Start: 20, Sketch: []byte{0xbb}, Count: 1, GapSeconds: 300},
+	}}}
+	const want = "0110000201" + "00" + "02" + "016d016e140101aa" + "0000140101bb" + "10" + "00ac02"
+	entry := encodeMarked(t, 1, list)
+	if !bytes.Equal(entry, withChecksum(want)) {
+		t.Errorf("entry = %x, want %s and its checksum", entry, want)
+	}
+	if got, err := Decode(entry); err != nil || !reflect.DeepEqual(got.Marked, list) {
+		t.Errorf("Decode = %+v, %v, want %+v", got.Marked, err, list)
+	}
+	if _, err := MarkedPayload(list, storage.ClusterFormat6); err == nil {
+		t.Error("MarkedPayload(gaps, format 6) succeeds")
+	}
+}

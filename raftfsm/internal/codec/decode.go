@@ -235,7 +235,7 @@ func (r *entryReader) readMark(m *storage.Mark) {
 }
 
 // readOptionalStreamFields decodes the optional fields of a stream update: Forget, Sender, Family,
-// FamilySize and Reports. Only entries of KindStreams have these fields.
+// FamilySize, gaps and Reports. Only entries of KindStreams have these fields.
 func (r *entryReader) readOptionalStreamFields(m *storage.Marked) {
 	flags := r.Number("flags", allStreamFlags)
 	m.Forget = flags&flagForget != 0
@@ -246,6 +246,11 @@ func (r *entryReader) readOptionalStreamFields(m *storage.Marked) {
 	if flags&flagHasFamily != 0 {
 		if m.Family, m.FamilySize = r.Uint64("family"), uint32(r.Number("family size", math.MaxUint32)); m.Family == 0 {
 			r.Fail("family: 0 is not a valid ID")
+		}
+	}
+	if flags&flagHasGaps != 0 {
+		for i := range m.Deltas {
+			m.Deltas[i].GapSeconds = uint32(r.Number("gap", math.MaxUint32))
 		}
 	}
 	if flags&flagHasReports == 0 {

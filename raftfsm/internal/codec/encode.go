@@ -135,7 +135,8 @@ import (
 //	|       |                |                   | delta . ended, uvarint, 0 or 1     |
 //	+-------+----------------+-------------------+------------------------------------+
 //
-// Flag 8 sets storage.Marked.Forget for the removed checkpoints.
+// Flag 8 sets storage.Marked.Forget for the removed checkpoints. Flag 16 needs cluster
+// format 7. It announces one uvarint per delta, its GapSeconds, before the reports.
 //
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
@@ -201,7 +202,8 @@ const (
 	flagHasFamily
 	flagHasReports
 	flagForget
-	allStreamFlags = flagHasSender | flagHasFamily | flagHasReports | flagForget
+	flagHasGaps
+	allStreamFlags = flagHasSender | flagHasFamily | flagHasReports | flagForget | flagHasGaps
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -64,10 +64,10 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 		var err error
 		switch p.body, err = appendStreamValues(p.body, &list[i]); {
 		case err != nil:
+		case list[i].Format() > max(format, storage.ClusterFormat1):
+			err = fmt.Errorf("stream fields require cluster format %d", list[i].Format())
 		case p.kind == KindStreams:
 			p.body, err = appendOptionalStreamFields(p.body, &list[i])
-		case list[i].Format() >= storage.ClusterFormat2:
-			err = errors.New("stream checkpoint fields require cluster format 2")
 		}
 		if err != nil {
 			return Payload{}, fmt.Errorf("marked[%d]: %w", i, err)
@@ -245,7 +245,7 @@ func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 }
 
 // appendOptionalStreamFields encodes the optional fields of a stream update: Forget, Sender,
-// Family, FamilySize and Reports. Only entries of KindStreams have these fields.
+// Family, FamilySize, gaps and Reports. Only entries of KindStreams have these fields.
 func appendOptionalStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
 	flags := len(b)
 	b = append(b, 0)
@@ -261,6 +261,12 @@ func appendOptionalStreamFields(b []byte, m *storage.Marked) (_ []byte, err erro
 	if m.Family != 0 {
 		b[flags] |= flagHasFamily
 		b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, m.Family), uint64(m.FamilySize))
+	}
+	if slices.ContainsFunc(m.Deltas, func(d storage.Delta) bool { return d.GapSeconds > 0 }) {
+		b[flags] |= flagHasGaps
+		for i := range m.Deltas {
+			b = binary.AppendUvarint(b, uint64(m.Deltas[i].GapSeconds))
+		}
 	}
 	if len(m.Reports) == 0 {
 		return b, nil

@@ -1,0 +1,313 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The first point of a stream after a gap holds the values of the whole gap. They are stored like
+// any other delta. In addition, a gap row keeps a copy of the delta, from which PromQL corrects its
+// rates. See "Gaps" in DESIGN.md.
+
+// gapExpiryRowsPerFlush is how many gap rows a flush checks for expiry. A larger value frees their
+// space sooner and makes flushes longer.
+const gapExpiryRowsPerFlush = 256
+
+// applyGap adds the gap row of a delta to the head. The delta was just added to m. DB.mu is held.
+func (db *DB) applyGap(m *metric, d *Delta) {
+	h, end := db.currentHead, db.cluster.Tiers.Base().Bucket(d.Start).End()
+	g := rows.Gap{
+		Metric: m.number, Node: db.addNode(d.Node), Span: window.Span{From: end - int64(d.GapSeconds), To: end},
+		Serial: db.appliedState.ingestedValueCount, Sketch: h.copyAsCompactSketch(d.Sketch),
+	}
+	h.gaps = append(h.gaps, g)
+	h.sizeBytes += deltaOverheadBytes + int64(len(g.Sketch))
+	m.addGapSpans(g.Span)
+}
+
+// addGapSpans records that the metric may have gap rows for the given spans. DB.mu is held.
+func (m *metric) addGapSpans(spans ...window.Span) {
+	for _, s := range spans {
+		m.gapSpans, m.family.gapSpans = addSpan(m.gapSpans, s), addSpan(m.family.gapSpans, s)
+	}
+}
+
+// hasGapExpired reports whether a gap's values have expired in all tiers whose buckets are shorter
+// than the gap.
+func (s *state) hasGapExpired(gap window.Span, tiers window.Tiers) bool {
+	for i, t := range tiers {
+		if int64(t.Width) < gap.Seconds() && gap.To > min(s.cutoffs.nodeRows[i], s.cutoffs.fleetRows[i]) {
+			return false
+		}
+	}
+	return true
+}
+
+// scanGaps calls fn for the stored gap rows in key order, beginning at a key, until fn returns
+// false. s is the state stored in tx.
+func scanGaps(tx *bbolt.Tx, s *state, from []byte, fn func(rows.Gap) bool) error {
+	if s.gapRowCount == 0 {
+		return nil
+	}
+	table := tx.Bucket([]byte(rows.TableGaps))
+	if table == nil {
+		return newDamagedError(rows.TableGaps, "all", rows.ErrNoTable)
+	}
+	cursor := table.Cursor()
+	for key, value := cursor.Seek(from); key != nil; key, value = cursor.Next() {
+		var g rows.Gap
+		payload, err := rows.VerifyChecksum(rows.TableGaps, key, value)
+		if err == nil {
+			g, err = rows.ParseGap(key, payload)
+		}
+		if err == nil && (g.Metric >= s.metricCount || g.Node >= s.nodeCount) {
+			err = errors.New("the series is not in the catalogue")
+		}
+		if err != nil {
+			return newDamagedError(rows.TableGaps, "key "+rows.KeyText(key), err)
+		}
+		if !fn(g) {
+			break
+		}
+	}
+	return nil
+}
+
+// scanGapsOfMetric calls fn for the stored gap rows of a metric whose values are stored in span.
+func scanGapsOfMetric(tx *bbolt.Tx, s *state, metric uint32, span window.Span, fn func(rows.Gap)) error {
+	return scanGaps(tx, s, rows.Gap{Metric: metric, Span: window.Span{To: span.From + 1}}.Key(), func(g rows.Gap) bool {
+		if g.Metric != metric || g.Span.To > span.To {
+			return false
+		}
+		fn(g)
+		return true
+	})
+}
+
+// readGaps checks all gap rows, and records their spans in the catalogue.
+func (l *loadedFile) readGaps(tx *bbolt.Tx) error {
+	var n uint64
+	err := scanGaps(tx, &l.state, nil, func(g rows.Gap) bool {
+		l.catalogue.metrics[g.Metric].addGapSpans(g.Span)
+		n++
+		return true
+	})
+	if err == nil && n != l.state.gapRowCount {
+		return newDamagedError(rows.TableGaps, "all", fmt.Errorf("table has %d records, want %d", n, l.state.gapRowCount))
+	}
+	return err
+}
+
+// writeGaps applies the head's gaps, deletes and quarantines to the gap rows in log order, and
+// removes some expired rows.
+func (f *flusher) writeGaps() error {
+	h, written := f.frozenHead, 0
+	if f.newState.gapRowCount = f.db.fileCache.state.gapRowCount; f.newState.gapRowCount == 0 && len(h.gaps) == 0 {
+		return nil
+	}
+	for _, segment := range h.segmentsBeforeRemovals {
+		f.putGaps(h.gaps[written:segment.gapCount])
+		written = segment.gapCount
+		if err := f.removeGaps(segment.removal); err != nil {
+			return err
+		}
+	}
+	f.putGaps(h.gaps[written:])
+	if err := f.removeExpiredGaps(); err != nil {
+		return err
+	}
+	if f.newState.gapRowCount == 0 && f.writer.Err == nil {
+		return f.writer.Tx.DeleteBucket([]byte(rows.TableGaps))
+	}
+	return f.writer.Err
+}
+
+func (f *flusher) putGaps(gaps []rows.Gap) {
+	// bbolt takes quadratic time to insert many keys in random order.
+	gaps = slices.SortedFunc(slices.Values(gaps), func(a, b rows.Gap) int {
+		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Span.To, b.Span.To), cmp.Compare(a.Serial, b.Serial))
+	})
+	for i, g := range gaps {
+		f.yielder.maybeYield(i, deltasPerYield)
+		f.writer.Put(rows.TableGaps, g.Key(), g.Append(nil))
+	}
+	f.newState.gapRowCount += uint64(len(gaps))
+}
+
+func (f *flusher) deleteGaps(gaps []rows.Gap) {
+	for _, g := range slices.Backward(gaps) {
+		f.writer.Delete(rows.TableGaps, g.Key())
+	}
+	f.newState.gapRowCount -= uint64(len(gaps))
+}
+
+// removeGaps deletes or moves the gap rows whose values r deletes or moves.
+func (f *flusher) removeGaps(r *removal) error {
+	var nodes rows.NodeSet
+	if len(r.nodeSet) > 0 {
+		if err := nodes.Union(r.nodeSet, f.newState.nodeCount); err != nil {
+			return err
+		}
+	}
+	var removed, moved []rows.Gap
+	err := scanGapsOfMetric(f.writer.Tx, &f.newState, r.metric, r.span, func(g rows.Gap) {
+		if len(r.nodeSet) > 0 && !nodes.Has(g.Node) {
+			return
+		}
+		if removed = append(removed, g); r.isQuarantineOrRelease {
+			g.Metric, g.Sketch = r.destinationMetric, bytes.Clone(g.Sketch)
+			moved = append(moved, g)
+		}
+	})
+	f.deleteGaps(removed)
+	f.putGaps(moved)
+	return err
+}
+
+// removeExpiredGaps continues an endless pass over the gap rows. Results do not depend on its
+// progress, because readers skip expired rows.
+func (f *flusher) removeExpiredGaps() error {
+	var expired []rows.Gap
+	var next []byte
+	checked := 0
+	err := scanGaps(f.writer.Tx, &f.newState, f.db.fileCache.nextGapExpiryKey, func(g rows.Gap) bool {
+		if checked++; checked > gapExpiryRowsPerFlush {
+			next = g.Key()
+		} else if f.frozenHead.stateAtFreeze.hasGapExpired(g.Span, f.frozenHead.cluster.Tiers) {
+			expired = append(expired, g)
+		}
+		return next == nil
+	})
+	f.deleteGaps(expired)
+	f.db.fileCache.nextGapExpiryKey = next
+	return err
+}
+
+// hashGaps adds the unexpired gap rows to a content hash, or nothing if there are none. The order
+// in which it reads them depends on the flushes, so it combines their hashes with XOR.
+func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
+	var all [sha256.Size]byte
+	add := func(g rows.Gap) bool {
+		if !v.snapshotState.hasGapExpired(g.Span, v.cluster.Tiers) {
+			sum := sha256.Sum256(g.Append(g.Key()))
+			subtle.XORBytes(all[:], all[:], sum[:])
+		}
+		return ctx.Err() == nil
+	}
+	for _, g := range slices.Concat(v.heads[0].gaps, v.heads[1].gaps) {
+		add(g)
+	}
+	err := fileops.Guard(func() error { return scanGaps(v.tx, &v.fileState, nil, add) })
+	if all != [sha256.Size]byte{} {
+		d.writeBytes(all[:])
+	}
+	return cmp.Or(err, ctx.Err())
+}
+
+// findGapReadSpans returns the selected metrics that may have a gap in span. It maps the number of
+// each to the span in which the values of those gaps are stored.
+func (s *queryExecution) findGapReadSpans(span window.Span) map[uint32]window.Span {
+	s.db.mu.RLock()
+	some := slices.ContainsFunc(s.selection.family.gapSpans, span.Overlaps)
+	s.db.mu.RUnlock()
+	if !some {
+		return nil
+	}
+	metrics, found := s.matchingMetrics(), make(map[uint32]window.Span)
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+	for _, m := range metrics {
+		for _, gap := range m.gapSpans {
+			if gap.Overlaps(span) {
+				found[m.number] = window.Span{From: span.From, To: gap.To}
+			}
+		}
+	}
+	return found
+}
+
+// gapResultKey identifies the gap rows that are merged into one result.
+type gapResultKey struct {
+	labelValues, node string
+	span              window.Span
+}
+
+// groupGapRows returns the selected gap rows that overlap the query's span, grouped by result.
+func (s *queryExecution) groupGapRows() (map[gapResultKey][]rows.Gap, error) {
+	readSpans := s.findGapReadSpans(s.alignedWindow)
+	if len(readSpans) == 0 {
+		return nil, nil
+	}
+	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
+	add := func(g rows.Gap) {
+		labels, selected := labelValues[g.Metric]
+		if !selected || !g.Span.Overlaps(s.alignedWindow) || !s.isNodeSelected(g.Node) ||
+			s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
+			return
+		}
+		key := gapResultKey{labels, window.AllNodes, g.Span}
+		if s.query.ByNode {
+			key.node = s.nodes.id(g.Node)
+		}
+		groups[key] = append(groups[key], g)
+	}
+	for number, span := range readSpans {
+		labelValues[number] = labelValuesKey(s.metrics[number].nameWithLabels().Group(s.query.GroupBy))
+		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, number, span, add), s.checkAborted(s.ctx)); err != nil {
+			return nil, err
+		}
+	}
+	for _, h := range s.heads {
+		for _, g := range h.gaps {
+			add(g)
+		}
+	}
+	return groups, nil
+}
+
+// sendGaps calls WindowsQuery.OnGap, if the query has one.
+func (s *queryExecution) sendGaps() error {
+	if s.explicitWindows == nil || s.explicitWindows.OnGap == nil {
+		return nil
+	}
+	groups, err := s.groupGapRows()
+	if len(groups) == 0 {
+		return err
+	}
+	worker := mergeWorker{acc: s.db.getAccumulator(s.cluster.Precision)}
+	defer s.db.accumulatorPool.Put(worker.acc)
+	// A fixed order lets the caller's floating-point sums agree on all members.
+	for _, key := range slices.SortedFunc(maps.Keys(groups), func(a, b gapResultKey) int {
+		return cmp.Or(cmp.Compare(a.span.To, b.span.To), cmp.Compare(a.span.From, b.span.From),
+			cmp.Compare(a.labelValues, b.labelValues), cmp.Compare(a.node, b.node))
+	}) {
+		for _, g := range groups[key] {
+			if err := s.mergeSketch(&worker, g.Sketch); err != nil {
+				return newDamagedError(rows.TableGaps, "key "+rows.KeyText(g.Key()), err)
+			}
+			if err := s.countRowAgainstLimit(); err != nil {
+				return err
+			}
+		}
+		s.currentResultGroup = &resultGroup{labels: s.metrics[groups[key][0].Metric].nameWithLabels().Group(s.query.GroupBy)}
+		result := s.buildResult(worker.acc, &pendingResult{nodeID: key.node, span: key.span})
+		worker.acc.Reset(s.cluster.Precision)
+		if err := fileops.Unguarded(func() error { return s.explicitWindows.OnGap(&result) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}

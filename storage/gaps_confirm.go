@@ -1,0 +1,160 @@
+package storage
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// maxIdleCheckpointSeconds is the greatest age of the checkpoint of a stream that keeps sending
+	// points without new values.
+	maxIdleCheckpointSeconds = int64(metricstream.Refresh/time.Second) + maxLiveGapSeconds
+
+	// assumedIntervalSeconds stands in for the interval of a series that has had only one point. A
+	// larger value misses more gaps after a first point. A smaller one takes the first interval of
+	// more slow senders for a gap.
+	assumedIntervalSeconds = 300
+)
+
+// ConfirmGaps decides which deltas follow a gap, before the leader proposes them. Each write holds
+// one stream's deltas and reports in time order, with GapSeconds reaching back to the stream's
+// previous checkpoint. ConfirmGaps shortens GapSeconds in place to the time for which the series
+// was silent. It sets 0 if that silence was short or is usual for the series, and below
+// ClusterFormat7.
+func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
+	series := db.findSilentSeries(list)
+	if len(series) == 0 {
+		return nil
+	}
+	v, err := db.openView(ctx, new(metricSelection)) // an empty selection does not wait for deletes
+	if err != nil {
+		return err
+	}
+	defer v.close()
+	stored, err := v.readLiveSpans(ctx, series)
+	if err != nil {
+		return err
+	}
+	base := v.cluster.Tiers.Base()
+	for i, key := range series {
+		spans, reports := slices.Clone(stored[key]), list[i].Reports
+		for k := range list[i].Deltas {
+			d := &list[i].Deltas[k]
+			for ; len(reports) > 0 && reports[0].At < d.Start; reports = reports[1:] {
+				spans = addLivenessSignal(spans, reports[0].At, reports[0].signal(), base)
+			}
+			if spans = addLivenessSignal(spans, d.Start, rows.SignalValue, base); d.GapSeconds > 0 {
+				d.GapSeconds = measureGap(d, spans, base)
+			}
+		}
+	}
+	return nil
+}
+
+// unknownSeries is the key of any series whose metric or node is not in the catalogue.
+var unknownSeries = rows.SeriesKey{Metric: math.MaxUint32}
+
+// findSilentSeries clears the gaps that can be ruled out without reading the file. It returns the
+// series of each write that has other gaps, by index in list.
+func (db *DB) findSilentSeries(list []Marked) map[int]rows.SeriesKey {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	series := make(map[int]rows.SeriesKey)
+	for i := range list {
+		for k := range list[i].Deltas {
+			d := &list[i].Deltas[k]
+			if db.cluster.Format < ClusterFormat7 || int64(d.GapSeconds) <= maxLiveGapSeconds+int64(db.cluster.Tiers.Base()) {
+				d.GapSeconds = 0
+				continue
+			}
+			m, age := db.catalogue.metricsByName[d.Metric], int64(d.GapSeconds)
+			node, ok := db.catalogue.nodeNumber(d.Node)
+			if m == nil || !ok {
+				series[i] = unknownSeries
+			} else if s, base := m.recentSeries.find(node), db.cluster.Tiers.Base(); s != nil && age <= maxIdleCheckpointSeconds &&
+				s.First <= d.Start+int64(base)-age && isWithinLiveGap(s.Last, d.Start, base) {
+				d.GapSeconds = 0
+			} else {
+				series[i] = rows.SeriesKey{Metric: m.number, Node: node}
+			}
+		}
+	}
+	return series
+}
+
+// readLiveSpans returns the live spans of at least the given series.
+func (v *view) readLiveSpans(ctx context.Context, series map[int]rows.SeriesKey) (map[rows.SeriesKey][]rows.LiveSpan, error) {
+	var metrics, nodes, groups rows.NodeSet
+	for _, key := range series {
+		if key != unknownSeries {
+			metrics.Add(key.Metric)
+			nodes.Add(key.Node)
+			groups.Add(key.Node / rows.GroupSize)
+		}
+	}
+	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
+	return spans, fileops.Guard(func() error {
+		wanted := func(m *metric) bool { return metrics.Has(m.number) }
+		return v.eachLivenessRow(ctx, groups.AppendTo(nil), &nodes, wanted, func(k rows.LivenessKey, row *rows.LivenessRow) {
+			for slot := range rows.SetBits(row.Present & nodes.Word(k.Group)) {
+				key := rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}
+				spans[key] = slices.Clone(row.Series[slot].Spans)
+			}
+		})
+	})
+}
+
+// measureGap returns the confirmed GapSeconds of d, given the live spans of its series including d.
+func measureGap(d *Delta, spans []rows.LiveSpan, base window.Width) uint32 {
+	end := d.Start + int64(base)
+	from := end - int64(d.GapSeconds)
+	i := slices.IndexFunc(spans, func(s rows.LiveSpan) bool { return s.Last >= d.Start })
+	if current := spans[i]; current.First <= from || current.Reported && current.First < d.Start {
+		// The series was live just before d. Only an old checkpoint proves that another stream kept
+		// it live.
+		if end-from <= maxIdleCheckpointSeconds {
+			return 0
+		}
+		if current.First <= from {
+			return d.GapSeconds
+		}
+	}
+	if i > 0 && spans[i-1].Reported && spans[i-1].Last-from <= maxIdleCheckpointSeconds {
+		switch previous := spans[i-1]; previous.Signal {
+		case rows.SignalReport:
+			from = max(from, previous.Last)
+		case rows.SignalEnd: // a stale marker comes one interval after the last scrape
+			from = max(from, previous.Last-maxLiveGapSeconds)
+		}
+	}
+	if 2*(end-from) <= 3*usualInterval(spans[:i]) {
+		return 0
+	}
+	return uint32(end - from)
+}
+
+// usualInterval returns the interval in seconds of a sender so slow that each of its points begins
+// a live span. It returns 0 for other senders.
+func usualInterval(spans []rows.LiveSpan) int64 {
+	interval := int64(assumedIntervalSeconds)
+	// Examine two intervals, so that a single point between two gaps does not hide the second.
+	for i := len(spans) - 1; i >= max(0, len(spans)-2); i-- {
+		switch s := spans[i]; {
+		case s.Last-s.First > maxLiveGapSeconds, s.Signal == rows.SignalEnd, i == 0 && s.Last > s.First:
+			return 0
+		case i == 0:
+		case i == len(spans)-1:
+			interval = s.First - spans[i-1].First
+		default:
+			interval = min(interval, s.First-spans[i-1].First)
+		}
+	}
+	return interval
+}
