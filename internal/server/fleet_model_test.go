@@ -27,7 +27,8 @@ import (
 // The values of a fleet of OTLP senders and scraped targets are ingested exactly once, except for
 // the baselines of internal/stream/DESIGN.md. Meanwhile requests are repeated and reordered, and
 // leaders change. OTLP senders switch between exponential buckets and several layouts of explicit
-// buckets. The seed alone determines the requests and the expected counts.
+// buckets. Misbehaving senders may be counted short, but their old values never count.
+// The seed alone determines the requests and the expected counts.
 func TestFleet_MatchesModel(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(3)
@@ -43,12 +44,16 @@ func TestFleet_MatchesModel(t *testing.T) {
 	}
 }
 
+// assemblyTime is long enough for the leader to commit all complete scrapes of classic histograms.
+const assemblyTime = 15 * time.Second
+
 func runFleetModel(t *testing.T, seed uint64) {
 	const sendingTime = 6 * time.Second
 	c := startCluster(t, 3)
 	waitForStreamFormat(t, c.Server(c.Leader()))
-	m := fleetModel{t: t, random: rand.New(rand.NewPCG(seed, 0)), begin: time.Now().Add(-40 * time.Minute), want: make(map[fleetMetric]uint64)}
+	m := newFleetModel(t, seed)
 	m.addSenders()
+	m.addFaultySenders()
 
 	addrs := c.Addrs()
 	var sending sync.WaitGroup
@@ -72,19 +77,22 @@ func runFleetModel(t *testing.T, seed uint64) {
 		c.WaitReady()
 	}
 	sending.Wait()
+	time.Sleep(assemblyTime)
 	c.WaitEqual()
-	checkFleetCounts(t, c.Server(c.Leader()), m.want)
+	m.checkCounts(c.Server(c.Leader()))
 }
 
 func waitForStreamFormat(t testing.TB, s *server.Server) {
 	t.Helper()
-	waitFor(t.Context(), t, "cluster format 3", func() bool { return s.Node().FormatEnabled(storage.ClusterFormat3) })
+	waitFor(t.Context(), t, "cluster format 7", func() bool { return s.Node().FormatEnabled(storage.ClusterFormat7) })
 }
 
 // fleetMetric is a metric name and the value of its label "route".
 type fleetMetric struct{ name, route string }
 
-func checkFleetCounts(t *testing.T, s *server.Server, want map[fleetMetric]uint64) {
+// checkCounts compares the stored counts with the model, and returns them.
+func (m *fleetModel) checkCounts(s *server.Server) map[fleetMetric]uint64 {
+	t, want := m.t, m.want
 	t.Helper()
 	infos, _, err := s.Node().Store().Metrics(t.Context())
 	if err != nil {
@@ -100,10 +108,15 @@ func checkFleetCounts(t *testing.T, s *server.Server, want map[fleetMetric]uint6
 	all := maps.Clone(want)
 	maps.Copy(all, got)
 	for metric := range all {
-		if got[metric] != want[metric] {
+		if most, ok := m.wantAtMost[metric]; ok {
+			if got[metric] > most {
+				t.Errorf("%v: %d values are ingested, want at most the %d new ones", metric, got[metric], most)
+			}
+		} else if got[metric] != want[metric] {
 			t.Errorf("%v: %d values are ingested, want %d", metric, got[metric], want[metric])
 		}
 	}
+	return got
 }
 
 // fleetBins holds the counts of the bins (1, 2], (2, 4], and so on.
@@ -142,6 +155,7 @@ func (p fleetPoint) toExplicitBuckets(from *metrics.ExponentialHistogram) *metri
 // fleetRequest is the body of an OTLP export or of a remote write request.
 type fleetRequest struct {
 	remoteWrite bool
+	mayConflict bool // the response may reject points
 	body        []byte
 }
 
@@ -157,7 +171,7 @@ func (r fleetRequest) deliver(t *testing.T, addrs []string, random *rand.Rand) b
 	for deadline := time.Now().Add(hangTimeout); ; time.Sleep(50 * time.Millisecond) {
 		status, response := r.post(t, addrs[random.IntN(len(addrs))])
 		// a successful OTLP response may still have a message about baselines
-		if status/100 == 2 && !strings.Contains(response, "refused") {
+		if status/100 == 2 && (r.mayConflict || !strings.Contains(response, "refused")) {
 			return true
 		}
 		if status != 0 && status != http.StatusServiceUnavailable || time.Now().After(deadline) {
@@ -227,6 +241,15 @@ type fleetModel struct {
 
 	senders [][]fleetRequest // each sender's requests in delivery order; senders run concurrently
 	want    map[fleetMetric]uint64
+	// wantAtMost holds the number of new values of each metric that cannot be counted in full.
+	wantAtMost map[fleetMetric]uint64
+}
+
+func newFleetModel(t *testing.T, seed uint64) *fleetModel {
+	return &fleetModel{
+		t: t, random: rand.New(rand.NewPCG(seed, 0)), begin: time.Now().Add(-40 * time.Minute),
+		want: make(map[fleetMetric]uint64), wantAtMost: make(map[fleetMetric]uint64),
+	}
 }
 
 func (m *fleetModel) addSenders() {

@@ -79,7 +79,7 @@ func runFleetYear(t *testing.T, protocol string) {
 			t.Fatalf("day %d: %d checkpoints, want at most %d", d, got, most)
 		}
 	}
-	checkFleetCounts(t, srv, m.want)
+	m.checkCounts(srv)
 	if store.ForgottenMs() == 0 {
 		t.Error("no stream was evicted")
 	}
@@ -94,7 +94,7 @@ func runFleetYear(t *testing.T, protocol string) {
 			t.Fatalf("replay of request %d: %d %q, want success", i, status, response)
 		}
 	}
-	checkFleetCounts(t, srv, m.want)
+	m.checkCounts(srv)
 	if after := sortedMarkKeys(store); !slices.Equal(after, before) {
 		t.Errorf("the replay changed the set of checkpoints: %d before, %d after", len(before), len(after))
 	}
