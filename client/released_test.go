@@ -109,10 +109,11 @@ func readText(t *testing.T, file string) string {
 }
 
 // The files of each release can be opened and give the same results as in that release. The
-// archives are named by commit: f6bf85f is version 0.1.0, and 0ed33a2 is version 0.2.0.
+// archives are named by commit: f6bf85f is version 0.1.0, 0ed33a2 is version 0.2.0, and b4e226e5
+// is the release with format version 3.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2} {
+	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := openSample(t, release, version)

@@ -2,7 +2,8 @@
 # make.sh DMT OUT.tar.gz archives the files and query results of a released build for
 # TestReleased_OpensWhole: the directory of a killed member, a backup, and the spool of a
 # client whose cluster was down. Builds with format version 2 also store a token, a coarse
-# span and an OTLP stream.
+# span and an OTLP stream. Builds with version 3 add histograms with explicit buckets, in enough
+# label sets for totals.
 set -eu
 dmt=$(realpath "$1")
 out=$(realpath -m "$2")
@@ -69,6 +70,17 @@ if "$dmt" token list >/dev/null 2>&1; then
 		{"metric":"coarse","from":"2026-11-23T10:30:00Z","to":"2026-11-23T10:31:00Z"}
 	JSON
 	extras='queries token next-point.json'
+fi
+if "$dmt" serve --help 2>&1 | grep -q prometheus-upstream; then
+	for route in $(seq 16); do
+		post /v1/metrics '{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"a"}},
+			{"key":"service.name","value":{"stringValue":"shop"}}]},"scopeMetrics":[{"metrics":[{"name":"explicit","unit":"s",
+			"histogram":{"aggregationTemporality":2,"dataPoints":[{"attributes":[{"key":"route","value":{"stringValue":"'"$route"'"}}],
+			"startTimeUnixNano":"'"$start"'000000000","timeUnixNano":"'"$((start + 10))"'000000000",
+			"count":"6","sum":5.5,"explicitBounds":[0.5,1],"bucketCounts":["2","3","1"]}]}}]}]}]}'
+	done
+	echo '{"metric":"explicit{*}"}' >>queries
+	sleep 12 # two flushes build the totals
 fi
 answers backup.answers
 "$dmt" backup backup.db
