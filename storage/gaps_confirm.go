@@ -24,7 +24,7 @@ const (
 )
 
 // ConfirmGaps decides which deltas follow a gap, before the leader proposes them. Each write holds
-// one stream's deltas and reports in time order, with GapSeconds reaching back to the stream's
+// one stream's deltas and ascending reports, with GapSeconds reaching back to the stream's
 // previous checkpoint. ConfirmGaps shortens GapSeconds in place to the time for which the series
 // was silent. It sets 0 if that silence was short or is usual for the series, and below
 // ClusterFormat7.
