@@ -57,10 +57,14 @@ func runFleetModel(t *testing.T, seed uint64) {
 
 	addrs := c.Addrs()
 	var sending sync.WaitGroup
+	failuresEnded := make(chan struct{})
 	for i, requests := range m.senders {
 		sending.Go(func() {
 			random := rand.New(rand.NewPCG(seed, uint64(i+1)))
-			for _, r := range requests {
+			for n, r := range requests {
+				if n == len(requests)*3/4 {
+					<-failuresEnded // a killed leader may lose the final scrape of a classic histogram
+				}
 				time.Sleep(sendingTime / time.Duration(len(requests)))
 				if !r.deliver(t, addrs, random) {
 					return
@@ -76,6 +80,7 @@ func runFleetModel(t *testing.T, seed uint64) {
 		c.Restart(leader)
 		c.WaitReady()
 	}
+	close(failuresEnded)
 	sending.Wait()
 	time.Sleep(assemblyTime)
 	c.WaitEqual()

@@ -1,6 +1,8 @@
 package ingest
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
@@ -160,6 +162,8 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 		if rejection == nil { // otherwise the values remain the baseline that they were reported as
 			o.confirmedValues = c.Values.Count()
 		}
+		// The search for gaps expects the deltas in time order.
+		slices.SortStableFunc(u.batch.Data.Deltas, func(a, b storage.Delta) int { return cmp.Compare(a.Start, b.Start) })
 		return err == nil, err
 	}
 	return true, nil
