@@ -213,17 +213,21 @@ func (c *comparison) learnFromRise(increase uint64, isJump bool) {
 			c.rememberLower(c.last.lastHistogram)
 		}
 	}
-	// A counted jump may still be a second counter's total, which must not become plausible at once.
-	rate := float64(increase) / c.activeSeconds(time.Second)
-	if isJump && c.peakRate != 0 {
-		rate = min(rate, max(minPlausibleRate, c.burstRate()))
-	}
-	if c.peakRate = max(1+uint64(rate), c.peakRate-c.peakRate/peakDecayDivisor); hasRegained {
+	if c.learnRate(float64(increase)/c.activeSeconds(time.Second), isJump && c.peakRate != 0); hasRegained {
 		// After so short a cycle, the rate may only reflect the distance between several counters.
 		if c.formerTotal = 0; c.point.At-c.last.valuesIngestedSince <= int64(time.Minute) {
 			c.peakRate = 1
 		}
 	}
+}
+
+// learnRate updates the peak rate. A jump raises it by at most burstFactor, because the jump may
+// still be a second counter's total, which must not become plausible at once.
+func (e *evidence) learnRate(rate float64, isJump bool) {
+	if isJump {
+		rate = min(rate, max(minPlausibleRate, burstFactor*float64(e.peakRate)))
+	}
+	e.peakRate = max(1+uint64(rate), e.peakRate-e.peakRate/peakDecayDivisor)
 }
 
 // isFormerCounter reports whether a rise leads back to the counter that seemed to have restarted.

@@ -99,6 +99,8 @@ func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	for _, next := range []string{"37:950100=no_new_values+900000 52:950200=100", "37:5=5+900000", "30:50200=conflict 37:950200=100 45:50300=conflict"} {
 		newFormat7Store(t).play(jump+next, pointForms["native"])
 	}
+	// Recurring bursts, such as those of a garbage collector, become plausible.
+	newFormat7Store(t).play("0:50000=unknown_age 15:100000=jump 30:100000=no_new_values+50000 45:150000=50000", pointForms["native"])
 	s := newFormat7Store(t)
 	s.play(jump, pointForms["classic"])
 	r := s.apply(scrapedIdentity("a"), Point{At: at(37), Cumulative: true, Replica: 1, End: true})

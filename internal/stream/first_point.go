@@ -51,7 +51,8 @@ const (
 	// that has since been evicted.
 	Forgotten
 	// Ambiguous means that a known sender exports a new series whose values may be old. The series
-	// may have been relabelled, or hidden by a filter until now.
+	// may have been relabelled, or hidden by a filter until now. It also covers a rise or a fall
+	// that may come from a second counter.
 	Ambiguous
 	// Causes is the number of causes.
 	Causes

@@ -69,6 +69,7 @@ func (st *Stream) reviewHeldValues(p Point, r *Result) error {
 		if p.At <= h.at || r.Verdict != Counted && r.Verdict != Repeated && r.Verdict != Ended {
 			return nil
 		}
+		r.nextState.evidence.learnRate(float64(h.values.totalCount())/usualInterval.Seconds(), true)
 	case h.kind == heldForEarlierScrape && p.At < h.at: // the series is older than it seemed
 		*h = heldValues{}
 		return nil

@@ -54,6 +54,8 @@ func (r *Result) setDecision(d *decision, at int64) {
 	r.Verdict, r.reason, r.Omitted, r.FromZero = d.verdict, d.reason, d.omitted, d.move == restart
 	r.confirm(d.confirmed)
 	switch n := d.added.totalCount(); {
+	case d.verdict == Baseline && d.reason != nil:
+		r.Baseline = Ambiguous
 	case d.verdict != Counted:
 	case n == 0:
 		r.Verdict = Repeated
