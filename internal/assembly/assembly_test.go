@@ -461,6 +461,14 @@ func TestAssembler_TellsRetriesFromLateScrapes(t *testing.T) {
 	f.send(-2, "1=0 2=0 inf=0 count=0 sum=0", "")
 	f.send(-1, "1=0 2=0 inf=0 count=0 sum=0", "")
 	f.wantOutcomes(map[string]uint64{"late": 2})
+
+	f = newFixture(t) // a new leader, which receives a retry after a newer scrape
+	f.stored = map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {IngestedSince: scrapeTime(0)}}
+	f.send(5, "inf=5", "")
+	f.wait(quietPeriod, "5:[][5]")
+	f.send(4, "inf=4", "")
+	f.send(-1, "inf=0", "")
+	f.wantOutcomes(map[string]uint64{"no_new_values": 1, "late": 1})
 }
 
 func TestAssembler_CountsRacingScrapers(t *testing.T) {

@@ -68,9 +68,10 @@ type histogram struct {
 	numScrapesBeingCommitted int       // number of readyScrapes that are in an unfinished Batch
 
 	firstSampleAt, newestSampleAt int64 // oldest and newest sample times, ignoring stale markers
-	// firstResolvedScrapeAt and lastResolvedScrapeAt are the times of the oldest and the newest
-	// scrape that has left pendingScrapes.
-	firstResolvedScrapeAt, lastResolvedScrapeAt int64
+	lastResolvedScrapeAt          int64 // time of the newest scrape that has left pendingScrapes
+	// ingestedSince separates late scrapes from retries. It comes from the checkpoint, or is the
+	// time of the first resolved scrape.
+	ingestedSince int64
 	// lastDisagreementAt is the time of the newest resolved scrape with two different samples of one
 	// series. lastConflictAt is the same, but leaves out the small differences of racing scrapers.
 	lastDisagreementAt, lastConflictAt int64
@@ -134,7 +135,7 @@ type scrapeSample struct {
 // These edges may be incomplete, because a checkpoint omits an edge between two empty buckets. The
 // first scrape therefore still waits quietPeriod for further buckets.
 func (h *histogram) initExpectedEdges(stored stream.Layout) {
-	h.hasCheckpoint = true
+	h.hasCheckpoint, h.ingestedSince = true, stored.IngestedSince
 	if stored.HasSum {
 		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: sumEdge})
 	}
@@ -288,7 +289,7 @@ func (h *histogram) resolveOldestScrape(event Event, b *Batch) {
 	}
 	sc.isConflicting = h.isInConflict(sc)
 	h.dropOldestScrapes(&h.pendingScrapes, 1)
-	h.firstResolvedScrapeAt, h.lastResolvedScrapeAt = cmp.Or(h.firstResolvedScrapeAt, sc.scrapedAt), sc.scrapedAt
+	h.ingestedSince, h.lastResolvedScrapeAt = cmp.Or(h.ingestedSince, sc.scrapedAt), sc.scrapedAt
 	if !sc.isEndMarker() {
 		event = sc.validate(event)
 		b.Events[event]++

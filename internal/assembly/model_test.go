@@ -50,7 +50,9 @@ func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 
 func (c *fakeCluster) commit(b *Batch, now time.Time) {
 	for _, p := range b.Points {
-		st, err := stream.NewSession(c, now, b.LastSampleAt).Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
+		session := stream.NewSession(c, now, b.LastSampleAt)
+		session.StoresEvidence = true
+		st, err := session.Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
 		if err != nil {
 			c.t.Fatal(err)
 		}
@@ -212,6 +214,40 @@ func TestAssembler_BackpressureKeepsEveryScrape(t *testing.T) {
 		}
 		if refusals == 0 {
 			t.Errorf("%+v: no request was refused, so the memory limit is too high for this test", c)
+		}
+	}
+}
+
+// A dropped label leaves two series with equal labels, whose samples arrive in random order. After
+// the smaller one has ended, the larger one counts again. Old totals must never be counted.
+func TestAssembler_NeverCountsAMixture(t *testing.T) {
+	const scrapes, conflicting, growth = 40, 20, 10
+	for seed := range uint64(50) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		c := &fakeCluster{t: t, checkpoints: make(map[stream.Key][]byte)}
+		var a Assembler
+		for k := range scrapes {
+			now := time.Unix(0, scrapeTime(k))
+			commit := func(b *Batch) {
+				c.commit(b, now)
+				a.Finish(b, false)
+			}
+			text := fmt.Sprintf("1=100 2=%d inf=%[1]d", 5000+growth*k)
+			if k < conflicting {
+				text += fmt.Sprintf(" 1=%d 2=%[1]d inf=%[1]d", 600+k)
+			}
+			all := samples(labelSet(0), k, text).Samples
+			for _, i := range random.Perm(len(all)) {
+				in := Input{Samples: all[i : i+1]}
+				commit(a.Add(in, c.layouts(a.UnknownStreams(in)), now))
+				if k > 0 && k < conflicting && random.IntN(40) == 0 {
+					a.Reset()
+				}
+			}
+			commit(a.Due(now.Add(quietPeriod)))
+		}
+		if least, most := uint64(10*growth), uint64(scrapes*growth); c.counted < least || c.counted > most {
+			t.Errorf("seed %d: counted %d values, want %d to %d", seed, c.counted, least, most)
 		}
 	}
 }

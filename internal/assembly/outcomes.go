@@ -99,7 +99,7 @@ func (h *histogram) reportSampleOfResolvedScrape(v scrapeSample, at int64, b *Ba
 		total := h.expectedSeries[len(h.expectedSeries)-1].newestValue
 		h.reportDisagreement(at, !isRace(total, v.countDifference(e.newestValue)), b)
 	case v.le != infEdge:
-	case at < h.firstResolvedScrapeAt:
+	case at < h.ingestedSince:
 		b.Outcomes.Add(stream.ReasonLate, h.describe(at))
 	case at <= e.newestSampleAt: // otherwise the sample is new, and its scrape already has an outcome
 		b.Outcomes.Add(stream.ReasonRepeated, h.describe(at))

@@ -230,6 +230,8 @@ type Layout struct {
 
 	// Replica identifies the Prometheus replica whose points are counted for the stream.
 	Replica uint64
+	// IngestedSince is the time of the stream's baseline or last restart. Older points are late.
+	IngestedSince int64
 }
 
 // LayoutOf returns the Layout recorded in a checkpoint. The result has bucket edges only if the
@@ -238,9 +240,9 @@ func LayoutOf(checkpoint []byte) Layout {
 	_, body := Split(checkpoint)
 	s, _, _ := decodeScrapedState(body)
 	if !s.lastHistogram.isExplicit() {
-		return Layout{Replica: s.activeReplicaHash}
+		return Layout{Replica: s.activeReplicaHash, IngestedSince: s.valuesIngestedSince}
 	}
-	return Layout{s.lastHistogram.explicitBuckets.edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash}
+	return Layout{s.lastHistogram.explicitBuckets.edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash, s.valuesIngestedSince}
 }
 
 // isIngestingNativeForm reports whether a scraped stream currently takes its values from the native
