@@ -104,7 +104,10 @@ func (c *comparison) decideLate() decision {
 	d := decision{verdict: Late}
 	switch total, before := c.histogram.totalCount(), c.last.lastHistogram.totalCount(); {
 	case c.point.At < c.last.valuesIngestedSince:
-		d.reason = &ReasonLate
+		// A retry from just before a restart is no loss, if the former counter had all its values.
+		if total > c.formerTotal || c.last.valuesIngestedSince-c.point.At > int64(doubtPeriod) {
+			d.reason = &ReasonLate
+		}
 	case total > before && !AreClose(total, before):
 		d.reason = &ReasonConflict
 	}

@@ -71,7 +71,7 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 		"race":                running + "15.004:50099=count_fell 30:50200=100 45:60=60",
 		"race at one time":    running + "15:50101=race 15:50099=race 30:50200=100",
 		"race of few values":  "0:0=no_new_values 15:5=5 15.004:4=count_fell 30:9=4",
-		"restart":             running + "30:60=60 45:160=100",
+		"restart":             running + "30:60=60 15:50100=no_new_values 20:50150=late 45:160=100",
 		"restart to zero":     running + "30:0=restart 45:5000=5000",
 		"busy restart":        "0:9000000=unknown_age 15:9100000=100000 30:700000=700000",
 		"restart in a gap":    running + "3600:20000=20000",
