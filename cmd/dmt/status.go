@@ -138,7 +138,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		t.Add(l.Name, fmt.Sprintf("%s, %s", cli.WithThousands(l.Used), most))
 	}
 	if len(st.ContinuingLoss) > 0 {
-		t.Add("continuing loss", fmt.Sprintf(`of values of %s, see "dmt senders"`, senderview.LosingNames(st.ContinuingLoss)))
+		t.Add("continuing loss", fmt.Sprintf(`in %s; see "dmt senders"`, senderview.LosingNames(st.ContinuingLoss)))
 	}
 	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
 	for _, a := range st.AlarmDetails {

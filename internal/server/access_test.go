@@ -230,6 +230,8 @@ func TestToken_ScopeLimitsReadsAndWrites(t *testing.T) {
 			f(writer, "AddValues", `{"metric":"latency","node":"db-1","values":[1]}`, `"reason":"limited"`)
 			f(writer, "AddValues", `{"hush":1}`, "400 ")
 		}
+		f(all.withToken("wrong"), "AddValues", `{}`, "401 ")
+		f(admin, "Senders", `{}`, `"reason":"bad_token","effect":"loss"`)
 		f(admin, "Senders", `{}`, "hush")
 		f(admin, "Status", `{}`, `"continuing_loss":["","latency","salary"]`)
 		f(reader, "Status", `{}`, `"continuing_loss":["latency"]`)

@@ -42,7 +42,9 @@ func ignoreMemberRejections(next http.Handler) http.Handler {
 const maxSendersListings = 8
 
 // Senders lists the outcomes of histogram points and the rejected writes. It needs no leader.
-func (s *Server) Senders(ctx context.Context, req *connect.Request[dmtv1.SendersRequest]) (*connect.Response[dmtv1.SendersResponse], error) {
+func (s *Server) Senders(
+	ctx context.Context, req *connect.Request[dmtv1.SendersRequest],
+) (*connect.Response[dmtv1.SendersResponse], error) {
 	res, err := s.listSenders(ctx, req.Msg.GetName())
 	if err != nil {
 		return nil, err

@@ -30,7 +30,8 @@ import (
 // first attempt. Without a key, a client that retries after an error may store the values twice.
 func (in *Ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
 	rejection.SetOnlyPoint(ctx, outcome.Point{
-		Metric: window.Metric(req.Msg.GetMetric()), Node: req.Msg.GetNode(), Values: uint64(len(req.Msg.GetValues()) + len(req.Msg.GetFloats())),
+		Metric: window.Metric(req.Msg.GetMetric()), Node: req.Msg.GetNode(),
+		Values: uint64(len(req.Msg.GetValues()) + len(req.Msg.GetFloats())),
 	})
 	v, err := in.validateValues(req.Msg)
 	if err != nil {

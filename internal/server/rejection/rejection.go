@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/http"
 	"regexp"
+	"strings"
 	"sync"
 	"time"
 
@@ -158,6 +159,7 @@ func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.Reject
 	s := &outcome.Summary{Reason: outcome.Rejection(p.reasonAsMetricLabel(rejected.Reason), rejected.Message)}
 	detail, _ := api.FromError(rec.err) // nil if the error has no api.ErrorDetail
 	code := connect.CodeOf(rec.err)
+	s.Reason.Remedy = strings.TrimPrefix(s.Reason.Remedy, code.String()+": ")
 	if status >= http.StatusInternalServerError || detail.GetRetryAfterMs() > 0 ||
 		code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
 		s.Reason.Effect = outcome.Expected
