@@ -210,17 +210,18 @@ func (c *comparison) holdJump(added histogram) bool {
 // learnFromRise updates the evidence after a rise that is counted.
 func (c *comparison) learnFromRise(increase uint64, isJump bool) {
 	hasRegained := c.formerTotal != 0 && c.histogram.totalCount() >= c.formerTotal
+	isShortCycle := hasRegained && (c.hasJustRestarted() || c.point.At-c.last.valuesIngestedSince <= int64(time.Minute))
+	if hasRegained {
+		c.formerTotal = 0
+	}
 	if c.lowerSince == 0 {
 		// A fall back to the previous point would show that this rise came from a second counter.
-		if c.lower = nil; isJump || hasRegained && c.hasJustRestarted() {
+		if c.lower = nil; isJump || isShortCycle {
 			c.rememberLower(c.last.lastHistogram)
 		}
 	}
-	if c.learnRate(float64(increase)/c.activeSeconds(time.Second), isJump && c.peakRate != 0); hasRegained {
-		// After so short a cycle, the rate may only reflect the distance between several counters.
-		if c.formerTotal = 0; c.point.At-c.last.valuesIngestedSince <= int64(time.Minute) {
-			c.peakRate = 1
-		}
+	if c.learnRate(float64(increase)/c.activeSeconds(time.Second), isJump && c.peakRate != 0); isShortCycle {
+		c.peakRate = 1 // the rate may only reflect the distance between several counters
 	}
 }
 
@@ -249,8 +250,7 @@ func (c *comparison) isFormerCounter(plausible float64) bool {
 func (c *comparison) isRestart() bool {
 	switch {
 	case c.point.Replica == 0 && c.point.Start != 0: // a restart would have changed the OTLP start time
-	case c.isInDoubt():
-	case c.lower != nil && c.histogram.mayBeLaterStateOf(*c.lower):
+	case c.isInDoubt(), c.continuesLower():
 	default:
 		isClear := c.histogram.countMissing(c.last.lastHistogram) > (c.last.lastHistogram.totalCount()-1)/clearFallDivisor
 		return isClear && float64(c.histogram.totalCount()) <= c.plausibleIncrease(0)
@@ -280,6 +280,9 @@ func (c *comparison) decideUnclearFall() decision {
 	if !AreClose(total, c.last.lastHistogram.totalCount()) {
 		c.refuteJump()
 	}
+	if c.lowerSince == 0 && c.held.kind != heldForNextPoint && c.continuesLower() {
+		c.doubtedAt = at
+	}
 	if c.isInDoubt() {
 		d.reason, timeout = &ReasonConflict, scrapeSlack
 	}
@@ -305,8 +308,11 @@ func (c *comparison) decideUnclearFall() decision {
 	}
 	c.leaveCounter()
 	c.refuteJump()
-	c.doubtedAt = at
 	return d
+}
+
+func (c *comparison) continuesLower() bool {
+	return c.lower != nil && c.histogram.mayBeLaterStateOf(*c.lower)
 }
 
 func (c *comparison) rememberLower(h histogram) {

@@ -85,6 +85,9 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 		"small senders":       "0:900=unknown_age 15:910=10 22:100=100 30:920=conflict 37:110=conflict 45:930=10",
 		"first sender ends":   running + "22:20000=count_fell 30:50200=100 37:20100=conflict 97:20500=conflict 157:20900=unclear_restart+800",
 		"dropped label":       "0:4000=unknown_age 0:30000=conflict 15:4050=conflict 15:30100=100 30:30200=100 30:4100=conflict",
+		"similar restart":     "0:220=unknown_age 30:212=count_fell 60:215=unclear_restart+3 90:221=6",
+		"slow higher sender":  running + "20:49500=count_fell 50:49700=unclear_restart+200 75:50500=800 80:49900=conflict 125:50200=conflict 135:50900=400",
+		"nanoseconds restart": "0:0=no_new_values 15:15000000000=implausible_rate 30:90000000=implausible_rate",
 		"backfill":            running + "-600:100=late 0:50000=no_new_values 7:90000=conflict",
 		"nanoseconds":         "0:0=no_new_values 15:15000000000=implausible_rate 80000:2000000000000=implausible_rate 80015:2000000000007=7",
 	} {

@@ -59,7 +59,8 @@ func (r *Result) setDecision(d *decision, at int64) {
 	case d.verdict != Counted:
 	case n == 0:
 		r.Verdict = Repeated
-	case !isCountable(n, r.Since, at):
+	// After a restart, a weight has grown for only a part of the interval, and so looks slower.
+	case !isCountable(n, r.Since, at), d.move == restart && r.nextState.evidence.peakRate > maxValuesPerSecond:
 		r.omitImplausible(n)
 	default:
 		r.NewValues, r.Invalid = d.added.toSketch()
