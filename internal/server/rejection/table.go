@@ -26,11 +26,13 @@ const (
 	// Recent is how long a row is protected from eviction, and how long queries warn of a problem.
 	Recent = 15 * time.Minute
 
-	// A loss is continuing once it has occurred minLossStreak times, at least minLossGap apart. It
-	// ends after a pause of MaxLossGap, which must exceed the usual scrape and export intervals.
+	// A loss is continuing once it has occurred minLossStreak times, at least minLossGap apart.
 	minLossStreak = 3
 	minLossGap    = 30 * time.Second
-	MaxLossGap    = 5 * time.Minute
+
+	// MaxLossGap is the pause that ends a continuing loss. It must exceed the usual scrape and export
+	// intervals.
+	MaxLossGap = 5 * time.Minute
 
 	// maxLogLines bounds the problems that are logged per logInterval. A row is logged at most once
 	// in the time Recent, so the other rows get their turn.
