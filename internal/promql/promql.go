@@ -56,6 +56,11 @@ type Evaluator struct {
 	Upstream Upstream // nil if no upstream Prometheus is configured
 	Now      time.Time
 	Tiers    window.Tiers
+
+	// SenderNodeLabel is the label that remote write stores as the node. Empty means "instance".
+	SenderNodeLabel string
+	// PreferNodeLabel makes results call the node "node" instead of "instance".
+	PreferNodeLabel bool
 }
 
 // Instants are the evaluation times of a query, in Unix milliseconds: From, and every Step up to

@@ -33,7 +33,9 @@ func (s *Server) routes(o Options) []route.Route {
 		s.ingestProtocolRoutes(o, options),
 		withProtocol("member", s.memberRoutes(tracker, options)),
 		withProtocol("system", s.systemRoutes(o)),
-		withProtocol("promql", promapi.Routes(s.reader, s.upstream, s.errMapper, s.metrics)),
+		withProtocol("promql", promapi.Routes(s.reader, s.errMapper, s.metrics, promapi.Options{
+			Upstream: s.upstream, SenderNodeLabel: o.RemoteWrite.NodeLabel, PreferNodeLabel: o.PreferNodeLabel,
+		})),
 		withProtocol("page", ui.Routes()),
 	)
 }

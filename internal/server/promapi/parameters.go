@@ -11,12 +11,16 @@ import (
 )
 
 // parseCommonParameters parses the parameters that all endpoints accept. It sets p.resultLimit and
-// returns the request's timeout.
-func (p *apiRequest) parseCommonParameters(path string) (timeout time.Duration, err error) {
+// returns the request's timeout. A negative limit and a timeout of 0 or less set no limit. They are
+// removed from the form, because the upstream would fail on them.
+func (p *apiRequest) parseCommonParameters() (timeout time.Duration, err error) {
 	if text := p.form.Get("limit"); text != "" {
-		// The metadata endpoint accepts a negative limit, which means no limit.
-		if p.resultLimit, err = strconv.Atoi(text); err != nil || p.resultLimit < 0 && path != "metadata" {
-			return 0, badRequestErrorf("limit: %.40q is not a non-negative integer", text)
+		if p.resultLimit, err = strconv.Atoi(text); err != nil {
+			return 0, badRequestErrorf("limit: %.40q is not an integer", text)
+		}
+		if p.resultLimit < 0 {
+			p.resultLimit = 0
+			p.form.Del("limit")
 		}
 	}
 	// lookback_delta is validated here, but used only by the upstream Prometheus
@@ -28,7 +32,10 @@ func (p *apiRequest) parseCommonParameters(path string) (timeout time.Duration, 
 	if p.form.Get("timeout") == "" {
 		return requestTimeout, nil
 	}
-	timeout, err = p.durationParameter("timeout")
+	if timeout, err = p.durationParameter("timeout"); timeout <= 0 {
+		p.form.Del("timeout")
+		return requestTimeout, err
+	}
 	return min(timeout, requestTimeout), err
 }
 

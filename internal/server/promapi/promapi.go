@@ -51,9 +51,19 @@ type Reader interface {
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }
 
+// Options configures the API.
+type Options struct {
+	// Upstream evaluates queries for data that dmt does not have. It may be nil.
+	Upstream *upstream.Client
+
+	// SenderNodeLabel and PreferNodeLabel set the fields of promql.Evaluator with the same names.
+	SenderNodeLabel string
+	PreferNodeLabel bool
+}
+
 type handler struct {
 	reader    Reader
-	upstream  *upstream.Client
+	options   Options
 	errMapper rpcerr.Mapper
 	metrics   *metrics.Metrics
 }
@@ -69,6 +79,9 @@ type apiRequest struct {
 	form        url.Values
 	labelName   string // label name from the URL path of a label values request
 	resultLimit int    // maximum number of series or list entries; 0 means no limit
+
+	senderNodeLabel string // see Options
+	preferNodeLabel bool
 
 	promql.Notes // warnings and infos to include in the response
 }
@@ -87,9 +100,9 @@ func constantEndpoint(s string) endpointFunc {
 	return func(*apiRequest) (dataWriter, error) { return jsonTextWriter(s), nil }
 }
 
-// Routes returns the routes of the Prometheus query API. upstreamClient may be nil.
-func Routes(reader Reader, upstreamClient *upstream.Client, errMapper rpcerr.Mapper, m *metrics.Metrics) []route.Route {
-	h := &handler{reader: reader, upstream: upstreamClient, errMapper: errMapper, metrics: m}
+// Routes returns the routes of the Prometheus query API.
+func Routes(reader Reader, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
+	h := &handler{reader: reader, options: o, errMapper: errMapper, metrics: m}
 	var routes []route.Route
 	for path, e := range map[string]endpointFunc{
 		"query":               (*apiRequest).instantQuery,
@@ -118,7 +131,7 @@ func Routes(reader Reader, upstreamClient *upstream.Client, errMapper rpcerr.Map
 
 func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpointFunc) {
 	began := time.Now()
-	write, notes, err := h.callEndpoint(r, path, e)
+	write, notes, err := h.callEndpoint(r, e)
 	err = h.errMapper.Map(withConnectCode(err))
 	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
@@ -144,19 +157,22 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 
 // callEndpoint runs an endpoint of the API. It first parses the common parameters, and waits until
 // this member is as up to date as the parameter "read" requires.
-func (h *handler) callEndpoint(r *http.Request, path string, e endpointFunc) (dataWriter, promql.Notes, error) {
-	if h.upstream != nil && upstream.IsForwarded(r) {
+func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, promql.Notes, error) {
+	if h.options.Upstream != nil && upstream.IsForwarded(r) {
 		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,
 			errors.New("this member has an upstream itself, which may be a loop: point --prometheus-upstream at a Prometheus"))
 	}
 	if err := r.ParseForm(); err != nil {
 		return nil, promql.Notes{}, badRequestErrorf("parameters: %v", err)
 	}
-	p := &apiRequest{reader: h.reader, form: r.Form, labelName: r.PathValue("name")}
-	if !auth.CallerOf(r.Context()).Scoped {
-		p.upstream = h.upstream
+	p := &apiRequest{
+		reader: h.reader, form: r.Form, labelName: r.PathValue("name"),
+		senderNodeLabel: h.options.SenderNodeLabel, preferNodeLabel: h.options.PreferNodeLabel,
 	}
-	timeout, err := p.parseCommonParameters(path)
+	if !auth.CallerOf(r.Context()).Scoped {
+		p.upstream = h.options.Upstream
+	}
+	timeout, err := p.parseCommonParameters()
 	if err != nil {
 		return nil, promql.Notes{}, err
 	}

@@ -24,7 +24,7 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		nodetest.Add(t, node, `lat{route="/b"}`, "web-2", 5)
 		nodetest.Add(t, node, `escaped{_u533a_="x"}`, "web-2", 5)
 		m := metrics.New()
-		mux := route.NewMux(Routes(query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery), nil, nodetest.Errors, m), http.NotFound)
+		mux := route.NewMux(Routes(query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery), nodetest.Errors, m, Options{}), http.NotFound)
 		f := func(target string, wantStatus int, want string) {
 			t.Helper()
 			w := httptest.NewRecorder()
@@ -44,7 +44,9 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		f("/api/v1/series?match[]={}", 400, "is not a series selector")
 		f("/api/v1/labels?match[]=lat_bucket", 200, `"le"`)
 		f("/api/v1/labels?match[]=unknown", 200, `"data":[],"warnings":["there is no metric unknown:`)
-		f("/api/v1/labels?limit=-1", 400, "limit")
+		f("/api/v1/labels?limit=all", 400, "limit")
+		f("/api/v1/label/route/values?limit=-1", 200, `"data":["/a","/b"]}`)
+		f("/api/v1/query?query=vector(1)&limit=-1", 200, `"1"]}]}}`)
 		f("/api/v1/label/U__route/values?start=-292273086-05-16T16:47:06Z&end=292277025-08-18T07:12:54.999999999Z", 200, `["/a","/b"]`)
 		f("/api/v1/label/U___533a_/values", 200, `["x"]`)
 		f("/api/v1/label/route/values?start=-1e18&end=1e18", 200, `["/a","/b"]`)
@@ -53,7 +55,8 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		f("/api/v1/query?query=vector(1)[2s:1s]&time=2", 200, `"values":[[1,"1"],[2,"1"]]`)
 		f("/api/v1/query?query=1&stats=all", 200, `"stats":{"timings":`)
 		f("/api/v1/query?query=1&timeout=soon", 400, "timeout")
-		f("/api/v1/query?query=1&timeout=0", 503, `"errorType":"timeout"`)
+		f("/api/v1/query?query=1&timeout=0", 200, `"1"]`)
+		f("/api/v1/query_range?query=1&start=2000-01-01T00:00:00Z&step=1h", 200, `"values":[[946684800,"1"]]`)
 		f("/api/v1/query?query=rate(lat_count[5m])/on()vector(1)", 422, `"errorType":"execution"`)
 		f("/api/v1/query_range?query=1&step=1", 400, "start")
 		f("/api/v1/query_range?query=1&start=0&end=1&step=1y", 200, `[[0,"1"]]`)
@@ -80,7 +83,7 @@ func TestRoutes_ListMatchingLabelsAndSeries(t *testing.T) {
 			nodetest.Add(t, node, s[0], s[1], 5)
 		}
 		m := metrics.New()
-		mux := route.NewMux(Routes(query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery), nil, nodetest.Errors, m), http.NotFound)
+		mux := route.NewMux(Routes(query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery), nodetest.Errors, m, Options{}), http.NotFound)
 		f := func(target, want string, selectors ...string) {
 			t.Helper()
 			w := httptest.NewRecorder()

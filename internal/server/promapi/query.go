@@ -24,13 +24,13 @@ func (p *apiRequest) instantQuery() (dataWriter, error) {
 }
 
 func (p *apiRequest) rangeQuery() (dataWriter, error) {
+	if p.form.Get("start") == "" {
+		return nil, badRequestErrorf("start: parameter is missing")
+	}
 	var ends [2]int64
 	for i, name := range []string{"start", "end"} {
-		if p.form.Get(name) == "" {
-			return nil, badRequestErrorf("%s: parameter is missing", name)
-		}
 		var err error
-		if ends[i], err = p.timeParameter(name, 0); err != nil {
+		if ends[i], err = p.timeParameter(name, p.reader.Now().UnixMilli()); err != nil {
 			return nil, err
 		}
 	}
@@ -101,7 +101,10 @@ func (p *apiRequest) evalExpression(expression string, at promql.Instants, prome
 	if err != nil {
 		return nil, err
 	}
-	evaluator := promql.Evaluator{Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers}
+	evaluator := promql.Evaluator{
+		Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers,
+		SenderNodeLabel: p.senderNodeLabel, PreferNodeLabel: p.preferNodeLabel,
+	}
 	return evaluator.Eval(p.ctx, expression, at)
 }
 
