@@ -5,12 +5,13 @@ import (
 	"iter"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/layout"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// A mark is the checkpoint of a metric stream, the record of a sender, or the watermark of evicted
-// streams. The values are in the heads and the file. Memory holds a hash and the header of each
-// mark, and indexes derived from the headers.
+// A mark is the checkpoint of a metric stream, the record of a sender or of a metric's bucket
+// layouts, or the watermark of evicted streams. The values are in the heads and the file. Memory holds
+// a hash and the header of each mark, and indexes derived from the headers.
 
 // markHeader is the part of a mark that stays in memory. The zero value means that the mark does
 // not exist.
@@ -130,7 +131,7 @@ func (x *markIndex) allocateMarkNumber(key MarkKey) uint32 {
 
 // IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
 func IsStreamKey(key MarkKey) bool {
-	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key)
+	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key) && !layout.IsKey(key)
 }
 
 // hash returns the MarkHash of a mark, or 0 if it does not exist or has expired at clockMs. Expiry

@@ -75,10 +75,11 @@ func (f *bucketFilter) accepts(b leBucket) bool {
 }
 
 // filterEdges returns the buckets that the filter accepts, out of the given edges and +Inf.
-func (f *bucketFilter) filterEdges(edges []sketch.Number) []leBucket {
+func (f *bucketFilter) filterEdges(edges []float64) []leBucket {
 	var list []leBucket
 	for _, e := range edges {
-		list = append(list, leBucket{strconv.FormatFloat(e.Float64(), 'f', -1, 64), e.Real()})
+		edge, _ := sketch.Float(e) // edges are finite
+		list = append(list, leBucket{strconv.FormatFloat(edge.Float64(), 'f', -1, 64), edge.Real()})
 	}
 	return slices.DeleteFunc(append(list, leBucket{infLabel, sketch.Inf(1)}), func(b leBucket) bool { return !f.accepts(b) })
 }

@@ -1,9 +1,12 @@
 package promql
 
 import (
+	"slices"
+
 	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
 
+	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -13,11 +16,17 @@ import (
 // line up. The edges are round numbers that span all values. Classic histograms keep their own
 // edges.
 func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed window.Closed, err error) {
+	h, closed, err := v.surveyValues(r, maxHeatMapRows)
+	return h.Edges, closed, err
+}
+
+// surveyValues returns a histogram of all values of r, with about the given number of bins.
+func (v *evaluation) surveyValues(r *sketchQuery, bins int) (h sketch.Histogram, closed window.Closed, err error) {
 	windows := v.queryWindows(r)
 	if len(windows) == 0 {
-		return nil, 0, nil
+		return h, 0, nil
 	}
-	q := r.storageQuery(window.Query{Bins: maxHeatMapRows, BinScale: window.LogBins, Closed: window.ClosedAuto})
+	q := r.storageQuery(window.Query{Bins: bins, BinScale: window.LogBins, Closed: window.ClosedAuto})
 	q.Windows = []window.Span{{From: windows[0].From, To: windows[len(windows)-1].To}}
 	end := q.Windows[0].To
 	q.OnGap = func(gap *window.Result) error {
@@ -26,7 +35,7 @@ func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed 
 	}
 	takeEdges := func(part storage.WindowsPart) error {
 		if len(part.Results) > 0 && part.Results[0].Histogram != nil {
-			edges, closed = part.Results[0].Histogram.Edges, part.Results[0].Closed
+			h, closed = *part.Results[0].Histogram, part.Results[0].Closed
 		}
 		return nil
 	}
@@ -35,46 +44,112 @@ func (v *evaluation) chooseEdges(r *sketchQuery) (edges []sketch.Number, closed 
 		q.Windows[0].To, q.OnGap = end, nil
 		err = v.Source.QueryWindows(v.ctx, q, takeEdges)
 	}
-	return edges, closed, ignoreUnknownMetric(err)
+	return h, closed, ignoreUnknownMetric(err)
 }
 
-// selectedBuckets returns the le buckets that a query of x_bucket selects.
-func (v *evaluation) selectedBuckets(r *sketchQuery, isRoot bool) ([]leBucket, error) {
-	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
-		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: keep le with sum by (le)", r.nameAsWritten)
+// groupEdges holds the finite bucket edges of a query's results.
+type groupEdges struct {
+	byLabels map[string][]float64 // the senders' edges, by serialised result labels
+	chosen   []float64            // the edges of results without recorded ones
+	all      []float64            // the union of both
+}
+
+// findGroupEdges returns the senders' edges for each result of r, and chooses edges for the others.
+func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, error) {
+	e, windows := groupEdges{byLabels: make(map[string][]float64)}, v.queryWindows(r)
+	if len(windows) == 0 {
+		return e, nil
 	}
-	if r.leFilter.hasListedEdges {
-		return r.leFilter.listedBuckets, nil
+	plan, filter := v.planResultLabels(r), r.storageFilter(window.Span{From: windows[0].From, To: windows[len(windows)-1].To})
+	if len(plan.nodeLabelNames) > 0 && filter.Node == nil {
+		filter.Node = func(string) bool { return true }
+	}
+	err := v.Source.BucketEdges(v.ctx, filter, func(s storage.Series, edges []float64) {
+		if len(e.all) > layout.MaxEdges {
+			return
+		}
+		var group []window.Label
+		if len(plan.groupBy) > 0 {
+			group = s.Metric.Group(plan.groupBy)
+		}
+		key := string(plan.labelsOf(group, s.Node).Bytes(nil))
+		e.byLabels[key], e.all = layout.Union(edges, e.byLabels[key]), layout.Union(edges, e.all)
+	})
+	isComplete := len(e.all) > 0 && len(e.all) <= layout.MaxEdges
+	for _, edges := range e.byLabels {
+		isComplete = isComplete && len(edges) > 0
+	}
+	if err != nil || isComplete {
+		e.chosen = e.all // a widened window may include a series from outside the span
+		return e, err
 	}
 	if !isRoot {
 		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.nameAsWritten)
 	}
-	edges, _, err := v.chooseEdges(r)
-	return r.leFilter.filterEdges(edges), err
+	chosen, closed, err := v.chooseEdges(r)
+	if err == nil && closed == window.ClosedRight && len(chosen) > maxHeatMapRows/2 {
+		// The edges of the non-empty buckets may have been thinned. Only at those are counts exact.
+		var h sketch.Histogram
+		h, _, err = v.surveyValues(r, layout.MaxEdges/2)
+		if !slices.ContainsFunc(h.Below, func(c sketch.Ranks) bool { return !c.Exact() }) {
+			chosen = h.Edges
+		}
+	}
+	for _, edge := range chosen {
+		e.chosen = append(e.chosen, edge.Float64())
+	}
+	if e.all = layout.Union(e.all, e.chosen); len(e.all) > layout.MaxEdges {
+		v.Warn("the senders of %s have too many different le, so dmt shows only some: select fewer series", r.nameAsWritten)
+		e.byLabels, e.all = nil, e.chosen
+	}
+	return e, err
+}
+
+// selectBuckets returns the indexes of the buckets that the result with the given labels has.
+func (e groupEdges) selectBuckets(l labels.Labels, buckets []leBucket) (indexes []int) {
+	edges := e.byLabels[string(l.Bytes(nil))]
+	if len(edges) == 0 {
+		edges = e.chosen
+	}
+	for i, b := range buckets {
+		if _, found := slices.BinarySearch(edges, b.edge.Float64()); found || len(edges) == len(e.all) || b.leValue == infLabel {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
 }
 
 // bucketSeries computes the x_bucket series of a classic histogram: the number of values up to each
 // le.
-func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) ([]prom.Series, error) {
-	buckets, err := v.selectedBuckets(r, isRoot)
+func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) (series []prom.Series, err error) {
+	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
+		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: "+
+			"keep le with sum by (le)", r.nameAsWritten)
+	}
+	var edges groupEdges
+	buckets := r.leFilter.listedBuckets
+	if !r.leFilter.hasListedEdges {
+		edges, err = v.findGroupEdges(r, isRoot)
+		buckets = r.leFilter.filterEdges(edges.all)
+	}
 	if err != nil || len(buckets) == 0 {
 		return nil, err
 	}
 	groups, err := runSketchQuery(v, r, r.bucketCalculator(buckets))
-	var series []prom.Series
 	for _, g := range groups {
-		if !r.keepsLabel(LeLabel) {
+		indexes := edges.selectBuckets(g.labels, buckets)
+		if !r.keepsLabel(LeLabel) && len(indexes) > 0 {
 			series = append(series, groupToSeries(g, r.instants, func(counts []float64) (total float64) {
-				for _, n := range counts {
-					total += n
+				for _, i := range indexes {
+					total += counts[i]
 				}
 				return total
 			}))
 			continue
 		}
 		builder := labels.NewBuilder(g.labels)
-		for i, b := range buckets {
-			g.labels = builder.Set(LeLabel, b.leValue).Labels()
+		for _, i := range indexes {
+			g.labels = builder.Set(LeLabel, buckets[i].leValue).Labels()
 			series = append(series, groupToSeries(g, r.instants, func(counts []float64) float64 { return counts[i] }))
 		}
 	}

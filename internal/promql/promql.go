@@ -43,6 +43,7 @@ type Source interface {
 	Names(context.Context, storage.Filter) (map[string][]string, error)
 	LabelNames(context.Context, storage.Filter) ([]string, error)
 	SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error)
+	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
 	FirstValue(context.Context, storage.Filter) (int64, error)
 }
 

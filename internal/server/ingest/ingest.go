@@ -48,6 +48,7 @@ type Ingester struct {
 	forwardCoalescer *coalescer // groups the requests that a follower forwards to the leader
 	commitCoalescer  *coalescer // groups the requests that the leader commits to the Raft log
 	producers        producerPool
+	layouts          layoutCache
 	activity         streamActivity
 	requestIDQuota   requestIDQuota
 	assembler        assembly.Assembler // rebuilds classic histograms from their series; used only on the leader

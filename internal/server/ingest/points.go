@@ -178,6 +178,7 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.ingester.recordLayouts(ctx, prepared)
 	var conflicted []*streamUpdate
 	var followUps []intake.Point
 	for i, u := range prepared {

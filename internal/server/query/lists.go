@@ -1,6 +1,7 @@
 package query
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -113,6 +114,12 @@ func (r *Reader) LiveGroups(ctx context.Context, f storage.Filter, groupBy []str
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.LiveGroup, error) {
 		return r.raftNode.Store().LiveGroups(ctx, f, groupBy, byNode)
 	})
+}
+
+// BucketEdges passes the senders' bucket edges of the series that match f to fn. It reads local state
+// without contacting the leader.
+func (r *Reader) BucketEdges(ctx context.Context, f storage.Filter, fn func(storage.Series, []float64)) error {
+	return cmp.Or(r.raftNode.Store().BucketEdges(ctx, f, fn), auth.CallerOf(ctx).Recheck())
 }
 
 // Quarantines lists the current and recent quarantine rules in the caller's scope.

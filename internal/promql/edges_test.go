@@ -1,0 +1,23 @@
+package promql
+
+import (
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+func TestBuckets_WithoutARecordKeepTheEdgesOfTheirValues(t *testing.T) {
+	s, h := newStore(t, window.ForeverTiers()), sketch.Explicit{Counts: []uint64{1}}
+	for i := range 60 {
+		h.Edges, h.Counts = append(h.Edges, float64(i+1)), append(h.Counts, 1)
+	}
+	k, err := h.Sketch(sketch.DefaultPrecision)
+	if err != nil {
+		t.Fatal(err)
+	}
+	encoded, _ := k.MarshalBinary() // encoding a sketch never fails
+	s.pending.Deltas = []storage.Delta{{Metric: "lat", Node: "a", Start: begin, Sketch: encoded, Count: k.Count()}}
+	s.want("count(sum by (le) (increase(lat_bucket[1m])))", instant(60), "{} 61")
+}

@@ -1,0 +1,121 @@
+package ingest
+
+import (
+	"bytes"
+	"context"
+	"hash/maphash"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// maxCachedLayouts bounds a layoutCache to about 20 MB. Each point of a further series costs a read.
+const maxCachedLayouts = 1 << 19
+
+var layoutSeed = maphash.MakeSeed()
+
+// layoutCache remembers the points whose layout is recorded. It is emptied in each layout.Period.
+type layoutCache struct {
+	mu     sync.Mutex
+	period int64
+	hashes map[uint64]bool
+}
+
+// hashLayout returns a hash of the series, the period and the edges of p.
+func hashLayout(p *intake.Point) uint64 {
+	h := maphash.Comparable(layoutSeed, [2]string{string(p.Metric), p.Node}) + uint64(layout.Period.Floor(p.At/int64(time.Second)))
+	for _, e := range p.Explicit.Edges {
+		h = 31*h + maphash.Comparable(layoutSeed, e)
+	}
+	return h
+}
+
+func (c *layoutCache) has(p *intake.Point) bool {
+	h := hashLayout(p)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.hashes[h]
+}
+
+func (c *layoutCache) add(points []*intake.Point, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if period := layout.Period.Floor(now.Unix()); period != c.period || c.hashes == nil {
+		c.period, c.hashes = period, make(map[uint64]bool)
+	}
+	for _, p := range points[:min(len(points), maxCachedLayouts-len(c.hashes))] {
+		c.hashes[hashLayout(p)] = true
+	}
+}
+
+// recordLayouts stores the bucket edges of committed points. A failure does not fail their request,
+// because the next point of each series tries again.
+func (in *Ingester) recordLayouts(ctx context.Context, updates []*streamUpdate) {
+	if !in.raftNode.FormatEnabled(storage.ClusterFormat7) {
+		return
+	}
+	pending := make(map[storage.MarkKey][]*intake.Point)
+	for _, u := range updates {
+		for i := range u.points {
+			p, o := &u.points[i], &u.outcomes[i]
+			if p.Explicit == nil || p.Provisional || u.batch.Rejected() || o.rejection != nil || o.err != nil ||
+				len(p.Explicit.Edges) == 0 || len(p.Explicit.Edges) > layout.MaxEdges || in.layouts.has(p) {
+				continue
+			}
+			// Records do not expire, so only a metric that the limits have admitted gets one.
+			if admitted, _, _ := in.raftNode.Store().Tracks(string(p.Metric), p.Node); admitted {
+				key := layout.Key(p.Metric)
+				pending[key] = append(pending[key], p)
+			}
+		}
+	}
+	for len(pending) > 0 {
+		if err := in.commitLayouts(ctx, pending); err != nil {
+			in.errMapper.Log.Debug("recording of bucket edges failed, will retry", "error", err)
+			return
+		}
+	}
+}
+
+// commitLayouts updates as many records as fit into one log entry, and removes their points from
+// pending. It leaves the points of a record that a concurrent request has changed.
+func (in *Ingester) commitLayouts(ctx context.Context, pending map[storage.MarkKey][]*intake.Point) error {
+	finish := func(key storage.MarkKey) {
+		in.layouts.add(pending[key], in.raftNode.Now())
+		delete(pending, key)
+	}
+	var writes []storage.Marked
+	size := 0
+	for keys := range slices.Chunk(slices.Collect(maps.Keys(pending)), checkpointsPerRead) {
+		marks, err := in.raftNode.Store().CurrentMarks(ctx, keys)
+		if err != nil {
+			return err
+		}
+		for _, m := range marks {
+			stored, record := m.Value, layout.Decode(m.Value)
+			for _, p := range pending[m.Key] {
+				record.Add(p.Node, p.At/int64(time.Second), p.Explicit.Edges)
+			}
+			if m.Value = record.Encode(); bytes.Equal(m.Value, stored) {
+				finish(m.Key)
+			} else {
+				writes, size = append(writes, storage.Marked{Marks: []storage.Mark{m}}), size+streamOverheadBytes+len(m.Value)
+			}
+		}
+		if size >= maxCommitBytes {
+			break
+		}
+	}
+	outcomes, err := in.raftNode.IngestMarked(ctx, writes)
+	for i, o := range outcomes {
+		if o.Status != storage.Moved {
+			finish(writes[i].Marks[0].Key)
+		}
+	}
+	return err
+}
