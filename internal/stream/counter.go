@@ -35,7 +35,7 @@ const (
 	usualInterval = 15 * time.Second
 
 	// jumpFactor is the multiple of the plausible increase from which a rise waits for the next
-	// scrape. A smaller factor delays more real bursts.
+	// point. A smaller factor delays more real bursts.
 	jumpFactor = 4
 
 	// minRegainedValues is the smallest step back to the total before a restart that refutes the
@@ -184,19 +184,18 @@ func (c *comparison) decideRise(added histogram) decision {
 }
 
 // holdJump keeps the values of a rise for the next point to confirm, and reports whether it did.
-// Only a scraped stream is sure to send another point or an end marker.
+// The rise displaces a held first point, which then remains a baseline.
 func (c *comparison) holdJump(added histogram) bool {
-	hasPast := c.peakRate != 0 || c.last.lastHistogram.totalCount() > MaxFirstValues
 	switch {
-	case !c.storesEvidence || c.point.Replica == 0 || !hasPast || c.lowerSince != 0 || !c.histogram.fitsEvidence():
+	case !c.storesEvidence || c.lowerSince != 0 || !c.histogram.fitsEvidence():
 		return false
 	case !isCountable(added.totalCount(), c.last.lastPointAt, c.point.At):
 		return false
-	case c.held.kind == notHeld:
+	case c.held.kind != heldForNextPoint:
 		c.rememberLower(c.last.lastHistogram)
 		c.held = heldValues{kind: heldForNextPoint, since: c.last.lastPointAt, at: c.point.At, values: new(added)}
 		return true
-	case c.held.kind != heldForNextPoint || c.lower == nil || c.point.At-c.held.since > int64(usualInterval):
+	case c.lower == nil || c.point.At-c.held.since > int64(usualInterval):
 		return false
 	}
 	// A second jump so soon may come from a third counter, and confirms nothing.

@@ -168,3 +168,16 @@ seeds:
 		}
 	}
 }
+
+// A small first point may itself be held, and says nothing about the stream's rate.
+func TestRules_HoldTheTotalOfASenderThatJoinsASmallStream(t *testing.T) {
+	for name, script := range map[string]string{
+		"after a rise": "0:100=unknown_age 15:200=100 22:90000=jump 30:300=conflict 37:90100=100",
+		"at once":      "0:100=unknown_age 7:90000=jump 15:200=conflict 22:90100=100",
+		"real burst":   "0:100=unknown_age 15:90100=jump 30:180100=90000+90000",
+	} {
+		for formName, form := range pointForms {
+			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+		}
+	}
+}

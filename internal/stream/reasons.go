@@ -22,7 +22,7 @@ var (
 		Remedy: "the values come from another Prometheus replica, or from the native form of the histogram"}
 
 	ReasonJump = outcome.Reason{Kind: outcome.Baseline, Code: "jump",
-		Remedy: "the count rose far faster than before; the rise is counted if the next scrape confirms it"}
+		Remedy: "the count rose far faster than before; the rise is counted if the next point confirms it"}
 	ReasonUnclearRestart = outcome.Reason{Kind: outcome.Baseline, Effect: outcome.Loss, Code: "unclear_restart",
 		Remedy: "the count fell and stayed lower, but its values may be old, so only later growth counts; " +
 			"start times, as in remote write 2.0, make restarts certain"}
