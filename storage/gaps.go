@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -41,7 +42,7 @@ func (db *DB) applyGap(m *metric, d *Delta) {
 // addGapSpans records that the metric may have gap rows for the given spans. DB.mu is held.
 func (m *metric) addGapSpans(spans ...window.Span) {
 	for _, s := range spans {
-		m.gapSpans, m.family.gapSpans = addSpan(m.gapSpans, s), addSpan(m.family.gapSpans, s)
+		m.gapSpans, m.family.gapSpans = spanset.Add(m.gapSpans, s), spanset.Add(m.family.gapSpans, s)
 	}
 }
 

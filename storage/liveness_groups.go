@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -106,7 +107,7 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
 	}
 	for _, s := range spans {
-		g.groups[at].Spans = addSpan(g.groups[at].Spans, s)
+		g.groups[at].Spans = spanset.Add(g.groups[at].Spans, s)
 	}
 	return nil
 }
@@ -169,7 +170,7 @@ func (l *listingEvaluator) eachSeriesBeforeFormat2(metrics []*metric, fn func(m 
 			return err
 		}
 		for node, c := range counters {
-			spans := addSpan(nil, c.Span(l.cluster.Tiers.Base()).Intersect(within))
+			spans := spanset.Add(nil, c.Span(l.cluster.Tiers.Base()).Intersect(within))
 			if spans = l.subtractQuarantinedTime(l.quarantineRulesOf(m), node, spans); len(spans) == 0 {
 				continue
 			}

@@ -1,10 +1,10 @@
 package storage
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -192,7 +192,7 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 				if since := l.filter.PendingSince; since != 0 && s.Last >= since && s.Signal != rows.SignalEnd && i == len(row.Series[slot].Spans)-1 {
 					live.To = s.Last + int64(base) + maxLiveGapSeconds
 				}
-				spans = addSpan(spans, live.Intersect(within))
+				spans = spanset.Add(spans, live.Intersect(within))
 			}
 			node := k.Group*rows.GroupSize + uint32(slot)
 			if len(spans) == 0 || !l.acceptsNode(node) {
@@ -286,37 +286,13 @@ func (l *listingEvaluator) subtractQuarantinedTime(rules []compiledRule, node ui
 		if !r.nodeMatcher.Match(l.nodes.id(node)) {
 			continue
 		}
-		var next []window.Span
-		for _, s := range live {
-			next = addSpan(next, window.Span{From: s.From, To: min(s.To, r.span.From)})
-			next = addSpan(next, window.Span{From: max(s.From, r.span.To), To: s.To})
-		}
+		next := spanset.Subtract(live, spanset.Set{r.span})
 		if r.isRelease {
 			for _, s := range spans {
-				next = addSpan(next, s.Intersect(r.span))
+				next = spanset.Add(next, s.Intersect(r.span))
 			}
 		}
 		live = next
 	}
 	return live
-}
-
-// addSpan merges s, which may be empty, into a list of ascending, non-adjacent spans, in place.
-func addSpan(spans []window.Span, s window.Span) []window.Span {
-	n := len(spans)
-	switch {
-	case s.From >= s.To:
-		return spans
-	case n == 0 || spans[n-1].To < s.From:
-		return append(spans, s)
-	case spans[n-1].From <= s.From:
-		spans[n-1].To = max(spans[n-1].To, s.To)
-		return spans
-	}
-	from, _ := slices.BinarySearchFunc(spans, s.From, func(o window.Span, t int64) int { return cmp.Compare(o.To, t) })
-	to := from
-	for ; to < n && spans[to].From <= s.To; to++ {
-		s = enclosingSpan(s, spans[to])
-	}
-	return slices.Replace(spans, from, to, s)
 }

@@ -1,0 +1,75 @@
+// Package spanset implements sets of time. A set is a list of absolute spans that are ascending,
+// not empty and not adjacent.
+package spanset
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Set is a set of time. The zero value is empty.
+type Set = []window.Span
+
+// Add merges s, which may be empty, into a set, in place.
+func Add(set Set, s window.Span) Set {
+	n := len(set)
+	switch {
+	case s.From >= s.To:
+		return set
+	case n == 0 || set[n-1].To < s.From:
+		return append(set, s)
+	case set[n-1].From <= s.From:
+		set[n-1].To = max(set[n-1].To, s.To)
+		return set
+	}
+	from := firstReaching(set, s.From)
+	to := from
+	for ; to < n && set[to].From <= s.To; to++ {
+		s = window.Span{From: min(s.From, set[to].From), To: max(s.To, set[to].To)}
+	}
+	return slices.Replace(set, from, to, s)
+}
+
+// firstReaching returns the index of the first span that ends at or after t.
+func firstReaching(set Set, t int64) int {
+	i, _ := slices.BinarySearchFunc(set, t, func(s window.Span, t int64) int { return cmp.Compare(s.To, t) })
+	return i
+}
+
+// AddAll merges other into a set, in place.
+func AddAll(set, other Set) Set {
+	for _, s := range other {
+		set = Add(set, s)
+	}
+	return set
+}
+
+// Subtract returns a new set of the time that is in a but not in b.
+func Subtract(a, b Set) (rest Set) {
+	for _, s := range a {
+		for i := firstReaching(b, s.From); i < len(b) && b[i].From < s.To; i++ {
+			rest, s.From = Add(rest, window.Span{From: s.From, To: b[i].From}), b[i].To
+		}
+		rest = Add(rest, s)
+	}
+	return rest
+}
+
+// Intersect returns a new set of the time that is in both a and b.
+func Intersect(a, b Set) Set { return Subtract(a, Subtract(a, b)) }
+
+// Overlaps reports whether any time of s is in the set.
+func Overlaps(set Set, s window.Span) bool {
+	i := firstReaching(set, s.From+1)
+	return i < len(set) && set[i].Overlaps(s)
+}
+
+// Seconds returns the total length of a set.
+func Seconds(set Set) (n int64) {
+	for _, s := range set {
+		n += s.Seconds()
+	}
+	return n
+}
