@@ -28,7 +28,9 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	for _, m := range metrics {
 		db.deleteLiveness(m, d)
 	}
-	db.queueRemovals(metrics, d, index, result.Aligned, &result.results)
+	if len(db.queueRemovals(metrics, d, index, result.Aligned, &result.results)) > 0 {
+		db.recordDelete(*d)
+	}
 	if d.Whole() {
 		for _, m := range metrics {
 			db.catalogue.dropSeries(m)

@@ -43,7 +43,8 @@ const (
 	ClusterFormat6 ClusterFormat = 6
 
 	// ClusterFormat7 adds stream checkpoints with evidence about earlier points. It also adds gaps:
-	// Delta.GapSeconds in the log, and the table of gap rows in the file. Marks may hold bucket layouts.
+	// Delta.GapSeconds in the log, and the table of gap rows in the file. Marks may hold bucket layouts,
+	// and the state records deletes.
 	ClusterFormat7 ClusterFormat = 7
 
 	latestClusterFormat = ClusterFormat7

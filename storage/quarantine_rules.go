@@ -171,16 +171,33 @@ func (l quarantineRuleList) countActive() (n int) {
 //
 //	uvarint length . metric . zigzag from . uvarint (to - from) (s)
 //	uvarint patterns . per pattern: uvarint length . text
+func (d *Deletion) append(b []byte) []byte {
+	b = rows.AppendBytes(b, d.Metric)
+	b = binary.AppendVarint(b, d.Span.From)
+	b = binary.AppendUvarint(b, uint64(d.Span.To-d.Span.From))
+	b = binary.AppendUvarint(b, uint64(len(d.Nodes)))
+	for _, p := range d.Nodes {
+		b = rows.AppendBytes(b, p)
+	}
+	return b
+}
+
+func readDeletion(r *binread.Reader) (d Deletion) {
+	d.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
+	d.Span.From = r.Varint("start of the span")
+	d.Span.To = d.Span.From + int64(r.Number("length of the span", rows.MaxSeconds))
+	for range r.Number("patterns", window.MaxGlobs) {
+		d.Nodes = append(d.Nodes, string(r.Bytes("pattern", window.MaxGlobBytes)))
+	}
+	return d
+}
+
+// append writes the rule's Deletion, and then
+//
 //	uvarint release . uvarint length . reason . uvarint length . by
 //	uvarint index . zigzag clock (ms) . uvarint ended . zigzag its clock (ms)
 func (r *Ruling) append(b []byte) []byte {
-	b = rows.AppendBytes(b, r.Metric)
-	b = binary.AppendVarint(b, r.Span.From)
-	b = binary.AppendUvarint(b, uint64(r.Span.To-r.Span.From))
-	b = binary.AppendUvarint(b, uint64(len(r.Nodes)))
-	for _, p := range r.Nodes {
-		b = rows.AppendBytes(b, p)
-	}
+	b = r.Deletion.append(b)
 	release := byte(0)
 	if r.Release {
 		release = 1
@@ -195,12 +212,7 @@ func (r *Ruling) append(b []byte) []byte {
 }
 
 func readQuarantineRule(r *binread.Reader) (l Ruling) {
-	l.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
-	l.Span.From = r.Varint("quarantined from")
-	l.Span.To = l.Span.From + int64(r.Number("quarantined to", rows.MaxSeconds))
-	for range r.Number("patterns", window.MaxGlobs) {
-		l.Nodes = append(l.Nodes, string(r.Bytes("pattern", window.MaxGlobBytes)))
-	}
+	l.Deletion = readDeletion(r)
 	l.Release = r.Number("release", 1) == 1
 	l.Reason, l.By = string(r.Bytes("reason", MaxReasonBytes)), string(r.Bytes("by", MaxReasonBytes))
 	l.Index, l.AtMs = r.Uvarint("index"), r.Varint("clock")

@@ -47,6 +47,7 @@ const (
 //	uvarint rows in the liveness table . zigzag start of liveness records (s)
 //	uvarint sets of totals . uvarint totals
 //	uvarint rows in the gaps table
+//	uvarint past deletes . see deleteHistory
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -99,11 +100,16 @@ type state struct {
 	numTotalSets, numTotals uint32
 	// gapRowCount is the number of rows in the gaps table. Only the flush maintains it.
 	gapRowCount uint64
+	// pastDeletes lists the deletes since ClusterFormat7.
+	pastDeletes deleteHistory
 }
+
+// hasFormat7Fields reports whether the encoded state includes the number of gap rows.
+func (s *state) hasFormat7Fields() bool { return len(s.pastDeletes) > 0 || s.gapRowCount != 0 }
 
 // hasLivenessFields reports whether the encoded state includes the liveness fields.
 func (s *state) hasLivenessFields() bool {
-	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0 || s.gapRowCount > 0
+	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0 || s.hasFormat7Fields()
 }
 
 // retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
@@ -215,11 +221,14 @@ func (s *state) appendOptionalFields(b []byte) []byte {
 	if s.hasLivenessFields() {
 		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRowCount), s.livenessEnabledAt)
 	}
-	if s.numTotalSets > 0 || s.gapRowCount > 0 {
+	if s.numTotalSets > 0 || s.hasFormat7Fields() {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.numTotalSets)), uint64(s.numTotals))
 	}
-	if s.gapRowCount > 0 {
+	if s.hasFormat7Fields() {
 		b = binary.AppendUvarint(b, s.gapRowCount)
+	}
+	if len(s.pastDeletes) > 0 {
+		b = s.pastDeletes.append(binary.AppendUvarint(b, uint64(len(s.pastDeletes))))
 	}
 	return b
 }
@@ -319,9 +328,12 @@ func readOptionalStateFields(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.gapRowCount = r.Uvarint("gap rows"); s.gapRowCount == 0 {
+		if s.gapRowCount = r.Uvarint("gap rows"); s.gapRowCount == 0 && len(r.Rest) == 0 {
 			r.Fail("gaps: section is present but empty")
 		}
+	}
+	if r.Err == nil && len(r.Rest) > 0 {
+		s.pastDeletes = readDeleteHistory(r)
 	}
 	if r.Err == nil && n == 0 && !some && len(s.coarseSpans) == 0 && len(s.tokens) == 0 && s.markCount == 0 && !s.hasLivenessFields() {
 		r.Fail("quarantines: section is present but empty")

@@ -1,0 +1,85 @@
+package storage
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// maxDeleteHistoryBytes bounds the encoded deleteHistory, which every flush writes. It is part of
+// ClusterFormat7, and exceeds the size of any one delete.
+const maxDeleteHistoryBytes = 64 << 10
+
+// deleteHistory lists past deletes, oldest first. Without it, deleted values would look like values
+// that never arrived, which PromQL takes from the upstream Prometheus. The list is replaced, never
+// modified. Its encoding is that of its entries; see Deletion.append.
+type deleteHistory []Deletion
+
+// withDelete returns the history with one more delete. If the history is full, the deletes of that
+// name and those nodes become one entry for all label sets. If that is not enough, the oldest go.
+func (h deleteHistory) withDelete(d Deletion) deleteHistory {
+	if next := append(slices.Clip(h), d); len(next.append(nil)) <= maxDeleteHistoryBytes {
+		return next
+	}
+	name := window.Metric(d.Metric).Name()
+	var next deleteHistory
+	for _, o := range h {
+		if window.Metric(o.Metric).Name() == name && slices.Equal(o.Nodes, d.Nodes) {
+			d.Metric, d.Span = name+"{*}", enclosingSpan(d.Span, o.Span)
+		} else {
+			next = append(next, o)
+		}
+	}
+	next = append(next, d)
+	for size := len(next.append(nil)); size > maxDeleteHistoryBytes; next = next[1:] {
+		size -= len(next[0].append(nil))
+	}
+	return next
+}
+
+func (h deleteHistory) append(b []byte) []byte {
+	for i := range h {
+		b = h[i].append(b)
+	}
+	return b
+}
+
+func readDeleteHistory(r *binread.Reader) (h deleteHistory) {
+	for n := r.Number("past deletes", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
+		h = append(h, readDeletion(r))
+	}
+	if r.Err == nil && len(h) == 0 {
+		r.Fail("past deletes: section is present but empty")
+	}
+	return h
+}
+
+// recordDelete adds a delete to the history. A delete does not affect later values. DB.mu is held.
+func (db *DB) recordDelete(d Deletion) {
+	s := &db.appliedState
+	d.Span.To = min(d.Span.To, db.cluster.Tiers.Base().Bucket(s.clockMs/1000).End())
+	if db.cluster.Format >= ClusterFormat7 && !d.Span.Empty() {
+		// Decoding copies the strings, which may point into a log entry.
+		s.pastDeletes = s.pastDeletes.withDelete(readDeletion(&binread.Reader{Rest: d.append(nil)}))
+	}
+}
+
+// Exclusions returns the active quarantines and releases of a metric name in log order, and then its
+// recorded deletes. A value was excluded on purpose if the last entry that selects it is no release.
+// The Metric of a delete may be a selector of the form name{*}. The caller must not modify Nodes.
+func (db *DB) Exclusions(name string) (list []Quarantine) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	for _, r := range db.appliedState.quarantineRules {
+		if r.isActive() && window.Metric(r.Metric).Name() == name {
+			list = append(list, r.Quarantine)
+		}
+	}
+	for _, d := range db.appliedState.pastDeletes {
+		if window.Metric(d.Metric).Name() == name {
+			list = append(list, Quarantine{Deletion: d})
+		}
+	}
+	return list
+}

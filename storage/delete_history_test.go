@@ -1,0 +1,51 @@
+package storage
+
+import (
+	"encoding/hex"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestExclusions_RecordDeletesFromFormat7(t *testing.T) {
+	for format, want := range map[ClusterFormat]int{ClusterFormat6: 0, ClusterFormat7: 1} {
+		db := newLiveDB(t, format, window.ForeverTiers())
+		db.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta("m", "x", 100, 1)}}))
+		for _, node := range []string{"x", "unknown"} {
+			db.apply(&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: "m", Nodes: []string{node}, Span: allTime}})
+		}
+		end := db.appliedState.clockMs/10_000*10 + 10
+		db.checkAcrossRestart(func() {
+			got := db.Exclusions("m")
+			if len(got) != want || want > 0 && (got[0].Nodes[0] != "x" || got[0].Span.To != end) || len(db.Exclusions("other")) > 0 {
+				t.Errorf("format %d: Exclusions = %v, want %d of node x, ending at %d", format, got, want, end)
+			}
+		})
+	}
+}
+
+func TestDeleteHistory_Encoding(t *testing.T) {
+	s := state{pastDeletes: deleteHistory{{Metric: "m", Nodes: []string{"x"}, Span: spanOf(10, 30)}}}
+	if got, want := hex.EncodeToString(s.appendOptionalFields(nil)), "000000000000000000"+"01"+"016d"+"1414"+"010178"; got != want {
+		t.Errorf("the optional fields are %s, want %s", got, want)
+	}
+}
+
+func TestDeleteHistory_WidensBeforeItForgets(t *testing.T) {
+	long := strings.Repeat("v", 100)
+	h := deleteHistory{{Metric: "first", Span: allTime}}
+	for i := range 2000 {
+		h = h.withDelete(Deletion{Metric: fmt.Sprintf(`m{a="%s%d"}`, long, i), Span: spanOf(10+int64(i), 5000)})
+	}
+	if h[0].Metric != "first" || h[1].Metric != "m{*}" || h[1].Span != spanOf(10, 5000) {
+		t.Errorf("the history begins with %v, want first, and m{*} from 10 to 5000", h[:2])
+	}
+	for i := range 2000 {
+		h = h.withDelete(Deletion{Metric: fmt.Sprint(long, i), Span: allTime})
+	}
+	if size := len(h.append(nil)); size > maxDeleteHistoryBytes || h[len(h)-1].Metric != long+"1999" {
+		t.Errorf("the history has %d bytes and ends with %v, want at most %d and the last delete", size, h[len(h)-1], maxDeleteHistoryBytes)
+	}
+}
