@@ -35,14 +35,14 @@ type reportingSchedule struct {
 	cycleSeconds int64
 }
 
-// inferReportingSchedule infers how often the senders of r report. It examines the values that they
+// sampleReportingSchedule infers how often a few senders of s report. It examines the values that they
 // sent shortly before the given end time.
-func (v *evaluation) inferReportingSchedule(r *sketchQuery, end int64) (a reportingSchedule, err error) {
+func (v *evaluation) sampleReportingSchedule(s *resolvedSelector, end int64) (a reportingSchedule, err error) {
 	base := int64(v.Tiers.Base())
 	// A history of 10 base buckets reveals the common reporting intervals. Slower senders need a
 	// history of 150. That is cheap too, because few of their buckets have values.
 	for _, buckets := range []int64{10, 150} {
-		starts, err := v.bucketStartsBySender(r.resolvedSelector, window.Span{From: end - buckets*base, To: end})
+		starts, err := v.bucketStartsBySender(s, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err
 		}
@@ -58,6 +58,15 @@ func (v *evaluation) inferReportingSchedule(r *sketchQuery, end int64) (a report
 		if a.cycleSeconds > 0 {
 			break
 		}
+	}
+	return a, nil
+}
+
+// inferReportingSchedule infers how often all senders of r report, shortly before the given end time.
+func (v *evaluation) inferReportingSchedule(r *sketchQuery, end int64) (reportingSchedule, error) {
+	a, err := v.sampleReportingSchedule(r.resolvedSelector, end)
+	if err != nil {
+		return a, err
 	}
 	if a.cycleSeconds == 0 || a.cycleSeconds%commonPeriodSeconds == 0 || r.rateFunction != "irate" && ceilSeconds(r.rangeDuration)%commonPeriodSeconds == 0 {
 		// There is no need to look for slower senders. Either the sample showed no regular interval,

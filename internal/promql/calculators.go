@@ -1,7 +1,6 @@
 package promql
 
 import (
-	"context"
 	"errors"
 	"math"
 	"slices"
@@ -36,18 +35,10 @@ func (v *evaluation) evaluateSubexpr(p subexpr, isRoot bool) ([]prom.Series, err
 		}
 		return v.upstreamSeries(v.ctx, *p.expr, p.instants)
 	}
-	if err != nil || len(series) > 0 {
-		return series, err
+	if r.coverage != nil && v.readsOtherMetrics() {
+		removeExternalLabels(series, r.coverage.External)
 	}
-	if v.fallBackToUpstream(r, func(ctx context.Context) (found bool, err error) {
-		series, err = v.upstreamSeries(ctx, *p.expr, p.instants)
-		return len(series) > 0, err
-	}) {
-		// The upstream evaluated the whole subexpression, so the local engine must not apply its
-		// outer function, such as absent, again.
-		r.wrapResult = nil
-	}
-	return series, v.ctx.Err()
+	return series, err
 }
 
 func (v *evaluation) computeSeries(r *sketchQuery, isRoot bool) ([]prom.Series, error) {

@@ -10,12 +10,15 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
 	promstorage "github.com/prometheus/prometheus/storage"
 
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -26,6 +29,7 @@ import (
 type referencePrometheus struct {
 	promstorage.Querier
 	series          []prom.Series
+	config          string   // served as status/config, unless empty
 	receivedQueries []string // expressions received in the role of an upstream
 }
 
@@ -57,15 +61,20 @@ func (p *referencePrometheus) eval(expression string, at Instants) (*Result, err
 // query implements Upstream.
 func (p *referencePrometheus) query(_ context.Context, expression string, at Instants) (json.RawMessage, Notes, error) {
 	p.receivedQueries = append(p.receivedQueries, expression)
+	data, err := p.evalToJSON(expression, at)
+	return data, Notes{}, err
+}
+
+func (p *referencePrometheus) evalToJSON(expression string, at Instants) (json.RawMessage, error) {
 	if at.Len()-1 > 11_000 {
-		return nil, Notes{}, fmt.Errorf("%d steps", at.Len()-1)
+		return nil, fmt.Errorf("%d steps", at.Len()-1)
 	}
 	r, err := p.eval(expression, at)
 	if err != nil {
-		return nil, Notes{}, err
+		return nil, err
 	}
 	result, err := json.Marshal(r.Value)
-	return fmt.Appendf(nil, `{"resultType":%q,"result":%s}`, r.Value.Type(), result), Notes{}, err
+	return fmt.Appendf(nil, `{"resultType":%q,"result":%s}`, r.Value.Type(), result), err
 }
 
 // Scrapes happen every 10 s, starting half an hour before begin.
@@ -295,12 +304,22 @@ func TestEval_AgreesWithPrometheus(t *testing.T) {
 }
 
 func TestEval_AgreesWithItsUpstream(t *testing.T) {
-	s, p := scrapedShop(t)
-	s.upstream = p.query
-	compareAll(t, s, p, slices.Concat(ownExpressions, mixedExpressions), append(ownLeaves, "up", "rate(cpu_seconds_total[1m])", "sum(build_info)"))
-	for _, expression := range p.receivedQueries {
-		if strings.Contains(expression, `job="shop"`) && !strings.HasPrefix(expression, "quantile_over_time") {
-			t.Errorf("the upstream was queried for %s, which dmt has", expression)
+	synctest.Test(t, func(t *testing.T) {
+		s, p := scrapedShop(t)
+		s.upstream, s.coverage = p.query, coverage.NewCache(s.db, p.probe, remotewrite.Options{})
+		defer s.coverage.Close()
+		compareAll(t, s, p, ownExpressions, ownLeaves)
+		mixedLeaves, received := append(ownLeaves, "up", "rate(cpu_seconds_total[1m])", "sum(build_info)"), p.receivedQueries
+		compareAll(t, s, p, mixedExpressions, mixedLeaves)
+
+		// Most of these were forwarded whole. Now combine the sources locally, as for data that only dmt has.
+		s.coverage, p.receivedQueries = nil, received
+		isUnsent := func(expression string) bool { return strings.Contains(expression, `job="unsent"`) }
+		compareAll(t, s, p, slices.DeleteFunc(slices.Clone(mixedExpressions), isUnsent), mixedLeaves)
+		for _, expression := range p.receivedQueries {
+			if strings.Contains(expression, `job="shop"`) && !strings.HasPrefix(expression, "quantile_over_time") {
+				t.Errorf("the upstream was queried for %s, which dmt has", expression)
+			}
 		}
-	}
+	})
 }

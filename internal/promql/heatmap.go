@@ -1,7 +1,7 @@
 package promql
 
 import (
-	"context"
+	"encoding/json"
 	"math"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -26,6 +26,7 @@ type Histogram struct {
 	Count, Sum  float64
 	Bins        []Bin // non-empty bins in ascending order
 	ClosedRight bool
+	Raw         json.RawMessage // a sample of the upstream, in place of all fields but T
 }
 
 // Bin counts the values in [From, To), or in (From, To] if the histogram is ClosedRight.
@@ -51,7 +52,7 @@ func (v *evaluation) planHeatMap(root parser.Expr, at Instants) (*sketchQuery, e
 }
 
 // evaluateHeatMap runs the sketch query that planHeatMap returned.
-func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result, error) {
+func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 	if r.estimateOrBound != estimate {
 		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
 		r.estimateOrBound = estimate
@@ -80,13 +81,6 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery, expression string) (*Result
 			m.Histograms[i].T = r.instants.At(s.stepIndex)
 		}
 		result.HeatMaps = append(result.HeatMaps, m)
-	}
-	var upstreamResult *Result
-	if len(groups) == 0 && v.fallBackToUpstream(r, func(ctx context.Context) (found bool, err error) {
-		upstreamResult, err = v.forwardToUpstream(ctx, expression, r.instants)
-		return hasSeries(upstreamResult.Raw), err
-	}) {
-		return upstreamResult, nil
 	}
 	return result, v.ctx.Err()
 }

@@ -11,6 +11,7 @@ import (
 
 	prom "github.com/prometheus/prometheus/promql"
 
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -29,6 +30,9 @@ type testStore struct {
 
 	pending  storage.Marked
 	upstream Upstream
+	coverage *coverage.Cache
+
+	senderNodeLabel string
 }
 
 // newStore returns a store whose clock is a little more than ten minutes after begin.
@@ -40,8 +44,9 @@ func newStore(t testing.TB, tiers window.Tiers) *testStore {
 	}
 	t.Cleanup(func() { _ = db.Kill() })
 	s := &testStore{t: t, db: db, tiers: tiers, now: begin + 615}
-	s.apply(&storage.Entry{Kind: storage.KindInit, Cluster: &storage.Cluster{ID: "test", Precision: sketch.DefaultPrecision, Tiers: tiers}})
-	s.apply(&storage.Entry{Kind: storage.KindFormat, Format: storage.LatestClusterFormat()})
+	s.apply(&storage.Entry{Kind: storage.KindInit, Cluster: &storage.Cluster{
+		ID: "test", Precision: sketch.DefaultPrecision, Tiers: tiers, Format: storage.LatestClusterFormat(),
+	}})
 	return s
 }
 
@@ -96,12 +101,19 @@ func (s *testStore) advance(seconds int64) {
 
 func (s *testStore) eval(expression string, at Instants) (*Result, error) {
 	s.commit()
-	return Evaluator{Source: s.db, Upstream: s.upstream, Now: time.Unix(s.now, 0), Tiers: s.tiers}.Eval(context.Background(), expression, at)
+	return Evaluator{
+		Source: s.db, Upstream: s.upstream, Coverage: s.coverage, Now: time.Unix(s.now, 0), Tiers: s.tiers, SenderNodeLabel: s.senderNodeLabel,
+	}.Eval(context.Background(), expression, at)
 }
 
 func (s *testStore) mustEval(expression string, at Instants) *Result {
 	s.t.Helper()
 	r, err := s.eval(expression, at)
+	if err == nil && r.Raw != nil {
+		var series []prom.Series
+		series, err = decodeSeries(r.Raw, at)
+		r.Value = prom.Matrix(series)
+	}
 	if err != nil {
 		s.t.Fatalf("%.200s: %v", expression, err)
 	}

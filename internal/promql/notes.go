@@ -1,11 +1,16 @@
 package promql
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -19,11 +24,15 @@ const (
 
 	// maxListedMissingNodes is the most missing nodes that a warning lists by name.
 	maxListedMissingNodes = 5
+
+	// maxLagSeconds is the silence after which a node is taken to be gone rather than behind, unless
+	// the window still has its values or all other nodes are silent too.
+	maxLagSeconds = 15 * 60
 )
 
 // noteInexactWindows tells the user if the data read does not match the requested windows. The
-// causes are wide time buckets, expired data, and data that only the upstream Prometheus has.
-func (v *evaluation) noteInexactWindows(r *sketchQuery, windows []windowWithStoredSpans) error {
+// causes are wide time buckets and expired data.
+func (v *evaluation) noteInexactWindows(r *sketchQuery, windows []windowWithStoredSpans) {
 	base := v.Tiers.Base()
 	if slices.ContainsFunc(windows, func(w windowWithStoredSpans) bool {
 		return !w.Outer.Empty() && (w.Outer.From < base.Floor(w.requested.From) || w.Outer.To > w.requested.To)
@@ -33,39 +42,57 @@ func (v *evaluation) noteInexactWindows(r *sketchQuery, windows []windowWithStor
 	if slices.ContainsFunc(windows, func(w windowWithStoredSpans) bool { return w.Expired }) {
 		v.Warn("windows of %s reach beyond the retention: values that have expired are not counted", r.nameAsWritten)
 	}
-	if v.Upstream == nil {
+}
+
+// noteLaggingSenders warns if a regular sender has missed two of its intervals at the end of the last
+// window. It examines only the few nodes that have been silent longest.
+func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error {
+	end, base := min(r.applyTimeModifiers(r.instants.At(r.instants.Len()-1)), v.Now.Unix()), int64(v.Tiers.Base())
+	if end < storage.AliveFrom(v.Now.Unix()) || r.coverage != nil && len(r.coverage.Own) == 0 {
 		return nil
 	}
-	from := windows[0].requested.From
-	begin, err := v.firstDataTime(r.resolvedSelector, window.Span{From: from, To: windows[len(windows)-1].requested.To})
-	if begin > from {
-		v.Warn("dmt has %s only since %s: earlier values are not taken from the upstream Prometheus", abbreviateExpr(r.selector), window.FormatTime(begin))
+	// A rare label set says little about its sender, so look at all label sets of the job.
+	sender := *r.resolvedSelector
+	sender.labelConditions = coverage.OnJob(r.labelConditions)
+	untilByNode, err := v.Source.LiveUntil(v.ctx, sender.storageFilter(window.Span{}), window.MaxTime)
+	if err != nil || len(untilByNode) == 0 {
+		return err
 	}
-	return err
-}
-
-// firstDataTime returns the earliest time in span at which any series selected by s had a value or
-// a liveness report.
-func (v *evaluation) firstDataTime(s *resolvedSelector, span window.Span) (int64, error) {
-	f := s.storageFilter(span)
-	// FirstValue cannot filter by node. For a selector with a node matcher, only the live spans
-	// below are used.
-	if f.Node == nil {
-		first, err := v.Source.FirstValue(v.ctx, f)
-		if err != nil || first <= span.From {
-			return span.From, err
+	newest := min(end, slices.Max(slices.Collect(maps.Values(untilByNode))))
+	oldest := min(last.From, newest-maxLagSeconds)
+	maps.DeleteFunc(untilByNode, func(_ string, until int64) bool { return until < oldest || until+2*base > end })
+	if len(untilByNode) == 0 {
+		return nil
+	}
+	f := r.storageFilter(window.Span{From: oldest, To: end})
+	f.Node = func(node string) bool { return untilByNode[node] != 0 }
+	nodes := slices.Collect(maps.Keys(untilByNode))
+	if len(sender.labelConditions) < len(r.labelConditions) {
+		if nodes, err = v.Source.NodeIDs(v.ctx, f); err != nil {
+			return err
 		}
-		f.Span.To = min(first, span.To)
 	}
-	live, err := v.Source.LiveGroups(v.ctx, f, nil, false)
-	if len(live) > 0 {
-		return live[0].Spans[0].From, err
+	slices.SortFunc(nodes, func(a, b string) int {
+		return cmp.Or(cmp.Compare(untilByNode[a], untilByNode[b]), strings.Compare(a, b))
+	})
+	for _, node := range nodes[:min(len(nodes), numSampledNodes)] {
+		until := untilByNode[node]
+		sender.nodeMatchers = []*labels.Matcher{{Type: labels.MatchEqual, Value: node}}
+		schedule, err := v.sampleReportingSchedule(&sender, until)
+		if err != nil {
+			return err
+		}
+		if interval := cmp.Or(schedule.intervalSeconds, schedule.cycleSeconds); interval > 0 && until+2*interval <= end {
+			v.Warn("the newest values of %s are missing: the sender of %s is behind or has stopped; it sent every %d s until %s",
+				r.name, node, interval, window.FormatTime(until))
+			break
+		}
 	}
-	return f.Span.To, err
+	return nil
 }
 
-// noteMissingNodes warns about nodes that have no values in the last window. If c is nil, it
-// queries storage for the missing nodes.
+// noteMissingNodes warns about nodes that have no values in the last window, or else about a
+// sender's lag. If c is nil, it queries storage for the missing nodes.
 func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *window.Completeness) error {
 	last := windows[len(windows)-1]
 	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfterSeconds)), To: last.To}
@@ -86,7 +113,7 @@ func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *
 		}
 	}
 	if c == nil || c.Missing == 0 {
-		return nil
+		return v.noteLaggingSenders(r, last)
 	}
 	var names []string
 	for _, n := range c.MissingNodes[:min(maxListedMissingNodes, len(c.MissingNodes))] {

@@ -5,7 +5,7 @@
 // merged sketches. A subexpression that reads other metrics is sent to the upstream Prometheus, if
 // there is one. The engine receives the results as float series, and evaluates the rest. It never
 // sees a histogram and so never interpolates, which keeps the bounds selected by dmt_bound
-// certified.
+// certified. Steps for which dmt lacks data come from the upstream (sources.go).
 //
 // The caller checks permissions. docs/grafana.md describes the semantics.
 package promql
@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/display"
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -42,9 +43,10 @@ type Source interface {
 	LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error)
 	Names(context.Context, storage.Filter) (map[string][]string, error)
 	LabelNames(context.Context, storage.Filter) ([]string, error)
+	NodeIDs(context.Context, storage.Filter) ([]string, error)
 	SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error)
 	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
-	FirstValue(context.Context, storage.Filter) (int64, error)
+	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
 }
 
 // Upstream evaluates an expression on another Prometheus. It returns the field "data" of the
@@ -54,7 +56,8 @@ type Upstream func(ctx context.Context, expression string, at Instants) (json.Ra
 // Evaluator evaluates the expressions of one request.
 type Evaluator struct {
 	Source   Source
-	Upstream Upstream // nil if no upstream Prometheus is configured
+	Upstream Upstream        // nil if no upstream Prometheus is configured
+	Coverage *coverage.Cache // of the same upstream; if nil, dmt answers all steps of its histograms
 	Now      time.Time
 	Tiers    window.Tiers
 
@@ -125,6 +128,8 @@ type Result struct {
 	Raw      json.RawMessage // the upstream's response data, if it evaluated the whole expression
 	HeatMaps []HeatMap
 	Stats    *stats.Statistics // the engine's statistics; set only together with Value
+	// NeedsLocalData is false if the expression is one for the upstream, whatever the state of dmt.
+	NeedsLocalData bool
 	Notes
 }
 
@@ -164,6 +169,8 @@ type evaluation struct {
 
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr
+	isHeatMap          bool // the only subexpression is the whole expression, and yields histograms
+	needsLocalData     bool
 	labelUsage         labelUsage
 	// second names to add to the final result's labels, such as "node" for "instance"
 	aliasByLabel      map[string]string
@@ -172,9 +179,8 @@ type evaluation struct {
 
 	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
-	firstUpstreamFallbackErr error // first error from asking the upstream for series that dmt lacks
-	numPoints                int   // points held so far, limited by maxPoints
-	totalSeriesTimesSteps    int   // series times steps so far, limited by maxSeriesSteps
+	numPoints                int // points held so far, limited by maxPoints
+	totalSeriesTimesSteps    int // series times steps so far, limited by maxSeriesSteps
 	wideIntervals            display.Widths
 }
 
@@ -183,6 +189,9 @@ type evaluation struct {
 func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*Result, error) {
 	if err := checkExpressionSize(expression); err != nil {
 		return nil, err
+	}
+	if e.Coverage != nil {
+		e.Source = sourceWithExclusions{e.Source, e.Coverage}
 	}
 	v := &evaluation{
 		Evaluator: e, ctx: ctx,
@@ -196,7 +205,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 		v.addInfo("%s", v.wideIntervals.Line())
 	}
 	v.addLabelAliases(result)
-	result.Notes = v.Notes
+	result.Notes, result.NeedsLocalData = v.Notes, v.needsLocalData
 	return result, nil
 }
 
@@ -210,13 +219,7 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 		return v.forwardUnparsableExpression(expression, at, err)
 	}
 	v.labelUsage = collectLabelUsage(root)
-	if h, err := v.planHeatMap(root, at); h != nil || err != nil {
-		if err != nil {
-			return nil, err
-		}
-		return v.evaluateHeatMap(h, expression)
-	}
-	from, err := v.planExpr(&root, at)
+	from, err := v.plan(&root, at)
 	switch {
 	case err != nil:
 		return nil, err
@@ -225,14 +228,41 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 	case len(v.subexprs) > maxSubexprs:
 		return nil, invalidQueryError("the expression reads %d selectors, the limit is %d: split it", len(v.subexprs), maxSubexprs)
 	}
-	precomputed, err := v.precomputeSubexprs(&root)
+	v.needsLocalData = from == fromPrecomputed || v.Upstream == nil
+	sources, err := v.chooseSources(root, at)
+	switch {
+	case err != nil:
+		return nil, err
+	case sources.isForwarded != nil:
+		return v.evaluateOnBothSources(&root, expression, at, sources)
+	}
+	return v.evaluatePlan(&root, at)
+}
+
+// plan splits the whole expression into v.subexprs. It does not change the expression.
+func (v *evaluation) plan(root *parser.Expr, at Instants) (dataSource, error) {
+	r, err := v.planHeatMap(*root, at)
+	if v.isHeatMap = r != nil; v.isHeatMap || err != nil {
+		v.subexprs = []subexpr{{root, at, r}}
+		return fromPrecomputed, err
+	}
+	v.subexprs = nil
+	return v.planExpr(root, at)
+}
+
+// evaluatePlan evaluates a planned expression with dmt's histograms. It consumes the syntax tree.
+func (v *evaluation) evaluatePlan(root *parser.Expr, at Instants) (*Result, error) {
+	if v.isHeatMap {
+		return v.evaluateHeatMap(v.subexprs[0].sketchQuery)
+	}
+	precomputed, err := v.precomputeSubexprs(root)
 	if err == nil {
-		_, err = v.checkCost(root, at)
+		_, err = v.checkCost(*root, at)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return v.runEngine(root, precomputed, at)
+	return v.runEngine(*root, precomputed, at)
 }
 
 // precomputeSubexprs evaluates the planned subexpressions, and replaces each with a selector of its
@@ -240,15 +270,14 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 // dmt names its own nodes.
 func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, error) {
 	var remote, local []subexpr
-	var queries []*sketchQuery
 	for _, p := range v.subexprs {
 		if p.sketchQuery == nil {
 			remote = append(remote, p)
 		} else {
-			local, queries = append(local, p), append(queries, p.sketchQuery)
+			local = append(local, p)
 		}
 	}
-	if err := v.setMaxWindowEnd(queries...); err != nil {
+	if err := v.setMaxWindowEnd(v.sketchQueries()...); err != nil {
 		return nil, err
 	}
 	all := make(precomputedSeries)

@@ -51,6 +51,8 @@ type resolvedSelector struct {
 	leFilter            bucketFilter
 	estimateOrBound     estimateOrBound
 	matchesNothing      bool // a matcher excludes every series
+
+	upstreamRelation
 }
 
 // isStored reports whether dmt stores the selected metric.

@@ -113,9 +113,7 @@ func runSketchQuery[R, V any](v *evaluation, r *sketchQuery, calc windowResultCa
 	}
 	slices.SortFunc(list, func(a, b labelGroup[V]) int { return labels.Compare(a.labels, b.labels) })
 	if len(list) > 0 {
-		if err := v.noteInexactWindows(r, windows); err != nil {
-			return nil, err
-		}
+		v.noteInexactWindows(r, windows)
 	}
 	return list, v.noteMissingNodes(r, requested, outer.completeness)
 }

@@ -2,6 +2,7 @@ package promql
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -75,7 +76,10 @@ const maxOptionalWait = 10 * time.Second
 // Optionally runs call, an upstream request that the response does not strictly need, with a short
 // timeout. It leaves at least half of the time remaining in ctx for other work.
 func Optionally(ctx context.Context, call func(context.Context) error) error {
-	wait := maxOptionalWait
+	return waitAtMost(ctx, maxOptionalWait, call)
+}
+
+func waitAtMost(ctx context.Context, wait time.Duration, call func(context.Context) error) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2)
 	}
@@ -86,29 +90,6 @@ func Optionally(ctx context.Context, call func(context.Context) error) error {
 		return fmt.Errorf("the upstream Prometheus has not answered within %v", wait.Round(time.Millisecond))
 	}
 	return err
-}
-
-// fallBackToUpstream retries a query on the upstream Prometheus after dmt has found no series, and
-// reports whether that succeeded. The upstream may have series or older data that it never sent to
-// dmt. A failure causes only a warning, so that queries still work while the upstream is down.
-func (v *evaluation) fallBackToUpstream(r *sketchQuery, queryUpstream func(context.Context) (found bool, err error)) bool {
-	if v.Upstream == nil || r.estimateOrBound != estimate {
-		return false
-	}
-	var found bool
-	if v.firstUpstreamFallbackErr == nil {
-		v.firstUpstreamFallbackErr = Optionally(v.ctx, func(ctx context.Context) (err error) {
-			found, err = queryUpstream(ctx)
-			return err
-		})
-	}
-	switch {
-	case v.firstUpstreamFallbackErr != nil:
-		v.Warn("dmt has no series of %s in this time; %v", abbreviateExpr(r.selector), v.firstUpstreamFallbackErr)
-	case found && r.resultKind != kindPresence:
-		v.addInfo("%s comes from the upstream Prometheus: dmt has no such series in this time", abbreviateExpr(r.selector))
-	}
-	return v.firstUpstreamFallbackErr == nil
 }
 
 // jsonSample is a sample in the JSON format of Prometheus' API: [1790000000.5, "2"].
@@ -132,10 +113,11 @@ func (p *jsonSample) UnmarshalJSON(text []byte) error {
 
 // jsonSeries is an element of a vector or matrix.
 type jsonSeries struct {
-	Metric                map[string]string
-	Value                 *jsonSample
-	Values                []jsonSample
-	Histogram, Histograms json.RawMessage
+	Metric     map[string]string
+	Value      *jsonSample
+	Values     []jsonSample
+	Histogram  json.RawMessage
+	Histograms []json.RawMessage
 }
 
 // decodeSeries decodes a scalar, vector or matrix, whose points must lie on the evaluation times
@@ -180,18 +162,47 @@ func (s jsonSeries) toPromSeries(at Instants) (prom.Series, error) {
 	}
 	floats, next := make([]prom.FPoint, len(s.Values)), at.From
 	for i, p := range s.Values {
-		// Reject a point that is not at an evaluation time, because the engine would silently
-		// ignore it.
-		if p.T < next || p.T > at.To || at.Step > 0 && (p.T-at.From)%at.Step != 0 {
-			return prom.Series{}, errors.New("the upstream's points are not at the requested times: turn off the alignment of steps in its query frontend")
+		if err := at.checkPoint(p.T, next); err != nil {
+			return prom.Series{}, err
 		}
 		floats[i], next = prom.FPoint(p), p.T+1
 	}
 	return prom.Series{Metric: labels.FromMap(s.Metric), Floats: floats}, nil
 }
 
-// hasSeries reports whether the data of a response is a vector or matrix that is not empty.
-func hasSeries(data json.RawMessage) bool {
-	var result struct{ Result []struct{} }
-	return json.Unmarshal(data, &result) == nil && len(result.Result) > 0
+// checkPoint rejects a point before earliest or between the evaluation times, which the engine would
+// silently ignore.
+func (i Instants) checkPoint(t, earliest int64) error {
+	if t < earliest || t > i.To || i.Step > 0 && (t-i.From)%i.Step != 0 {
+		return errors.New("the upstream's points are not at the requested times: turn off the alignment of steps in its query frontend")
+	}
+	return nil
+}
+
+// decodeHeatMaps decodes a vector or matrix of native histograms.
+func decodeHeatMaps(data json.RawMessage, at Instants) (list []HeatMap, _ error) {
+	var result struct{ Result []jsonSeries }
+	if err := json.Unmarshal(data, &result); err != nil {
+		return nil, err
+	}
+	for _, s := range result.Result {
+		if s.Histogram != nil {
+			s.Histograms = []json.RawMessage{s.Histogram}
+		}
+		if len(s.Histograms) == 0 {
+			return nil, errors.New("the upstream's series of that name are not native histograms")
+		}
+		m, next := HeatMap{Labels: labels.FromMap(s.Metric)}, at.From
+		for _, raw := range s.Histograms {
+			var seconds [1]float64
+			err := json.Unmarshal(raw, &seconds)
+			t := int64(math.Round(seconds[0] * 1000))
+			if err = cmp.Or(err, at.checkPoint(t, next)); err != nil {
+				return nil, err
+			}
+			m.Histograms, next = append(m.Histograms, Histogram{T: t, Raw: raw}), t+1
+		}
+		list = append(list, m)
+	}
+	return list, nil
 }

@@ -35,9 +35,8 @@ func (v *evaluation) setMaxWindowEnd(queries ...*sketchQuery) error {
 	v.maxWindowEndUnix = v.Now.Unix()
 	delay := int64(0)
 	for _, r := range queries {
-		counted := r.resultKind == kindCount || r.resultKind == kindSum || r.resultKind == kindDistribution
 		length, windows := ceilSeconds(r.rangeDuration), v.queryWindows(r)
-		if len(windows) == 0 || r.rateFunction != "irate" && (!counted || length >= longWindowSeconds) {
+		if len(windows) == 0 || r.rateFunction != "irate" && (!r.yieldsCounts() || length >= longWindowSeconds) {
 			continue
 		}
 		var err error
@@ -51,6 +50,11 @@ func (v *evaluation) setMaxWindowEnd(queries ...*sketchQuery) error {
 	}
 	v.maxWindowEndUnix -= delay
 	return nil
+}
+
+// yieldsCounts reports whether the result of r grows with the number of scrapes in a window.
+func (r *sketchQuery) yieldsCounts() bool {
+	return r.resultKind == kindCount || r.resultKind == kindSum || r.resultKind == kindDistribution
 }
 
 // noteOscillatingCounts tells the user if counts will oscillate, because the window is not a

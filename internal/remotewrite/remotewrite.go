@@ -45,6 +45,17 @@ type Options struct {
 	Buffers *intake.Buffers
 }
 
+// WithDefaults returns o with the default labels in place of unset ones.
+func (o Options) WithDefaults() Options {
+	if o.ReplicaLabels == nil {
+		o.ReplicaLabels = DefaultReplicaLabels()
+	}
+	if o.NodeLabel == "" {
+		o.NodeLabel = DefaultNodeLabel
+	}
+	return o
+}
+
 // DefaultReplicaLabels returns the default value of Options.ReplicaLabels.
 func DefaultReplicaLabels() []string { return []string{"__replica__", "prometheus_replica"} }
 
@@ -129,12 +140,7 @@ const (
 // decodeRequest sets up a decoder with defaults for the unset options, and runs the given parser on
 // it. There is one parser for each protocol version.
 func decodeRequest(o Options, read func(*decoder) error) (*Request, error) {
-	if o.ReplicaLabels == nil {
-		o.ReplicaLabels = DefaultReplicaLabels()
-	}
-	if o.NodeLabel == "" {
-		o.NodeLabel = DefaultNodeLabel
-	}
+	o = o.WithDefaults()
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}

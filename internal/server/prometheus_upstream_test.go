@@ -19,7 +19,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// fakePrometheus returns constant data for each path, and records the last request.
+// fakePrometheus returns constant data for each path, and records the last request. Surveys find
+// no series in it, and are not recorded.
 type fakePrometheus struct {
 	*httptest.Server
 	mu          sync.Mutex
@@ -28,6 +29,10 @@ type fakePrometheus struct {
 
 func (p *fakePrometheus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	r.ParseForm()
+	if strings.Contains(r.Form.Encode(), "__name__") || strings.HasSuffix(r.URL.Path, "/config") {
+		fmt.Fprint(w, `{"status":"success"}`)
+		return
+	}
 	p.mu.Lock()
 	p.lastRequest = strings.TrimSpace(fmt.Sprint(r.Form.Encode(), " ", r.Header.Get("Authorization")))
 	p.mu.Unlock()
@@ -57,11 +62,24 @@ func (p *fakePrometheus) takeLastRequest() (last string) {
 	return last
 }
 
-func startWithUpstream(t *testing.T, address string) *server.Server {
+func startFakePrometheus(t *testing.T) *fakePrometheus {
+	t.Helper()
+	l, err := memnet.Shared.Listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := new(fakePrometheus)
+	p.Server = &httptest.Server{Listener: l, Config: &http.Server{Handler: p}}
+	p.Start()
+	t.Cleanup(p.Close)
+	return p
+}
+
+func startWithUpstream(t *testing.T, address string, join ...string) *server.Server {
 	t.Helper()
 	srv, err := startServer(t, server.Options{
 		Listen:   "127.0.0.1:0",
-		Raft:     raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1},
+		Raft:     raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, ID: fmt.Sprint("m", len(join)), Join: join},
 		Upstream: upstream.Config{URL: "http://" + address, Dial: memnet.Shared.DialContext},
 	})
 	if err != nil {
@@ -77,15 +95,8 @@ func startWithUpstream(t *testing.T, address string) *server.Server {
 func TestPrometheus_Upstream(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		l, err := memnet.Shared.Listen("127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		prometheus := new(fakePrometheus)
-		prometheus.Server = &httptest.Server{Listener: l, Config: &http.Server{Handler: prometheus}}
-		prometheus.Start()
-		defer prometheus.Close()
-		srv := startWithUpstream(t, l.Addr().String())
+		prometheus := startFakePrometheus(t)
+		srv := startWithUpstream(t, prometheus.Listener.Addr().String())
 		req := &dmtv1.AddValuesRequest{Metric: `lat{job="shop"}`, Node: "web-1", Values: []int64{1, 2}, At: fmt.Sprint(time.Now().Unix() - 30)}
 		if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
 			t.Fatal(err)
@@ -130,6 +141,36 @@ func TestPrometheus_Upstream(t *testing.T) {
 		f("query", mixed, 503, "upstream Prometheus at", "")
 		f("label/job/values", "", 200, `["shop"],"warnings":["the list has only dmt's metrics: upstream Prometheus at`, "")
 		f("label/job/values", "match[]=up", 503, "upstream Prometheus at", "")
+	})
+}
+
+func TestPrometheus_UpstreamNeedsNoQuorum(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		address := startFakePrometheus(t).Listener.Addr().String()
+		srv := startWithUpstream(t, address)
+		other := startWithUpstream(t, address, srv.Addr())
+		if _, err := srv.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "lat", Node: "a", Values: []int64{1}})); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute) // the other member becomes a voter
+		other.Kill()
+		time.Sleep(time.Minute)
+		f := func(path, form string, status int, wantsWarning bool) {
+			t.Helper()
+			got, response := grafanaClient{t, "http://" + srv.Addr(), httpClient(t)}.call(http.MethodPost, path, form)
+			if got != status || strings.Contains(response, "out of date") != wantsWarning {
+				t.Errorf("%s %s: %d %s, want %d, and a warning: %v", path, form, got, response, status, wantsWarning)
+			}
+		}
+		f("query", "query=count(up)&read=linearizable", 200, false)
+		f("query", "query=count(up)", 200, false)
+		f("query", "query=count(up)&read=other", 400, false)
+		f("rules", "read=linearizable", 200, false)
+		f("label/job/values", "match[]=up&read=linearizable", 200, false)
+		f("query", "query=rate(lat_count[5m])&read=linearizable", 503, false)
+		f("query", "query=rate(lat_count[5m])", 200, true)
+		f("labels", "read=linearizable", 503, false)
 	})
 }
 

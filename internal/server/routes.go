@@ -34,7 +34,7 @@ func (s *Server) routes(o Options) []route.Route {
 		withProtocol("member", s.memberRoutes(tracker, options)),
 		withProtocol("system", s.systemRoutes(o)),
 		withProtocol("promql", promapi.Routes(s.reader, s.errMapper, s.metrics, promapi.Options{
-			Upstream: s.upstream, SenderNodeLabel: o.RemoteWrite.NodeLabel, PreferNodeLabel: o.PreferNodeLabel,
+			Upstream: s.upstream, Coverage: s.coverage, SenderNodeLabel: o.RemoteWrite.NodeLabel, PreferNodeLabel: o.PreferNodeLabel,
 		})),
 		withProtocol("page", ui.Routes()),
 	)

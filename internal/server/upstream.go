@@ -1,8 +1,15 @@
 package server
 
 import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 )
@@ -30,6 +37,15 @@ func newUpstreamClient(o Options, serverMetrics *metrics.Metrics) (*upstream.Cli
 	}
 	cfg.Logger, cfg.Observe = o.Logger, serverMetrics.ObserveUpstream
 	return upstream.New(cfg)
+}
+
+// probeUpstream implements coverage.API.
+func (s *Server) probeUpstream(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
+	res, err := s.upstream.Call(ctx, path, form)
+	if e, ok := errors.AsType[*upstream.Error](err); ok && e.Status == http.StatusUnprocessableEntity {
+		return nil, fmt.Errorf("%w: %w", coverage.ErrTooLarge, err)
+	}
+	return res.Data, err
 }
 
 // warnIfUpstreamExposed waits until the member is ready. If the cluster has no tokens, it then

@@ -5,6 +5,7 @@ package promapi
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -47,7 +49,6 @@ type Reader interface {
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
-	NodeIDs(context.Context, storage.Filter) ([]string, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }
 
@@ -55,6 +56,8 @@ type Reader interface {
 type Options struct {
 	// Upstream evaluates queries for data that dmt does not have. It may be nil.
 	Upstream *upstream.Client
+	// Coverage compares dmt's series with those of Upstream.
+	Coverage *coverage.Cache
 
 	// SenderNodeLabel and PreferNodeLabel set the fields of promql.Evaluator with the same names.
 	SenderNodeLabel string
@@ -68,13 +71,14 @@ type handler struct {
 	metrics   *metrics.Metrics
 }
 
-// apiRequest is the state of one API call. Before an endpoint runs, the member has caught up to the
+// apiRequest is the state of one API call. Before an endpoint runs, the member tries to reach the
 // requested consistency level, so the endpoint reads only local state.
 type apiRequest struct {
 	reader Reader
 	// upstream is nil if no upstream is configured, or if the caller's token is limited to some
 	// metrics.
 	upstream    *upstream.Client
+	coverage    *coverage.Cache
 	ctx         context.Context // ends with the HTTP request or its timeout
 	form        url.Values
 	labelName   string // label name from the URL path of a label values request
@@ -82,6 +86,9 @@ type apiRequest struct {
 
 	senderNodeLabel string // see Options
 	preferNodeLabel bool
+
+	// isUpstreamOnly is set by an endpoint whose response does not depend on the state of dmt.
+	isUpstreamOnly bool
 
 	promql.Notes // warnings and infos to include in the response
 }
@@ -156,7 +163,8 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 }
 
 // callEndpoint runs an endpoint of the API. It first parses the common parameters, and waits until
-// this member is as up to date as the parameter "read" requires.
+// this member is as up to date as the parameter "read" requires. A response of the upstream alone
+// needs no quorum.
 func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, promql.Notes, error) {
 	if h.options.Upstream != nil && upstream.IsForwarded(r) {
 		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,
@@ -170,7 +178,7 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 		senderNodeLabel: h.options.SenderNodeLabel, preferNodeLabel: h.options.PreferNodeLabel,
 	}
 	if !auth.CallerOf(r.Context()).Scoped {
-		p.upstream = h.options.Upstream
+		p.upstream, p.coverage = h.options.Upstream, h.options.Coverage
 	}
 	timeout, err := p.parseCommonParameters()
 	if err != nil {
@@ -179,15 +187,21 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	var cancel context.CancelFunc
 	p.ctx, cancel = context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	notice, err := h.reader.CatchUp(p.ctx, r.Form.Get("read"), time.UTC)
-	if err != nil {
+	if _, err := window.ParseRead(r.Form.Get("read")); err != nil {
 		return nil, promql.Notes{}, err
 	}
+	notice, lagErr := h.reader.CatchUp(p.ctx, r.Form.Get("read"), time.UTC)
+	if lagErr != nil && (p.upstream == nil || auth.CallerOf(p.ctx).Recheck() != nil) {
+		return nil, promql.Notes{}, lagErr
+	}
 	write, err := e(p)
+	if p.isUpstreamOnly {
+		return write, p.Notes, err
+	}
 	if notice != "" {
 		p.Warn("%s", notice)
 	}
-	return write, p.Notes, err
+	return write, p.Notes, cmp.Or(lagErr, err)
 }
 
 func badRequestErrorf(format string, args ...any) error {

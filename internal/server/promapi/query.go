@@ -69,6 +69,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	if err != nil {
 		return nil, err
 	}
+	p.isUpstreamOnly = !r.NeedsLocalData
 	if p.Merge(r.Notes); r.Raw != nil {
 		return rawJSONWriter(r.Raw), nil
 	}
@@ -104,6 +105,9 @@ func (p *apiRequest) evalExpression(expression string, at promql.Instants, prome
 	evaluator := promql.Evaluator{
 		Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers,
 		SenderNodeLabel: p.senderNodeLabel, PreferNodeLabel: p.preferNodeLabel,
+	}
+	if prometheus != nil {
+		evaluator.Coverage = p.coverage
 	}
 	return evaluator.Eval(p.ctx, expression, at)
 }

@@ -158,6 +158,10 @@ func (w *resultWriter) writeSample(ms int64, f float64) {
 // leading 1 of a bucket means that it includes its lower edge and excludes its upper edge; 0 means
 // the reverse.
 func (w *resultWriter) writeHistogram(h promql.Histogram) {
+	if h.Raw != nil {
+		w.writeText(string(h.Raw))
+		return
+	}
 	w.beginSample(h.T)
 	w.writeText(`{"count":`)
 	w.writeNumber(h.Count)

@@ -56,6 +56,7 @@ func upstreamOnlyEndpoint(path, emptyJSON string, parameters ...string) endpoint
 		if p.upstream == nil {
 			return jsonTextWriter(emptyJSON), nil
 		}
+		p.isUpstreamOnly = true
 		res, err := p.upstream.Call(p.ctx, path, p.pickParameters(parameters...))
 		p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
 		return rawJSONWriter(res.Data), err
@@ -80,7 +81,7 @@ func (p *apiRequest) fetchUpstreamList(path string, hasLocalEntries bool, list a
 		}
 		return nil
 	}
-	if !hasLocalEntries {
+	if p.isUpstreamOnly = !hasLocalEntries; p.isUpstreamOnly {
 		return call(p.ctx)
 	}
 	if err := promql.Optionally(p.ctx, call); err != nil {

@@ -190,10 +190,12 @@ func (r *Reader) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) (
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.raftNode.Store().SomeNodeIDs(ctx, f, limit) })
 }
 
-// FirstValue returns a time at or before the oldest value of the metrics that match f. It reads
+// LiveUntil returns the time up to which each node that matches f is known to be live. It reads
 // local state without contacting the leader.
-func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
-	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.raftNode.Store().FirstValue(ctx, f) })
+func (r *Reader) LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error) {
+	return runRead(ctx, r, func(ctx context.Context) (map[string]int64, error) {
+		return r.raftNode.Store().LiveUntil(ctx, f, since)
+	})
 }
 
 // Sketches streams the stored rows that q selects to a callback. It returns the log index of the

@@ -1,0 +1,204 @@
+package coverage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// level is the resolution of a survey. All surveys end at the present.
+type level struct {
+	stepSeconds, steps int64
+	refresh            time.Duration
+}
+
+// levels reach back 90 minutes, 26 hours, 16 days and 400 days. More steps would place the differences
+// more exactly, and cost both servers more.
+var levels = [...]level{{300, 18, time.Minute}, {3600, 26, 10 * time.Minute}, {12 * 3600, 32, time.Hour}, {10 * 86400, 40, 6 * time.Hour}}
+
+const (
+	// A survey is refreshed in the background. Only after maxAgeFactor times its level's refresh does
+	// a query wait for the next one.
+	maxAgeFactor = 10
+
+	// restFactor spaces slow surveys, so that one of them runs for at most 1/restFactor of the time.
+	restFactor = 200
+
+	// minAge is the age up to which a survey satisfies Request.Fresh.
+	minAge = 5 * time.Second
+
+	// A query waits until a survey has run for shortWait. It waits up to longWait if it has no survey
+	// and needs the upstream anyway. Shorter waits give more presumed results after a restart.
+	shortWait, longWait = 3 * time.Second, 10 * time.Second
+
+	// maxRunningSurveys leaves most of the upstream client's slots to queries.
+	maxRunningSurveys = 4
+
+	// maxCacheBytes bounds the surveys. Beyond it, the least recently used ones are evicted.
+	maxCacheBytes = 64 << 20
+)
+
+var errPending = errors.New("the upstream Prometheus has not listed its series yet")
+
+// Cache holds the surveys of the names that queries have used. It is safe for concurrent use.
+type Cache struct {
+	store    Store
+	upstream prober
+	rules    remotewrite.Options
+
+	ctx     context.Context // ends at Close
+	cancel  context.CancelFunc
+	slots   chan struct{}
+	running sync.WaitGroup
+
+	mu        sync.Mutex // guards the fields below, and all entries
+	entries   map[entryKey]*entry
+	sizeBytes int
+}
+
+type entryKey struct {
+	Name
+	level
+}
+
+type entry struct {
+	survey     *survey // the last success, or nil
+	exclusions []storage.Quarantine
+	sizeBytes  int
+	usedAt     time.Time
+
+	// These fields describe the last attempt.
+	triedAt   time.Time // by the member's clock
+	startedAt time.Time
+	done      chan struct{} // nil once it has ended
+	took      time.Duration
+	err       error
+}
+
+// NewCache returns an empty cache. The rules are those by which dmt ingests remote write.
+func NewCache(store Store, api API, rules remotewrite.Options) *Cache {
+	c := &Cache{
+		store: store, upstream: prober{call: api}, rules: rules.WithDefaults(),
+		slots: make(chan struct{}, maxRunningSurveys), entries: make(map[entryKey]*entry),
+	}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c
+}
+
+// Close ends the running surveys and waits for them. It does nothing on a nil Cache.
+func (c *Cache) Close() {
+	if c != nil {
+		c.mu.Lock()
+		c.cancel()
+		c.mu.Unlock()
+		c.running.Wait()
+	}
+}
+
+// surveysFor returns the surveys that reach back to the requested time, finest first. The list ends
+// before the first one that is unavailable. The error is that of a failed or unfinished attempt.
+func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey, err error) {
+	if deadline, ok := ctx.Deadline(); ok { // leave most of the time to the query
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/4)
+		defer cancel()
+	}
+	exclusions := c.store.Exclusions(req.Stored)
+	for _, l := range levels {
+		e, done, wait := c.refresh(entryKey{req.Name, l}, req, exclusions)
+		if wait > 0 {
+			select {
+			case <-done:
+			case <-time.After(wait):
+			case <-ctx.Done():
+			}
+		}
+		c.mu.Lock()
+		s, attemptErr := e.survey, e.err
+		c.mu.Unlock()
+		if err = cmp.Or(err, attemptErr); s == nil {
+			return surveys, cmp.Or(err, errPending)
+		}
+		if surveys = append(surveys, s); s.from <= req.Filter.Span.From {
+			break
+		}
+	}
+	return surveys, err
+}
+
+// refresh starts a survey if one is due, and returns how long the request should wait for it.
+func (c *Cache) refresh(key entryKey, req Request, exclusions []storage.Quarantine) (e *entry, done <-chan struct{}, wait time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e = c.entries[key]; e == nil || !reflect.DeepEqual(e.exclusions, exclusions) {
+		c.remove(key)
+		e = &entry{exclusions: exclusions}
+		c.entries[key] = e
+	}
+	e.usedAt = req.Now
+	maxAge, interval := maxAgeFactor*key.refresh, key.refresh
+	if req.Fresh || e.err != nil {
+		interval = minAge
+	}
+	if interval = max(interval, min(restFactor*e.took, maxAge/2)); e.err != nil {
+		interval = min(interval, key.refresh)
+	}
+	if e.done == nil && req.Now.Sub(e.triedAt).Abs() >= interval && c.ctx.Err() == nil {
+		e.triedAt, e.startedAt, e.done = req.Now, time.Now(), make(chan struct{})
+		byTarget := e.survey != nil && e.survey.byTarget
+		c.running.Go(func() { c.runSurvey(key, e, req.Now, byTarget) })
+	}
+	switch {
+	case e.done == nil, e.err != nil && e.took >= shortWait: // do not wait again for an upstream that hangs
+	case e.survey == nil && req.Fresh:
+		wait = longWait
+	case e.survey == nil || req.Fresh || req.Now.Sub(time.Unix(e.survey.until, 0)) > maxAge:
+		wait = shortWait
+	}
+	return e, e.done, wait - time.Since(e.startedAt)
+}
+
+func (c *Cache) runSurvey(key entryKey, e *entry, now time.Time, byTarget bool) {
+	c.slots <- struct{}{}
+	began := time.Now()
+	s, err := c.takeSurvey(key, e.exclusions, now, byTarget)
+	if errors.Is(err, ErrTooLarge) && !byTarget {
+		s, err = c.takeSurvey(key, e.exclusions, now, true)
+	}
+	<-c.slots
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	close(e.done)
+	if e.done, e.took, e.err = nil, time.Since(began), err; err == nil {
+		e.survey = s
+	}
+	if c.entries[key] != e {
+		return
+	}
+	size := e.survey.sizeBytes()
+	if c.sizeBytes, e.sizeBytes = c.sizeBytes+size-e.sizeBytes, size; c.sizeBytes > maxCacheBytes {
+		byUse := func(a, b entryKey) int { return c.entries[a].usedAt.Compare(c.entries[b].usedAt) }
+		for _, k := range slices.SortedFunc(maps.Keys(c.entries), byUse) {
+			if k != key && c.sizeBytes > maxCacheBytes*7/8 {
+				c.remove(k)
+			}
+		}
+	}
+}
+
+// remove evicts an entry, if it exists. c.mu is held.
+func (c *Cache) remove(key entryKey) {
+	if e := c.entries[key]; e != nil {
+		c.sizeBytes -= e.sizeBytes
+		delete(c.entries, key)
+	}
+}

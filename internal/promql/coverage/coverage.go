@@ -1,0 +1,169 @@
+// Package coverage compares the series of dmt with those of its upstream Prometheus. It tells PromQL
+// at which times dmt lacks data that the upstream has, and the reverse. DESIGN.md has the method.
+package coverage
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// NodeLabel holds the node in the label sets and matchers of this package.
+	NodeLabel = "dmt_node"
+
+	instanceLabel = "instance"
+	jobLabel      = "job"
+
+	// deliverySeconds is how long a scrape may take to reach dmt before its sender counts as behind.
+	// A larger value delays alerts, and a smaller one sends more steps to the upstream.
+	deliverySeconds = 10
+)
+
+// Store reads dmt's own data. storage.DB implements it, and documents the methods.
+type Store interface {
+	LabelNames(context.Context, storage.Filter) ([]string, error)
+	LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error)
+	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
+	FirstValue(context.Context, storage.Filter) (int64, error)
+	Exclusions(name string) []storage.Quarantine
+}
+
+// Name is a histogram's name in both sources.
+type Name struct {
+	Stored   string // such as x
+	Upstream string // such as x_seconds_bucket
+}
+
+// Request selects the series and the time to compare.
+type Request struct {
+	Name
+	Matchers []*labels.Matcher // on stored label names without the resource prefix, and NodeLabel
+	Filter   storage.Filter    // the same series in storage, and the time
+	Now      time.Time
+	// Fresh asks for a recent comparison, even if that means waiting for the upstream.
+	Fresh bool
+}
+
+// Report is the difference between the sources, for the selected series.
+type Report struct {
+	Missing  spanset.Set // the upstream has data that dmt lacks
+	Behind   spanset.Set // a selected target is overdue, so the upstream may have data that dmt lacks
+	Own      spanset.Set // dmt has data that the upstream lacks, or has excluded data on purpose
+	Upstream spanset.Set // the upstream has any series of the name
+
+	// External holds the labels that the upstream's series gain on their way to dmt.
+	External map[string]string
+	// Dropped holds the names of the labels that they lose, and Varying of those that they gain with
+	// different values.
+	Dropped, Varying map[string]bool
+
+	HasNoTargets bool  // the time includes the present, and no selected target has recently sent the name
+	IsPresumed   bool  // part of the time could not be compared
+	Err          error // the reason for IsPresumed, or for an outdated comparison
+}
+
+// Compare returns the difference between the sources. It waits for the upstream only if the cache has
+// no usable survey, and then for a few seconds at most. An error is of the store or of ctx.
+func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
+	r := &Report{External: map[string]string{}, Dropped: map[string]bool{}, Varying: map[string]bool{}}
+	var surveys []*survey
+	surveys, r.Err = c.surveysFor(ctx, req)
+	for _, s := range slices.Backward(surveys) {
+		maps.Copy(r.External, s.external)
+		maps.Copy(r.Dropped, s.dropped)
+		maps.Copy(r.Varying, s.varying)
+	}
+	var excluded spanset.Set
+	rest := req.Filter.Span
+	for _, s := range surveys { // the finest survey of a time applies
+		within := rest.Intersect(window.Span{From: s.from, To: window.MaxTime})
+		rest.To = min(rest.To, s.from)
+		matchers := slices.DeleteFunc(slices.Clone(req.Matchers), func(m *labels.Matcher) bool { return !s.keepsLabel(m.Name) })
+		r.Missing = s.missing.addSelected(r.Missing, within, matchers, r.External)
+		r.Own = s.own.addSelected(r.Own, within, matchers, nil)
+		excluded = s.excluded.addSelected(excluded, within, matchers, r.External)
+		r.Upstream = spanset.AddAll(r.Upstream, spanset.Intersect(s.upstream, spanset.Add(nil, within)))
+	}
+	if r.IsPresumed = !rest.Empty(); r.IsPresumed || len(excluded) > 0 {
+		first, err := c.store.FirstValue(ctx, storage.Filter{Names: req.Filter.Names})
+		if err != nil {
+			return nil, err
+		}
+		// A delete of all time does not hide the history that other series have from before dmt.
+		before, unknown := spanset.Add(nil, window.Span{From: window.MinTime, To: first}), spanset.Add(nil, rest)
+		r.Own = spanset.AddAll(r.Own, spanset.Subtract(excluded, spanset.Intersect(r.Missing, before)))
+		// Without a survey, presume that only the upstream has the time before dmt's first value.
+		r.Missing = spanset.AddAll(r.Missing, spanset.Intersect(unknown, before))
+		r.Own = spanset.AddAll(r.Own, spanset.Subtract(unknown, before))
+	}
+	if len(surveys) == 0 {
+		return r, ctx.Err()
+	}
+	return r, c.findOverdueTargets(ctx, req, surveys[0], r)
+}
+
+// findOverdueTargets covers the time since the newest survey. It ignores the conditions on other
+// labels than the target's: a new series, such as of the first errors, is in no survey yet.
+func (c *Cache) findOverdueTargets(ctx context.Context, req Request, s *survey, r *Report) error {
+	f := req.Filter
+	if f.Span.To < s.until-maxIntervalSeconds {
+		return nil
+	}
+	f.Labels = OnJob(f.Labels)
+	untilByNode, err := c.store.LiveUntil(ctx, f, s.until-maxIntervalSeconds)
+	for node, until := range untilByNode {
+		if interval, ok := s.intervalByNode[node]; ok && until+interval+deliverySeconds <= req.Now.Unix() {
+			r.Behind = spanset.Add(r.Behind, window.Span{From: until, To: window.MaxTime})
+		}
+	}
+	r.HasNoTargets = len(untilByNode) == 0 && len(s.upstream) > 0
+	return err
+}
+
+// OnJob returns the conditions on the label job. Together with the node, they select whole targets.
+func OnJob(conditions []storage.LabelCondition) []storage.LabelCondition {
+	return slices.DeleteFunc(slices.Clone(conditions), func(c storage.LabelCondition) bool { return c.Label() != jobLabel })
+}
+
+// HasExclusions reports whether values of a stored name were deleted or quarantined.
+func (c *Cache) HasExclusions(name string) bool { return len(c.store.Exclusions(name)) > 0 }
+
+// seriesBySpan lists series under spans of time. Many series share a span, as after an outage.
+type seriesBySpan map[window.Span][]labels.Labels
+
+func (b seriesBySpan) add(series labels.Labels, set spanset.Set) {
+	for _, s := range set {
+		b[s] = append(b[s], series)
+	}
+}
+
+// addSelected adds the spans of the selected series to set. defaults stand in for absent labels.
+func (b seriesBySpan) addSelected(set spanset.Set, within window.Span, matchers []*labels.Matcher, defaults map[string]string) spanset.Set {
+	isSelected := func(l labels.Labels) bool {
+		return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(cmp.Or(l.Get(m.Name), defaults[m.Name])) })
+	}
+	for span, list := range b {
+		if span.Overlaps(within) && slices.ContainsFunc(list, isSelected) {
+			set = spanset.Add(set, span.Intersect(within))
+		}
+	}
+	return set
+}
+
+func (b seriesBySpan) sizeBytes() (n int) {
+	for _, list := range b {
+		for _, l := range list {
+			n += int(l.ByteSize()) + 32
+		}
+	}
+	return n
+}

@@ -1,0 +1,279 @@
+package coverage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// settleSeconds is how long before the present a survey ends. Later scrapes may still be in the
+	// sender's queue or in assembly.
+	settleSeconds = 30
+
+	// lookbackSeconds is the default age up to which Prometheus selects a sample.
+	lookbackSeconds = 300
+
+	// Scrape intervals are clamped to this range. Liveness resolves no shorter ones, and bridges no
+	// longer ones.
+	minIntervalSeconds, maxIntervalSeconds = 10, 120
+
+	// maxSeries is the number of series from which a survey compares only targets. A larger value
+	// needs more memory, about 2 KiB for each series while the survey runs.
+	maxSeries = 50_000
+)
+
+// survey is the difference between the sources for all series of a name. It is immutable.
+type survey struct {
+	from, until int64 // the first and last step; the state at until is taken to continue
+	byTarget    bool
+	keepsLabel  func(name string) bool // the series lack all other labels
+
+	missing, own, excluded seriesBySpan
+	upstream               spanset.Set
+	intervalByNode         map[string]int64 // scrape intervals of the upstream's current targets
+
+	external         map[string]string
+	dropped, varying map[string]bool
+}
+
+// sizeBytes estimates the memory of a cache entry. s may be nil.
+func (s *survey) sizeBytes() int {
+	const entryBytes, nodeBytes = 2048, 64
+	if s == nil {
+		return entryBytes
+	}
+	return entryBytes + s.missing.sizeBytes() + s.own.sizeBytes() + s.excluded.sizeBytes() + nodeBytes*len(s.intervalByNode)
+}
+
+// scrapedSeries is a series of the upstream. Between two steps, it is unknown when it began or ended.
+type scrapedSeries struct {
+	labels            labels.Labels
+	certain, possible spanset.Set
+}
+
+// storedSeries is a series of dmt.
+type storedSeries struct {
+	labels labels.Labels
+	live   spanset.Set
+}
+
+// surveyor collects the series of both sources. compare.go turns them into a survey.
+type surveyor struct {
+	*survey
+	entryKey
+	cache      *Cache
+	configured map[string]string // the upstream's external labels
+
+	scraped       map[string]*scrapedSeries // by labels
+	scrapedJobs   map[string]bool
+	intervalByJob map[string]int64
+	stored        []storedSeries
+	exclusions    []exclusion
+	storedNames   []string // with the resource prefix
+	sharedNames   []string // sorted names of the labels by which series are paired
+}
+
+func (c *Cache) takeSurvey(key entryKey, exclusions []storage.Quarantine, now time.Time, byTarget bool) (_ *survey, err error) {
+	until := now.Unix() - settleSeconds
+	s := &surveyor{entryKey: key, cache: c, scraped: map[string]*scrapedSeries{}, scrapedJobs: map[string]bool{}, survey: &survey{
+		from: until - key.steps*key.stepSeconds, until: until, byTarget: byTarget,
+		missing: seriesBySpan{}, own: seriesBySpan{}, excluded: seriesBySpan{}, intervalByNode: map[string]int64{},
+		external: map[string]string{}, dropped: map[string]bool{}, varying: map[string]bool{},
+	}}
+	if s.exclusions, err = compileExclusions(exclusions); err != nil {
+		return nil, err
+	}
+	s.configured = c.upstream.externalLabels(c.ctx, now)
+	span := window.Span{From: s.from - lookbackSeconds, To: now.Unix() + settleSeconds}
+	if err := s.readUpstream(span); err != nil {
+		return nil, err
+	}
+	if err := s.readStore(span); err != nil {
+		return nil, err
+	}
+	pairs := s.pairSeries()
+	if err := cmp.Or(s.locateShortSeries(pairs), s.readIntervals()); err != nil {
+		return nil, err
+	}
+	s.compare(pairs)
+	return s.survey, nil
+}
+
+// selector selects one series of each histogram in the upstream.
+func (s *surveyor) selector(matchers ...string) string {
+	if strings.HasSuffix(s.Upstream, "_bucket") {
+		matchers = append(matchers, `le="+Inf"`)
+	}
+	return "{" + strings.Join(append(matchers, fmt.Sprintf("__name__=%q", s.Upstream)), ",") + "}"
+}
+
+// readUpstream reads the time of each series' last scrape before each step, which is far cheaper for
+// the upstream than reading all samples. A listing adds the series that lived between two steps.
+func (s *surveyor) readUpstream(span window.Span) error {
+	c := s.cache
+	ages := fmt.Sprintf("time() - timestamp(%s) < %d", s.selector(), lookbackSeconds)
+	removed := slices.Concat(c.rules.MergeRules.LabelsOf(s.Stored), c.rules.ReplicaLabels, []string{"__name__", "le"})
+	var kept []string
+	if s.byTarget {
+		kept = slices.AppendSeq([]string{jobLabel, instanceLabel, c.rules.NodeLabel, NodeLabel}, maps.Keys(s.configured))
+		ages = fmt.Sprintf("min by (%s) (%s)", strings.Join(slices.Concat(kept, c.rules.MergeRules.LabelsOf(s.Stored)), ","), ages)
+	}
+	s.keepsLabel = func(name string) bool {
+		return !slices.Contains(removed, name) && (kept == nil || slices.Contains(kept, name))
+	}
+	list, err := c.upstream.sample(c.ctx, ages, s.from, s.until, s.stepSeconds)
+	if err != nil {
+		return err
+	}
+	for _, sampled := range list {
+		s.addSamples(sampled)
+	}
+	if s.byTarget {
+		return nil
+	}
+	listed, err := c.upstream.listSeries(c.ctx, s.selector(), span)
+	if len(listed) > maxSeries {
+		return ErrTooLarge
+	}
+	for _, metric := range listed {
+		s.findOrAddScraped(metric)
+	}
+	if len(s.scraped) == 0 { // all of dmt's series are its own, so there is no need to tell them apart
+		s.keepsLabel = func(string) bool { return false }
+	}
+	return err
+}
+
+func (s *surveyor) addSamples(sampled sampledSeries) {
+	series, step := s.findOrAddScraped(sampled.Metric), s.stepSeconds
+	var previous, runStart int64
+	for i, p := range sampled.Values {
+		// Ingestion dates a scrape at the last instant before its timestamp.
+		at, ageMs := p.Timestamp.Unix(), min(max(0, int64(p.Value*1000+0.5)), lookbackSeconds*1000)
+		scrapedAt := (int64(p.Timestamp) - ageMs - 1) / 1000
+		if i == 0 || at-previous > 2*step { // one absence may be a single failed scrape
+			runStart = scrapedAt
+		}
+		possible := window.Span{From: at - step, To: at + step}
+		if previous = at; possible.To > s.until {
+			possible.To = window.MaxTime
+		}
+		series.certain = spanset.Add(series.certain, window.Span{From: runStart, To: scrapedAt + 1})
+		series.possible = spanset.Add(series.possible, possible)
+	}
+}
+
+// findOrAddScraped maps the labels of an upstream series as remote write and ingestion do.
+func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
+	rules, mapped := &s.cache.rules, make(map[string]string, len(metric)+len(s.configured)+1)
+	for name, value := range metric {
+		if name == "__name__" || name == "le" || slices.Contains(rules.ReplicaLabels, name) {
+			continue
+		}
+		if stored, _ := intake.LabelName(name); s.keepsLabel(stored) { // ingestion rejects a series with an invalid name
+			mapped[stored] = value
+		} else {
+			s.dropped[name] = true
+		}
+	}
+	for name, value := range s.configured {
+		if mapped[name] == "" && value != "" && s.keepsLabel(name) {
+			mapped[name], s.external[name] = value, value
+		}
+	}
+	if node := cmp.Or(metric[rules.NodeLabel], s.configured[rules.NodeLabel], metric[instanceLabel]); node != "" {
+		mapped[NodeLabel] = node
+	}
+	delete(mapped, instanceLabel)
+	delete(mapped, rules.NodeLabel)
+	l := labels.FromMap(mapped)
+	key := string(l.Bytes(nil))
+	if s.scraped[key] == nil {
+		s.scraped[key], s.scrapedJobs[metric[jobLabel]] = &scrapedSeries{labels: l}, true
+	}
+	return s.scraped[key]
+}
+
+func (s *surveyor) readStore(span window.Span) (err error) {
+	c, f := s.cache, storage.Filter{Names: []string{s.Stored}, Span: span}
+	if s.storedNames, err = c.store.LabelNames(c.ctx, f); err != nil {
+		return err
+	}
+	var groupBy []string
+	for _, name := range s.storedNames {
+		if name = strings.TrimPrefix(name, window.ResourcePrefix); s.keepsLabel(name) && !slices.Contains(groupBy, name) {
+			groupBy = append(groupBy, name)
+		}
+	}
+	groups, err := c.store.LiveGroups(c.ctx, f, groupBy, s.keepsLabel(NodeLabel))
+	if _, tooMany := errors.AsType[*window.InputError](err); tooMany || len(groups) > maxSeries && !s.byTarget {
+		return ErrTooLarge
+	}
+	b := labels.NewBuilder(labels.EmptyLabels())
+	for _, g := range groups {
+		b.Reset(labels.EmptyLabels())
+		for _, l := range g.Labels {
+			b.Set(l.Name, l.Value)
+		}
+		s.stored = append(s.stored, storedSeries{b.Set(NodeLabel, g.Node).Labels(), g.Spans})
+	}
+	return err
+}
+
+// locateShortSeries finds the times of the series that dmt lacks, and that no step has sampled.
+func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
+	short, nodes := make(map[*scrapedSeries]bool), make(map[string]bool)
+	for _, p := range pairs {
+		for _, series := range p.scraped {
+			if len(p.stored) == 0 && len(series.certain) == 0 {
+				short[series], nodes[regexp.QuoteMeta(series.labels.Get(NodeLabel))] = true, true
+			}
+		}
+	}
+	if len(short) == 0 {
+		return nil
+	}
+	c := s.cache
+	selector := s.selector(fmt.Sprintf("%s=~%q", c.rules.NodeLabel, strings.Join(slices.Sorted(maps.Keys(nodes)), "|")))
+	counts := fmt.Sprintf("count_over_time(%s[%ds])", selector, s.stepSeconds)
+	list, err := c.upstream.sample(c.ctx, counts, s.from+s.stepSeconds, s.until, s.stepSeconds)
+	for _, sampled := range list {
+		if series := s.findOrAddScraped(sampled.Metric); short[series] {
+			for _, p := range sampled.Values {
+				series.certain = spanset.Add(series.certain, window.Span{From: p.Timestamp.Unix() - s.stepSeconds, To: p.Timestamp.Unix()})
+			}
+			series.possible = series.certain
+		}
+	}
+	return err
+}
+
+// readIntervals reads the scrape interval of each job. Only the finest survey needs it.
+func (s *surveyor) readIntervals() error {
+	if s.level != levels[0] || len(s.scraped) == 0 {
+		return nil
+	}
+	c, now := s.cache, s.until+settleSeconds
+	counts := fmt.Sprintf("max by (job) (count_over_time(%s[%ds]))", s.selector(), maxIntervalSeconds)
+	list, err := c.upstream.sample(c.ctx, counts, now, now, 1)
+	s.intervalByJob = make(map[string]int64)
+	for _, sampled := range list {
+		for _, p := range sampled.Values {
+			s.intervalByJob[sampled.Metric[jobLabel]] = max(minIntervalSeconds, maxIntervalSeconds/max(1, int64(p.Value)))
+		}
+	}
+	return err
+}

@@ -1,0 +1,80 @@
+package coverage
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The tests of package promql compare a real store with Prometheus' engine.
+
+var testSpan = window.Span{From: 9000, To: 10_000}
+
+// oneSeries is a store whose only series is live in testSpan.
+type oneSeries struct{ node string }
+
+func (oneSeries) LabelNames(context.Context, storage.Filter) ([]string, error) { return nil, nil }
+func (oneSeries) FirstValue(context.Context, storage.Filter) (int64, error) {
+	return testSpan.From, nil
+}
+func (oneSeries) Exclusions(string) []storage.Quarantine { return nil }
+
+func (s oneSeries) LiveGroups(context.Context, storage.Filter, []string, bool) ([]storage.LiveGroup, error) {
+	return []storage.LiveGroup{{Node: s.node, Spans: []window.Span{testSpan}}}, nil
+}
+
+func (oneSeries) LiveUntil(context.Context, storage.Filter, int64) (map[string]int64, error) {
+	return nil, nil
+}
+
+func fixedAPI(samples, series, config string) API {
+	return func(_ context.Context, path string, _ url.Values) (json.RawMessage, error) {
+		return json.RawMessage(map[string]string{"query_range": samples, "series": series, "status/config": config}[path]), nil
+	}
+}
+
+func TestCache_EvictsTheLeastRecentlyUsed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := NewCache(oneSeries{strings.Repeat("n", maxCacheBytes/10)}, fixedAPI("{}", "[]", "{}"), remotewrite.Options{})
+		defer c.Close()
+		for i := range int64(20) {
+			for _, name := range []string{"busy", fmt.Sprint("x", i)} {
+				req := Request{Name: Name{name, name}, Filter: storage.Filter{Span: testSpan}, Now: time.Unix(testSpan.To+i, 0)}
+				if _, err := c.Compare(t.Context(), req); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		busy := c.entries[entryKey{Name{"busy", "busy"}, levels[0]}]
+		if len(c.entries) >= 10 || busy == nil || busy.triedAt.Unix() != testSpan.To {
+			t.Errorf("the cache has %d entries of %d bytes, want under 10 with the first survey of busy", len(c.entries), c.sizeBytes)
+		}
+	})
+}
+
+func FuzzCompare(f *testing.F) {
+	f.Add(`{"result":[{"metric":{"instance":"a","job":"j"},"values":[[9670,"3.5"],[9970,"NaN"]]}]}`,
+		`[{"instance":"b"}]`, `{"yaml":"global: {external_labels: {a: b}}"}`)
+	f.Fuzz(func(t *testing.T, samples, series, config string) {
+		c := NewCache(oneSeries{"a"}, fixedAPI(samples, series, config), remotewrite.Options{})
+		defer c.Close()
+		r, err := c.Compare(t.Context(), Request{Name: Name{"x", "x"}, Filter: storage.Filter{Span: testSpan}, Now: time.Unix(testSpan.To, 0)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, s := range append(r.Missing, r.Own...) {
+			if s.Intersect(testSpan) != s {
+				t.Errorf("the report has the span %v, want only spans within %v", s, testSpan)
+			}
+		}
+	})
+}

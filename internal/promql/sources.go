@@ -1,0 +1,276 @@
+package promql
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// This file chooses the source of each step of an expression. The choice holds for the whole
+// expression, so that both sides of a ratio agree:
+//
+//	                            dmt has all of the upstream's data    dmt lacks some
+//	the upstream has all data   dmt                                   the upstream
+//	only dmt has some           dmt                                   dmt, with a warning
+//
+// The two sources place a window on different scrapes. An expression that combines counts with the
+// upstream's other metrics therefore goes to the upstream in the first column too.
+
+// stepSources is the choice of sources for an expression.
+type stepSources struct {
+	isForwarded []bool // by step; nil if dmt answers all steps
+	reason      string // why steps are forwarded
+	lacking     string // a selector for which dmt lacks data at a step that it must answer
+}
+
+// upstreamRelation relates a selector to the upstream's series. chooseSources sets it.
+type upstreamRelation struct {
+	coverage               *coverage.Report
+	dataSpan               window.Span // the time that all steps together read
+	upstreamEdges          []string    // the listed values of le, as the upstream writes them
+	selectsDroppedInstance bool        // a matcher means the label instance, which is not the node
+}
+
+// sketchQueries returns the planned queries of dmt's own data.
+func (v *evaluation) sketchQueries() (queries []*sketchQuery) {
+	for _, p := range v.subexprs {
+		if p.sketchQuery != nil {
+			queries = append(queries, p.sketchQuery)
+		}
+	}
+	return queries
+}
+
+// readsOtherMetrics reports whether a part of the planned expression always comes from the upstream.
+func (v *evaluation) readsOtherMetrics() bool {
+	return slices.ContainsFunc(v.subexprs, func(p subexpr) bool { return p.sketchQuery == nil })
+}
+
+// chooseSources chooses the sources of a planned expression, and sets the coverage of its selectors.
+func (v *evaluation) chooseSources(root parser.Expr, at Instants) (s stepSources, err error) {
+	if v.Coverage == nil {
+		return s, nil
+	}
+	// An outdated comparison could make new data vanish, so it only serves to keep a query local.
+	queries := v.sketchQueries()
+	s, err = v.compareSources(root, at, false)
+	hasNoTargets := func(r *sketchQuery) bool { return r.coverage.HasNoTargets }
+	if err == nil && (s.isForwarded != nil || s.lacking != "" || slices.ContainsFunc(queries, hasNoTargets)) {
+		s, err = v.compareSources(root, at, true)
+	}
+	if err != nil {
+		return s, err
+	}
+	for _, r := range queries {
+		if r.coverage.IsPresumed && r.coverage.Err != nil {
+			v.addInfo("%s was not compared with the upstream's series: %v", r.nameAsWritten, r.coverage.Err)
+		}
+	}
+	if s.lacking != "" {
+		v.Warn("the result is incomplete: dmt lacks data of %s that the upstream Prometheus may have, "+
+			"but the same steps need data, labels or deletions that only dmt has", s.lacking)
+	}
+	return s, nil
+}
+
+func (v *evaluation) compareSources(root parser.Expr, at Instants, fresh bool) (s stepSources, err error) {
+	type step struct {
+		missing, behind *sketchQuery
+		needsDMT        bool
+	}
+	queries, steps := v.sketchQueries(), make([]step, at.Len())
+	combinesCounts := v.readsOtherMetrics() && slices.ContainsFunc(queries, (*sketchQuery).yieldsCounts)
+	for _, r := range queries {
+		spanAt := v.dataSpanFunc(root, r)
+		r.dataSpan = window.Span{From: spanAt(at.From).From, To: spanAt(at.At(at.Len() - 1)).To}
+		missing, err := v.compareSelector(r, fresh)
+		if err != nil {
+			return s, err
+		}
+		needsDMT := v.usesFeatureOfDMT(r)
+		for i := range steps {
+			span := spanAt(at.At(i))
+			if spanset.Overlaps(missing, span) {
+				steps[i].missing = r
+			} else if spanset.Overlaps(r.coverage.Behind, span) {
+				steps[i].behind = r
+			}
+			steps[i].needsDMT = steps[i].needsDMT || needsDMT || spanset.Overlaps(r.coverage.Own, span)
+		}
+	}
+	prefersUpstream := func(s step) bool { return !s.needsDMT && (s.missing != nil || s.behind != nil || combinesCounts) }
+	keepsAll := !slices.ContainsFunc(steps, prefersUpstream) || fresh && slices.ContainsFunc(queries, v.selectsUnsentEdge)
+	if !keepsAll {
+		s.isForwarded = make([]bool, len(steps))
+	}
+	for i, step := range steps {
+		if !keepsAll && prefersUpstream(step) {
+			s.isForwarded[i] = true
+			switch {
+			case s.reason != "":
+			case combinesCounts:
+				s.reason = "the expression combines counts with its other metrics"
+			case step.missing != nil:
+				s.reason = "dmt lacks data of " + abbreviateExpr(step.missing.selector)
+			default:
+				s.reason = "remote write is behind for " + abbreviateExpr(step.behind.selector)
+			}
+		} else if r := cmp.Or(step.missing, step.behind); r != nil && s.lacking == "" {
+			s.lacking = abbreviateExpr(r.selector)
+		}
+	}
+	return s, nil
+}
+
+// dataSpanFunc returns a function that gives the time that either source reads for r at an evaluation
+// time of the whole expression.
+func (v *evaluation) dataSpanFunc(root parser.Expr, r *sketchQuery) func(instant int64) window.Span {
+	var subqueries []*parser.SubqueryExpr
+	parser.Inspect(root, func(node parser.Node, path []parser.Node) error {
+		for i := 0; node == r.selector && i < len(path); i++ {
+			if n, ok := path[i].(*parser.SubqueryExpr); ok {
+				subqueries = append(subqueries, n)
+			}
+		}
+		return nil
+	})
+	base, now := v.Tiers.Base(), v.Now.Unix()
+	return func(instant int64) window.Span {
+		at := Instants{From: instant, To: instant}
+		for _, n := range subqueries {
+			at = subqueryInstants(n, at)
+		}
+		firstEnd := base.Floor(min(r.applyTimeModifiers(at.From), now-deliveryDelaySeconds))
+		return window.Span{From: firstEnd - max(int64(base), ceilSeconds(r.rangeDuration)), To: r.applyTimeModifiers(at.To)}
+	}
+}
+
+// compareSelector sets r.coverage. It returns the time in which dmt lacks data or labels that r needs.
+func (v *evaluation) compareSelector(r *sketchQuery, fresh bool) (missing spanset.Set, err error) {
+	req := coverage.Request{
+		Name: coverage.Name{Stored: r.name, Upstream: r.nameAsWritten}, Filter: r.storageFilter(r.dataSpan), Now: v.Now, Fresh: fresh,
+	}
+	for _, m := range r.seriesMatchers() {
+		req.Matchers = append(req.Matchers, renameMatcher(m, cmp.Or(r.storedName(m.Name), coverage.NodeLabel)))
+		// If another label names the node, instance may mean either the node or the upstream's label.
+		if m.Name == InstanceLabel && v.upstreamName(r, m.Name) != InstanceLabel && !matchesAnyValue(m) {
+			nodes, err := v.Source.SomeNodeIDs(v.ctx, storage.Filter{Names: []string{r.name}, Node: m.Matches}, 1)
+			if err != nil {
+				return nil, err
+			}
+			r.selectsDroppedInstance = len(nodes) == 0
+		}
+	}
+	if r.coverage, err = v.Coverage.Compare(v.ctx, req); err != nil {
+		return nil, err
+	}
+	lacksLabel := r.selectsDroppedInstance || r.matchesNothing
+	for name := range r.coverage.Dropped {
+		lacksLabel = lacksLabel || r.keepsLabel(name)
+	}
+	for _, m := range r.seriesMatchers() {
+		// An empty dashboard variable gives cluster="", which an external label no longer matches.
+		isEmptyVariable := m.Value == "" && !m.Matches(r.coverage.External[m.Name])
+		lacksLabel = lacksLabel || r.coverage.Dropped[m.Name] && m.Value != ".*" || isEmptyVariable && m.Matches("") && r.hasLabel(m.Name)
+	}
+	if lacksLabel {
+		return r.coverage.Upstream, nil
+	}
+	return r.coverage.Missing, nil
+}
+
+// seriesMatchers returns the matchers that select among the histograms of a name.
+func (s *resolvedSelector) seriesMatchers() []*labels.Matcher {
+	return slices.DeleteFunc(slices.Clone(s.selector.LabelMatchers), func(m *labels.Matcher) bool {
+		return m.Name == NameLabel || m.Name == LeLabel || m.Name == boundLabel
+	})
+}
+
+func renameMatcher(m *labels.Matcher, name string) *labels.Matcher {
+	renamed := *m
+	renamed.Name = name
+	return &renamed
+}
+
+// usesFeatureOfDMT reports whether the upstream cannot evaluate r, whichever data it has.
+func (v *evaluation) usesFeatureOfDMT(r *sketchQuery) bool {
+	for name := range r.coverage.Varying {
+		selects := slices.ContainsFunc(r.selector.LabelMatchers, func(m *labels.Matcher) bool { return m.Name == name })
+		if selects || v.labelUsage.groupingLabelNames[name] {
+			return true
+		}
+	}
+	for _, op := range r.labelOperations {
+		isAlias := func(name string) bool { return name != InstanceLabel && v.upstreamName(r, name) != name }
+		if v.readsOtherMetrics() && !op.isWithoutClause && slices.ContainsFunc(op.labelNames, isAlias) {
+			return true
+		}
+	}
+	// Of the histogram functions, only histogram_quantile reads classic buckets in every Prometheus.
+	isClassicForm := r.resultKind == kindDistribution || r.resultKind == kindPresence || r.resultKind == kindQuantile && r.keepsLabel(LeLabel)
+	return r.estimateOrBound != estimate || r.classicSuffix == "_bucket" && !isClassicForm
+}
+
+// selectsUnsentEdge reports whether r lists an le for which the upstream has no bucket.
+func (v *evaluation) selectsUnsentEdge(r *sketchQuery) bool {
+	if r.resultKind != kindDistribution || !r.leFilter.hasListedEdges {
+		return false
+	}
+	selector := parser.VectorSelector{Name: r.selector.Name}
+	selector.LabelMatchers = slices.DeleteFunc(v.upstreamMatchers(r), func(m *labels.Matcher) bool { return m.Name == LeLabel })
+	var edges []string
+	if err := Optionally(v.ctx, func(ctx context.Context) (err error) {
+		edges, err = v.Coverage.Edges(ctx, selector.String(), r.dataSpan)
+		return err
+	}); err != nil {
+		v.Warn("the buckets of %s in the upstream are unknown: %v", r.nameAsWritten, err)
+		return true
+	}
+	for _, b := range r.leFilter.listedBuckets {
+		n := len(r.upstreamEdges)
+		for _, edge := range edges {
+			if spellEdge(edge) == spellEdge(b.leValue) {
+				r.upstreamEdges = append(r.upstreamEdges, edge)
+			}
+		}
+		if len(edges) > 0 && len(r.upstreamEdges) == n {
+			return true
+		}
+	}
+	return false
+}
+
+// spellEdge returns a value of le as dmt writes it, for example 1 for 1.0.
+func spellEdge(le string) string {
+	if f, err := strconv.ParseFloat(le, 64); err == nil {
+		return strconv.FormatFloat(f, 'f', -1, 64)
+	}
+	return le
+}
+
+// sourceWithExclusions also lists the names whose values are all deleted or quarantined. They would
+// otherwise be taken for the upstream's other metrics.
+type sourceWithExclusions struct {
+	Source
+	coverage *coverage.Cache
+}
+
+// Names implements Source.
+func (s sourceWithExclusions) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
+	names, err := s.Source.Names(ctx, f)
+	for _, name := range f.Names {
+		if err == nil && len(names) == 0 && s.coverage.HasExclusions(name) {
+			names[name] = nil
+		}
+	}
+	return names, err
+}
