@@ -16,6 +16,7 @@ type catalogue struct {
 	nodes           nodeIDs
 	metricsByName   map[string]*metric
 	familiesByName  map[string]*metricFamily // keyed by metric name without labels
+	escapedNames    map[string][]string      // see DB.EscapedNames
 	nodeNumbersByID keyIndex[string]
 	nodeTimeBounds  nodeTimeBounds
 	// nodesWithValues holds the nodes that ever had a value. A restart removes the nodes whose

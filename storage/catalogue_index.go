@@ -72,7 +72,7 @@ func compareMetricTexts(a, b *metric) int { return strings.Compare(a.name, b.nam
 // must include it.
 func (c *catalogue) addToFamily(m *metric) {
 	if c.familiesByName == nil {
-		c.familiesByName = make(map[string]*metricFamily)
+		c.familiesByName, c.escapedNames = make(map[string]*metricFamily), make(map[string][]string)
 	}
 	name := window.Metric(m.name).Name()
 	f := c.familiesByName[name]
@@ -83,6 +83,7 @@ func (c *catalogue) addToFamily(m *metric) {
 	m.family, m.indexInFamily = f, uint32(len(f.metrics))
 	f.metrics = append(f.metrics, m)
 	f.indexLabels()
+	c.indexEscapedNames(m)
 	c.addToTotals(m)
 	c.requestTotalsPlan(f)
 	m.unit = m.nameWithLabels().Unit()

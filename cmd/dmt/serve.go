@@ -58,6 +58,7 @@ type serveArgs struct {
 	allowedHosts, trustedProxies        []string
 	proxies                             proxy.Trusted // parsed form of trustedProxies
 	remoteWrite                         remotewrite.Options
+	preferNodeLabel                     bool
 	mergeLabels                         []string
 	upstream                            member.UpstreamFlags
 	settings                            cli.Settings
@@ -138,6 +139,7 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f.StringSliceVar(&a.remoteWrite.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
 	f.StringSliceVar(&a.mergeLabels, "merge-labels", nil, "`rules` of the form NAME:LABEL, such as http_*:path, that merge a label away "+
 		"in OTLP and remote write")
+	f.BoolVar(&a.preferNodeLabel, "promql-node-label", false, "give PromQL results the label node instead of instance, as 0.2.0 did")
 	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -271,7 +273,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Limits:    limits,
 		OTLP:      a.otlp,
 
-		RemoteWrite: a.remoteWrite, Upstream: a.upstream.Config, TrustedProxies: a.proxies,
+		RemoteWrite: a.remoteWrite, Upstream: a.upstream.Config, TrustedProxies: a.proxies, PreferNodeLabel: a.preferNodeLabel,
 
 		MaxConnections: a.maxConnections, MaxConnectionsPerAddress: a.maxConnectionsPerAddress,
 		Raft: raftfsm.Options{

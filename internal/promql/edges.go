@@ -84,7 +84,8 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 		return e, err
 	}
 	if !isRoot {
-		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors", r.nameAsWritten)
+		v.addInfo("dmt chooses the le of %s to fit its values: they may differ from those of Prometheus and of other selectors",
+			r.nameAsWritten)
 	}
 	chosen, closed, err := v.chooseEdges(r)
 	if err == nil && closed == window.ClosedRight && len(chosen) > maxHeatMapRows/2 {
@@ -157,7 +158,9 @@ func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) (series []prom.Se
 }
 
 func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowResultCalculator[[]float64, []float64] {
-	calc := windowResultCalculator[[]float64, []float64]{needsFullyCoveredBuckets: r.estimateOrBound != upperBound, pointsChargedPerValue: len(buckets)}
+	calc := windowResultCalculator[[]float64, []float64]{
+		needsFullyCoveredBuckets: r.estimateOrBound != upperBound, pointsChargedPerValue: len(buckets),
+	}
 	for _, b := range buckets {
 		// Request no count for the +Inf bucket. It equals the total count, which is cheaper to
 		// read.

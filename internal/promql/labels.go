@@ -18,7 +18,9 @@ import (
 // label, the name may be an alias:
 //
 //	instance, node   dmt's node
+//	pod              dmt's node, if that is Evaluator.SenderNodeLabel
 //	exported_node    a stored label called "node"
+//	stra_e           the stored label stra_udf_e; see package spelling
 //
 // One label can therefore have two names. The engine must see only one of them, or sum without
 // (instance) would aggregate nothing. Results use Prometheus' name, unless the expression uses the
@@ -96,11 +98,16 @@ func (s *resolvedSelector) storedName(name string) string {
 	if s.hasLabel(name) {
 		return name
 	}
+	if stored, ok := s.storedByAlias[name]; ok {
+		return stored
+	}
 	return resolveLabelAlias(name)
 }
 
 // labelUsage records which label names an expression uses, and where.
 type labelUsage struct {
+	// allLabelNames holds groupingLabelNames and the names in all matchers.
+	allLabelNames map[string]bool
 	// groupingLabelNames holds the names listed in the clauses by, without, on and ignoring, and
 	// the source labels of label_replace and label_join.
 	groupingLabelNames map[string]bool
@@ -115,19 +122,25 @@ type labelUsage struct {
 	isGroupedByUnit map[*parser.VectorSelector]bool
 }
 
-// collectLabelUsage finds the label names that an expression groups by, joins on or relabels. It
-// does not look at the matchers of selectors; resolveSelector records those later.
+// collectLabelUsage finds the label names that an expression groups by, joins on or relabels. The
+// aliases in matchers depend on the metric, so resolveSelector records those later.
 func collectLabelUsage(e parser.Expr) labelUsage {
-	usage := labelUsage{groupingLabelNames: make(map[string]bool), aliasesUsedInSelectors: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool)}
+	usage := labelUsage{
+		allLabelNames: make(map[string]bool), groupingLabelNames: make(map[string]bool),
+		aliasesUsedInSelectors: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool),
+	}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		names, _ := groupingOrSourceLabels(node)
 		for _, name := range names {
-			usage.groupingLabelNames[name] = true
+			usage.groupingLabelNames[name], usage.allLabelNames[name] = true, true
 		}
 		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringLiteralValue(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
 			usage.relabelingCreatesNodeLabel = true
 		}
 		if selector, ok := node.(*parser.VectorSelector); ok {
+			for _, m := range selector.LabelMatchers {
+				usage.allLabelNames[m.Name] = true
+			}
 			usage.isGroupedByUnit[selector] = slices.ContainsFunc(path, func(outer parser.Node) bool {
 				names, kept := groupingOrSourceLabels(outer)
 				return kept && slices.Contains(names, unitLabel)
@@ -187,6 +200,11 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 			continue
 		}
 		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.hasLabel(name) })
+		for alias, stored := range r.storedByAlias {
+			if stored == label {
+				names = append(names, alias)
+			}
+		}
 		if names = v.labelNamesInResult(r, names); len(names) > 0 {
 			plan.groupBy, plan.groupLabelNames = append(plan.groupBy, label), append(plan.groupLabelNames, names)
 		}
@@ -204,9 +222,19 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 // nodeLabelNames returns the label names that can stand for dmt's node in the results of r.
 func (v *evaluation) nodeLabelNames(r *sketchQuery) []string {
 	groupsByNode := slices.ContainsFunc(r.labelOperations, func(s labelOperation) bool { return !s.isWithoutClause && slices.Contains(s.labelNames, NodeLabel) })
+	names := slices.Clone(nodeLabels)
+	if v.PreferNodeLabel {
+		names[0], names[1] = NodeLabel, InstanceLabel
+	}
+	if v.SenderNodeLabel != "" {
+		names = appendUnique(names, v.SenderNodeLabel)
+	}
+	if v.SenderNodeLabel == NodeLabel {
+		return slices.DeleteFunc(names, r.hasLabel)
+	}
 	// If another series has a real label "node", that name would be ambiguous. Use it then only if r
 	// explicitly groups by it.
-	names := slices.DeleteFunc(slices.Clone(nodeLabels), func(name string) bool {
+	names = slices.DeleteFunc(names, func(name string) bool {
 		return r.hasLabel(name) || name == NodeLabel && (v.hasLabelNamedNode || v.labelUsage.relabelingCreatesNodeLabel) && !groupsByNode
 	})
 	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.labelUsage.groupingLabelNames[NodeLabel] || v.labelUsage.aliasesUsedInSelectors[NodeLabel]) {
@@ -222,10 +250,21 @@ func (v *evaluation) labelNamesInResult(r *sketchQuery, names []string) []string
 	if len(names) == 0 {
 		return nil
 	}
-	kept := slices.DeleteFunc(v.labelUsage.chooseLabelAliases(slices.Clone(names)), func(name string) bool { return !r.keepsLabel(name, names...) })
+	chosen := v.labelUsage.chooseLabelAliases(slices.Clone(names))
+	switch _, isAlias := r.storedByAlias[chosen[0]]; {
+	case v.labelUsage.groupingLabelNames[chosen[0]]:
+	case v.PreferNodeLabel && chosen[0] == InstanceLabel:
+		chosen[0] = names[0]
+	case isAlias && !slices.Contains(nodeLabels, chosen[0]):
+		// A matcher on the sender's label or on an old spelling does not displace the default name.
+		chosen = appendUnique(chosen, names[0])
+	}
+	kept := slices.DeleteFunc(chosen, func(name string) bool { return !r.keepsLabel(name, names...) })
 	// With an upstream Prometheus, or with a name such as x_bucket, users expect exactly Prometheus'
 	// labels. Such results get no alias.
-	if len(names) > 1 && names[1] != NodeIDLabel && slices.Equal(kept, names[:1]) && !v.labelUsage.groupingLabelNames[names[0]] && r.classicSuffix == "" && v.Upstream == nil {
+	hasAlias := len(names) > 1 && (names[1] == NodeLabel || names[1] == exportedPrefix+names[0])
+	hasDefaultName := slices.Contains(kept, names[0]) && !slices.Contains(kept, NodeIDLabel)
+	if hasAlias && hasDefaultName && !v.labelUsage.groupingLabelNames[names[0]] && r.classicSuffix == "" && v.Upstream == nil {
 		v.aliasByLabel[names[0]] = names[1]
 	}
 	return kept

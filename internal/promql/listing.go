@@ -84,9 +84,12 @@ type LabelInterpretation struct {
 }
 
 // InterpretationsOf returns the possible meanings of a PromQL label name. For example, "node" can
-// mean a stored label or dmt's node. No metric has more than one of the meanings.
-func InterpretationsOf(name string) []LabelInterpretation {
+// mean a stored label or dmt's node. No metric has more than one of the meanings. For
+// senderNodeLabel, see Evaluator.
+func InterpretationsOf(name, senderNodeLabel string) []LabelInterpretation {
 	switch other := resolveLabelAlias(name); {
+	case name == senderNodeLabel && name != "":
+		return []LabelInterpretation{{name, []Condition{HasLabel(name)}}, {nodePseudoLabel, []Condition{LabelIs(name, "")}}}
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
 	case other != name:
@@ -102,7 +105,7 @@ const maxBranches = 64
 // Branches translates the label matchers of s into conditions on stored labels. It returns one
 // Branch for each way to interpret the label names, and no series matches two branches. Matchers on
 // the metric name are left out.
-func (s Selector) Branches() ([]Branch, error) {
+func (s Selector) Branches(senderNodeLabel string) ([]Branch, error) {
 	byName := make(map[string][]*labels.Matcher)
 	var names []string
 	for _, m := range s.matchers {
@@ -112,7 +115,7 @@ func (s Selector) Branches() ([]Branch, error) {
 	}
 	branches := []Branch{{}}
 	for _, name := range names {
-		matchers, interpretations := byName[name], InterpretationsOf(name)
+		matchers, interpretations := byName[name], InterpretationsOf(name, senderNodeLabel)
 		if interpretations == nil && matchAll(matchers)("") {
 			continue
 		}
@@ -144,7 +147,7 @@ func (b Branch) withLabelMatchers(interpretation LabelInterpretation, matchers [
 // SeriesLabels returns the labels of a metric as PromQL shows them, including aliases. The second
 // result lists the label names that stand for dmt's node. An ordinary label hides a resource label
 // with the same name.
-func SeriesLabels(m window.Metric) (values map[string]string, node []string) {
+func SeriesLabels(m window.Metric, senderNodeLabel string) (values map[string]string, node []string) {
 	stored := m.Labels()
 	has := func(name string) bool {
 		return slices.ContainsFunc(stored, func(l window.Label) bool { return l.Name == name })
@@ -161,6 +164,9 @@ func SeriesLabels(m window.Metric) (values map[string]string, node []string) {
 		if values[name] == "" && (name != NodeIDLabel || len(node) == 0) {
 			node = append(node, name)
 		}
+	}
+	if senderNodeLabel != "" && values[senderNodeLabel] == "" {
+		node = appendUnique(node, senderNodeLabel)
 	}
 	return values, node
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/otlptranslator"
 
+	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -87,7 +88,7 @@ func candidateStoredNames(name string) (names []string) {
 
 // resolveName finds the stored metric that a selector refers to. It leaves s unresolved unless
 // exactly one metric matches.
-func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
+func (v *evaluation) resolveName(s *resolvedSelector, spellings *spelling.Resolver) (err error) {
 	matchers := Selector{s.selector.LabelMatchers}
 	s.nameAsWritten = exactMetricName(matchers.matchers)
 	name := s.nameAsWritten
@@ -107,7 +108,9 @@ func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
 		}
 	}
 	if name != "" && matchers.matchesName(name) {
-		s.resolvedName, err = v.lookupMetric(name)
+		if name, err = resolveOldSeriesName(v.ctx, spellings, name); err == nil {
+			s.resolvedName, err = v.lookupMetric(name)
+		}
 	}
 	return err
 }

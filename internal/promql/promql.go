@@ -47,6 +47,8 @@ type Source interface {
 	SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error)
 	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
+	EscapedNames(old string) []string
+	FirstValue(context.Context, storage.Filter) (int64, error)
 }
 
 // Upstream evaluates an expression on another Prometheus. It returns the field "data" of the

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -44,6 +45,9 @@ type resolvedSelector struct {
 	isAmbiguous   bool   // the matchers on the name may select more than one metric
 
 	labelNames []string // label names of the stored metrics, without the resource label prefix
+	// storedByAlias maps old spellings to stored labels, and Evaluator.SenderNodeLabel to
+	// nodePseudoLabel.
+	storedByAlias map[string]string
 	// the metric has no ordinary label "unit", so that name means the resource label
 	unitIsResourceLabel bool
 	labelConditions     []storage.LabelCondition
@@ -67,9 +71,11 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	if s := v.resolvedBySelector[selector]; s != nil {
 		return s, nil
 	}
-	s := &resolvedSelector{selector: selector}
+	s := &resolvedSelector{selector: selector, storedByAlias: make(map[string]string)}
 	v.resolvedBySelector[selector] = s
-	if err := v.resolveName(s); err != nil || !s.isStored() {
+	span := window.Span{From: s.applyTimeModifiers(at.From) - ceilSeconds(length), To: s.applyTimeModifiers(at.To)}
+	spellings := &spelling.Resolver{Source: v.Source, Span: span}
+	if err := v.resolveName(s, spellings); err != nil || !s.isStored() {
 		return s, err
 	}
 	if s.units != nil {
@@ -77,7 +83,7 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	}
 	// Widen the span by the widest bucket, because query windows may be widened to whole buckets.
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
-	span := window.Span{From: s.applyTimeModifiers(at.From) - ceilSeconds(length) - margin, To: s.applyTimeModifiers(at.To) + margin}
+	span = window.Span{From: span.From - margin, To: span.To + margin}
 	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Span: span})
 	if err != nil {
 		return nil, err
@@ -89,6 +95,13 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
 	v.hasLabelNamedNode = v.hasLabelNamedNode || s.hasLabel(NodeLabel)
 	v.warnEscapedLabels(s)
+	if err := v.resolveOldLabels(s, spellings); err != nil {
+		return nil, err
+	}
+	v.Merge(Notes{Warnings: spellings.Warnings})
+	if v.SenderNodeLabel != "" {
+		s.storedByAlias[v.SenderNodeLabel] = nodePseudoLabel
+	}
 	for _, m := range selector.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
 			return nil, err

@@ -79,7 +79,8 @@ func TestPrometheus_KeepsTheSendersEdges(t *testing.T) {
 		f(64, `sum by (le) (increase(lat_bucket[4m]))`, ":+Inf=1 :3=1")
 		f(4, `sum by (le) (increase(unused_bucket[4m]))`, ":+Inf=0 :-1=0 :0=0 :1000000=0")
 		f(4, `count(sum by (le) (increase(long_bucket[4m])))`, ":=201")
-		if _, got := g.call(http.MethodGet, "label/le/values", "start=0&match[]=unused_bucket"); !strings.Contains(got, `"-1","0","1000000"`) {
+		_, got := g.call(http.MethodGet, "label/le/values", "start=0&match[]=unused_bucket")
+		if !strings.Contains(got, `"-1","0","1000000"`) {
 			t.Errorf("values of le = %s, want the sender's edges", got)
 		}
 	})

@@ -47,7 +47,7 @@ func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequ
 type queryWatch struct {
 	server          *Server
 	query           *dmtv1.QueryRequest
-	metric          window.Metric // empty if the query selects several metrics
+	metric          window.Metric // empty if the query may select other metrics
 	pollInterval    time.Duration
 	minAppliedIndex uint64 // a result is sent only if its applied log index is at least this high
 	// clientHasInitialResult is true if the client has reconnected to a watch whose time window
@@ -80,7 +80,7 @@ func (s *Server) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
 	if err != nil {
 		return nil, err
 	}
-	if metric, one := selector.Metric(); one {
+	if metric, one := selector.Metric(); one && !s.reader.MayHaveOldSpelling(metric) {
 		w.metric = metric
 	}
 	w.clientHasInitialResult = w.minAppliedIndex > 0 && !moving

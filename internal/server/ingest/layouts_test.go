@@ -20,7 +20,8 @@ func TestLayouts_WaitForFormat7(t *testing.T) {
 			response, store := exportTo(t, in, start, values), in.raftNode.Store()
 			marks, err := store.Marks(t.Context(), []storage.MarkKey{layout.Key("explicit")})
 			if err != nil || response != "{}" || (marks[0] != nil) != wantRecord || store.LiveStreams() != 3 {
-				t.Errorf("export = %s, record %x, %v, %d streams, want a record: %v, 3 streams", response, marks, err, store.LiveStreams(), wantRecord)
+				t.Errorf("export = %s, record %x, %v, %d streams, want a record: %v, 3 streams",
+					response, marks, err, store.LiveStreams(), wantRecord)
 			}
 		}
 		f(1, false)

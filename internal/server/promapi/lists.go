@@ -1,6 +1,7 @@
 package promapi
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -94,7 +96,7 @@ func (p *apiRequest) labelNames() (dataWriter, error) {
 				return nil, err
 			}
 		}
-		names := []string{promql.NameLabel, promql.InstanceLabel, promql.NodeLabel}
+		names := []string{promql.NameLabel, promql.InstanceLabel, promql.NodeLabel, cmp.Or(p.senderNodeLabel, promql.NodeLabel)}
 		for _, label := range stored {
 			names = append(names, promql.ShownNames(label)...)
 		}
@@ -124,8 +126,12 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 		own, err = p.metricNames()
 	default:
 		own, err = p.collectPerFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
-			interpretations := promql.InterpretationsOf(label)
-			if label == promql.NodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
+			stored, err := (&spelling.Resolver{Source: p.reader, Span: f.Span}).Label(p.ctx, f.Names, label)
+			if err != nil {
+				return nil, err
+			}
+			interpretations := promql.InterpretationsOf(stored, p.senderNodeLabel)
+			if label == promql.NodeLabel && label != p.senderNodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
 				// The label "node" can mean dmt's node ID or a stored label from Kubernetes.
 				// Dashboards that query "up", or all of the upstream's metrics, expect the
 				// Kubernetes label. Keep only that meaning.

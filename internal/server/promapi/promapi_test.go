@@ -24,7 +24,8 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		nodetest.Add(t, node, `lat{route="/b"}`, "web-2", 5)
 		nodetest.Add(t, node, `escaped{_u533a_="x"}`, "web-2", 5)
 		m := metrics.New()
-		mux := route.NewMux(Routes(query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery), nodetest.Errors, m, Options{}), http.NotFound)
+		reader := query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery)
+		mux := route.NewMux(Routes(reader, nodetest.Errors, m, Options{}), http.NotFound)
 		f := func(target string, wantStatus int, want string) {
 			t.Helper()
 			w := httptest.NewRecorder()
@@ -83,7 +84,8 @@ func TestRoutes_ListMatchingLabelsAndSeries(t *testing.T) {
 			nodetest.Add(t, node, s[0], s[1], 5)
 		}
 		m := metrics.New()
-		mux := route.NewMux(Routes(query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery), nodetest.Errors, m, Options{}), http.NotFound)
+		reader := query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery)
+		mux := route.NewMux(Routes(reader, nodetest.Errors, m, Options{}), http.NotFound)
 		f := func(target, want string, selectors ...string) {
 			t.Helper()
 			w := httptest.NewRecorder()

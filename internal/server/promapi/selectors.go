@@ -1,11 +1,13 @@
 package promapi
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -47,7 +49,7 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 		if err != nil {
 			return nil, err
 		}
-		branches, err := sel.Branches()
+		branches, err := sel.Branches(p.senderNodeLabel)
 		if err != nil {
 			return nil, err
 		}
@@ -58,11 +60,15 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 	return list, nil
 }
 
-// parseSelector parses a match[] selector. If an upstream Prometheus is configured, it does nothing
-// else. Otherwise it warns if the metric is unknown. The exception is "up", which then selects all
-// metrics.
+// parseSelector parses a match[] selector, and resolves its old spellings. Without an upstream
+// Prometheus, it warns if the metric is unknown. The exception is "up", which then selects all metrics.
 func (p *apiRequest) parseSelector(text string) (sel promql.Selector, isUpSelector bool, err error) {
-	if sel, err = promql.ParseSelector(text); err != nil || sel.Name() == "" || p.upstream != nil {
+	sel, err = promql.ParseSelector(text)
+	span, spanErr := p.requestedSpan()
+	if err = cmp.Or(err, spanErr); err == nil {
+		sel, err = sel.WithStoredNames(p.ctx, &spelling.Resolver{Source: p.reader, Span: span})
+	}
+	if err != nil || sel.Name() == "" || p.upstream != nil {
 		return sel, false, err
 	}
 	names, err := p.metricNamesMatchedBy(&selectorWithFilter{Selector: sel, storageFilter: storage.Filter{Names: sel.StoredNames()}})

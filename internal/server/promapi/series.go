@@ -47,7 +47,7 @@ func (p *apiRequest) listSeries() (dataWriter, error) {
 	others = append(others, targets...)
 	n := p.applyListLimit(len(own) + len(others))
 	own = own[:min(n, len(own))]
-	return func(w *bufio.Writer) { writeSeries(w, own, others[:n-len(own)]) }, nil
+	return func(w *bufio.Writer) { p.writeSeries(w, own, others[:n-len(own)]) }, nil
 }
 
 // syntheticUpSeries makes up series of the metric "up", which dmt does not store but dashboards
@@ -65,12 +65,14 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorWithFilter) ([]labelS
 			return nil, err
 		}
 		for _, job := range sortedSet(append(jobs, "")) {
-			instances, err := p.listLabelValues(withConditions(s.storageFilter, promql.LabelIs(jobLabel, job)), promql.InterpretationsOf(promql.InstanceLabel))
+			ofJob := withConditions(s.storageFilter, promql.LabelIs(jobLabel, job))
+			instances, err := p.listLabelValues(ofJob, promql.InterpretationsOf(promql.InstanceLabel, p.senderNodeLabel))
 			if err != nil || len(list) > p.listLimit() {
 				return list, err
 			}
 			for _, instance := range sortedSet(instances) {
 				target := labelSet{promql.NameLabel: upMetricName, promql.InstanceLabel: instance}
+				target[cmp.Or(p.senderNodeLabel, promql.InstanceLabel)] = instance
 				if job != "" {
 					target[jobLabel] = job
 				}
@@ -131,7 +133,7 @@ func (p *apiRequest) firstSeries(names []matchedMetricName, n int) ([]namedSerie
 
 // writeSeries writes a JSON array with one object per series. Each object has the series' labels,
 // sorted by name.
-func writeSeries(to *bufio.Writer, own []namedSeries, others []labelSet) {
+func (p *apiRequest) writeSeries(to *bufio.Writer, own []namedSeries, others []labelSet) {
 	// All series of a metric have the same JSON except for the node ID. The JSON is therefore built
 	// once, with a NUL byte as a placeholder for the ID. The marker matches that placeholder. It
 	// cannot match inside a label value, where JSON escapes quotes.
@@ -144,7 +146,7 @@ func writeSeries(to *bufio.Writer, own []namedSeries, others []labelSet) {
 	var jsonParts []string
 	for i, s := range own {
 		if i == 0 || s.Metric != own[i-1].Metric || s.name != own[i-1].name {
-			labels, nodeNames := promql.SeriesLabels(s.Metric)
+			labels, nodeNames := promql.SeriesLabels(s.Metric, p.senderNodeLabel)
 			for _, name := range nodeNames {
 				labels[name] = "\x00"
 			}

@@ -70,7 +70,9 @@ func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bo
 // Nodes lists the nodes that have values of metric.
 func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
 	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
-		nodes, index, err := r.raftNode.Nodes(ctx, level, metric)
+		q := window.Query{Metric: metric}
+		r.resolveOldSpellings(ctx, &q, r.Now())
+		nodes, index, err := r.raftNode.Nodes(ctx, level, q.Metric)
 		return nodes, index, r.quoteOutcomes(ctx, metric, err)
 	})
 }

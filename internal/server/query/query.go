@@ -127,12 +127,14 @@ func (r *Reader) quoteOutcomes(ctx context.Context, metric window.Metric, err er
 
 // Query evaluates q. Relative times in q are relative to now.
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
-	began := time.Now()
+	began, groupBy := time.Now(), q.GroupBy
+	warnings := r.resolveOldSpellings(ctx, &q, now)
 	res, err := runQuery(ctx, r, q, now, r.raftNode.Query)
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
-	res.Warnings = r.Warnings(ctx, q.Metric.Name())
+	res.Warnings = append(warnings, r.Warnings(ctx, q.Metric.Name())...)
+	restoreGroupNames(res.Results, groupBy)
 	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
@@ -145,22 +147,25 @@ func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([
 		// The query has results and only one node pattern, so that pattern must match.
 		q.Nodes = nil
 	}
+	r.resolveOldSpellings(ctx, &q, r.Now())
 	return r.raftNode.Store().UnmatchedNodes(ctx, q)
 }
 
 // QueryStream evaluates q and streams the result. It calls the function send with the validated
 // query and each part of the result, as soon as that part is computed.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
-	began, merged := time.Now(), 0
+	began, merged, groupBy := time.Now(), 0, q.GroupBy
+	warnings := r.resolveOldSpellings(ctx, &q, now)
 	err := runStreamingQuery(ctx, r, q, now, r.raftNode.QueryStream, func(q window.Query, part window.Answer) (err error) {
 		merged = part.BucketsMerged
 		// A part without results is the header of the response, which lists the unmatched nodes.
 		if len(part.Results) == 0 {
-			part.Warnings = r.Warnings(ctx, q.Metric.Name())
+			part.Warnings = append(warnings, r.Warnings(ctx, q.Metric.Name())...)
 			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
 				return err
 			}
 		}
+		restoreGroupNames(part.Results, groupBy)
 		return send(q, part)
 	})
 	if err == nil {
@@ -201,6 +206,7 @@ func (r *Reader) LiveUntil(ctx context.Context, f storage.Filter, since int64) (
 // Sketches streams the stored rows that q selects to a callback. It returns the log index of the
 // state that it read.
 func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {
+	r.resolveOldSpellings(ctx, &q, now)
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
 		index, err = r.raftNode.Sketches(ctx, q, send)
 		return err
@@ -223,6 +229,7 @@ func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time
 
 func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (window.Outliers, error) {
 	began := time.Now()
+	warnings := r.resolveOldSpellings(ctx, &q.Query, now)
 	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 		q.Top = max(q.Top, minTop)
 		return r.raftNode.Outliers(ctx, q)
@@ -230,7 +237,7 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
-	res.Warnings = r.Warnings(ctx, q.Metric.Name())
+	res.Warnings = append(warnings, r.Warnings(ctx, q.Metric.Name())...)
 	res.Unmatched, err = r.Unmatched(ctx, q.Query, res.Nodes > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err

@@ -1,0 +1,75 @@
+package query
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/spelling"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// selectorToken matches a quoted value or a name in a selector.
+var selectorToken = regexp.MustCompile(`"(\\.|[^"\\])*"|[\w:]+`)
+
+// EscapedNames implements spelling.Source.
+func (r *Reader) EscapedNames(old string) []string { return r.raftNode.Store().EscapedNames(old) }
+
+// FirstValue implements spelling.Source.
+func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
+	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.raftNode.Store().FirstValue(ctx, f) })
+}
+
+// MayHaveOldSpelling reports whether a name in the selector, or one of the labels, may stand for
+// another stored name.
+func (r *Reader) MayHaveOldSpelling(selector window.Metric, labels ...string) bool {
+	names := append(selectorToken.FindAllString(string(selector), 1+2*window.MaxMatchers), labels...)
+	return slices.ContainsFunc(names, func(name string) bool { return len(r.EscapedNames(name)) > 0 })
+}
+
+// resolveOldSpellings replaces the old spellings in q by stored names, and returns warnings for the
+// result. It leaves q unchanged after an error, which the query itself then reports.
+func (r *Reader) resolveOldSpellings(ctx context.Context, q *window.Query, now time.Time) (warnings []string) {
+	tiers, err := r.Tiers()
+	if err != nil || q.Quarantined || len(q.GroupBy) > window.MaxMatchers || !r.MayHaveOldSpelling(q.Metric, q.GroupBy...) {
+		return nil
+	}
+	valid, err := window.Query{Metric: q.Metric, Span: q.Span}.Check(now, tiers.Base())
+	if err != nil {
+		return nil
+	}
+	resolver := spelling.Resolver{Source: r.raftNode.Store(), Span: valid.Span}
+	resolver.Span.From -= int64(q.Range / time.Second)
+	name, err := resolver.Metric(ctx, valid.Metric.Name())
+	resolveLabel := func(label string) string {
+		stored, labelErr := resolver.Label(ctx, []string{name}, label)
+		err = cmp.Or(err, labelErr)
+		return stored
+	}
+	conditions := selectorToken.ReplaceAllStringFunc(string(valid.Metric[len(valid.Metric.Name()):]), resolveLabel)
+	groupBy := slices.Clone(q.GroupBy)
+	for i, label := range groupBy {
+		if stored := resolveLabel(label); !slices.Contains(groupBy, stored) {
+			groupBy[i] = stored
+		}
+	}
+	if err == nil {
+		q.Metric, q.GroupBy = window.Metric(name+conditions), groupBy
+	}
+	return slices.Compact(resolver.Warnings)
+}
+
+// restoreGroupNames gives the labels of results the names by which the query asked for them.
+func restoreGroupNames(results []window.Result, groupBy []string) {
+	for i := range results {
+		for k, l := range results[i].Labels {
+			if l.Name != groupBy[k] {
+				results[i].Labels = slices.Clone(results[i].Labels) // storage may still use the slice
+				results[i].Labels[k].Name = groupBy[k]
+			}
+		}
+	}
+}
