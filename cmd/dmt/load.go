@@ -112,6 +112,7 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 		return cli.UsageError{Err: err}
 	}
 	l := &loader{args: a, streams: s, metric: string(metric), stats: client.LoadStats{Refused: map[string]uint64{}}}
+	l.knownNodes = make(knownNodes)
 	defer l.closeFiles()
 	if err := l.openFiles(ctx); err != nil {
 		return err
@@ -167,6 +168,8 @@ type loader struct {
 	metric  string
 	files   []*loadFile // input files in command-line order
 	client  *client.Client
+
+	knownNodes knownNodes
 
 	rowsRead        uint64 // rows read, including invalid ones
 	invalidRowCount uint64

@@ -75,7 +75,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	}()
 	defer bar.Finish()
 	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
-	sum := newContentHash(l.metric)
+	sum, keptNode := newContentHash(l.metric), ""
 	for ctx.Err() == nil {
 		r, err := rows.Read()
 		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
@@ -84,9 +84,15 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 			continue
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()
-			return rows.DescribeFormat(), rows.Warnings(), nil
+			return rows.DescribeFormat() + keptNode, rows.Warnings(), nil
 		case err != nil:
 			return "", nil, err
+		}
+		if err := l.fetchKnownNodes(ctx, r); err != nil {
+			return "", nil, err
+		}
+		if r.Node = l.knownNodes.chooseNode(r); r.Node == r.NodeWithUnit && r.Node != "" && keptNode == "" {
+			keptNode = fmt.Sprintf("; existing nodes such as %q keep their names", r.Node)
 		}
 		if f.rowCount > 0 && f.rowCount%blockRows == 0 {
 			f.prefixHashes = append(f.prefixHashes, sum.id())

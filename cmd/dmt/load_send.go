@@ -21,13 +21,14 @@ var errChanged = errors.New("the file changed while it was being loaded")
 // rowStream yields the valid rows of a file and maintains their content hash.
 type rowStream struct {
 	*datafile.Reader
-	hash     *contentHash
-	rowsRead int
+	hash       *contentHash
+	rowsRead   int
+	knownNodes knownNodes
 }
 
 func (l *loader) openRowStream(f *loadFile, progress io.Writer) (*rowStream, error) {
 	r, err := f.Rows(progress)
-	return &rowStream{Reader: r, hash: newContentHash(l.metric)}, err
+	return &rowStream{Reader: r, hash: newContentHash(l.metric), knownNodes: l.knownNodes}, err
 }
 
 // next returns the next valid row. Callers read only rows that the first pass has seen, so EOF
@@ -37,6 +38,7 @@ func (s *rowStream) next() (datafile.Row, error) {
 		r, err := s.Read()
 		switch {
 		case err == nil:
+			r.Node = s.knownNodes.chooseNode(r)
 			s.hash.add(r)
 			s.rowsRead++
 			return r, nil

@@ -43,6 +43,8 @@ type columnIndexes struct {
 	extraTimeColumns                    []int // columns with further parts of the time: time of day, AM or PM, zone
 	// if the file has one column per node, the node of each column, or "" for the other columns
 	nodeByColumn []string
+	// if the file has one column per node, Row.NodeWithUnit by column
+	nodeWithUnitByColumn map[int]string
 	// if the file has one column per node, the unit that each column's name states
 	unitByColumn []unitFromName
 }

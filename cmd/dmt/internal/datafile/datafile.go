@@ -103,6 +103,10 @@ type Row struct {
 	Node  string
 	Value sketch.Number
 
+	// NodeWithUnit is the name of the column, such as "web-1 (ms)", if Node is that name without its
+	// unit. Otherwise it is empty.
+	NodeWithUnit string
+
 	// Metric is Options.Metric with the labels of this row. It is empty without LabelColumns.
 	Metric string
 

@@ -347,6 +347,7 @@ func (r *Reader) parseRowWithColumnPerNode(row Row, cells []string) (err error) 
 			r.pendingRows = r.pendingRows[:0]
 			return fmt.Errorf("column %.80q: %w", node, err)
 		}
+		row.NodeWithUnit = r.format.nodeWithUnitByColumn[i]
 		r.pendingRows = append(r.pendingRows, row)
 	}
 	return nil

@@ -132,6 +132,7 @@ func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error
 		return nil
 	}
 	assignedNodes := map[string]bool{}
+	c.nodeWithUnitByColumn = map[int]string{}
 	for _, i := range c.valueColumns() {
 		// A node name may end in something that looks like a unit: in web-us, "us" is a region. So
 		// if some columns have no unit, accept only a unit in brackets, and never "us".
@@ -139,6 +140,7 @@ func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error
 			c.unitByColumn[i] = unitFromName{}
 		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {
 			c.nodeByColumn[i] = name
+			c.nodeWithUnitByColumn[i], _ = normaliseName(header[i]) // an invalid name is reported for the node
 		}
 		if assignedNodes[c.nodeByColumn[i]] {
 			return ambiguousFormatErrorf("two columns are for the node %.80q: choose one with --value-column %d --node NAME, without --wide", c.nodeByColumn[i], i+1)
