@@ -95,9 +95,7 @@ func (s Selector) WithStoredNames(ctx context.Context, r *spelling.Resolver) (Se
 		if err != nil {
 			return s, err
 		}
-		renamed := *m
-		renamed.Name = stored
-		resolved.matchers = append(resolved.matchers, &renamed)
+		resolved.matchers = append(resolved.matchers, renameMatcher(m, stored))
 	}
 	return resolved, nil
 }

@@ -85,6 +85,9 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
 	span = window.Span{From: span.From - margin, To: span.To + margin}
 	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Span: span})
+	if err == nil && len(stored) == 0 && v.Coverage != nil { // the upstream's history gets the labels of dmt's later data
+		stored, err = v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions})
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -279,6 +279,15 @@ func TestSources_ExternalLabels(t *testing.T) {
 	}
 }
 
+func TestSources_DistantHistoryHasTodaysLabels(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+		s.scrape(`x{job="shop",node="w"}`, "a", -4*86400, present)
+		s.receive(`x{cluster="eu",job="shop",node="w"}`, "a", 0, present)
+		s.want(`rate(x_count[1m]) / rate(x_count{cluster="eu",node="w"}[1m] offset 3d)`, instant(600),
+			`{cluster="eu",instance="a",job="shop",node="w"} 1`)
+	})
+}
+
 func TestSources_LabelsThatDMTDoesNotStore(t *testing.T) {
 	merge, err := intake.ParseMergeRules([]string{"x:path"})
 	if err != nil {
@@ -300,6 +309,8 @@ func TestSources_LabelsThatDMTDoesNotStore(t *testing.T) {
 		s.receive(shop, "p", 0, present)
 		both := graph(0, 600, 600)
 		s.want("rate(x_count[1m])", both, `{instance="p",job="shop"} 100 1`)
+		s.want(`sum by (pod) (rate(x_count{pod="p"}[1m]))`, both, `{pod="p"} 100 1`)
+		s.want(`rate(x_count{pod="p"}[1m])`, both, `{instance="p",job="shop",pod="p"} 100 1`)
 		s.want(`sum(rate(x_count{instance="p"}[1m]))`, both, "{} 100 1")
 		s.want(`sum(rate(x_count{instance="host:80"}[1m]))`, both, "{} 100 100")
 	})
