@@ -29,7 +29,7 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 		db.deleteLiveness(m, d)
 	}
 	if len(db.queueRemovals(metrics, d, index, result.Aligned, &result.results)) > 0 {
-		db.recordDelete(*d)
+		db.recordDelete(*d, metrics)
 	}
 	if d.Whole() {
 		for _, m := range metrics {

@@ -7,13 +7,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxDeleteHistoryBytes bounds the encoded deleteHistory, which every flush writes. It is part of
-// ClusterFormat7, and exceeds the size of any one delete.
+// maxDeleteHistoryBytes bounds the encoded deleteHistory, which every flush writes. It
+// exceeds the size of any one delete.
 const maxDeleteHistoryBytes = 64 << 10
 
 // deleteHistory lists past deletes, oldest first. Without it, deleted values would look like values
 // that never arrived, which PromQL takes from the upstream Prometheus. The list is replaced, never
 // modified. Its encoding is that of its entries; see Deletion.append.
+//
+// An entry begins at the catalogue's time bound of its metrics. Members may differ in that bound, by
+// time without values, so Hash omits the history.
 type deleteHistory []Deletion
 
 // withDelete returns the history with one more delete. If the history is full, the deletes of that
@@ -55,11 +58,16 @@ func readDeleteHistory(r *binread.Reader) (h deleteHistory) {
 	return h
 }
 
-// recordDelete adds a delete to the history. A delete does not affect later values. DB.mu is held.
-func (db *DB) recordDelete(d Deletion) {
+// recordDelete adds a delete to the history. It leaves out the time before the deleted metrics began, and
+// the future. DB.mu is held.
+func (db *DB) recordDelete(d Deletion, metrics []*metric) {
 	s := &db.appliedState
-	d.Span.To = min(d.Span.To, db.cluster.Tiers.Base().Bucket(s.clockMs/1000).End())
-	if db.cluster.Format >= ClusterFormat7 && !d.Span.Empty() {
+	var stored window.Span
+	for _, m := range metrics {
+		stored = enclosingSpan(stored, enclosingSpan(m.valueSpan, m.liveSpan))
+	}
+	d.Span = d.Span.Intersect(window.Span{From: stored.From, To: db.cluster.Tiers.Base().Bucket(s.clockMs / 1000).End()})
+	if db.cluster.Format >= ClusterFormat7 && !stored.Empty() && !d.Span.Empty() {
 		// Decoding copies the strings, which may point into a log entry.
 		s.pastDeletes = s.pastDeletes.withDelete(readDeletion(&binread.Reader{Rest: d.append(nil)}))
 	}

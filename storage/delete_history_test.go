@@ -19,8 +19,8 @@ func TestExclusions_RecordDeletesFromFormat7(t *testing.T) {
 		end := db.appliedState.clockMs/10_000*10 + 10
 		db.checkAcrossRestart(func() {
 			got := db.Exclusions("m")
-			if len(got) != want || want > 0 && (got[0].Nodes[0] != "x" || got[0].Span.To != end) || len(db.Exclusions("other")) > 0 {
-				t.Errorf("format %d: Exclusions = %v, want %d of node x, ending at %d", format, got, want, end)
+			if len(got) != want || want > 0 && (got[0].Nodes[0] != "x" || got[0].Span != spanOf(100, end)) || len(db.Exclusions("other")) > 0 {
+				t.Errorf("format %d: Exclusions = %v, want %d of node x, from 100 to %d", format, got, want, end)
 			}
 		})
 	}

@@ -79,9 +79,6 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for i := range v.appliedState.quarantineRules {
 		d.writeBytes(v.appliedState.quarantineRules[i].append(nil))
 	}
-	for i := range v.appliedState.pastDeletes {
-		d.writeBytes(v.appliedState.pastDeletes[i].append(nil))
-	}
 	for i := range v.appliedState.coarseSpans {
 		d.writeBytes(v.appliedState.coarseSpans[i].append(nil))
 	}

@@ -51,9 +51,9 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 	if end < storage.AliveFrom(v.Now.Unix()) || r.coverage != nil && len(r.coverage.Own) == 0 {
 		return nil
 	}
-	// A rare label set says little about its sender, so look at all label sets of the job.
+	// A rare label set says little about its sender, so look at all label sets of the target.
 	sender := *r.resolvedSelector
-	sender.labelConditions = coverage.OnJob(r.labelConditions)
+	sender.labelConditions = coverage.OnTarget(r.labelConditions)
 	untilByNode, err := v.Source.LiveUntil(v.ctx, sender.storageFilter(window.Span{}), window.MaxTime)
 	if err != nil || len(untilByNode) == 0 {
 		return err

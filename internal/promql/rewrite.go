@@ -32,6 +32,10 @@ func (v *evaluation) upstreamMatchers(r *sketchQuery) (matchers []*labels.Matche
 		case m.Name == boundLabel:
 		case m.Name == LeLabel && slices.ContainsFunc(r.upstreamEdges, func(edge string) bool { return !m.Matches(edge) }):
 			matchers = append(matchers, matchOneOf(m.Name, r.upstreamEdges...))
+		case m.Name == LeLabel && m.Type == labels.MatchNotEqual && m.Value != infLabel: // as in bucketFilter.accepts
+			other := matchOneOf(m.Name, m.Value, spellEdge(m.Value), spellEdge(m.Value)+".0")
+			other.Type = labels.MatchNotRegexp
+			matchers = append(matchers, other)
 		case m.Name == NameLabel || m.Name == LeLabel:
 			matchers = append(matchers, m)
 		case !r.hasLabel(m.Name) || m.Matches("") || !m.Matches(external):

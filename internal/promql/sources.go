@@ -74,6 +74,9 @@ func (v *evaluation) chooseSources(root parser.Expr, at Instants) (s stepSources
 		if r.coverage.IsPresumed && r.coverage.Err != nil {
 			v.addInfo("%s was not compared with the upstream's series: %v", r.nameAsWritten, r.coverage.Err)
 		}
+		if len(r.coverage.Excluded) > 0 {
+			v.addInfo("values of %s are deleted or quarantined in dmt, and are not taken from the upstream", r.name)
+		}
 	}
 	if s.lacking != "" {
 		v.Warn("the result is incomplete: dmt lacks data of %s that the upstream Prometheus may have, "+
@@ -108,7 +111,10 @@ func (v *evaluation) compareSources(root parser.Expr, at Instants, fresh bool) (
 		}
 	}
 	prefersUpstream := func(s step) bool { return !s.needsDMT && (s.missing != nil || s.behind != nil || combinesCounts) }
-	keepsAll := !slices.ContainsFunc(steps, prefersUpstream) || fresh && slices.ContainsFunc(queries, v.selectsUnsentEdge)
+	keepsAll := !slices.ContainsFunc(steps, prefersUpstream)
+	for i := 0; fresh && !keepsAll && i < len(queries); i++ {
+		keepsAll = !v.fetchUpstreamEdges(queries[i])
+	}
 	if !keepsAll {
 		s.isForwarded = make([]bool, len(steps))
 	}
@@ -173,19 +179,30 @@ func (v *evaluation) compareSelector(r *sketchQuery, fresh bool) (missing spanse
 	if r.coverage, err = v.Coverage.Compare(v.ctx, req); err != nil {
 		return nil, err
 	}
-	lacksLabel := r.selectsDroppedInstance || r.matchesNothing
-	for name := range r.coverage.Dropped {
-		lacksLabel = lacksLabel || r.keepsLabel(name)
-	}
-	for _, m := range r.seriesMatchers() {
-		// An empty dashboard variable gives cluster="", which an external label no longer matches.
-		isEmptyVariable := m.Value == "" && !m.Matches(r.coverage.External[m.Name])
-		lacksLabel = lacksLabel || r.coverage.Dropped[m.Name] && m.Value != ".*" || isEmptyVariable && m.Matches("") && r.hasLabel(m.Name)
-	}
-	if lacksLabel {
+	if r.needsLabelsOfUpstream() {
 		return r.coverage.Upstream, nil
 	}
 	return r.coverage.Missing, nil
+}
+
+// needsLabelsOfUpstream reports whether r depends on a difference between the labels in both sources.
+func (r *sketchQuery) needsLabelsOfUpstream() bool {
+	for name := range r.coverage.Dropped {
+		if r.keepsLabel(name) {
+			return true
+		}
+	}
+	for _, m := range r.seriesMatchers() {
+		if r.coverage.Dropped[m.Name] && m.Value != ".*" {
+			return true
+		}
+		// An empty dashboard variable gives cluster="", which an external label no longer matches.
+		isPositive := m.Type == labels.MatchEqual || m.Type == labels.MatchRegexp
+		if isPositive && r.hasLabel(m.Name) && m.Matches("") && !m.Matches(r.coverage.External[m.Name]) {
+			return true
+		}
+	}
+	return r.selectsDroppedInstance || r.matchesNothing
 }
 
 // seriesMatchers returns the matchers that select among the histograms of a name.
@@ -220,10 +237,10 @@ func (v *evaluation) usesFeatureOfDMT(r *sketchQuery) bool {
 	return r.estimateOrBound != estimate || r.classicSuffix == "_bucket" && !isClassicForm
 }
 
-// selectsUnsentEdge reports whether r lists an le for which the upstream has no bucket.
-func (v *evaluation) selectsUnsentEdge(r *sketchQuery) bool {
+// fetchUpstreamEdges sets r.upstreamEdges, and reports whether the upstream has each le that r lists.
+func (v *evaluation) fetchUpstreamEdges(r *sketchQuery) bool {
 	if r.resultKind != kindDistribution || !r.leFilter.hasListedEdges {
-		return false
+		return true
 	}
 	selector := parser.VectorSelector{Name: r.selector.Name}
 	selector.LabelMatchers = slices.DeleteFunc(v.upstreamMatchers(r), func(m *labels.Matcher) bool { return m.Name == LeLabel })
@@ -233,7 +250,7 @@ func (v *evaluation) selectsUnsentEdge(r *sketchQuery) bool {
 		return err
 	}); err != nil {
 		v.Warn("the buckets of %s in the upstream are unknown: %v", r.nameAsWritten, err)
-		return true
+		return false
 	}
 	for _, b := range r.leFilter.listedBuckets {
 		n := len(r.upstreamEdges)
@@ -243,10 +260,10 @@ func (v *evaluation) selectsUnsentEdge(r *sketchQuery) bool {
 			}
 		}
 		if len(edges) > 0 && len(r.upstreamEdges) == n {
-			return true
+			return false
 		}
 	}
-	return false
+	return true
 }
 
 // spellEdge returns a value of le as dmt writes it, for example 1 for 1.0.

@@ -145,6 +145,7 @@ func TestSources_HistoryComesFromTheUpstream(t *testing.T) {
 			s.want(`sum by (le) (rate(x_bucket{le="`+le+`"}[1m]))`, graph(0, 600, 600), `{le="`+le+`"} 100 1`)
 		}
 		s.want("sum by (le) (rate(x_bucket[1m]))", instant(0), `{le="+Inf"} 100; {le="1"} 100`)
+		s.want(`sum by (le) (rate(x_bucket{le!="1"}[1m]))`, instant(0), `{le="+Inf"} 100`)
 		s.want(`sum by (node) (rate(x_count{node="a"}[1m]))`, graph(0, 600, 600), `{node="a"} 100 1`)
 
 		s.wantNoted(`sum(increase(x_count{dmt_bound="lower"}[1h]))`, instant(600), "{} 600", "incomplete")
@@ -222,6 +223,32 @@ func TestSources_DataOfDMTDoesNotVanish(t *testing.T) {
 	})
 }
 
+// The steps of the survey of a day are at -17415 and -13815.
+func TestSources_DifferencesBetweenTwoSteps(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) { // an outage that ends with a rollout
+		s.scrape(shop, "old", -30000, -15000)
+		s.receive(shop, "old", -30000, -16000)
+		s.scrapeAndReceive(shop, "new", -15000, present)
+		s.scrapeAndReceive(`x{job="later"}`, "a", -11000, -9000)
+		s.want(totalRate, graph(-17500, -7500, 1000), "{} 1 100 100 100 1 1 1 2 2 1 1")
+	})
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) { // the end of the upstream's retention
+		s.scrape(shop, "a", -15000, present)
+		s.scrape(shop, "unsent", -15000, present)
+		s.receive(shop, "a", -17000, present)
+		s.want(totalRate, graph(-16500, -14500, 1000), "{} 1 1 200")
+	})
+}
+
+func TestSources_AmbiguousSenderIsNotTheUpstream(t *testing.T) {
+	withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+		s.scrape(shop, "a", longAgo, present)
+		s.receive(`x{cluster="eu",job="shop"}`, "a", longAgo, present)
+		s.receive(`x{cluster="ap",job="shop"}`, "a", longAgo, 0)
+		s.want(`sum(rate(x_count{cluster="ap"}[1m]))`, instant(600), "")
+	})
+}
+
 func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 	all, recent := window.Span{From: window.MinTime, To: window.MaxTime}, window.Span{From: begin, To: begin + 600}
 	node := []string{"bad"}
@@ -244,11 +271,9 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 				}
 				s.want(totalRate, instant(600), "{} 2")
 				s.apply(&c.entry)
-				s.wantNoted(totalRate, instant(600), c.want, "")
+				s.wantNoted(totalRate, instant(600), c.want, "deleted or quarantined")
 				s.want(totalRate+" + 0 * sum(x_total)", instant(600), c.want)
-				if name != "metric" {
-					s.want(totalRate, instant(-600), "{} 200")
-				}
+				s.want(totalRate, instant(-600), "{} 200")
 				if s.advance(300); name != "quarantine" {
 					s.want(totalRate, instant(900), "{} 200")
 				}
@@ -272,6 +297,7 @@ func TestSources_ExternalLabels(t *testing.T) {
 			s.want("count by (cluster) (x_count)", both, `{cluster="e$u"} 1 1`)
 			s.want(`rate(x_count{cluster="us"}[1m])`, both, "")
 			s.want(`sum(rate(x_count{cluster=""}[1m]))`, both, "{} 100 100")
+			s.want(`sum(rate(x_count{cluster=~"|us"}[1m]))`, both, "{} 100 100")
 			s.wantNoted("rate(x_count[1m]) / rate(x_total[1m])", both, theirs+" 1 1", "combines counts")
 			s.want("histogram_quantile(0.5, rate(x_bucket[1m])) and x_total", both, theirs+" 0.5 0.25")
 			s.want(`rate(x_count{dmt_bound="lower"}[1m]) and x_total`, instant(600), theirs+" 1")

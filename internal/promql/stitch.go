@@ -16,6 +16,10 @@ import (
 // evaluates steps that dmt answers.
 const maxForwardedRanges = 4
 
+// maxForwardWait limits the wait for forwarded steps. With a larger value, Grafana gives up first while
+// the upstream hangs. With a smaller one, slow queries lose these steps.
+const maxForwardWait = 20 * time.Second
+
 // evaluateOnBothSources evaluates a planned expression of which some steps are forwarded. If the
 // upstream fails, dmt answers these steps too, and warns.
 func (v *evaluation) evaluateOnBothSources(root *parser.Expr, expression string, at Instants, s stepSources) (*Result, error) {
@@ -26,7 +30,7 @@ func (v *evaluation) evaluateOnBothSources(root *parser.Expr, expression string,
 	if isUnchanged {
 		text = expression
 	}
-	wait := time.Hour // these steps are worth as much of the request's time as waitAtMost allows
+	wait := maxForwardWait
 	if slices.ContainsFunc(v.sketchQueries(), func(r *sketchQuery) bool { return r.coverage.Err != nil }) {
 		wait = maxOptionalWait
 	}

@@ -55,6 +55,9 @@ const keyVersion = "prometheus 1"
 // target can then be mistaken for new series.
 var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "env", "environment", "namespace", "pod", "prometheus", "region"}
 
+// IsTargetLabel reports whether a label is taken to identify a scrape target.
+func IsTargetLabel(name string) bool { return slices.Contains(targetLabels, name) }
+
 // seriesIdentifier derives the metric, node and stream identity from the labels of each series in a
 // request. It reuses its buffers, and caches the results that consecutive series usually share.
 type seriesIdentifier struct {
@@ -143,7 +146,7 @@ func classifyLabel(name string, o *Options) labelClassification {
 		name: name, mappedName: mappedName,
 		identifiesReplica: slices.Contains(o.ReplicaLabels, name),
 		identifiesProcess: name == DefaultNodeLabel || name == "job",
-		identifiesTarget:  name == o.NodeLabel || slices.Contains(targetLabels, name),
+		identifiesTarget:  name == o.NodeLabel || IsTargetLabel(name),
 	}
 }
 

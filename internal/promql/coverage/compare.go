@@ -78,12 +78,21 @@ func (s *surveyor) compare(pairs map[string]*pair) {
 		s.removeOtherSenders(p)
 		for _, series := range p.stored {
 			first, received = min(first, series.live[0].From), append(received, series)
+			j := s.jobOf(p)
+			j.received = spanset.AddAll(j.received, series.live)
 		}
 	}
 	for _, p := range pairs {
 		s.comparePair(p, first)
 	}
-	s.findAddedLabels(received)
+	s.findAddedLabels(append(received, s.ambiguous...))
+}
+
+func (s *surveyor) jobOf(p *pair) *job {
+	if len(p.scraped) > 0 {
+		return p.scraped[0].job
+	}
+	return s.findOrAddJob(p.stored[0].labels.Get(jobLabel))
 }
 
 // removeOtherSenders leaves in p only the stored series that came from the upstream. Of several that
@@ -93,13 +102,17 @@ func (s *surveyor) removeOtherSenders(p *pair) {
 		return cmp.Or(a.labels.Len()-b.labels.Len(), labels.Compare(a.labels, b.labels))
 	})
 	var live spanset.Set
+	var numLabels int
 	p.stored = slices.DeleteFunc(p.stored, func(series storedSeries) bool {
 		isSecond := spanset.Seconds(spanset.Intersect(series.live, live)) >= min(handoverSeconds, spanset.Seconds(series.live))
 		if isSecond && slices.Contains(s.sharedNames, NodeLabel) || len(p.scraped) == 0 && !s.mayBeUnsampled(series) {
+			if series.labels.Len() == numLabels {
+				s.ambiguous = append(s.ambiguous, series)
+			}
 			s.addOwn(series.labels, series.live)
 			return true
 		}
-		live = spanset.AddAll(live, series.live)
+		live, numLabels = spanset.AddAll(live, series.live), series.labels.Len()
 		return false
 	})
 }
@@ -107,7 +120,7 @@ func (s *surveyor) removeOtherSenders(p *pair) {
 // mayBeUnsampled reports whether the upstream may have had a series between two steps. That is open
 // only in a survey by target, which has no listing.
 func (s *surveyor) mayBeUnsampled(series storedSeries) bool {
-	return s.byTarget && s.scrapedJobs[series.labels.Get(jobLabel)] && spanset.Seconds(series.live) <= s.stepSeconds+maxIntervalSeconds
+	return s.byTarget && s.jobs[series.labels.Get(jobLabel)] != nil && spanset.Seconds(series.live) <= s.stepSeconds+maxIntervalSeconds
 }
 
 func (s *surveyor) addOwn(l labels.Labels, set spanset.Set) {
@@ -135,7 +148,7 @@ func (s *surveyor) comparePair(p *pair, first int64) {
 	for _, series := range p.scraped {
 		s.findMissing(series, live, first)
 		if n := len(series.possible); n == 0 || series.possible[n-1].To == window.MaxTime {
-			interval = max(interval, s.intervalByJob[series.labels.Get(jobLabel)])
+			interval = max(interval, series.job.intervalSeconds)
 		}
 		series.labels.Range(func(l labels.Label) {
 			if len(p.stored) > 0 && l.Name != NodeLabel && s.external[l.Name] == "" && !p.stored[0].labels.Has(l.Name) {
@@ -147,10 +160,12 @@ func (s *surveyor) comparePair(p *pair, first int64) {
 		if node := series.labels.Get(NodeLabel); interval > s.intervalByNode[node] {
 			s.intervalByNode[node] = interval
 		}
-		// Only a time that is longer than a step proves that the upstream lacks the series.
-		s.addOwn(series.labels, slices.DeleteFunc(spanset.Subtract(series.live, certain), func(rest window.Span) bool {
+		// The upstream lacks the series if it lacks the whole job, or if that lasts longer than a step.
+		long := slices.DeleteFunc(spanset.Subtract(series.live, certain), func(rest window.Span) bool {
 			return min(rest.To, s.until)-rest.From <= s.stepSeconds+maxIntervalSeconds
-		}))
+		})
+		j := s.jobOf(p)
+		s.addOwn(series.labels, spanset.AddAll(spanset.Subtract(long, j.present), spanset.Intersect(series.live, j.absent)))
 	}
 }
 
@@ -160,7 +175,8 @@ func (s *surveyor) findMissing(series *scrapedSeries, live spanset.Set, first in
 	s.excluded.add(series.labels, spanset.Intersect(excluded, series.possible))
 	var missing spanset.Set
 	for _, gap := range spanset.Subtract(spanset.Subtract(series.possible, live), excluded) {
-		if spanset.Overlaps(series.certain, gap) || gap.From < first {
+		withoutJob := spanset.Subtract(spanset.Add(nil, window.Span{From: gap.From, To: min(gap.To, s.until)}), series.job.received)
+		if spanset.Overlaps(series.certain, gap) || gap.From < first || spanset.Seconds(withoutJob) > s.marginSeconds() {
 			// The scrape that ends a gap is a baseline, or has the values of the whole gap.
 			missing = spanset.Add(missing, window.Span{From: gap.From, To: min(gap.To+1, window.MaxTime)})
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -58,6 +59,7 @@ type Report struct {
 	Missing  spanset.Set // the upstream has data that dmt lacks
 	Behind   spanset.Set // a selected target is overdue, so the upstream may have data that dmt lacks
 	Own      spanset.Set // dmt has data that the upstream lacks, or has excluded data on purpose
+	Excluded spanset.Set // the upstream has data that is deleted or quarantined in dmt
 	Upstream spanset.Set // the upstream has any series of the name
 
 	// External holds the labels that the upstream's series gain on their way to dmt.
@@ -82,7 +84,6 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 		maps.Copy(r.Dropped, s.dropped)
 		maps.Copy(r.Varying, s.varying)
 	}
-	var excluded spanset.Set
 	rest := req.Filter.Span
 	for _, s := range surveys { // the finest survey of a time applies
 		within := rest.Intersect(window.Span{From: s.from, To: window.MaxTime})
@@ -90,17 +91,17 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 		matchers := slices.DeleteFunc(slices.Clone(req.Matchers), func(m *labels.Matcher) bool { return !s.keepsLabel(m.Name) })
 		r.Missing = s.missing.addSelected(r.Missing, within, matchers, r.External)
 		r.Own = s.own.addSelected(r.Own, within, matchers, nil)
-		excluded = s.excluded.addSelected(excluded, within, matchers, r.External)
+		r.Excluded = s.excluded.addSelected(r.Excluded, within, matchers, r.External)
 		r.Upstream = spanset.AddAll(r.Upstream, spanset.Intersect(s.upstream, spanset.Add(nil, within)))
 	}
-	if r.IsPresumed = !rest.Empty(); r.IsPresumed || len(excluded) > 0 {
+	if r.IsPresumed = !rest.Empty(); r.IsPresumed || len(r.Excluded) > 0 {
 		first, err := c.store.FirstValue(ctx, storage.Filter{Names: req.Filter.Names})
 		if err != nil {
 			return nil, err
 		}
-		// A delete of all time does not hide the history that other series have from before dmt.
+		// A quarantine of all time does not hide the history that other series have from before dmt.
 		before, unknown := spanset.Add(nil, window.Span{From: window.MinTime, To: first}), spanset.Add(nil, rest)
-		r.Own = spanset.AddAll(r.Own, spanset.Subtract(excluded, spanset.Intersect(r.Missing, before)))
+		r.Own = spanset.AddAll(r.Own, spanset.Subtract(r.Excluded, spanset.Intersect(r.Missing, before)))
 		// Without a survey, presume that only the upstream has the time before dmt's first value.
 		r.Missing = spanset.AddAll(r.Missing, spanset.Intersect(unknown, before))
 		r.Own = spanset.AddAll(r.Own, spanset.Subtract(unknown, before))
@@ -118,7 +119,7 @@ func (c *Cache) findOverdueTargets(ctx context.Context, req Request, s *survey, 
 	if f.Span.To < s.until-maxIntervalSeconds {
 		return nil
 	}
-	f.Labels = OnJob(f.Labels)
+	f.Labels = OnTarget(f.Labels)
 	untilByNode, err := c.store.LiveUntil(ctx, f, s.until-maxIntervalSeconds)
 	for node, until := range untilByNode {
 		if interval, ok := s.intervalByNode[node]; ok && until+interval+deliverySeconds <= req.Now.Unix() {
@@ -129,9 +130,9 @@ func (c *Cache) findOverdueTargets(ctx context.Context, req Request, s *survey, 
 	return err
 }
 
-// OnJob returns the conditions on the label job. Together with the node, they select whole targets.
-func OnJob(conditions []storage.LabelCondition) []storage.LabelCondition {
-	return slices.DeleteFunc(slices.Clone(conditions), func(c storage.LabelCondition) bool { return c.Label() != jobLabel })
+// OnTarget returns the conditions that select whole targets.
+func OnTarget(conditions []storage.LabelCondition) []storage.LabelCondition {
+	return slices.DeleteFunc(slices.Clone(conditions), func(c storage.LabelCondition) bool { return !remotewrite.IsTargetLabel(c.Label()) })
 }
 
 // HasExclusions reports whether values of a stored name were deleted or quarantined.

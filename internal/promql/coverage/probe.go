@@ -62,6 +62,7 @@ func fetch[T any](ctx context.Context, call API, path string, span window.Span, 
 // sample evaluates an expression at from, and at every step up to and including until.
 func (p *prober) sample(ctx context.Context, expression string, from, until, step int64) ([]sampledSeries, error) {
 	form := url.Values{"query": {expression}, "step": {strconv.FormatInt(step, 10)}}
+	form.Set("nocache", "1") // VictoriaMetrics would move the steps
 	data, err := fetch[struct{ Result []sampledSeries }](ctx, p.call, "query_range", window.Span{From: from, To: until + 1}, form)
 	return data.Result, err
 }

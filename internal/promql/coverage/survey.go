@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
@@ -61,6 +61,7 @@ func (s *survey) sizeBytes() int {
 // scrapedSeries is a series of the upstream. Between two steps, it is unknown when it began or ended.
 type scrapedSeries struct {
 	labels            labels.Labels
+	job               *job
 	certain, possible spanset.Set
 }
 
@@ -77,18 +78,18 @@ type surveyor struct {
 	cache      *Cache
 	configured map[string]string // the upstream's external labels
 
-	scraped       map[string]*scrapedSeries // by labels
-	scrapedJobs   map[string]bool
-	intervalByJob map[string]int64
-	stored        []storedSeries
-	exclusions    []exclusion
-	storedNames   []string // with the resource prefix
-	sharedNames   []string // sorted names of the labels by which series are paired
+	scraped     map[string]*scrapedSeries // by labels
+	jobs        map[string]*job
+	stored      []storedSeries
+	ambiguous   []storedSeries // series that match an upstream series as well as its partner does
+	exclusions  []exclusion
+	storedNames []string // with the resource prefix
+	sharedNames []string // sorted names of the labels by which series are paired
 }
 
 func (c *Cache) takeSurvey(key entryKey, exclusions []storage.Quarantine, now time.Time, byTarget bool) (_ *survey, err error) {
 	until := now.Unix() - settleSeconds
-	s := &surveyor{entryKey: key, cache: c, scraped: map[string]*scrapedSeries{}, scrapedJobs: map[string]bool{}, survey: &survey{
+	s := &surveyor{entryKey: key, cache: c, scraped: map[string]*scrapedSeries{}, jobs: map[string]*job{}, survey: &survey{
 		from: until - key.steps*key.stepSeconds, until: until, byTarget: byTarget,
 		missing: seriesBySpan{}, own: seriesBySpan{}, excluded: seriesBySpan{}, intervalByNode: map[string]int64{},
 		external: map[string]string{}, dropped: map[string]bool{}, varying: map[string]bool{},
@@ -105,6 +106,9 @@ func (c *Cache) takeSurvey(key entryKey, exclusions []storage.Quarantine, now ti
 		return nil, err
 	}
 	pairs := s.pairSeries()
+	if err := s.locateJobs(); err != nil {
+		return nil, err
+	}
 	if err := cmp.Or(s.locateShortSeries(pairs), s.readIntervals()); err != nil {
 		return nil, err
 	}
@@ -120,11 +124,22 @@ func (s *surveyor) selector(matchers ...string) string {
 	return "{" + strings.Join(append(matchers, fmt.Sprintf("__name__=%q", s.Upstream)), ",") + "}"
 }
 
+// scrapeAges returns an expression for the time since each series' last scrape.
+func (s *surveyor) scrapeAges(matchers ...string) string {
+	return fmt.Sprintf("time() - timestamp(%s) < %d", s.selector(matchers...), lookbackSeconds)
+}
+
+// scrapeTime converts a point of scrapeAges. Ingestion dates a scrape just before its timestamp.
+func scrapeTime(p model.SamplePair) int64 {
+	ageMs := min(max(0, int64(p.Value*1000+0.5)), lookbackSeconds*1000)
+	return (int64(p.Timestamp) - ageMs - 1) / 1000
+}
+
 // readUpstream reads the time of each series' last scrape before each step, which is far cheaper for
 // the upstream than reading all samples. A listing adds the series that lived between two steps.
 func (s *surveyor) readUpstream(span window.Span) error {
 	c := s.cache
-	ages := fmt.Sprintf("time() - timestamp(%s) < %d", s.selector(), lookbackSeconds)
+	ages := s.scrapeAges()
 	removed := slices.Concat(c.rules.MergeRules.LabelsOf(s.Stored), c.rules.ReplicaLabels, []string{"__name__", "le"})
 	var kept []string
 	if s.byTarget {
@@ -161,9 +176,8 @@ func (s *surveyor) addSamples(sampled sampledSeries) {
 	series, step := s.findOrAddScraped(sampled.Metric), s.stepSeconds
 	var previous, runStart int64
 	for i, p := range sampled.Values {
-		// Ingestion dates a scrape at the last instant before its timestamp.
-		at, ageMs := p.Timestamp.Unix(), min(max(0, int64(p.Value*1000+0.5)), lookbackSeconds*1000)
-		scrapedAt := (int64(p.Timestamp) - ageMs - 1) / 1000
+		at, scrapedAt := p.Timestamp.Unix(), scrapeTime(p)
+		series.job.isSampled[at] = true
 		if i == 0 || at-previous > 2*step { // one absence may be a single failed scrape
 			runStart = scrapedAt
 		}
@@ -202,7 +216,7 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 	l := labels.FromMap(mapped)
 	key := string(l.Bytes(nil))
 	if s.scraped[key] == nil {
-		s.scraped[key], s.scrapedJobs[metric[jobLabel]] = &scrapedSeries{labels: l}, true
+		s.scraped[key] = &scrapedSeries{labels: l, job: s.findOrAddJob(metric[jobLabel])}
 	}
 	return s.scraped[key]
 }
@@ -235,11 +249,12 @@ func (s *surveyor) readStore(span window.Span) (err error) {
 
 // locateShortSeries finds the times of the series that dmt lacks, and that no step has sampled.
 func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
-	short, nodes := make(map[*scrapedSeries]bool), make(map[string]bool)
+	short := make(map[*scrapedSeries]bool)
+	var nodes []string
 	for _, p := range pairs {
 		for _, series := range p.scraped {
 			if len(p.stored) == 0 && len(series.certain) == 0 {
-				short[series], nodes[regexp.QuoteMeta(series.labels.Get(NodeLabel))] = true, true
+				short[series], nodes = true, append(nodes, series.labels.Get(NodeLabel))
 			}
 		}
 	}
@@ -247,8 +262,7 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 		return nil
 	}
 	c := s.cache
-	selector := s.selector(fmt.Sprintf("%s=~%q", c.rules.NodeLabel, strings.Join(slices.Sorted(maps.Keys(nodes)), "|")))
-	counts := fmt.Sprintf("count_over_time(%s[%ds])", selector, s.stepSeconds)
+	counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(matchOneOf(c.rules.NodeLabel, nodes)), s.stepSeconds)
 	list, err := c.upstream.sample(c.ctx, counts, s.from+s.stepSeconds, s.until, s.stepSeconds)
 	for _, sampled := range list {
 		if series := s.findOrAddScraped(sampled.Metric); short[series] {
@@ -256,23 +270,6 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 				series.certain = spanset.Add(series.certain, window.Span{From: p.Timestamp.Unix() - s.stepSeconds, To: p.Timestamp.Unix()})
 			}
 			series.possible = series.certain
-		}
-	}
-	return err
-}
-
-// readIntervals reads the scrape interval of each job. Only the finest survey needs it.
-func (s *surveyor) readIntervals() error {
-	if s.level != levels[0] || len(s.scraped) == 0 {
-		return nil
-	}
-	c, now := s.cache, s.until+settleSeconds
-	counts := fmt.Sprintf("max by (job) (count_over_time(%s[%ds]))", s.selector(), maxIntervalSeconds)
-	list, err := c.upstream.sample(c.ctx, counts, now, now, 1)
-	s.intervalByJob = make(map[string]int64)
-	for _, sampled := range list {
-		for _, p := range sampled.Values {
-			s.intervalByJob[sampled.Metric[jobLabel]] = max(minIntervalSeconds, maxIntervalSeconds/max(1, int64(p.Value)))
 		}
 	}
 	return err

@@ -81,8 +81,9 @@ type apiRequest struct {
 	coverage    *coverage.Cache
 	ctx         context.Context // ends with the HTTP request or its timeout
 	form        url.Values
-	labelName   string // label name from the URL path of a label values request
-	resultLimit int    // maximum number of series or list entries; 0 means no limit
+	instants    promql.Instants // the evaluation times of a query
+	labelName   string          // label name from the URL path of a label values request
+	resultLimit int             // maximum number of series or list entries; 0 means no limit
 
 	senderNodeLabel string // see Options
 	preferNodeLabel bool
@@ -190,7 +191,12 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if _, err := window.ParseRead(r.Form.Get("read")); err != nil {
 		return nil, promql.Notes{}, err
 	}
-	notice, lagErr := h.reader.CatchUp(p.ctx, r.Form.Get("read"), time.UTC)
+	if p.upstream != nil { // leave time to forward the request
+		timeout /= 2
+	}
+	catchUpCtx, cancelCatchUp := context.WithTimeout(p.ctx, timeout)
+	defer cancelCatchUp()
+	notice, lagErr := h.reader.CatchUp(catchUpCtx, r.Form.Get("read"), time.UTC)
 	if lagErr != nil && (p.upstream == nil || auth.CallerOf(p.ctx).Recheck() != nil) {
 		return nil, promql.Notes{}, lagErr
 	}

@@ -63,7 +63,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	}
 	var prometheus promql.Upstream
 	if p.upstream != nil {
-		prometheus = p.queryUpstream
+		prometheus, p.instants = p.queryUpstream, at
 	}
 	r, err := p.evalExpression(expression, at, prometheus)
 	if err != nil {

@@ -34,8 +34,10 @@ func (p *apiRequest) pickParameters(names ...string) url.Values {
 func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at promql.Instants) (json.RawMessage, promql.Notes, error) {
 	path, form := "query", p.pickParameters("timeout", "lookback_delta")
 	// forward the limit only with the whole query; limiting a subexpression would change the result
-	if expression == p.form.Get("query") {
+	if expression == p.form.Get("query") && at == p.instants {
 		form = p.pickParameters("timeout", "lookback_delta", "limit", "stats")
+	} else if at.Step > 0 && at.From%at.Step != 0 {
+		form.Set("nocache", "1") // VictoriaMetrics would move the steps to multiples of their length
 	}
 	if form.Set("query", expression); at.Step == 0 {
 		form.Set("time", formatMillisAsSeconds(at.From))

@@ -1,0 +1,101 @@
+package coverage
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Series come and go too often to locate each between two steps. Jobs rarely do, and they reveal the
+// differences that matter most: the upstream's retention, and an outage of either source.
+
+const (
+	// fineSteps is the number of parts into which a step is divided where a job begins or ends.
+	fineSteps = 100
+
+	// maxRefinedSteps limits these steps, each of which costs a call.
+	maxRefinedSteps = 6
+)
+
+// job is the state of all series with one value of the label job.
+type job struct {
+	isSampled       map[int64]bool // by step time: the upstream had a series
+	present, absent spanset.Set    // the upstream's state within the refined steps
+	received        spanset.Set    // dmt has one of the upstream's series
+	intervalSeconds int64
+}
+
+func (s *surveyor) findOrAddJob(name string) *job {
+	if s.jobs[name] == nil {
+		s.jobs[name] = &job{isSampled: make(map[int64]bool)}
+	}
+	return s.jobs[name]
+}
+
+func (l level) fineStepSeconds() int64 { return max(minIntervalSeconds, l.stepSeconds/fineSteps) }
+
+// marginSeconds is the uncertainty that remains at the beginning and end of a job.
+func (l level) marginSeconds() int64 { return l.fineStepSeconds() + maxIntervalSeconds }
+
+// locateJobs samples the steps in which a job begins or ends more finely, the oldest first.
+func (s *surveyor) locateJobs() error {
+	jobsByStep := make(map[int64][]string)
+	for name, j := range s.jobs {
+		for at := range j.isSampled {
+			for _, other := range []int64{at - s.stepSeconds, at + s.stepSeconds} {
+				if !j.isSampled[other] && other >= s.from && other <= s.until {
+					jobsByStep[min(at, other)] = append(jobsByStep[min(at, other)], name)
+				}
+			}
+		}
+	}
+	for _, from := range slices.Sorted(maps.Keys(jobsByStep))[:min(len(jobsByStep), maxRefinedSteps)] {
+		step := window.Span{From: from, To: from + s.stepSeconds}
+		ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(matchOneOf(jobLabel, jobsByStep[from])))
+		list, err := s.cache.upstream.sample(s.cache.ctx, ages, step.From, step.To, s.fineStepSeconds())
+		if err != nil {
+			return err
+		}
+		for _, sampled := range list {
+			j := s.findOrAddJob(sampled.Metric[jobLabel])
+			for _, p := range sampled.Values {
+				j.present = spanset.Add(j.present, window.Span{From: scrapeTime(p) - s.marginSeconds(), To: scrapeTime(p) + s.marginSeconds()})
+			}
+			j.absent = spanset.Subtract(spanset.Add(j.absent, step), j.present)
+		}
+	}
+	for _, series := range s.scraped {
+		series.certain = spanset.Subtract(series.certain, series.job.absent)
+		series.possible = spanset.Subtract(series.possible, series.job.absent)
+	}
+	return nil
+}
+
+func matchOneOf(label string, values []string) string {
+	patterns := slices.Compact(slices.Sorted(slices.Values(values)))
+	for i, value := range patterns {
+		patterns[i] = regexp.QuoteMeta(value)
+	}
+	return fmt.Sprintf("%s=~%q", label, strings.Join(patterns, "|"))
+}
+
+// readIntervals reads the scrape interval of each job. Only the finest survey needs it.
+func (s *surveyor) readIntervals() error {
+	if s.level != levels[0] || len(s.scraped) == 0 {
+		return nil
+	}
+	c, now := s.cache, s.until+settleSeconds
+	counts := fmt.Sprintf("max by (job) (count_over_time(%s[%ds]))", s.selector(), maxIntervalSeconds)
+	list, err := c.upstream.sample(c.ctx, counts, now, now, 1)
+	for _, sampled := range list {
+		for _, p := range sampled.Values {
+			s.findOrAddJob(sampled.Metric[jobLabel]).intervalSeconds = max(minIntervalSeconds, maxIntervalSeconds/max(1, int64(p.Value)))
+		}
+	}
+	return err
+}
