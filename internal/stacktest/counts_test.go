@@ -29,11 +29,12 @@ scrape_configs:
 `
 
 func TestStack_CountsEqualTheScrapedSamples(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t)
 	steady, restarted := startEtcd(t, "steady"), startEtcd(t, "restarted")
 	leader, follower := c.waitForLeader(1)
 	jobs := fmt.Sprintf(scrapeConfigs, steady.addr, restarted.addr)
-	prom := startPrometheus(t, jobs, leader)
+	prom := startPrometheus(t, freeAddrs(t, 1)[0], fmt.Sprintf(prometheusConfig, leader.addr)+jobs, t.TempDir())
 	vmagent := startVMAgent(t, jobs, follower, prom.process)
 
 	began, random := time.Now(), rand.New(rand.NewPCG(1, 0))

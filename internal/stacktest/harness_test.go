@@ -1,7 +1,7 @@
 //go:build stack && linux
 
-// Package stacktest tests dmt together with real programs: Prometheus, vmagent and etcd. Run it with
-// ".ci/run stack", which puts these programs and dmt on the PATH.
+// Package stacktest tests dmt together with real programs: Prometheus, vmagent, vmalert and etcd.
+// Run it with ".ci/run stack", which puts these programs and dmt on the PATH.
 package stacktest
 
 import (

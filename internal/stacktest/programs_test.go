@@ -25,14 +25,17 @@ type cluster struct {
 	client  *client.Client
 }
 
-func startCluster(t *testing.T) *cluster {
+func startCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	c, addrs := &cluster{t: t}, freeAddrs(t, 3)
 	for i, addr := range addrs {
 		id := fmt.Sprint("dmt", i)
-		c.members = append(c.members, startProcess(t, id, addr, "dmt", "serve", "--id", id, "--addr", addr,
+		args := []string{
+			"dmt", "serve", "--id", id, "--addr", addr,
 			"--bootstrap-expect", "3", "--join", strings.Join(addrs, ","), "--min-free-disk", "0",
-			"--max-round-trip", "250ms")) // avoids needless elections on a busy machine
+			"--max-round-trip", "250ms", // avoids needless elections on a busy machine
+		}
+		c.members = append(c.members, startProcess(t, id, addr, append(args, flags...)...))
 	}
 	var err error
 	if c.client, err = client.New(addrs, client.Options{}); err != nil {
@@ -104,11 +107,10 @@ remote_write:
       - {source_labels: [cluster], regex: vmagent, action: drop}
 `
 
-func startPrometheus(t *testing.T, scrapeConfigs string, member *process) prometheus {
+func startPrometheus(t *testing.T, addr, config, dataDir string) prometheus {
 	t.Helper()
-	addr, config := freeAddrs(t, 1)[0], writeConfig(t, fmt.Sprintf(prometheusConfig, member.addr)+scrapeConfigs)
-	p := prometheus{startProcess(t, "prometheus", addr, "prometheus", "--config.file="+config,
-		"--web.listen-address="+addr, "--storage.tsdb.path=data", "--web.enable-remote-write-receiver")}
+	p := prometheus{startProcess(t, "prometheus", addr, "prometheus", "--config.file="+writeConfig(t, config),
+		"--web.listen-address="+addr, "--storage.tsdb.path="+dataDir, "--web.enable-remote-write-receiver")}
 	p.callUntilOK(http.MethodGet, "/-/ready", "")
 	return p
 }
