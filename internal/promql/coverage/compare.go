@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// handoverSeconds is how long a relabelled series may still be live beside its successor.
-const handoverSeconds = 60
+// livenessSlackSeconds is how far a live span may reach beyond the scrapes of its series.
+const livenessSlackSeconds = 60
 
 // pair holds the series of both sources that agree in all shared labels. Usually there is one of each.
 type pair struct {
@@ -104,7 +104,7 @@ func (s *surveyor) removeOtherSenders(p *pair) {
 	var live spanset.Set
 	var numLabels int
 	p.stored = slices.DeleteFunc(p.stored, func(series storedSeries) bool {
-		isSecond := spanset.Seconds(spanset.Intersect(series.live, live)) >= min(handoverSeconds, spanset.Seconds(series.live))
+		isSecond := spanset.Seconds(spanset.Intersect(series.live, live)) >= min(livenessSlackSeconds, spanset.Seconds(series.live))
 		if isSecond && slices.Contains(s.sharedNames, NodeLabel) || len(p.scraped) == 0 && !s.mayBeUnsampled(series) {
 			if series.labels.Len() == numLabels {
 				s.ambiguous = append(s.ambiguous, series)
@@ -165,7 +165,8 @@ func (s *surveyor) comparePair(p *pair, first int64) {
 			return min(rest.To, s.until)-rest.From <= s.stepSeconds+maxIntervalSeconds
 		})
 		j := s.jobOf(p)
-		s.addOwn(series.labels, spanset.AddAll(spanset.Subtract(long, j.present), spanset.Intersect(series.live, j.absent)))
+		own := spanset.AddAll(spanset.Subtract(long, j.present), spanset.Intersect(series.live, j.absent))
+		s.addOwn(series.labels, slices.DeleteFunc(own, func(span window.Span) bool { return span.Seconds() <= livenessSlackSeconds }))
 	}
 }
 

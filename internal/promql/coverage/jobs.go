@@ -64,7 +64,8 @@ func (s *surveyor) locateJobs() error {
 		for _, sampled := range list {
 			j := s.findOrAddJob(sampled.Metric[jobLabel])
 			for _, p := range sampled.Values {
-				j.present = spanset.Add(j.present, window.Span{From: scrapeTime(p) - s.marginSeconds(), To: scrapeTime(p) + s.marginSeconds()})
+				at := scrapeTime(p)
+				j.present = spanset.Add(j.present, window.Span{From: at - s.fineStepSeconds(), To: at + s.marginSeconds()})
 			}
 			j.absent = spanset.Subtract(spanset.Add(j.absent, step), j.present)
 		}
