@@ -82,9 +82,13 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 		if err != nil {
 			return err
 		}
-		if interval := cmp.Or(schedule.intervalSeconds, schedule.cycleSeconds); interval > 0 && until+2*interval <= end {
+		interval := cmp.Or(schedule.intervalSeconds, schedule.cycleSeconds)
+		if interval > 0 && until+2*interval <= end {
 			v.Warn("the newest values of %s are missing: the sender of %s is behind or has stopped; it sent every %d s until %s",
 				r.name, node, interval, window.FormatTime(until))
+			break
+		}
+		if interval > 0 && len(nodes) > numSampledNodes { // in a fleet, the next nodes are of the same kind
 			break
 		}
 	}
