@@ -45,7 +45,8 @@ func TestImports_PointOneWay(t *testing.T) {
 	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm", "raftfsm/internal/raftlog", "client/spool")
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
-	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest", "internal/promql", "internal/promql/", "internal/server/promapi")
+	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest",
+		"internal/promql", "internal/promql/", "internal/server/promapi")
 	only("github.com/guptarohit/asciigraph", "internal/plot")
 	only("go.opentelemetry.io/", "internal/otlp")
 	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")

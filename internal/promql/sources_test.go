@@ -209,6 +209,9 @@ func TestSources_DataOfDMTDoesNotVanish(t *testing.T) {
 			withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 				s.scrape(shop, "a", longAgo, present)
 				s.receive(shop, "a", 0, present)
+				if name == "node" { // a new node outdates the cached survey
+					s.want("sum(rate(x_count[1h]))", graph(0, 600, 600), "{} 100 100")
+				}
 				s.receive(other[0], other[1], 100, 120)
 				s.wantNoted("sum(increase(x_count[1h]))", graph(0, 600, 600), "{} 360000 620", "incomplete")
 				s.want("sum(rate(x_count[20s])) + sum(rate(x_total[1m]))", graph(120, 600, 480), "{} 102 200")

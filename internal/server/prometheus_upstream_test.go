@@ -150,7 +150,8 @@ func TestPrometheus_UpstreamNeedsNoQuorum(t *testing.T) {
 		address := startFakePrometheus(t).Listener.Addr().String()
 		srv := startWithUpstream(t, address)
 		other := startWithUpstream(t, address, srv.Addr())
-		if _, err := srv.AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "lat", Node: "a", Values: []int64{1}})); err != nil {
+		req := &dmtv1.AddValuesRequest{Metric: "lat", Node: "a", Values: []int64{1}}
+		if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute) // the other member becomes a voter

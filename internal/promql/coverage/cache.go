@@ -150,6 +150,8 @@ func (c *Cache) refresh(key entryKey, req Request, exclusions []storage.Quaranti
 	}
 	if interval = max(interval, min(restFactor*e.took, maxAge/2)); e.err != nil {
 		interval = min(interval, key.refresh)
+	} else if req.hasNewNodes && key.level == levels[0] {
+		interval = 0
 	}
 	if e.done == nil && req.Now.Sub(e.triedAt).Abs() >= interval && c.ctx.Err() == nil {
 		e.triedAt, e.startedAt, e.done = req.Now, time.Now(), make(chan struct{})

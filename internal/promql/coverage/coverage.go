@@ -52,6 +52,8 @@ type Request struct {
 	Now      time.Time
 	// Fresh asks for a recent comparison, even if that means waiting for the upstream.
 	Fresh bool
+
+	hasNewNodes bool // the finest survey predates a selected node
 }
 
 // Report is the difference between the sources, for the selected series.
@@ -109,25 +111,32 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 	if len(surveys) == 0 {
 		return r, ctx.Err()
 	}
-	return r, c.findOverdueTargets(ctx, req, surveys[0], r)
+	hasNewNodes, err := c.checkTargets(ctx, req, surveys[0], r)
+	if hasNewNodes && req.Fresh && !req.hasNewNodes {
+		req.hasNewNodes = true
+		return c.Compare(ctx, req)
+	}
+	return r, err
 }
 
-// findOverdueTargets covers the time since the newest survey. It ignores the conditions on other
+// checkTargets covers the time since the newest survey. It ignores the conditions on other
 // labels than the target's: a new series, such as of the first errors, is in no survey yet.
-func (c *Cache) findOverdueTargets(ctx context.Context, req Request, s *survey, r *Report) error {
+func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Report) (hasNewNodes bool, _ error) {
 	f := req.Filter
-	if f.Span.To < s.until-maxIntervalSeconds {
-		return nil
+	isRecent := f.Span.To >= s.until-maxIntervalSeconds
+	if !isRecent && !req.Fresh {
+		return false, nil
 	}
 	f.Labels = OnTarget(f.Labels)
 	untilByNode, err := c.store.LiveUntil(ctx, f, s.until-maxIntervalSeconds)
 	for node, until := range untilByNode {
-		if interval, ok := s.intervalByNode[node]; ok && until+interval+deliverySeconds <= req.Now.Unix() {
+		interval, isKnown := s.intervalByNode[node]
+		if hasNewNodes = hasNewNodes || !isKnown; interval > 0 && until+interval+deliverySeconds <= req.Now.Unix() {
 			r.Behind = spanset.Add(r.Behind, window.Span{From: until, To: window.MaxTime})
 		}
 	}
-	r.HasNoTargets = len(untilByNode) == 0 && len(s.upstream) > 0
-	return err
+	r.HasNoTargets = isRecent && len(untilByNode) == 0 && len(s.upstream) > 0
+	return hasNewNodes, err
 }
 
 // OnTarget returns the conditions that select whole targets.

@@ -43,7 +43,7 @@ type survey struct {
 
 	missing, own, excluded seriesBySpan
 	upstream               spanset.Set
-	intervalByNode         map[string]int64 // scrape intervals of the upstream's current targets
+	intervalByNode         map[string]int64 // recent nodes, with a scrape interval if they are the upstream's
 
 	external         map[string]string
 	dropped, varying map[string]bool
@@ -225,6 +225,13 @@ func (s *surveyor) readStore(span window.Span) (err error) {
 	c, f := s.cache, storage.Filter{Names: []string{s.Stored}, Span: span}
 	if s.storedNames, err = c.store.LabelNames(c.ctx, f); err != nil {
 		return err
+	}
+	recent, err := c.store.LiveUntil(c.ctx, f, s.until)
+	if err != nil {
+		return err
+	}
+	for node := range recent {
+		s.intervalByNode[node] = 0
 	}
 	var groupBy []string
 	for _, name := range s.storedNames {
