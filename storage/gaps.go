@@ -8,7 +8,6 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -216,99 +215,4 @@ func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
 		d.writeBytes(all[:])
 	}
 	return cmp.Or(err, ctx.Err())
-}
-
-// findGapReadSpans returns the selected metrics that may have a gap in span. It maps the number of
-// each to the span in which the values of those gaps are stored.
-func (s *queryExecution) findGapReadSpans(span window.Span) map[uint32]window.Span {
-	s.db.mu.RLock()
-	some := slices.ContainsFunc(s.selection.family.gapSpans, span.Overlaps)
-	s.db.mu.RUnlock()
-	if !some {
-		return nil
-	}
-	metrics, found := s.matchingMetrics(), make(map[uint32]window.Span)
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
-	for _, m := range metrics {
-		for _, gap := range m.gapSpans {
-			if gap.Overlaps(span) {
-				found[m.number] = window.Span{From: span.From, To: gap.To}
-			}
-		}
-	}
-	return found
-}
-
-// gapResultKey identifies the gap rows that are merged into one result.
-type gapResultKey struct {
-	labelValues, node string
-	span              window.Span
-}
-
-// groupGapRows returns the selected gap rows that overlap the query's span, grouped by result.
-func (s *queryExecution) groupGapRows() (map[gapResultKey][]rows.Gap, error) {
-	readSpans := s.findGapReadSpans(s.alignedWindow)
-	if len(readSpans) == 0 {
-		return nil, nil
-	}
-	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
-	add := func(g rows.Gap) {
-		labels, selected := labelValues[g.Metric]
-		if !selected || !g.Span.Overlaps(s.alignedWindow) || !s.isNodeSelected(g.Node) ||
-			s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
-			return
-		}
-		key := gapResultKey{labels, window.AllNodes, g.Span}
-		if s.query.ByNode {
-			key.node = s.nodes.id(g.Node)
-		}
-		groups[key] = append(groups[key], g)
-	}
-	for number, span := range readSpans {
-		labelValues[number] = labelValuesKey(s.metrics[number].nameWithLabels().Group(s.query.GroupBy))
-		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, number, span, add), s.checkAborted(s.ctx)); err != nil {
-			return nil, err
-		}
-	}
-	for _, h := range s.heads {
-		for _, g := range h.gaps {
-			add(g)
-		}
-	}
-	return groups, nil
-}
-
-// sendGaps calls WindowsQuery.OnGap, if the query has one.
-func (s *queryExecution) sendGaps() error {
-	if s.explicitWindows == nil || s.explicitWindows.OnGap == nil {
-		return nil
-	}
-	groups, err := s.groupGapRows()
-	if len(groups) == 0 {
-		return err
-	}
-	worker := mergeWorker{acc: s.db.getAccumulator(s.cluster.Precision)}
-	defer s.db.accumulatorPool.Put(worker.acc)
-	// A fixed order lets the caller's floating-point sums agree on all members.
-	for _, key := range slices.SortedFunc(maps.Keys(groups), func(a, b gapResultKey) int {
-		return cmp.Or(cmp.Compare(a.span.To, b.span.To), cmp.Compare(a.span.From, b.span.From),
-			cmp.Compare(a.labelValues, b.labelValues), cmp.Compare(a.node, b.node))
-	}) {
-		for _, g := range groups[key] {
-			if err := s.mergeSketch(&worker, g.Sketch); err != nil {
-				return newDamagedError(rows.TableGaps, "key "+rows.KeyText(g.Key()), err)
-			}
-			if err := s.countRowAgainstLimit(); err != nil {
-				return err
-			}
-		}
-		s.currentResultGroup = &resultGroup{labels: s.metrics[groups[key][0].Metric].nameWithLabels().Group(s.query.GroupBy)}
-		result := s.buildResult(worker.acc, &pendingResult{nodeID: key.node, span: key.span})
-		worker.acc.Reset(s.cluster.Precision)
-		if err := fileops.Unguarded(func() error { return s.explicitWindows.OnGap(&result) }); err != nil {
-			return err
-		}
-	}
-	return nil
 }

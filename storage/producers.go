@@ -323,3 +323,54 @@ func (db *DB) evictExpiredProducers() {
 		db.lastProducerEvictionMs = db.appliedState.expiryClockMs
 	}
 }
+
+// Producers calls fn for every unexpired producer, in no order. fn must not call methods of db.
+func (db *DB) Producers(fn func(ProducerID, ProducerState)) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	db.producers.each(db.appliedState.expiryClockMs, fn)
+}
+
+// each calls fn for the producers that have not expired at a log clock.
+func (t producers) each(clockMs int64, fn func(ProducerID, ProducerState)) {
+	for id, p := range t {
+		if !p.isExpired(clockMs) {
+			fn(id, p.state())
+		}
+	}
+}
+
+// ProducersOf returns the state of each given producer that is known and unexpired, and the applied
+// index.
+func (db *DB) ProducersOf(ids []ProducerID) (map[ProducerID]ProducerState, uint64) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	known := make(map[ProducerID]ProducerState, len(ids))
+	for _, id := range ids {
+		if p := db.producers[id]; p != nil && !p.isExpired(db.appliedState.expiryClockMs) {
+			known[id] = p.state()
+		}
+	}
+	return known, db.appliedState.index
+}
+
+// Unsettled returns how many of a producer's batches up to sequence number upTo have not been
+// ingested. For an unknown or expired producer it returns upTo.
+func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	p := db.producers[id]
+	if p == nil || p.isExpired(db.appliedState.expiryClockMs) {
+		return upTo
+	}
+	if upTo <= p.lastContiguousSeq {
+		return 0
+	}
+	missing := upTo - p.lastContiguousSeq
+	for _, a := range p.outOfOrderBatches {
+		if a.seq <= upTo {
+			missing--
+		}
+	}
+	return missing
+}

@@ -207,7 +207,7 @@ type resultGroup struct {
 // metrics that may have values there. If nodes is not nil, it skips metrics that have none of those
 // nodes.
 func (s *queryExecution) chooseMetricsOrTotals(span window.Span, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
-	if totals, ok, err := s.totalsForSpan(span); ok || err != nil {
+	if totals, ok, err := s.totalsForSpan(span, s.query.GroupBy, s.readsFleetRows); ok || err != nil {
 		return totals, err
 	}
 	metrics := s.matchingMetricsIn(span, nodes)
@@ -407,4 +407,48 @@ func limitExceededError(field string, limit int, unit string) error {
 		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("the result has more than %d %s: ask for a shorter span, fewer nodes or a longer step", limit, unit),
 	}
+}
+
+// findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
+// resolution of any selected metric.
+func (s *queryExecution) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err error) {
+	c := s.selection
+	for _, m := range s.lowResolutionMetrics() {
+		if err := s.countRowAgainstLimit(); err != nil {
+			return nil, err
+		}
+		if !c.matches(m) || !c.metricVisibility.includes(m) {
+			continue
+		}
+		t, err := s.view.newMetricSnapshot(m)
+		if err != nil {
+			return nil, err
+		}
+		if t.hasValues() {
+			spans = unionLowResolutionSpans(spans, t.row.LowResolutionSpans)
+		}
+	}
+	return spans, nil
+}
+
+// checkMetricKnown returns window.ErrUnknownMetric if none of the metrics that the selector could
+// match has a value, at any time.
+func (s *queryExecution) checkMetricKnown() error {
+	c := s.selection
+	// try the newest metrics first: they are the least likely to be deleted
+	for _, m := range slices.Backward(c.candidates) {
+		if err := s.countRowAgainstLimit(); err != nil {
+			return err
+		}
+		if !c.metricVisibility.includes(m) {
+			continue
+		}
+		if t, err := s.view.newMetricSnapshot(m); err != nil || t.hasValues() {
+			return err
+		}
+	}
+	if s.countQuarantines(allTime) > 0 {
+		return fmt.Errorf("%q: all of its values are quarantined: %w", c.selector, window.ErrUnknownMetric)
+	}
+	return unknownMetricError(c.selector.String(), s.query.Quarantined)
 }

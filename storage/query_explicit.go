@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -159,13 +161,7 @@ func (s *queryExecution) acceptsAllNodes() bool {
 	if span.Empty() || span.From > s.query.Span.From {
 		return false
 	}
-	widest := int64(s.cluster.Tiers[len(s.cluster.Tiers)-1].Width)
-	s.db.mu.RLock()
-	// Start one widest bucket early. A quarantined row is dated at the start of its bucket, which
-	// may precede the node's first value.
-	nodes := s.catalogue.nodeTimeBounds.selectNodes(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
-	coarsened := len(s.selection.family.lowResolutionMetrics) > 0
-	s.db.mu.RUnlock()
+	nodes, coarsened := s.nodesActiveIn(span), len(s.lowResolutionMetrics()) > 0
 	var rejected rows.NodeSet
 	for _, n := range nodes.AppendTo(nil) {
 		if !s.isNodeSelected(n) {
@@ -173,4 +169,77 @@ func (s *queryExecution) acceptsAllNodes() bool {
 		}
 	}
 	return !coarsened && (rejected.Count == 0 || len(s.matchingMetricsIn(span, &rejected)) == 0)
+}
+
+// gapResultKey identifies the gap rows that are merged into one result.
+type gapResultKey struct {
+	labelValues, node string
+	span              window.Span
+}
+
+// groupGapRows returns the selected gap rows that overlap the query's span, grouped by result.
+func (s *queryExecution) groupGapRows() (map[gapResultKey][]rows.Gap, error) {
+	readSpans := s.findGapReadSpans(s.alignedWindow)
+	if len(readSpans) == 0 {
+		return nil, nil
+	}
+	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
+	add := func(g rows.Gap) {
+		labels, selected := labelValues[g.Metric]
+		if !selected || !g.Span.Overlaps(s.alignedWindow) || !s.isNodeSelected(g.Node) ||
+			s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
+			return
+		}
+		key := gapResultKey{labels, window.AllNodes, g.Span}
+		if s.query.ByNode {
+			key.node = s.nodes.id(g.Node)
+		}
+		groups[key] = append(groups[key], g)
+	}
+	for number, span := range readSpans {
+		labelValues[number] = labelValuesKey(s.metrics[number].nameWithLabels().Group(s.query.GroupBy))
+		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, number, span, add), s.checkAborted(s.ctx)); err != nil {
+			return nil, err
+		}
+	}
+	for _, h := range s.heads {
+		for _, g := range h.gaps {
+			add(g)
+		}
+	}
+	return groups, nil
+}
+
+// sendGaps calls WindowsQuery.OnGap, if the query has one.
+func (s *queryExecution) sendGaps() error {
+	if s.explicitWindows == nil || s.explicitWindows.OnGap == nil {
+		return nil
+	}
+	groups, err := s.groupGapRows()
+	if len(groups) == 0 {
+		return err
+	}
+	worker := mergeWorker{acc: s.db.getAccumulator(s.cluster.Precision)}
+	defer s.db.accumulatorPool.Put(worker.acc)
+	// A fixed order lets the caller's floating-point sums agree on all members.
+	for _, key := range slices.SortedFunc(maps.Keys(groups), func(a, b gapResultKey) int {
+		return cmp.Or(cmp.Compare(a.span.To, b.span.To), cmp.Compare(a.span.From, b.span.From),
+			cmp.Compare(a.labelValues, b.labelValues), cmp.Compare(a.node, b.node))
+	}) {
+		for _, g := range groups[key] {
+			if err := s.mergeSketch(&worker, g.Sketch); err != nil {
+				return newDamagedError(rows.TableGaps, "key "+rows.KeyText(g.Key()), err)
+			}
+			if err := s.countRowAgainstLimit(); err != nil {
+				return err
+			}
+		}
+		s.currentResultGroup = &resultGroup{labels: s.metrics[groups[key][0].Metric].nameWithLabels().Group(s.query.GroupBy)}
+		result := s.buildResult(worker.acc, &pendingResult{nodeID: key.node, span: key.span})
+		worker.acc.Reset(s.cluster.Precision)
+		if err := fileops.Unguarded(func() error { return s.explicitWindows.OnGap(&result) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }

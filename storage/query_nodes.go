@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -55,34 +54,6 @@ func (s *queryExecution) isNodeSelected(node uint32) bool {
 	return s.matchedNodes.Has(node)
 }
 
-// metricsWithSelectedNodes filters the given metrics or totals, keeping those that may have values
-// from one of the nodes.
-func (s *queryExecution) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) (some []*metricSnapshot) {
-	set := newNodeSet(nodes)
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
-	for _, t := range targets {
-		if t.metric.mayHaveAnyNode(set) {
-			some = append(some, t)
-		}
-	}
-	return some
-}
-
-// lookUpNodes returns the sorted numbers of the given node IDs, omitting unknown ones.
-func (s *queryExecution) lookUpNodes(ids []string) []uint32 {
-	var numbers []uint32
-	s.db.mu.RLock()
-	defer s.db.mu.RUnlock()
-	for _, id := range ids {
-		if n, ok := s.catalogue.nodeNumber(id); ok && n < s.nodes.len() {
-			numbers = append(numbers, n)
-		}
-	}
-	slices.Sort(numbers)
-	return slices.Compact(numbers)
-}
-
 // sumSelectedCounters adds a metric's value count and time range to the running total in its last
 // argument. If the query reads node rows, only the selected nodes are counted.
 func (s *queryExecution) sumSelectedCounters(t *metricSnapshot, all *rows.Counters) error {
@@ -107,20 +78,6 @@ func (s *queryExecution) sumSelectedCounters(t *metricSnapshot, all *rows.Counte
 		return s.lookUpSeries(t, s.explicitNodes, add)
 	}
 	return s.eachSeries(s.ctx, t.metric, add)
-}
-
-// lookUpSeries calls add with the stored counters of each given node that has values.
-func (v *view) lookUpSeries(t *metricSnapshot, chosen []uint32, add func(uint32, rows.Counters)) error {
-	for _, node := range chosen {
-		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
-		if err != nil {
-			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.id(node)), err)
-		}
-		if c.Count > 0 {
-			add(node, c)
-		}
-	}
-	return nil
 }
 
 // nodeRowReader reads the rows of the selected nodes, bucket by bucket.

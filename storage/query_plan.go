@@ -56,30 +56,6 @@ type queryExecution struct {
 	rowsRead   int
 }
 
-// metricSnapshot is a metric or total that a query reads, as of the snapshot.
-type metricSnapshot struct {
-	metric *metric
-	// metricForResultLabels supplies the labels and unit of the result. A total has no labels of
-	// its own, so it uses any metric that it includes.
-	metricForResultLabels *metric
-	row                   rows.MetricRow // stored catalogue record
-	headBuckets           []bucketView   // sorted by start
-}
-
-// newMetricSnapshot returns a metric's stored record and head buckets as of the snapshot.
-func (v *view) newMetricSnapshot(m *metric) (*metricSnapshot, error) {
-	row, err := v.storedMetricRow(m)
-	return &metricSnapshot{m, m, row, v.headBuckets(m.number)}, err
-}
-
-// hasValues reports whether the metric has a value that was not deleted, at any time.
-func (t *metricSnapshot) hasValues() bool { return t.row.Count > 0 || len(t.headBuckets) > 0 }
-
-// endsBefore reports whether all values in the view are older than a time.
-func (t *metricSnapshot) endsBefore(at int64) bool {
-	return (t.row.Count == 0 || t.row.Last < at) && countBucketsBefore(t.headBuckets, at) == len(t.headBuckets)
-}
-
 // setCurrentMetric makes m the metric being read.
 func (s *queryExecution) setCurrentMetric(m *metric) error {
 	var err error
@@ -236,30 +212,4 @@ func (s *queryExecution) countQuarantines(span window.Span) (n int) {
 		}
 	}
 	return n
-}
-
-// quarantineApplies reports whether the rule r hides values from the query. That requires a queried
-// metric that r selects. The metric does not count if a later rule has released it for the
-// requested nodes and time.
-func (s *queryExecution) quarantineApplies(r *Ruling, later quarantineRuleList, requested *Quarantine) bool {
-	texts := []window.Metric{window.Metric(r.Metric)}
-	if s.cluster.Format >= ClusterFormat2 {
-		s.db.mu.RLock()
-		for _, m := range s.catalogue.metricsAndShadows(texts[0]) {
-			if m.number < s.snapshotState.metricCount {
-				texts = append(texts, m.nameWithLabels())
-			}
-		}
-		s.db.mu.RUnlock()
-	}
-	if len(texts) > 1 {
-		texts = texts[1:] // test the stored metrics; the rule's own selector is only a fallback
-	}
-	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !s.selection.selector.Match(m) })
-	for i := range later {
-		if o := &later[i]; s.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
-			texts = slices.DeleteFunc(texts, parseSelector(window.Metric(o.Metric)).Match)
-		}
-	}
-	return len(texts) > 0
 }
