@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -290,8 +291,8 @@ func (db *DB) premergeLargeBuckets() {
 	if len(large) == 0 {
 		return
 	}
-	acc := db.getAccumulator(precision)
-	defer db.accumulatorPool.Put(acc)
+	acc := accpool.Get(precision)
+	defer accpool.Put(acc)
 	var y yielder
 	for _, b := range large {
 		db.mu.RLock()

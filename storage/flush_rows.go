@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -12,8 +13,8 @@ import (
 // beginRowWrites prepares the flusher for writing rows, and returns a cleanup function.
 func (f *flusher) beginRowWrites() (done func()) {
 	f.tiers, f.precision = f.frozenHead.cluster.Tiers, f.frozenHead.cluster.Precision
-	f.acc = f.db.getAccumulator(f.precision)
-	return func() { f.db.accumulatorPool.Put(f.acc) }
+	f.acc = accpool.Get(f.precision)
+	return func() { accpool.Put(f.acc) }
 }
 
 // nodeRows returns the node rows of a tier.

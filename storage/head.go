@@ -225,16 +225,6 @@ func sortByNode(deltas []delta) {
 	slices.SortFunc(deltas, func(a, b delta) int { return cmp.Compare(a.nodeNumber, b.nodeNumber) })
 }
 
-// getAccumulator returns an empty accumulator from the pool.
-func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
-	a, ok := db.accumulatorPool.Get().(*sketch.Accumulator)
-	if !ok {
-		return sketch.NewAccumulator(precision)
-	}
-	a.Reset(precision)
-	return a
-}
-
 // mergeAndCacheDeltas returns a merge of the deltas, from the cache if possible. The slack argument
 // is how many of the newest deltas the result may omit, so the result may even be empty. If no
 // cached merge is complete enough, it merges all deltas and caches that merge. metric.mergeCacheMu

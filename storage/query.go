@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -362,8 +363,8 @@ func (s *queryExecution) mergeHeadBucket(c bucketView) (mergedDeltas, error) {
 	if len(c.deltas) <= maxUnmergedDeltas {
 		return mergedDeltas{}, nil
 	}
-	acc := s.db.getAccumulator(s.cluster.Precision)
-	defer s.db.accumulatorPool.Put(acc)
+	acc := accpool.Get(s.cluster.Precision)
+	defer accpool.Put(acc)
 	s.metric.mergeCacheMu.Lock()
 	defer s.metric.mergeCacheMu.Unlock()
 	return c.bucket.mergeAndCacheDeltas(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -219,8 +220,8 @@ func (s *queryExecution) sendGaps() error {
 	if len(groups) == 0 {
 		return err
 	}
-	worker := mergeWorker{acc: s.db.getAccumulator(s.cluster.Precision)}
-	defer s.db.accumulatorPool.Put(worker.acc)
+	worker := mergeWorker{acc: accpool.Get(s.cluster.Precision)}
+	defer accpool.Put(worker.acc)
 	// A fixed order lets the caller's floating-point sums agree on all members.
 	for _, key := range slices.SortedFunc(maps.Keys(groups), func(a, b gapResultKey) int {
 		return cmp.Or(cmp.Compare(a.span.To, b.span.To), cmp.Compare(a.span.From, b.span.From),

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -112,9 +113,9 @@ func (s *queryExecution) newResultMerger() *resultMerger { return &resultMerger{
 // close returns the workers' accumulators to the pool.
 func (m *resultMerger) close() {
 	for i := range m.workers {
-		m.db.accumulatorPool.Put(m.workers[i].acc)
+		accpool.Put(m.workers[i].acc)
 		if back := m.workers[i].backStackAccumulator; back != nil {
-			m.db.accumulatorPool.Put(back)
+			accpool.Put(back)
 		}
 	}
 }
@@ -370,7 +371,7 @@ func (m *resultMerger) workersFor(rows int) int {
 func (m *resultMerger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) error {
 	workers := min(m.workersFor(rows), max(1, n))
 	for len(m.workers) < workers {
-		m.workers = append(m.workers, mergeWorker{acc: m.db.getAccumulator(m.cluster.Precision)})
+		m.workers = append(m.workers, mergeWorker{acc: accpool.Get(m.cluster.Precision)})
 	}
 	var next atomic.Int64
 	work := func(t *mergeWorker) error {

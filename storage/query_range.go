@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -445,7 +446,7 @@ func (m *resultMerger) mergeWindows(pending []pendingResult) error {
 func (m *resultMerger) slideWindow(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
 	precision := m.cluster.Precision
 	if t.backStackAccumulator == nil {
-		t.backStackAccumulator = m.db.getAccumulator(precision)
+		t.backStackAccumulator = accpool.Get(precision)
 	}
 	if p.slidingWindow == nil {
 		p.slidingWindow = new(slidingWindow)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -44,8 +45,8 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) e
 			return err
 		}
 		defer e.close()
-		index, e.acc = e.index, db.getAccumulator(e.cluster.Precision)
-		defer db.accumulatorPool.Put(e.acc)
+		index, e.acc = e.index, accpool.Get(e.cluster.Precision)
+		defer accpool.Put(e.acc)
 		return fileops.Guard(e.run)
 	})
 	return index, err

@@ -185,7 +185,6 @@ type DB struct {
 	backgroundGoroutines sync.WaitGroup
 	closeOnce            sync.Once
 	closeErr             error
-	accumulatorPool      sync.Pool // pool of *sketch.Accumulator
 
 	// onFrozen is a test hook. A flush calls it between freezing the head and writing it. The
 	// simulation in package raftfsm finds this field by name, through reflection.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -26,8 +27,8 @@ func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err e
 }
 
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
-	acc := v.db.getAccumulator(v.cluster.Precision)
-	defer v.db.accumulatorPool.Put(acc)
+	acc := accpool.Get(v.cluster.Precision)
+	defer accpool.Put(acc)
 	w := &rowWalker{queryExecution: queryExecution{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
 	w.onRow = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
 	return fileops.Guard(func() error {

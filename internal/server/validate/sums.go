@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -37,14 +38,6 @@ type mergedBucketSketch struct {
 	firstBatchEntryIndex, batchEntryCount int
 	// the merged sketch; nil until the first validation goroutine has finished its part
 	sketchAccumulator *sketch.Accumulator
-}
-
-var accumulatorPool = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
-
-func newAccumulator(precision int) *sketch.Accumulator {
-	acc := accumulatorPool.Get().(*sketch.Accumulator)
-	acc.Reset(precision)
-	return acc
 }
 
 // newBatchSketchMerger finds the combinations of metric and time bucket that have at least
@@ -101,7 +94,7 @@ func (s *workerSketchMerger) accumulatorForEntry(entry int) *sketch.Accumulator 
 	}
 	acc := &s.sketchAccumulators[s.mergedIndexByEntry[entry]]
 	if *acc == nil {
-		*acc = newAccumulator(s.precision)
+		*acc = accpool.Get(s.precision)
 	}
 	return *acc
 }
@@ -121,7 +114,7 @@ func (s *workerSketchMerger) mergeIntoBatch() {
 			sum.sketchAccumulator = acc
 		default:
 			sum.sketchAccumulator.Merge(acc.Sketch())
-			accumulatorPool.Put(acc)
+			accpool.Put(acc)
 		}
 	}
 }
@@ -149,7 +142,7 @@ func (s *batchSketchMerger) encodeMergedSketches(entries []*dmtv1.Entry, deltas 
 			b, _ := sum.sketchAccumulator.AppendBinary(nil) // encoding a sketch never fails
 			list = append(list, storage.Sum{Metric: first.Metric, Start: first.Start, Deltas: n, Sketch: b})
 		}
-		accumulatorPool.Put(sum.sketchAccumulator)
+		accpool.Put(sum.sketchAccumulator)
 	}
 	return list
 }
