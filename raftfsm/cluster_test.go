@@ -30,7 +30,9 @@ func TestMain(m *testing.M) {
 	// The live heap is small, but opening a log allocates megabytes. Benchmarks
 	// keep the default, as a server does.
 	flag.Parse()
-	if flag.Lookup("test.bench").Value.String() == "" {
+	if seedRuntime != nil {
+		debug.SetGCPercent(-1) // the collector reorders goroutines by real time
+	} else if flag.Lookup("test.bench").Value.String() == "" {
 		debug.SetGCPercent(400)
 	}
 	goleak.VerifyTestMain(m)

@@ -17,6 +17,7 @@ type simNet struct {
 	rpc    time.Duration  // timeout of an RPC
 	calls  goroutineGroup // messages in flight
 	closed chan struct{}
+	trace  *simTrace
 
 	mu         sync.Mutex // guards the fields below
 	ends       map[string]*simTransport
@@ -62,8 +63,9 @@ type simDelivery struct {
 
 func newSimNet(seed uint64) *simNet {
 	return &simNet{
-		seed: seed, rpc: simRPC, closed: make(chan struct{}), conditions: simCalm,
-		ends: make(map[string]*simTransport), nodes: make(map[string]func() *Node), links: make(map[[2]string]*simLink), handshakes: make(map[[2]string]bool),
+		seed: seed, rpc: simRPC, closed: make(chan struct{}), conditions: simCalm, trace: newSimTrace(),
+		ends: make(map[string]*simTransport), nodes: make(map[string]func() *Node),
+		links: make(map[[2]string]*simLink), handshakes: make(map[[2]string]bool),
 	}
 }
 
@@ -105,6 +107,7 @@ func (n *simNet) nextDelivery(from, to string) simDelivery {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f := n.link(from, to).next(n.conditions)
+	n.trace.record(from, to)
 	n.sent++
 	if f.lost {
 		n.lost++

@@ -125,6 +125,7 @@ func (s *sim) runTrack(track []simFault) {
 
 func (s *sim) fault(f simFault) {
 	m := s.targetOf(f)
+	s.log.Info("fault", "kind", f.kind, "member", m.id, "for", f.last)
 	addr := m.addr
 	others := s.others(m)
 	one := others[f.pick%len(others)]

@@ -42,6 +42,7 @@ func (s *sim) runReturn() {
 	s.restart(s.members...)
 	order := rnd.Perm(len(s.members))
 	old, missed, knows := s.members[order[0]], s.members[order[1]], s.members[order[2]]
+	s.log.Info("return", "how", how, "old", old.id, "missed", missed.id, "knows", knows.id)
 	copied := filepath.Join(s.dir, "copy")
 	s.kill(old)
 	if err := os.CopyFS(copied, os.DirFS(old.dir)); err != nil {
@@ -195,8 +196,7 @@ func (s *sim) stopsWith(m *simMember, want error) {
 	}
 }
 
-// describeMembers returns one line for each running member. A seed fixes the faults but
-// not the scheduling, so a replay may not show the same state.
+// describeMembers returns one line for each running member.
 func (s *sim) describeMembers() (text string) {
 	for _, m := range s.members {
 		if n := m.running(); n != nil {

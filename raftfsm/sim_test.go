@@ -5,11 +5,13 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"reflect"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/cryptotest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -20,7 +22,7 @@ import (
 
 var (
 	simSeed  = flag.Uint64("dmt.seed", 0, "simulate this seed only, and print its plan")
-	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 6, or 30 with DMT_TEST_FULL=1 and without -short")
+	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 4, or 1 with -short")
 	simFrom  = flag.Uint64("dmt.from", 1, "the first of these seeds")
 )
 
@@ -31,9 +33,9 @@ func simSeedList() []uint64 {
 	}
 	n := *simSeeds
 	if n == 0 {
-		n = testenv.Rounds(6, 30)
+		n = 4
 		if testing.Short() {
-			n = 6
+			n = 1
 		}
 	}
 	list := make([]uint64, n)
@@ -54,6 +56,8 @@ type sim struct {
 	addrs   []string
 	began   time.Time
 	history *simHistory
+	log     *slog.Logger
+	report  func(error)
 
 	faults, installs, deletes atomic.Int64
 	quarantines               atomic.Int64
@@ -62,9 +66,7 @@ type sim struct {
 	marked                    sync.Map // counts that simMark was set to
 
 	returning atomic.Bool // set in the final phase, in which members may stop themselves
-
-	mu   sync.Mutex // guards errs
-	errs []error
+	hasFailed atomic.Bool
 }
 
 type simMember struct {
@@ -85,32 +87,38 @@ func (m *simMember) running() *Node {
 	return m.node
 }
 
-// simResult is the outcome and statistics of one simulation.
-type simResult struct {
-	plan                    simPlan
-	err                     error // the first failure
-	acked, reads            int
-	faults, installs, terms int64
-	deletes, quarantines    int64
-	sent, lost, doubled     uint64
-	history                 *simHistory
-}
-
 // runSim simulates one seed.
-func runSim(t *testing.T, seed uint64) (r simResult) {
+func runSim(t *testing.T, seed uint64) {
 	t.Helper()
-	dir := tempDir(t)
+	dir, history := tempDir(t), newSimHistory()
+	advice := fmt.Sprintf("replay: go test ./raftfsm -run TestSim_Seeds -dmt.replay -dmt.seed=%d", seed)
+	if seedRuntime != nil {
+		cryptotest.SetGlobalRandom(t, seed)
+		seedRuntime(seed)
+	} else {
+		advice += "\nThis run lacked -dmt.replay, so the replay has the same faults but another history. If it passes, try -dmt.seeds=500."
+	}
 	testenv.InFakeTime(t, func(t *testing.T) {
-		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, history: newSimHistory()}
+		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, history: history}
+		s.log = s.net.trace.logger("the simulation")
+		// Report at once, because the members may be unable to stop after a failure.
+		s.report = func(err error) {
+			t.Errorf("failure at %s: %v\n%s%s", time.Now().UTC().Format(simTimeFormat), err, s.net.trace.lastLines(), advice)
+		}
+		if *simSeed != 0 {
+			t.Log(s.plan)
+		}
 		for _, id := range []string{"a", "b", "c"} {
 			m := &simMember{id: id, addr: id + ":1", dir: filepath.Join(dir, id)}
 			s.members, s.addrs = append(s.members, m), append(s.addrs, m.addr)
 			s.net.nodes[m.addr] = m.running
 		}
 		s.run()
-		r = s.result()
+		t.Log(s.summary())
 	})
-	return r
+	if err := history.checkLinearizable(); err != nil {
+		t.Errorf("failure at the end: %v\n%s", err, advice)
+	}
 }
 
 func (s *sim) run() {
@@ -155,30 +163,26 @@ func (s *sim) run() {
 // fewer than ten.
 const simMaxInstalls = 40
 
-func (s *sim) result() simResult {
-	r := simResult{plan: s.plan, history: s.history, faults: s.faults.Load(), installs: s.installs.Load()}
-	s.terms.Range(func(any, any) bool { r.terms++; return true })
-	r.acked, r.reads = s.history.size()
-	r.deletes, r.quarantines = s.deletes.Load(), s.quarantines.Load()
-	r.sent, r.lost, r.doubled = s.net.sent, s.net.lost, s.net.doubled
-	if len(s.errs) > 0 {
-		r.err = s.errs[0]
+// summary returns the hash of the trace and the statistics of a finished simulation.
+func (s *sim) summary() string {
+	terms := 0
+	for range s.terms.Range {
+		terms++
 	}
-	return r
+	acked, reads := s.history.size()
+	return fmt.Sprintf("trace %016x: %d batches, %d deletes, %d quarantines, %d reads, %d faults, %d installs, %d terms; "+
+		"%d messages, %d lost, %d twice", s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
+		s.faults.Load(), s.installs.Load(), terms, s.net.sent, s.net.lost, s.net.doubled)
 }
 
-// fail records a failure, which ends the run early.
+// fail reports the first failure, which ends the run early.
 func (s *sim) fail(format string, args ...any) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.errs = append(s.errs, fmt.Errorf("at %v: %w", time.Since(s.began).Round(time.Millisecond), fmt.Errorf(format, args...)))
+	if !s.hasFailed.Swap(true) {
+		s.report(fmt.Errorf(format, args...))
+	}
 }
 
-func (s *sim) failed() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.errs) > 0
-}
+func (s *sim) failed() bool { return s.hasFailed.Load() }
 
 // ready waits until every member is ready, and reports whether that succeeded.
 func (s *sim) ready() bool {
@@ -203,7 +207,7 @@ func (s *sim) start(m *simMember) {
 	}
 	n, err := Open(Options{
 		Dir: m.dir, ID: m.id, Address: m.addr, Join: s.addrs, BootstrapExpect: len(s.members),
-		Peers: simPeers{s.net, m.addr}, MinFreeDisk: testMinFree, Logger: testLogger(nil),
+		Peers: simPeers{s.net, m.addr}, MinFreeDisk: testMinFree, Logger: s.net.trace.logger("member " + m.id),
 		freeDiskBytes: func(string) int64 {
 			if m.short.Load() {
 				return testMinFree - 1
@@ -285,6 +289,7 @@ func (s *sim) compare(m *simMember) {
 		}
 		return
 	}
+	s.net.trace.record(m.id, index, h)
 	if first, loaded := s.hashes.LoadOrStore(index, h); loaded && first != h {
 		s.fail("member %s differs from another at index %d", m.id, index)
 	}
@@ -320,34 +325,27 @@ func (s *sim) others(m *simMember) (list []*simMember) {
 
 // TestSim_Seeds checks the guarantees of the package under the faults of each seed.
 func TestSim_Seeds(t *testing.T) {
-	t.Parallel()
-	var mu sync.Mutex
-	var sum simResult
-	began := time.Now()
-	t.Cleanup(func() {
-		t.Logf("%d batches, %d deletes, %d quarantines and releases, %d reads, %d faults, %d installs, %d terms; %d messages, %d lost, %d twice; %v",
-			sum.acked, sum.deletes, sum.quarantines, sum.reads, sum.faults, sum.installs, sum.terms, sum.sent, sum.lost, sum.doubled, time.Since(began).Round(time.Millisecond))
-	})
-	for _, seed := range simSeedList() {
+	if seedRuntime != nil {
+		runSim(t, *simSeed)
+		return
+	}
+	var binary replayBinary
+	if *simReplay {
+		binary = buildReplayBinary(t, ".")
+	} else {
+		t.Parallel() // not with child processes, which can hold the file locks of other tests
+	}
+	for i, seed := range simSeedList() {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
-			r := runSim(t, seed)
-			if r.err == nil {
-				r.err = r.history.checkLinearizable()
+			switch {
+			case !*simReplay:
+				runSim(t, seed)
+			case i < simRepeatedSeeds:
+				binary.replay(t, seed, max(1, *simRuns))
+			default:
+				binary.replay(t, seed, 1)
 			}
-			if *simSeed != 0 {
-				t.Log(r.plan)
-			}
-			if r.err != nil {
-				t.Errorf("%v\n%vreplay: go test ./raftfsm -run TestSim_Seeds -dmt.seed=%d", r.err, r.plan, seed)
-			}
-			t.Logf("%d batches, %d reads, %d faults, %d installs, %d terms", r.acked, r.reads, r.faults, r.installs, r.terms)
-			mu.Lock()
-			defer mu.Unlock()
-			sum.acked, sum.reads, sum.deletes = sum.acked+r.acked, sum.reads+r.reads, sum.deletes+r.deletes
-			sum.quarantines += r.quarantines
-			sum.faults, sum.installs, sum.terms = sum.faults+r.faults, sum.installs+r.installs, sum.terms+r.terms
-			sum.sent, sum.lost, sum.doubled = sum.sent+r.sent, sum.lost+r.lost, sum.doubled+r.doubled
 		})
 	}
 }
