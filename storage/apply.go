@@ -132,7 +132,7 @@ func (db *DB) applyInit(c *Cluster) {
 // setAppliedIndex records the applied index and wakes the callers of WaitApplied that wait for it.
 func (db *DB) setAppliedIndex(index, term uint64) {
 	db.appliedState.index, db.appliedState.term = index, term
-	db.appliedState.metricCount, db.appliedState.nodeCount = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
+	db.appliedState.metricCount, db.appliedState.nodeCount = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.Len()
 	db.appliedState.markCount = uint32(db.marks.len())
 	db.appliedState.numTotals = uint32(len(db.catalogue.totals))
 	db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(w indexWaiter) bool {
@@ -208,7 +208,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	m.lastChangeLogIndex, db.catalogue.lastChangeLogIndex = index, index
 	m.extendValueSpan(window.Span{From: start, To: start + 1})
 	db.catalogue.addSeries(m, node)
-	db.catalogue.nodeTimeBounds.widenBounds(node, start, start)
+	db.catalogue.nodeTimeBounds.Widen(node, start, start)
 	db.applyLivenessSignal(m, node, start, rows.SignalValue)
 	db.currentHead.add(m.number, start, node, d, start < db.appliedState.cutoffs.fleetRows[0])
 	db.currentHead.addToTotals(m.containingTotals, start)
@@ -233,7 +233,7 @@ func (db *DB) addNode(id string) uint32 {
 	node, isNew := db.catalogue.ensureNode(id)
 	if isNew {
 		db.currentHead.sizeBytes += int64(len(id))
-		db.catalogue.recentSeries.metricsByNode.addNode(node, db.appliedState.clockMs/60_000)
+		db.catalogue.recentSeries.metricsByNode.AddNode(node, db.appliedState.clockMs/60_000)
 	}
 	return node
 }

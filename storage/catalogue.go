@@ -4,6 +4,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -13,12 +14,12 @@ import (
 // index.
 type catalogue struct {
 	metrics         []*metric
-	nodes           nodeIDs
+	nodes           index.NodeIDs
 	metricsByName   map[string]*metric
 	familiesByName  map[string]*metricFamily // keyed by metric name without labels
 	escapedNames    map[string][]string      // see DB.EscapedNames
-	nodeNumbersByID keyIndex[string]
-	nodeTimeBounds  nodeTimeBounds
+	nodeNumbersByID index.Keys[string]
+	nodeTimeBounds  index.TimeBounds
 	// nodesWithValues holds the nodes that ever had a value. A restart removes the nodes whose
 	// values were all deleted.
 	nodesWithValues rows.NodeSet
@@ -77,7 +78,7 @@ type metric struct {
 	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is
 	// set, the set may be incomplete, because rows were moved into the metric or a delete reset it.
 	// DB.mu guards both.
-	nodesWithValues   runLengthSet
+	nodesWithValues   index.RunSet
 	nodeSetIncomplete bool
 
 	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read.
@@ -87,7 +88,7 @@ type metric struct {
 	// nodeGroupsWithOnlyLiveness lets readers find the liveness rows of inactive nodes that have no
 	// values. Neither nodesWithValues nor recentSeries lists those nodes. 64 nodes share a row, so
 	// the set holds node number / 64. DB.mu guards it.
-	nodeGroupsWithOnlyLiveness runLengthSet
+	nodeGroupsWithOnlyLiveness index.RunSet
 
 	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
 	// DB.mu guards it.
@@ -99,7 +100,7 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricsByName: make(map[string]*metric), recentSeries: recentSeriesIndex{metricsByNode: make(livenessIndex)}}
+	return &catalogue{metricsByName: make(map[string]*metric), recentSeries: recentSeriesIndex{metricsByNode: make(index.NodeMetrics)}}
 }
 
 // ensureMetric returns the metric with the given name and labels, adding it if needed. It copies
@@ -120,15 +121,15 @@ func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
 	if n, ok := c.nodeNumber(id); ok {
 		return n, false
 	}
-	n = c.nodes.len()
-	c.nodes.append(id)
-	c.nodeNumbersByID.add(id, n, c.nodes.id)
+	n = c.nodes.Len()
+	c.nodes.Append(id)
+	c.nodeNumbersByID.Add(id, n, c.nodes.ID)
 	return n, true
 }
 
 // nodeNumber returns the number of a node, and whether it has one. DB.mu is held.
 func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
-	return c.nodeNumbersByID.find(id, c.nodes.id)
+	return c.nodeNumbersByID.Find(id, c.nodes.ID)
 }
 
 // ChangedAt returns the index of the last log entry that ingested, deleted or quarantined values of
@@ -170,18 +171,18 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 // mayHaveAnyNode returns false only if the metric certainly has no values for any of the nodes, in
 // any snapshot. DB.mu is held.
 func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
-	return m.nodeSetIncomplete || m.nodesWithValues.intersects(nodes)
+	return m.nodeSetIncomplete || m.nodesWithValues.Intersects(nodes)
 }
 
 // addSeries records that a metric has values from a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
 	// Check the recently written series first, because that lookup is faster than nodesWithValues.
-	if s := m.recentSeries.find(node); s != nil && s.hasValues || !m.nodesWithValues.add(node) {
+	if s := m.recentSeries.find(node); s != nil && s.hasValues || !m.nodesWithValues.Add(node) {
 		return
 	}
 	c.nodesWithValues.Add(node)
 	f := m.family
-	if f.seriesCount++; f.nodes.add(node) {
+	if f.seriesCount++; f.nodes.Add(node) {
 		f.nodeCount++
 	}
 	c.requestTotalsPlan(f)
@@ -195,9 +196,9 @@ func (c *catalogue) dropSeries(m *metric) {
 		// Remember where the metric has liveness rows, because queries on an older snapshot may
 		// still read them.
 		for _, group := range groups.AppendTo(nil) {
-			m.nodeGroupsWithOnlyLiveness.add(group)
+			m.nodeGroupsWithOnlyLiveness.Add(group)
 		}
-		m.nodesWithValues, m.nodeSetIncomplete, m.hasCorruptSeries = runLengthSet{}, true, false
+		m.nodesWithValues, m.nodeSetIncomplete, m.hasCorruptSeries = index.RunSet{}, true, false
 	}
 }
 
@@ -218,8 +219,8 @@ func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	n, node := db.catalogue.nodeNumber(nodeID)
 	node = node && db.catalogue.nodesWithValues.Has(n)
 	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
-		if m := db.catalogue.metricsByName[name]; m != nil && !m.nodesWithValues.empty() {
-			metric, series = true, series || node && m.nodesWithValues.has(n)
+		if m := db.catalogue.metricsByName[name]; m != nil && !m.nodesWithValues.Empty() {
+			metric, series = true, series || node && m.nodesWithValues.Has(n)
 		}
 	}
 	return metric, node, series

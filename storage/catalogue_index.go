@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -30,8 +31,9 @@ type metricFamily struct {
 	resourceLabels map[string]bool
 
 	// labelIndexes holds one index per label name, as returned by selectableLabels. It is nil if
-	// the family has fewer than minMetricsForLabelIndex metrics.
-	labelIndexes map[string]*labelIndex
+	// the family has fewer than minMetricsForLabelIndex metrics. Empty values are not listed,
+	// because selectors treat them as an absent label.
+	labelIndexes map[string]*index.Postings
 	// These two maps speed up listings of label names and label values. Each maps a label name to
 	// indexes into the metrics field. Both are nil if labelIndexes is nil.
 	//
@@ -45,7 +47,7 @@ type metricFamily struct {
 	// gapSpans is the union of the gapSpans of the metrics.
 	gapSpans []window.Span
 
-	livenessNodeGroups runLengthSet // groups of 64 nodes in which a metric of the family may have a liveness row
+	livenessNodeGroups index.RunSet // groups of 64 nodes in which a metric of the family may have a liveness row
 	// number of metrics with an open series: one that was written recently and has not ended
 	activeMetricCount int
 
@@ -54,7 +56,7 @@ type metricFamily struct {
 
 	// These fields track the nodes and series that this metric name ever had. The number of series
 	// per node decides whether the name's total gets node rows.
-	nodes                  runLengthSet
+	nodes                  index.RunSet
 	seriesCount, nodeCount int
 }
 

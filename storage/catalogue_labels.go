@@ -7,21 +7,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // minMetricsForLabelIndex is the number of metrics that a name needs to get a label index. With
 // fewer metrics, matching each metric is as fast, and saves some KiB per name.
 const minMetricsForLabelIndex = 8
-
-// labelIndex lists the metrics of a family by their value of one label. Empty values are not
-// listed, because selectors treat them as an absent label.
-type labelIndex struct {
-	values       []string // distinct label values; append-only
-	indexByValue map[string]int
-	postings     [][]uint32 // per value, the ascending positions in family.metrics
-	metricCount  int        // total length of all postings
-}
 
 // selectableLabels returns the labels of a metric under every name by which a selector
 // can refer to them: a resource label also without its prefix, unless an ordinary label
@@ -69,7 +61,7 @@ func (f *metricFamily) indexLabels() {
 	}
 	next := len(f.metrics) - 1
 	if f.labelIndexes == nil {
-		f.labelIndexes, next = make(map[string]*labelIndex), 0
+		f.labelIndexes, next = make(map[string]*index.Postings), 0
 		f.metricIndexesByLabelName, f.metricIndexesByEmptyLabel = make(map[string][]uint32), make(map[string][]uint32)
 	}
 	for ; next < len(f.metrics); next++ {
@@ -82,36 +74,23 @@ func (f *metricFamily) indexLabels() {
 				f.metricIndexesByEmptyLabel[l.Name] = append(f.metricIndexesByEmptyLabel[l.Name], uint32(next))
 				continue
 			}
-			index := f.labelIndexes[l.Name]
-			if index == nil {
-				index = &labelIndex{indexByValue: make(map[string]int)}
-				f.labelIndexes[l.Name] = index
+			if f.labelIndexes[l.Name] == nil {
+				f.labelIndexes[l.Name] = new(index.Postings)
 			}
-			index.add(l.Value, uint32(next))
+			f.labelIndexes[l.Name].Add(l.Value, uint32(next))
 		}
 	}
-}
-
-func (x *labelIndex) add(value string, position uint32) {
-	n, ok := x.indexByValue[value]
-	if !ok {
-		n = len(x.values)
-		x.indexByValue[value] = n
-		x.values, x.postings = append(x.values, value), append(x.postings, nil)
-	}
-	x.postings[n] = append(x.postings[n], position)
-	x.metricCount++
 }
 
 // labelFilter is a condition of a selector, evaluated for each value of its label.
 type labelFilter struct {
 	LabelCondition
-	index *labelIndex // nil if no metric has the label
+	index *index.Postings // nil if no metric has the label
 	// matchesAbsent is true if a metric without the label meets the condition.
 	matchesAbsent bool
 
 	// exceptionValueIndexes lists the label values that give the opposite result to matchesAbsent.
-	// Its elements are ascending indexes into index.values.
+	// Its elements are ascending indexes into index.Values().
 	exceptionValueIndexes []int
 }
 
@@ -121,7 +100,8 @@ func (f *labelFilter) accepts(value string) bool {
 	if f.index == nil || value == "" {
 		return f.matchesAbsent
 	}
-	_, exception := slices.BinarySearch(f.exceptionValueIndexes, f.index.indexByValue[value])
+	number, _ := f.index.Find(value)
+	_, exception := slices.BinarySearch(f.exceptionValueIndexes, number)
 	return exception != f.matchesAbsent
 }
 
@@ -137,10 +117,10 @@ func buildLabelFilters(ctx context.Context, db *DB, f *metricFamily, conditions 
 		var onAll bool
 		db.mu.RLock()
 		if filter.index = f.labelIndexes[c.Label()]; filter.index != nil {
-			distinct, onAll = len(filter.index.values), filter.index.metricCount == len(f.metrics)
+			distinct, onAll = len(filter.index.Values()), filter.index.MetricCount() == len(f.metrics)
 			if value, ok := c.Equals(); !ok || value == "" {
-				values = filter.index.values
-			} else if n, ok := filter.index.indexByValue[value]; ok {
+				values = filter.index.Values()
+			} else if n, ok := filter.index.Find(value); ok {
 				filter.exceptionValueIndexes = []int{n}
 			}
 		}
@@ -171,7 +151,7 @@ func matchingMetricIndexes(filters []labelFilter, n int) iter.Seq[int] {
 	for _, f := range filters {
 		clear(listed)
 		for _, value := range f.exceptionValueIndexes {
-			for _, p := range f.index.postings[value] {
+			for _, p := range f.index.Positions(value) {
 				if int(p) < n {
 					listed[p/64] |= 1 << (p % 64)
 				}

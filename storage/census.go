@@ -4,6 +4,7 @@ import (
 	"math/bits"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -84,7 +85,7 @@ func (db *DB) censusAt(t int64) Census {
 	a, from := &db.catalogue.recentSeries, db.oldestTimeCountedAsLive(t)
 	return Census{
 		Producers: len(db.producers) - db.idempotencyProducerCount,
-		Metrics:   a.metricLastActiveTimes.countSince(from), Nodes: a.nodeLastActiveTimes.countSince(from), Series: a.seriesLastActiveTimes.countSince(from),
+		Metrics:   a.metricLastActiveTimes.CountSince(from), Nodes: a.nodeLastActiveTimes.CountSince(from), Series: a.seriesLastActiveTimes.CountSince(from),
 	}
 }
 
@@ -110,7 +111,7 @@ func (db *DB) LabelledAt(name string, t int64) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if counts := db.catalogue.recentSeries.lastActiveTimesByName[name]; counts != nil {
-		return counts.countSince(db.oldestTimeCountedAsLive(t))
+		return counts.CountSince(db.oldestTimeCountedAsLive(t))
 	}
 	return 0
 }
@@ -121,7 +122,7 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 	defer db.mu.RUnlock()
 	from := db.oldestTimeCountedAsLive(db.censusReferenceTime())
 	for n, counts := range db.catalogue.recentSeries.lastActiveTimesByName {
-		if count := counts.countSince(from); count > metrics || count == metrics && n < name {
+		if count := counts.CountSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
 		}
 	}
@@ -131,15 +132,15 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 // recentSeriesIndex is the index of recently written series. DB.mu guards it.
 type recentSeriesIndex struct {
 	baseWidth                                                         window.Width
-	seriesLastActiveTimes, metricLastActiveTimes, nodeLastActiveTimes timeMultiset
+	seriesLastActiveTimes, metricLastActiveTimes, nodeLastActiveTimes index.TimeMultiset
 	// for each metric name, the times at which its live metrics last had a value or liveness report
-	lastActiveTimesByName map[string]*timeMultiset
+	lastActiveTimesByName map[string]*index.TimeMultiset
 	// indexed by node number / 64; nil for a group with no series in the census
 	censusByNodeGroup  []*nodeGroupCensus
 	lastEvictionMinute int64 // log clock of the last eviction pass, in minutes
 
 	openSeriesCounts openSeriesCounts
-	metricsByNode    livenessIndex
+	metricsByNode    index.NodeMetrics
 
 	// lastBackfilledSeries describes the latest backfill: the arrival of a new series with data
 	// more than an hour old. The minute field is the log clock at the arrival. The dataTime field
@@ -166,7 +167,7 @@ type metricRecentSeries struct {
 	numSeriesWithoutValues int // number of recently written series that never had a value
 	// lastActiveTimesOfSameName points to the entry for this metric's name in
 	// recentSeriesIndex.lastActiveTimesByName. It is nil while the metric has no live series.
-	lastActiveTimesOfSameName *timeMultiset
+	lastActiveTimesOfSameName *index.TimeMultiset
 	seriesByNodeGroup         map[uint32]*nodeGroupRecentSeries // keyed by node number / 64; empty groups are removed
 }
 
@@ -224,11 +225,11 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 	if s == nil {
 		s = m.recentSeries.insert(node, span)
 		m.recentSeries.numSeriesWithoutValues++
-		m.family.livenessNodeGroups.add(node / rows.GroupSize)
-		x.metricsByNode.add(node, m.number)
+		m.family.livenessNodeGroups.Add(node / rows.GroupSize)
+		x.metricsByNode.Add(node, m.number)
 	}
 	before, at := *s, span.Last
-	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.has(node)
+	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.Has(node)
 	if s.hasValues && !before.hasValues {
 		m.recentSeries.numSeriesWithoutValues--
 	}
@@ -252,7 +253,7 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 	switch {
 	case before.isCountedInCensus() && s.isCountedInCensus():
 		if s.Last != before.Last {
-			x.seriesLastActiveTimes.replaceTime(before.Last, s.Last)
+			x.seriesLastActiveTimes.Replace(before.Last, s.Last)
 			x.advanceLastActiveTime(m, node, s.Last)
 		}
 	case before.isCountedInCensus():
@@ -267,19 +268,19 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 
 // restoreFromRow adds the recently written series of a stored liveness row to the index.
 func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.LivenessRow, now int64) {
-	m.family.livenessNodeGroups.add(group)
+	m.family.livenessNodeGroups.Add(group)
 	for slot := range rows.SetBits(row.Present) {
 		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecentlyWritten(s.WrittenMinute, now) {
 			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
-		} else if !m.nodesWithValues.has(node) {
-			m.nodeGroupsWithOnlyLiveness.add(group)
+		} else if !m.nodesWithValues.Has(node) {
+			m.nodeGroupsWithOnlyLiveness.Add(group)
 		}
 	}
 }
 
 // addToCensus adds a series to the census counts.
 func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
-	x.seriesLastActiveTimes.add(last, 1)
+	x.seriesLastActiveTimes.Add(last, 1)
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(x.censusByNodeGroup); more > 0 {
 		x.censusByNodeGroup = append(x.censusByNodeGroup, make([]*nodeGroupCensus, more)...)
@@ -290,16 +291,16 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 	x.censusByNodeGroup[group].seriesCount++
 	if n := x.liveSeriesOfNode(node); n.seriesCount == 0 {
 		n.lastValueOrReportAt = last
-		x.nodeLastActiveTimes.add(last, 1)
+		x.nodeLastActiveTimes.Add(last, 1)
 	}
 	if a := &m.recentSeries; a.seriesCount == 0 {
 		if a.lastActiveTimesOfSameName = x.lastActiveTimesByName[metricName(m)]; a.lastActiveTimesOfSameName == nil {
-			a.lastActiveTimesOfSameName = new(timeMultiset)
+			a.lastActiveTimesOfSameName = new(index.TimeMultiset)
 			x.setLastActiveTimesOfName(metricName(m), a.lastActiveTimesOfSameName)
 		}
 		a.lastValueOrReportAt = last
-		a.lastActiveTimesOfSameName.add(last, 1)
-		x.metricLastActiveTimes.add(last, 1)
+		a.lastActiveTimesOfSameName.Add(last, 1)
+		x.metricLastActiveTimes.Add(last, 1)
 	}
 	x.liveSeriesOfNode(node).seriesCount++
 	m.recentSeries.seriesCount++
@@ -312,9 +313,9 @@ func (x *recentSeriesIndex) liveSeriesOfNode(n uint32) *liveSeriesSummary {
 	return &x.censusByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
 
-func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *timeMultiset) {
+func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *index.TimeMultiset) {
 	if x.lastActiveTimesByName == nil {
-		x.lastActiveTimesByName = make(map[string]*timeMultiset)
+		x.lastActiveTimesByName = make(map[string]*index.TimeMultiset)
 	}
 	x.lastActiveTimesByName[name] = counts
 }
@@ -323,22 +324,22 @@ func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *timeMu
 // It never moves their last active times back.
 func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last int64) {
 	if n := x.liveSeriesOfNode(node); last > n.lastValueOrReportAt {
-		x.nodeLastActiveTimes.replaceTime(n.lastValueOrReportAt, last)
+		x.nodeLastActiveTimes.Replace(n.lastValueOrReportAt, last)
 		n.lastValueOrReportAt = last
 	}
 	if a := &m.recentSeries; last > a.lastValueOrReportAt {
-		x.metricLastActiveTimes.replaceTime(a.lastValueOrReportAt, last)
-		a.lastActiveTimesOfSameName.replaceTime(a.lastValueOrReportAt, last)
+		x.metricLastActiveTimes.Replace(a.lastValueOrReportAt, last)
+		a.lastActiveTimesOfSameName.Replace(a.lastValueOrReportAt, last)
 		a.lastValueOrReportAt = last
 	}
 }
 
 // removeFromCensus removes a series from the census counts.
 func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64) {
-	x.seriesLastActiveTimes.add(last, -1)
+	x.seriesLastActiveTimes.Add(last, -1)
 	n, a := x.liveSeriesOfNode(node), &m.recentSeries
 	if n.seriesCount--; n.seriesCount == 0 {
-		x.nodeLastActiveTimes.add(n.lastValueOrReportAt, -1)
+		x.nodeLastActiveTimes.Add(n.lastValueOrReportAt, -1)
 	}
 	group := node / rows.GroupSize
 	if x.censusByNodeGroup[group].seriesCount--; x.censusByNodeGroup[group].seriesCount == 0 {
@@ -347,8 +348,8 @@ func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64)
 	if a.seriesCount--; a.seriesCount > 0 {
 		return
 	}
-	x.metricLastActiveTimes.add(a.lastValueOrReportAt, -1)
-	if a.lastActiveTimesOfSameName.add(a.lastValueOrReportAt, -1); len(a.lastActiveTimesOfSameName.pages) == 0 {
+	x.metricLastActiveTimes.Add(a.lastValueOrReportAt, -1)
+	if a.lastActiveTimesOfSameName.Add(a.lastValueOrReportAt, -1); a.lastActiveTimesOfSameName.Empty() {
 		delete(x.lastActiveTimesByName, metricName(m))
 	}
 	a.lastActiveTimesOfSameName = nil
@@ -369,7 +370,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 		}
 		if !s.hasValues { // The series leaves this index, but readers must still find its liveness row.
 			m.recentSeries.numSeriesWithoutValues--
-			m.nodeGroupsWithOnlyLiveness.add(group)
+			m.nodeGroupsWithOnlyLiveness.Add(group)
 		}
 		if s.hasNotEnded() {
 			x.openSeriesCounts.remove(m, node)
@@ -407,7 +408,7 @@ func (db *DB) evictInactiveSeries() {
 			x.removeSeries(m, number, old)
 		}
 	}
-	x.metricsByNode.evict(now, x.openSeriesCounts.hasNode)
+	x.metricsByNode.Evict(now, x.openSeriesCounts.hasNode)
 }
 
 // Liveness reports can create series that never have a value. The Census omits these series, so
@@ -447,7 +448,7 @@ func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 	m := db.catalogue.metricsByName[metricName]
 	n, named := db.catalogue.nodeNumber(nodeID)
 	if m != nil && named {
-		if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() || m.nodesWithValues.has(n) {
+		if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() || m.nodesWithValues.Has(n) {
 			return true, true, true
 		}
 	}
@@ -484,74 +485,4 @@ func (t *openSeriesCounts) remove(m *metric, node uint32) {
 		t.metricCount--
 		m.family.activeMetricCount--
 	}
-}
-
-// timePageBits sets the time that one page of a timeMultiset covers: 2^14 seconds, or 4.5 hours. An
-// operation is cheapest if there are about as many pages as entries per page. This size achieves
-// that for two years of 10 s buckets.
-const timePageBits = 14
-
-// timeMultiset is a multiset of times in seconds. It has two levels, so that a backfill with
-// many distinct times stays cheap in any order. The zero value is empty.
-type timeMultiset struct {
-	pages []timeMultisetPage // sorted by number; empty pages are removed
-}
-
-type timeMultisetPage struct {
-	pageNumber int64 // time >> timePageBits
-	numTimes   int
-	times      []timeWithCount // sorted by time; zero counts are removed
-}
-
-type timeWithCount struct {
-	time  int64
-	count int
-}
-
-// add changes the count of t by n. The count must not become negative.
-func (c *timeMultiset) add(t int64, n int) {
-	// Search from the end, because the times of live data are the latest ones.
-	i := len(c.pages)
-	for i > 0 && c.pages[i-1].pageNumber >= t>>timePageBits {
-		i--
-	}
-	if i == len(c.pages) || c.pages[i].pageNumber != t>>timePageBits {
-		c.pages = slices.Insert(c.pages, i, timeMultisetPage{pageNumber: t >> timePageBits})
-	}
-	p := &c.pages[i]
-	if p.numTimes += n; p.numTimes == 0 {
-		c.pages = slices.Delete(c.pages, i, i+1)
-		return
-	}
-	j := len(p.times)
-	for j > 0 && p.times[j-1].time >= t {
-		j--
-	}
-	if j == len(p.times) || p.times[j].time != t {
-		p.times = slices.Insert(p.times, j, timeWithCount{time: t})
-	}
-	if p.times[j].count += n; p.times[j].count == 0 {
-		p.times = slices.Delete(p.times, j, j+1)
-	}
-}
-
-// replaceTime replaces one occurrence of from with to.
-func (c *timeMultiset) replaceTime(from, to int64) {
-	c.add(to, 1)
-	c.add(from, -1)
-}
-
-// countSince returns how many times are at or after t.
-func (c *timeMultiset) countSince(t int64) (n int) {
-	for _, p := range slices.Backward(c.pages) {
-		if p.pageNumber > t>>timePageBits {
-			n += p.numTimes
-			continue
-		}
-		for i := len(p.times) - 1; i >= 0 && p.times[i].time >= t; i-- {
-			n += p.times[i].count
-		}
-		break
-	}
-	return n
 }

@@ -83,7 +83,7 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		series, metrics, nodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		tracked, trackedMetrics, trackedNodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		for _, m := range db.catalogue.metrics {
-			for n := range db.catalogue.nodes.len() {
+			for n := range db.catalogue.nodes.Len() {
 				if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() {
 					tracked, trackedMetrics[m.number], trackedNodes[n] = tracked+1, true, true
 				}

@@ -103,8 +103,8 @@ func (db *DB) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
 		return nil, err == nil
 	}
 	var chosen []uint32
-	for n := range db.catalogue.nodes.len() {
-		if nodes.Match(db.catalogue.nodes.id(n)) {
+	for n := range db.catalogue.nodes.Len() {
+		if nodes.Match(db.catalogue.nodes.ID(n)) {
 			chosen = append(chosen, n)
 		}
 	}

@@ -107,7 +107,7 @@ func (f *flusher) writeNewCatalogueNames() {
 		}
 	}
 	for n := f.db.fileCache.state.nodeCount; n < f.frozenHead.stateAtFreeze.nodeCount; n++ {
-		f.writer.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
+		f.writer.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.ID(n)))
 	}
 }
 

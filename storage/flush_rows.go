@@ -317,7 +317,7 @@ func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err er
 	id, table := window.AllNodes, rows.FleetTable(w)
 	if node != fleetRowNodeNumber {
 		f.db.mu.RLock()
-		id, table = f.db.catalogue.nodes.id(node), rows.NodeTable(w)
+		id, table = f.db.catalogue.nodes.ID(node), rows.NodeTable(w)
 		f.db.mu.RUnlock()
 	}
 	return newDamagedError(table, describeRow(m.name, id, window.Bucket{Start: start, Width: w}), err)

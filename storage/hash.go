@@ -73,7 +73,7 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	}
 	d.writeNumber(uint64(v.appliedState.nodeCount))
 	for n := range v.appliedState.nodeCount {
-		d.writeBytes([]byte(v.nodes.id(n)))
+		d.writeBytes([]byte(v.nodes.ID(n)))
 	}
 	d.writeBytes(v.encodedProducers)
 	for i := range v.appliedState.quarantineRules {

@@ -46,7 +46,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	db.mu.RLock()
 	retained := db.appliedState.retainedSpan(true)
 	for _, m := range db.catalogue.metrics {
-		if (!m.nodesWithValues.empty() || m.hasCorruptSeries) && !m.holdsQuarantinedValues && m.valueSpan.Overlaps(retained) {
+		if (!m.nodesWithValues.Empty() || m.hasCorruptSeries) && !m.holdsQuarantinedValues && m.valueSpan.Overlaps(retained) {
 			metrics = append(metrics, m)
 		}
 	}
@@ -200,13 +200,13 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 
 // nodeInfos merges the counters of series by node, and sorts them by id.
 func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
-	slices.SortFunc(series, func(a, b nodeCounters) int { return strings.Compare(v.nodes.id(a.node), v.nodes.id(b.node)) })
+	slices.SortFunc(series, func(a, b nodeCounters) int { return strings.Compare(v.nodes.ID(a.node), v.nodes.ID(b.node)) })
 	base := v.cluster.Tiers.Base()
 	infos := make([]NodeInfo, 0, len(series))
 	for i, c := range series {
 		span := c.Span(base)
 		if i == 0 || c.node != series[i-1].node {
-			infos = append(infos, NodeInfo{v.nodes.id(c.node), c.Count, span, c.Buckets})
+			infos = append(infos, NodeInfo{v.nodes.ID(c.node), c.Count, span, c.Buckets})
 			continue
 		}
 		n := &infos[len(infos)-1]
@@ -266,7 +266,7 @@ func (v *view) seriesCounters(ctx context.Context, m *metric) ([]nodeCounters, e
 	if err != nil {
 		return nil, err
 	}
-	series := &seriesList{counters: make([]nodeCounters, 0, min(row.Nodes, v.nodes.len())), indexOfHeadOnlyNodes: make(map[uint32]int)}
+	series := &seriesList{counters: make([]nodeCounters, 0, min(row.Nodes, v.nodes.Len())), indexOfHeadOnlyNodes: make(map[uint32]int)}
 	err = v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series.counters = append(series.counters, nodeCounters{node, c}) })
 	if err != nil {
 		return nil, err
@@ -336,7 +336,7 @@ func (v *view) storedNodesInBucket(m *metric, row *rows.MetricRow, start int64) 
 	if fleet.Sketch == nil {
 		return nodes, err
 	}
-	if err := nodes.Union(fleet.Set, v.nodes.len()); err != nil {
+	if err := nodes.Union(fleet.Set, v.nodes.Len()); err != nil {
 		bucket := v.cluster.Tiers.Base().Bucket(start)
 		return nil, newDamagedError(rows.FleetTable(bucket.Width), describeRow(m.name, window.AllNodes, bucket), err)
 	}

@@ -30,7 +30,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 				}
 				ids = make([]string, len(numbers))
 				for i, n := range numbers {
-					ids[i] = l.nodes.id(n)
+					ids[i] = l.nodes.ID(n)
 				}
 			}
 			if active && len(ids) > 0 {

@@ -117,7 +117,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 			return nil, err
 		}
 		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
-			ids = append(ids, l.nodes.id(n))
+			ids = append(ids, l.nodes.ID(n))
 			l.candidateNodeSet.Remove(n) // each node is listed only once
 		}
 	}
@@ -143,7 +143,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 			}
 			ids := make([]string, len(nodes))
 			for i, n := range nodes {
-				ids[i] = l.nodes.id(n)
+				ids[i] = l.nodes.ID(n)
 			}
 			slices.Sort(ids)
 			for _, id := range ids[:min(len(ids), limit-len(series))] {
@@ -266,7 +266,7 @@ func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	l.candidateNodeSet = l.catalogue.nodeTimeBounds.selectNodes(l.nodes.len(), func(first, last int64) bool {
+	l.candidateNodeSet = l.catalogue.nodeTimeBounds.Select(l.nodes.Len(), func(first, last int64) bool {
 		// Start one widest bucket early. A quarantined row is dated at the start of its bucket,
 		// which may precede the node's first value.
 		return l.overlapsFilterSpan(first-int64(widest), last, false)
@@ -283,7 +283,7 @@ func (l *listingEvaluator) acceptsNode(node uint32) bool {
 	if !l.candidateNodeSet.Has(node) {
 		return false
 	}
-	if l.filter.Node != nil && l.nodesCheckedByFilter.Add(node) && !l.filter.Node(l.nodes.id(node)) {
+	if l.filter.Node != nil && l.nodesCheckedByFilter.Add(node) && !l.filter.Node(l.nodes.ID(node)) {
 		l.candidateNodeSet.Remove(node)
 		return false
 	}
@@ -322,7 +322,7 @@ func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, erro
 	l.db.mu.RLock()
 	selectable, incomplete := l.maySelectMetric(m), m.nodeSetIncomplete
 	if selectable && !incomplete {
-		nodes = slices.AppendSeq(l.nodeBuf[:0], m.nodesWithValues.intersection(candidates))
+		nodes = slices.AppendSeq(l.nodeBuf[:0], m.nodesWithValues.Intersection(candidates))
 		l.nodeBuf = nodes
 	}
 	l.db.mu.RUnlock()
@@ -526,11 +526,9 @@ func (l *familyLister) valuePostings(label string) (postings []posting) {
 	}
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	if index := l.family.labelIndexes[label]; index != nil {
-		postings = make([]posting, len(index.values), len(index.values)+1)
-		for n, value := range index.values {
-			postings[n] = posting{value, index.postings[n]}
-		}
+	postings = make([]posting, 0, len(l.family.labelIndexes[label].Values())+1)
+	for value, positions := range l.family.labelIndexes[label].All {
+		postings = append(postings, posting{value, positions})
 	}
 	return append(postings, posting{"", l.family.metricIndexesByEmptyLabel[label]})
 }

@@ -48,7 +48,7 @@ func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
 		return ids, nil
 	}
 	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
-		ids = append(ids, l.nodes.id(node))
+		ids = append(ids, l.nodes.ID(node))
 		l.candidateNodeSet.Remove(node)
 		return nil
 	})
@@ -84,7 +84,7 @@ func (l *familyLister) applyNodeFilter() {
 	var groups []uint32
 	l.db.mu.RLock()
 	for group := range candidates.Words() {
-		if l.family.livenessNodeGroups.has(group) {
+		if l.family.livenessNodeGroups.Has(group) {
 			groups = append(groups, group)
 		}
 	}

@@ -154,8 +154,8 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	for _, group := range groups.AppendTo(nil) {
 		var mask uint64
 		first := group * rows.GroupSize
-		for slot := range min(db.catalogue.nodes.len()-first, rows.GroupSize) {
-			if nodes.Match(db.catalogue.nodes.id(first + slot)) {
+		for slot := range min(db.catalogue.nodes.Len()-first, rows.GroupSize) {
+			if nodes.Match(db.catalogue.nodes.ID(first + slot)) {
 				mask |= 1 << slot
 			}
 		}
@@ -171,19 +171,19 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
 	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
 	m.liveSpan = enclosingSpan(m.liveSpan, span)
-	c.nodeTimeBounds.widenBounds(node, span.From, span.To-1)
+	c.nodeTimeBounds.Widen(node, span.From, span.To-1)
 }
 
 // addLivenessNodeGroups adds to groups the numbers of all liveness rows that the metric may have.
 // Row n covers the nodes 64n to 64n+63. The result includes nodes without values: those that sent
 // only liveness reports, and those whose values were quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
-	for r := range m.nodesWithValues.runs() {
-		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
+	for first, last := range m.nodesWithValues.Runs {
+		for group := first / rows.GroupSize; group <= last/rows.GroupSize; group++ {
 			groups.Add(group)
 		}
 	}
-	m.nodeGroupsWithOnlyLiveness.addTo(groups)
+	m.nodeGroupsWithOnlyLiveness.AddTo(groups)
 	for group := range m.recentSeries.seriesByNodeGroup {
 		groups.Add(group)
 	}

@@ -140,7 +140,7 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	active.baseWidth = l.cluster.Tiers.Base()
 	var updater livenessRowUpdater
 	var n uint64
-	indexer := livenessIndexer{index: active.metricsByNode, nowMinute: l.state.clockMs / 60_000}
+	indexer := active.metricsByNode.NewLoader(l.state.clockMs / 60_000)
 	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
 		err := table.ForEach(func(key, value []byte) error {
 			k, err := rows.ParseLivenessKey(key)
@@ -155,7 +155,7 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 				return livenessRowError(key, errors.New("the series is not in the catalogue"))
 			}
 			n++
-			indexer.addRow(k, &updater.LivenessRow)
+			indexer.AddRow(k, &updater.LivenessRow)
 			for slot := range rows.SetBits(updater.Present) {
 				for _, s := range updater.Series[slot].Spans {
 					l.catalogue.extendLiveTimeBounds(l.catalogue.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
@@ -168,7 +168,7 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 			return err
 		}
 	}
-	indexer.finishNodeGroup()
+	indexer.Finish()
 	if n != l.state.livenessRowCount {
 		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("table has %d records, want %d", n, l.state.livenessRowCount))
 	}

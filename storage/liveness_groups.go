@@ -93,7 +93,7 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 	if g.byNode {
 		key, ok := uint64(set)<<32|uint64(node), false
 		if at, ok = g.groupIndexByLabelsAndNode[key]; !ok {
-			at, id = len(g.groups), l.nodes.id(node)
+			at, id = len(g.groups), l.nodes.ID(node)
 			g.groupIndexByLabelsAndNode[key] = at
 		}
 	}
@@ -130,19 +130,17 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 		// over from an earlier value.
 		successor := make([]uint32, count)
 		l.db.mu.RLock()
-		if index := l.family.labelIndexes[label]; index != nil {
-			for _, positions := range index.postings {
-				first := count
-				for _, p := range positions {
-					if !l.meetsLabelConditions(int(p)) {
-						continue
-					}
-					next := &successor[classes[p]]
-					if *next < first {
-						*next, count = count, count+1
-					}
-					classes[p] = *next
+		for _, positions := range l.family.labelIndexes[label].All {
+			first := count
+			for _, p := range positions {
+				if !l.meetsLabelConditions(int(p)) {
+					continue
 				}
+				next := &successor[classes[p]]
+				if *next < first {
+					*next, count = count, count+1
+				}
+				classes[p] = *next
 			}
 		}
 		l.db.mu.RUnlock()

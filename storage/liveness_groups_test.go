@@ -31,13 +31,13 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 	}
 	defer v.close()
 	series := make(map[seriesName][]window.Span)
-	groups := make([]uint32, v.nodes.len()/rows.GroupSize+1)
+	groups := make([]uint32, v.nodes.Len()/rows.GroupSize+1)
 	for i := range groups {
 		groups[i] = uint32(i)
 	}
 	err = v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		for slot := range rows.SetBits(row.Present) {
-			s := seriesName{v.metrics[k.Metric].name, v.nodes.id(k.Group*rows.GroupSize + uint32(slot))}
+			s := seriesName{v.metrics[k.Metric].name, v.nodes.ID(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
 				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.snapshotState.retainedSpan(false)))...)
 			}

@@ -43,10 +43,10 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if count := v.nodes.len(); count > 0 {
+		if count := v.nodes.Len(); count > 0 {
 			nodes := newNodeSet([]uint32{r.Uint32N(count), count - 1 - r.Uint32N(min(count, 10))})
 			for _, n := range nodes.AppendTo(nil) {
-				indexed[db.catalogue.recentSeries.metricsByNode.find(n) != nil]++
+				indexed[db.catalogue.recentSeries.metricsByNode.AddMetrics(new(rows.NodeSet), n/64, 1<<(n%64))]++
 			}
 			if got, want := seriesSpans(t, v, nodes, nodes), seriesSpans(t, v, nil, nodes); !reflect.DeepEqual(got, want) {
 				t.Fatalf("step %d: series of %v = %v, want %v", step, nodes.AppendTo(nil), got, want)

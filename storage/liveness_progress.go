@@ -35,8 +35,8 @@ func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]
 		for number, g := range groups {
 			for slot := range rows.SetBits(g.nodeMask) {
 				// The index may have nodes that are newer than the snapshot.
-				if node := number*rows.GroupSize + uint32(slot); node < l.nodes.len() && (f.Node == nil || f.Node(l.nodes.id(node))) {
-					untilByNode[l.nodes.id(node)] = g.nodes[slot].until
+				if node := number*rows.GroupSize + uint32(slot); node < l.nodes.Len() && (f.Node == nil || f.Node(l.nodes.ID(node))) {
+					untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
 				}
 			}
 		}

@@ -104,7 +104,7 @@ func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(
 	if nodes != nil {
 		var metrics rows.NodeSet
 		v.db.mu.RLock()
-		indexed := v.catalogue.recentSeries.metricsByNode.addMetrics(&metrics, group, nodes.Word(group))
+		indexed := v.catalogue.recentSeries.metricsByNode.AddMetrics(&metrics, group, nodes.Word(group))
 		v.db.mu.RUnlock()
 		if indexed {
 			return seekLivenessRows(cursor, group, metrics.AppendTo(nil), fn)

@@ -13,7 +13,7 @@ func TestReports_AddNamesFromFormat6(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat5, window.ForeverTiers())
 	db.report("m", "early", false, 100)
 	db.wantLive(Filter{}, "")
-	if n := db.catalogue.nodes.len(); n != 0 || len(db.catalogue.metrics) != 0 {
+	if n := db.catalogue.nodes.Len(); n != 0 || len(db.catalogue.metrics) != 0 {
 		t.Errorf("format 5 has %d nodes and %d metrics, want none", n, len(db.catalogue.metrics))
 	}
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat6})

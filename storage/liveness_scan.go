@@ -102,7 +102,7 @@ func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan 
 		l.db.mu.RLock()
 		// Often no candidate node ever had values under this metric name. One test then replaces a
 		// test per metric.
-		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(candidates)
+		withValues := len(chunk) == 1 || chunk[0].family.nodes.Intersects(candidates)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
 				continue
@@ -121,7 +121,7 @@ func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan 
 // that had values in that metric. DB.mu is held.
 func (l *listingEvaluator) planNodesWithValues(plan *livenessScanPlan, m *metric) {
 	last := ^uint32(0)
-	for node := range m.nodesWithValues.intersection(l.candidateNodeSet) {
+	for node := range m.nodesWithValues.Intersection(l.candidateNodeSet) {
 		if group := node / rows.GroupSize; group != last {
 			last = group
 			plan.add(group, m.number)
@@ -139,7 +139,7 @@ func (l *listingEvaluator) planNodesWithoutValues(plan *livenessScanPlan, m *met
 			}
 		}
 	}
-	for group := range m.nodeGroupsWithOnlyLiveness.intersection(&l.candidateNodeGroups) {
+	for group := range m.nodeGroupsWithOnlyLiveness.Intersection(&l.candidateNodeGroups) {
 		if l.candidateNodeSet.Word(group) != 0 {
 			plan.add(group, m.number)
 		}
@@ -283,7 +283,7 @@ func (l *listingEvaluator) subtractQuarantinedTime(rules []compiledRule, node ui
 	live := spans
 	for i := range rules {
 		r := &rules[i]
-		if !r.nodeMatcher.Match(l.nodes.id(node)) {
+		if !r.nodeMatcher.Match(l.nodes.ID(node)) {
 			continue
 		}
 		next := spanset.Subtract(live, spanset.Set{r.span})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/layout"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 )
 
 // A mark is the checkpoint of a metric stream, the record of a sender or of a metric's bucket
@@ -66,7 +67,7 @@ const marksPerChunk = 512
 // These numbers differ between members, and so does the order of the lists of streams. Apply may
 // therefore depend only on the length of such a list.
 type markIndex struct {
-	markNumbersByKey keyIndex[MarkKey]
+	markNumbersByKey index.Keys[MarkKey]
 	headerChunks     []*[marksPerChunk]markHeader
 	freeMarkNumbers  []uint32 // numbers of removed marks
 
@@ -87,7 +88,7 @@ func newMarkIndex() *markIndex {
 	}
 }
 
-func (x *markIndex) len() int { return x.markNumbersByKey.count }
+func (x *markIndex) len() int { return x.markNumbersByKey.Len() }
 
 func (x *markIndex) headerAt(number uint32) *markHeader {
 	return &x.headerChunks[number/marksPerChunk][number%marksPerChunk]
@@ -97,7 +98,7 @@ func (x *markIndex) keyAt(number uint32) MarkKey { return x.headerAt(number).key
 
 // get returns a copy of a mark's header, or the zero value if the mark does not exist.
 func (x *markIndex) get(key MarkKey) markHeader {
-	if number, ok := x.markNumbersByKey.find(key, x.keyAt); ok {
+	if number, ok := x.markNumbersByKey.Find(key, x.keyAt); ok {
 		return *x.headerAt(number)
 	}
 	return markHeader{}
@@ -119,13 +120,13 @@ func (x *markIndex) all() iter.Seq[*markHeader] {
 // allocateMarkNumber assigns a position in headerChunks to a new mark, reusing a free position if
 // possible.
 func (x *markIndex) allocateMarkNumber(key MarkKey) uint32 {
-	number := uint32(x.markNumbersByKey.count)
+	number := uint32(x.markNumbersByKey.Len())
 	if last := len(x.freeMarkNumbers) - 1; last >= 0 {
 		number, x.freeMarkNumbers = x.freeMarkNumbers[last], x.freeMarkNumbers[:last]
 	} else if int(number) == len(x.headerChunks)*marksPerChunk {
 		x.headerChunks = append(x.headerChunks, new([marksPerChunk]markHeader))
 	}
-	x.markNumbersByKey.add(key, number, x.keyAt)
+	x.markNumbersByKey.Add(key, number, x.keyAt)
 	return number
 }
 
@@ -163,7 +164,7 @@ func (x *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 	if key == evictionWatermarkKey {
 		x.evictionWatermark = parseEvictionWatermark(value)
 	}
-	number, exists := x.markNumbersByKey.find(key, x.keyAt)
+	number, exists := x.markNumbersByKey.Find(key, x.keyAt)
 	var m markHeader
 	switch {
 	case len(value) > 0:
@@ -171,7 +172,7 @@ func (x *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 			number = x.allocateMarkNumber(key)
 		}
 	case exists:
-		x.markNumbersByKey.remove(key, x.keyAt)
+		x.markNumbersByKey.Remove(key, x.keyAt)
 		x.freeMarkNumbers = append(x.freeMarkNumbers, number)
 	default:
 		return

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,8 +35,8 @@ func (db *DB) nodeExists(visible metricVisibility, id string) bool {
 		return ok
 	}
 	for _, f := range db.catalogue.familiesByName {
-		if f.nodes.has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
-			return visible.includes(m) && (visible.dependsOnlyOnMetricName || m.nodesWithValues.has(n))
+		if f.nodes.Has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
+			return visible.includes(m) && (visible.dependsOnlyOnMetricName || m.nodesWithValues.Has(n))
 		}) {
 			return true
 		}
@@ -114,12 +115,12 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 type nodesOfMetrics struct {
 	db        *DB
 	catalogue *catalogue
-	ids       nodeIDs
-	nodeSets  []runLengthSet // the sets may overlap
+	ids       index.NodeIDs
+	nodeSets  []index.RunSet // the sets may overlap
 }
 
-func (k *nodesOfMetrics) add(s *runLengthSet) {
-	k.nodeSets = append(k.nodeSets, runLengthSet{slices.Clone(s.chunks)})
+func (k *nodesOfMetrics) add(s *index.RunSet) {
+	k.nodeSets = append(k.nodeSets, s.Clone())
 }
 
 // nodesOfName returns the nodes of the visible metrics of a name, including nodes with only
@@ -171,14 +172,14 @@ func (k *nodesOfMetrics) has(id string) bool {
 	k.db.mu.RLock()
 	n, ok := k.catalogue.nodeNumber(id)
 	k.db.mu.RUnlock()
-	return ok && slices.ContainsFunc(k.nodeSets, func(s runLengthSet) bool { return s.has(n) })
+	return ok && slices.ContainsFunc(k.nodeSets, func(s index.RunSet) bool { return s.Has(n) })
 }
 
 // nodeNumbers yields the node numbers of each metric in turn, highest first. A node may repeat.
 func (k *nodesOfMetrics) nodeNumbers(yield func(uint32) bool) {
 	for i := range k.nodeSets {
-		for r := range k.nodeSets[i].runs() {
-			for n := int64(r.last); n >= int64(r.first); n-- {
+		for first, last := range k.nodeSets[i].Runs {
+			for n := int64(last); n >= int64(first); n-- {
 				if !yield(uint32(n)) {
 					return
 				}
@@ -224,7 +225,7 @@ func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern st
 	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)]
 	var counted rows.NodeSet
 	for n := range k.nodeNumbers {
-		id := k.ids.id(n)
+		id := k.ids.ID(n)
 		if !strings.HasPrefix(id, prefix) || !matcher.Match(id) || !counted.Add(n) {
 			continue
 		}

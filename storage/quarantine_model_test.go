@@ -91,7 +91,7 @@ func (m *tierMachine) eachCounters(check func(id, metric string, count, buckets 
 			check(w.name, w.name, row.Count, row.Buckets, row.Span(base))
 		}
 		for _, c := range series {
-			check(w.name+"/"+v.nodes.id(c.node), w.name, c.Count, c.Buckets, c.Span(base))
+			check(w.name+"/"+v.nodes.ID(c.node), w.name, c.Count, c.Buckets, c.Span(base))
 		}
 	}
 }

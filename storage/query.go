@@ -322,7 +322,7 @@ func (s *queryExecution) bufferFleetRows(src bucketRows, add func(bufferedRow) e
 	s.rowsMerged++
 	g := bufferedRow{metric: s.metric, Bucket: src.Bucket, node: fleetRowNodeNumber}
 	if src.fleetRow.Sketch != nil {
-		if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.len()); err != nil {
+		if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.Len()); err != nil {
 			return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 		}
 		g.sketch = src.fleetRow.Sketch

@@ -193,7 +193,7 @@ func (s *queryExecution) groupGapRows() (map[gapResultKey][]rows.Gap, error) {
 		}
 		key := gapResultKey{labels, window.AllNodes, g.Span}
 		if s.query.ByNode {
-			key.node = s.nodes.id(g.Node)
+			key.node = s.nodes.ID(g.Node)
 		}
 		groups[key] = append(groups[key], g)
 	}

@@ -181,7 +181,7 @@ func (m *resultMerger) mergeRow(t *mergeWorker, g *bufferedRow) error {
 		if g.node == fleetRowNodeNumber {
 			table = rows.FleetTable(g.Width)
 		} else {
-			node = m.nodes.id(g.node)
+			node = m.nodes.ID(g.node)
 		}
 		if g.fromHead {
 			table = "head"

@@ -74,7 +74,7 @@ func (s *queryExecution) computeCompleteness(span window.Span, bound func(*windo
 func (s *queryExecution) collectNodesWithValues() error {
 	return s.eachBucket(func(src bucketRows) error {
 		if src.fleetRow.Sketch != nil {
-			if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.len()); err != nil {
+			if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.Len()); err != nil {
 				return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 			}
 		}
@@ -114,7 +114,7 @@ func (s *queryExecution) estimateMissingValues(c *window.Completeness, span wind
 	g := before.newNodeRowReader(some, func(_ int, g bufferedRow) error {
 		n, err := sketch.CompactCount(g.sketch)
 		if err != nil {
-			return s.rowError(g.metric, rows.NodeTable(g.Width), s.nodes.id(g.node), g.Bucket, err)
+			return s.rowError(g.metric, rows.NodeTable(g.Width), s.nodes.ID(g.node), g.Bucket, err)
 		}
 		count += n
 		return nil
@@ -144,10 +144,10 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 	if len(missing) == 0 {
 		return nil
 	}
-	slices.SortFunc(missing, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
+	slices.SortFunc(missing, func(a, b uint32) int { return strings.Compare(s.nodes.ID(a), s.nodes.ID(b)) })
 	missing = missing[:min(len(missing), window.MaxMissingNamed)]
 	for _, node := range missing {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.ID(node)})
 	}
 	if s.needsOnlyMissingNodeIDs {
 		return nil

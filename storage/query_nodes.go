@@ -47,7 +47,7 @@ func (s *queryExecution) isNodeSelected(node uint32) bool {
 		return true
 	}
 	if s.nodesTestedForMatch.Add(node) {
-		if id := s.nodes.id(node); s.nodeMatcher.Match(id) && (!filtered || s.explicitWindows.Node(id)) {
+		if id := s.nodes.ID(node); s.nodeMatcher.Match(id) && (!filtered || s.explicitWindows.Node(id)) {
 			s.matchedNodes.Add(node)
 		}
 	}
@@ -156,7 +156,7 @@ func (r *nodeRowReader) selectedNodeIndexesIn(set []byte) ([]int, error) {
 		return r.selectedNodeIndexes, nil
 	}
 	var err error
-	if r.storedNodes, err = rows.AppendNumbers(r.storedNodes[:0], set, r.nodes.len()); err != nil {
+	if r.storedNodes, err = rows.AppendNumbers(r.storedNodes[:0], set, r.nodes.Len()); err != nil {
 		return nil, err
 	}
 	stored := r.storedNodes
@@ -186,7 +186,7 @@ func (r *nodeRowReader) readStoredRows(src bucketRows) error {
 		row := bufferedRow{metric: r.metric, Bucket: src.Bucket, node: r.selectedNodes[at]}
 		if !r.skipSketches {
 			if row.sketch, err = table.GetRequired(rows.Key{Start: src.Start, Metric: r.metric.number, Node: row.node}); err != nil {
-				return r.rowError(r.metric, rows.NodeTable(src.Width), r.nodes.id(row.node), src.Bucket, err)
+				return r.rowError(r.metric, rows.NodeTable(src.Width), r.nodes.ID(row.node), src.Bucket, err)
 			}
 			if len(row.sketch) <= maxCopiedRowBytes {
 				row.sketch = r.slab.Copy(row.sketch)
@@ -205,7 +205,7 @@ func (s *queryExecution) evaluateByNode() error {
 	defer m.close()
 	sorted := slices.Clone(s.currentResultGroup.selectedNodes)
 	if s.outlierNodeSketches == nil { // the order does not matter for an outlier query
-		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
+		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.ID(a), s.nodes.ID(b)) })
 	}
 	for len(sorted) > 0 {
 		n := min(s.nextNodeBatchSize(), len(sorted))
@@ -261,7 +261,7 @@ func sortResults(results []window.Result) {
 func (s *queryExecution) evaluateNodes(m *resultMerger, chunk []uint32) error {
 	pending := make([]pendingResult, len(chunk))
 	for i, n := range chunk {
-		pending[i] = newPendingResult(s.nodes.id(n))
+		pending[i] = newPendingResult(s.nodes.ID(n))
 	}
 	rows := s.newNodeRowReader(chunk, func(at int, g bufferedRow) error {
 		m.add(&pending[at], g)

@@ -17,7 +17,7 @@ func (s *queryExecution) evaluateWeighted() error {
 	defer m.close()
 	pending := make([]pendingResult, len(s.currentResultGroup.selectedNodes))
 	for i, n := range s.currentResultGroup.selectedNodes {
-		pending[i] = newPendingResult(s.nodes.id(n))
+		pending[i] = newPendingResult(s.nodes.ID(n))
 	}
 	rows := s.newNodeRowReader(s.currentResultGroup.selectedNodes, func(at int, g bufferedRow) error {
 		m.add(&pending[at], g)

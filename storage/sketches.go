@@ -112,7 +112,7 @@ func (e *sketchExporter) exportMetric(t *metricSnapshot) error {
 
 // batchNodes sorts nodes by ID and divides them into batches whose rows fit in memory.
 func (e *sketchExporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
-	byID := func(a, b uint32) int { return strings.Compare(e.nodes.id(a), e.nodes.id(b)) }
+	byID := func(a, b uint32) int { return strings.Compare(e.nodes.ID(a), e.nodes.ID(b)) }
 	slices.SortFunc(numbers, byID)
 	for chosen := range slices.Chunk(numbers, exportBatchNodes) {
 		p := &nodeBatch{indexesByNodeID: make([]int, len(chosen)), bufferedRows: make([][]bufferedRow, len(chosen))}
@@ -181,7 +181,7 @@ func (e *sketchExporter) exportRow(b window.Bucket, pieces []bufferedRow) error 
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
 		if err := e.acc.MergeCompact(p.sketch); err != nil {
-			return e.rowError(p.metric, rows.NodeTable(p.Width), e.nodes.id(p.node), p.Bucket, err)
+			return e.rowError(p.metric, rows.NodeTable(p.Width), e.nodes.ID(p.node), p.Bucket, err)
 		}
 	}
 	encoded, err := e.acc.AppendBinary(nil)
@@ -194,7 +194,7 @@ func (e *sketchExporter) exportRow(b window.Bucket, pieces []bufferedRow) error 
 			b.Width = c.Width
 		}
 	}
-	e.pendingRows = append(e.pendingRows, e.metric.newRow(e.nodes.id(pieces[0].node), b, encoded))
+	e.pendingRows = append(e.pendingRows, e.metric.newRow(e.nodes.ID(pieces[0].node), b, encoded))
 	if e.pendingBytes += len(encoded); e.pendingBytes < exportPartBytes {
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -158,12 +159,10 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 	f := g.family
 	g.isSwitchedOff = false
 	totals := make([]*total, len(f.metrics)) // total of each metric, by position in f.metrics
-	if index := f.labelIndexes[g.label]; index != nil {
-		for n, positions := range index.postings {
-			t := c.ensureTotal(g, index.values[n])
-			for _, p := range positions {
-				totals[p] = t
-			}
+	for value, positions := range f.labelIndexes[g.label].All {
+		t := c.ensureTotal(g, value)
+		for _, p := range positions {
+			totals[p] = t
 		}
 	}
 	for p, m := range f.metrics {
@@ -175,8 +174,8 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 	// Find the labels that vary within each total. A label varies if only some of the total's
 	// metrics have a given value of it.
 	var found []*total
-	for label, index := range f.labelIndexes {
-		for _, positions := range index.postings {
+	for label, postings := range f.labelIndexes {
+		for _, positions := range postings.All {
 			for _, p := range positions {
 				if t := totals[p]; t.scratchMetricCount == 0 {
 					found = append(found, t)
@@ -265,9 +264,9 @@ func (p *totalsPlanner) countLabelSets() {
 
 // countLabelValues returns how many distinct values a label has among the label sets with data. An
 // absent label counts as one value.
-func (p *totalsPlanner) countLabelValues(index *labelIndex) (values int) {
+func (p *totalsPlanner) countLabelValues(postings *index.Postings) (values int) {
 	labelled := 0
-	for _, positions := range index.postings {
+	for _, positions := range postings.All {
 		before := labelled
 		for _, at := range positions {
 			if p.metricHasValues[at] {
@@ -330,8 +329,8 @@ func (p *totalsPlanner) planWholeNameTotal() {
 func (p *totalsPlanner) planLabelTotals() {
 	f := p.family
 	values := make(map[string]int, len(f.labelIndexes))
-	for label, index := range f.labelIndexes {
-		values[label] = p.countLabelValues(index)
+	for label, postings := range f.labelIndexes {
+		values[label] = p.countLabelValues(postings)
 	}
 	var active []*totalSet
 	for _, g := range f.totalSets {

@@ -260,8 +260,8 @@ func (v *verifier) rowError(table string, k rows.Key, err error) *DamagedError {
 		return newDamagedError(table, text, err)
 	}
 	id := window.AllNodes
-	if k.Node < v.catalogue.nodes.len() {
-		id = v.catalogue.nodes.id(k.Node)
+	if k.Node < v.catalogue.nodes.Len() {
+		id = v.catalogue.nodes.ID(k.Node)
 	}
 	return newDamagedError(table, text+": "+describeRow(v.catalogue.metricOrTotalByNumber(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }

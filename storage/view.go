@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -29,7 +30,7 @@ type view struct {
 	catalogue     *catalogue
 	selection     *metricSelection // metrics for which the snapshot was opened; nil means all metrics
 	metrics       []*metric        // includes every metric of the snapshot, and maybe later ones
-	nodes         nodeIDs          // includes every node of the snapshot, and maybe later ones
+	nodes         index.NodeIDs    // includes every node of the snapshot, and maybe later ones
 
 	// encodedProducers is the encoded deduplication table when the heads were captured. Only
 	// openViewWithProducers sets it.

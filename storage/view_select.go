@@ -212,7 +212,7 @@ func (v *view) nodesActiveIn(span window.Span) *rows.NodeSet {
 	widest := int64(v.cluster.Tiers[len(v.cluster.Tiers)-1].Width)
 	v.db.mu.RLock()
 	defer v.db.mu.RUnlock()
-	return v.catalogue.nodeTimeBounds.selectNodes(v.nodes.len(), func(first, last int64) bool {
+	return v.catalogue.nodeTimeBounds.Select(v.nodes.Len(), func(first, last int64) bool {
 		return first-widest < span.To && last >= span.From
 	})
 }
@@ -237,7 +237,7 @@ func (v *view) lookUpNodes(ids []string) []uint32 {
 	v.db.mu.RLock()
 	defer v.db.mu.RUnlock()
 	for _, id := range ids {
-		if n, ok := v.catalogue.nodeNumber(id); ok && n < v.nodes.len() {
+		if n, ok := v.catalogue.nodeNumber(id); ok && n < v.nodes.Len() {
 			numbers = append(numbers, n)
 		}
 	}
@@ -250,7 +250,7 @@ func (v *view) lookUpSeries(t *metricSnapshot, chosen []uint32, add func(uint32,
 	for _, node := range chosen {
 		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
 		if err != nil {
-			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.id(node)), err)
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.ID(node)), err)
 		}
 		if c.Count > 0 {
 			add(node, c)
@@ -350,7 +350,7 @@ func (v *view) candidateTotalsPlans(span window.Span, groupBy []string, fleet bo
 	defer v.db.mu.RUnlock()
 	// A total is unusable if its metrics differ in a GroupBy label or in their unit.
 	distinct := groupBy
-	if units := c.family.labelIndexes[window.UnitLabel]; units != nil && len(units.values) > 1 {
+	if len(c.family.labelIndexes[window.UnitLabel].Values()) > 1 {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range c.family.totalSets {

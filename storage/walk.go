@@ -86,7 +86,7 @@ func (w *rowWalker) walkFleetRows(tier int) error {
 		if src.fleetRow.Sketch != nil {
 			err := w.acc.MergeCompact(src.fleetRow.Sketch)
 			if err == nil {
-				err = w.nodeSet.Union(src.fleetRow.Set, w.nodes.len())
+				err = w.nodeSet.Union(src.fleetRow.Set, w.nodes.Len())
 			}
 			if err != nil {
 				return w.rowError(w.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
@@ -112,7 +112,7 @@ func (w *rowWalker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeS
 	for _, c := range headBuckets {
 		for _, d := range c.deltas {
 			if err := w.acc.MergeCompact(d.sketch); err != nil {
-				return w.rowError(w.metric, "head", w.nodes.id(d.nodeNumber), w.cluster.Tiers.Base().Bucket(c.start), err)
+				return w.rowError(w.metric, "head", w.nodes.ID(d.nodeNumber), w.cluster.Tiers.Base().Bucket(c.start), err)
 			}
 			nodes.Add(d.nodeNumber)
 		}
@@ -131,7 +131,7 @@ func (w *rowWalker) emitFleetRow(b window.Bucket) error {
 	}
 	row := w.metric.newRow(window.AllNodes, b, w.encodeBuf)
 	for _, n := range w.nodeSet.AppendTo(nil) {
-		row.Nodes = append(row.Nodes, w.nodes.id(n))
+		row.Nodes = append(row.Nodes, w.nodes.ID(n))
 	}
 	w.acc.Reset(w.cluster.Precision)
 	w.nodeSet.Reset()
@@ -216,7 +216,7 @@ func (w *rowWalker) scanNodeRows(run window.Run, fn func(nodeRowOrDelta) error) 
 			return newDamagedError(table, "key "+rows.KeyText(r.Append(nil)), err)
 		case r.Metric >= rows.FirstTotal && w.fileState.hasMetricRecord(r.Metric):
 			continue
-		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.len():
+		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.Len():
 			return newDamagedError(table, "key with an unknown metric or node number", rows.ErrNodeSet)
 		}
 		if err := fn(nodeRowOrDelta{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
@@ -252,7 +252,7 @@ func (w *rowWalker) emitNodeRows(b window.Bucket, pieces []nodeRowOrDelta) error
 		for len(pieces) > 0 && byRow(pieces[0], row) == 0 {
 			p := pieces[0]
 			if err := w.acc.MergeCompact(p.sketch); err != nil {
-				return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
+				return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.ID(p.node), p.bucket, err)
 			}
 			pieces = pieces[1:]
 		}
@@ -260,7 +260,7 @@ func (w *rowWalker) emitNodeRows(b window.Bucket, pieces []nodeRowOrDelta) error
 		if w.encodeBuf, err = w.acc.AppendBinary(w.encodeBuf[:0]); err != nil {
 			return err
 		}
-		err = w.onRow(w.metric.newRow(w.nodes.id(row.node), b, w.encodeBuf))
+		err = w.onRow(w.metric.newRow(w.nodes.ID(row.node), b, w.encodeBuf))
 		if err != nil {
 			return err
 		}
@@ -278,7 +278,7 @@ func (w *rowWalker) emitNodeRow(p nodeRowOrDelta, b window.Bucket) error {
 		w.encodeBuf, err = sketch.AppendExpanded(w.encodeBuf[:0], p.sketch)
 	}
 	if err != nil {
-		return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
+		return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.ID(p.node), p.bucket, err)
 	}
-	return w.onRow(w.metric.newRow(w.nodes.id(p.node), b, w.encodeBuf))
+	return w.onRow(w.metric.newRow(w.nodes.ID(p.node), b, w.encodeBuf))
 }

@@ -1,4 +1,4 @@
-package storage
+package index
 
 import (
 	"encoding/binary"
@@ -9,12 +9,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// runLengthSet is a compact set of numbers that only grows. The zero value is empty.
+// RunSet is a compact set of numbers that only grows. The zero value is empty.
 //
 // Each metric keeps the numbers of all nodes that it ever had, so the size of this set determines
 // how fast the heap grows as pods are replaced. The set stores runs of consecutive numbers, at one
 // to four bytes per run. Runs are read highest first, because most lookups are for live nodes.
-type runLengthSet struct {
+type RunSet struct {
 	chunks []runLengthChunk // sorted in ascending order; the chunks' ranges do not overlap
 }
 
@@ -80,16 +80,18 @@ func (c *runLengthChunk) runs() iter.Seq[numberRun] {
 }
 
 // findChunk returns the position of the last chunk that begins at n or below, or -1.
-func (s *runLengthSet) findChunk(n uint32) int {
+func (s *RunSet) findChunk(n uint32) int {
 	if last := len(s.chunks) - 1; last < 0 || s.chunks[last].lowestNumber <= n {
 		return last
 	}
 	return sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].lowestNumber > n }) - 1
 }
 
-func (s *runLengthSet) empty() bool { return len(s.chunks) == 0 }
+// Empty reports whether the set has no numbers.
+func (s *RunSet) Empty() bool { return len(s.chunks) == 0 }
 
-func (s *runLengthSet) has(n uint32) bool {
+// Has reports whether n is in the set.
+func (s *RunSet) Has(n uint32) bool {
 	if i := s.findChunk(n); i >= 0 {
 		for r := range s.chunks[i].runs() {
 			if r.first <= n {
@@ -100,15 +102,15 @@ func (s *runLengthSet) has(n uint32) bool {
 	return false
 }
 
-// add adds a number, and reports whether it is new.
-func (s *runLengthSet) add(n uint32) bool {
-	if s.has(n) {
+// Add adds a number, and reports whether it is new.
+func (s *RunSet) Add(n uint32) bool {
+	if s.Has(n) {
 		return false
 	}
 	single, i := numberRun{n, n}, max(0, s.findChunk(n))
 	switch {
-	case !s.empty() && n > s.chunks[i].highestRun.last && s.chunks[i].appendRun(single):
-	case s.empty() || n > s.chunks[len(s.chunks)-1].highestRun.last:
+	case !s.Empty() && n > s.chunks[i].highestRun.last && s.chunks[i].appendRun(single):
+	case s.Empty() || n > s.chunks[len(s.chunks)-1].highestRun.last:
 		s.insertChunk(len(s.chunks), newRunLengthChunk(single))
 	default:
 		runs := append(make([]numberRun, 0, 64), single)
@@ -125,7 +127,7 @@ func (s *runLengthSet) add(n uint32) bool {
 
 // replaceChunk replaces the chunk at a position with the given descending runs. If they do not fit,
 // it splits them evenly, so that both chunks have free space.
-func (s *runLengthSet) replaceChunk(at int, runs []numberRun) {
+func (s *RunSet) replaceChunk(at int, runs []numberRun) {
 	c := newRunLengthChunk(runs[len(runs)-1])
 	for _, r := range slices.Backward(runs[:len(runs)-1]) {
 		if !c.appendRun(r) {
@@ -138,48 +140,50 @@ func (s *runLengthSet) replaceChunk(at int, runs []numberRun) {
 	s.chunks[at] = c
 }
 
-func (s *runLengthSet) insertChunk(at int, c runLengthChunk) {
+func (s *RunSet) insertChunk(at int, c runLengthChunk) {
 	if n := len(s.chunks); n == cap(s.chunks) { // grow by an eighth: append could leave half of the capacity unused
 		s.chunks = append(make([]runLengthChunk, 0, n+1+n/8), s.chunks...)
 	}
 	s.chunks = slices.Insert(s.chunks, at, c)
 }
 
-// runs yields the runs in descending order. Two consecutive runs may have no gap between them.
-func (s *runLengthSet) runs() iter.Seq[numberRun] {
-	return func(yield func(numberRun) bool) {
-		for i := range slices.Backward(s.chunks) {
-			for r := range s.chunks[i].runs() {
-				if !yield(r) {
-					return
-				}
+// Runs yields the first and last number of each run, in descending order. Two consecutive runs may
+// have no gap between them.
+func (s *RunSet) Runs(yield func(first, last uint32) bool) {
+	for i := range slices.Backward(s.chunks) {
+		for r := range s.chunks[i].runs() {
+			if !yield(r.first, r.last) {
+				return
 			}
 		}
 	}
 }
 
-// addTo adds all numbers to another set.
-func (s *runLengthSet) addTo(other *rows.NodeSet) {
-	for r := range s.runs() {
-		for n := int64(r.first); n <= int64(r.last); n++ {
+// Clone returns a set that shares no memory with s.
+func (s *RunSet) Clone() RunSet { return RunSet{slices.Clone(s.chunks)} }
+
+// AddTo adds all numbers to another set.
+func (s *RunSet) AddTo(other *rows.NodeSet) {
+	for first, last := range s.Runs {
+		for n := int64(first); n <= int64(last); n++ {
 			other.Add(uint32(n))
 		}
 	}
 }
 
-// intersects reports whether s and other have a number in common.
-func (s *runLengthSet) intersects(other *rows.NodeSet) bool {
-	for range s.intersection(other) {
+// Intersects reports whether s and other have a number in common.
+func (s *RunSet) Intersects(other *rows.NodeSet) bool {
+	for range s.Intersection(other) {
 		return true
 	}
 	return false
 }
 
-// intersection yields the numbers that are in both s and other, descending. It skips chunks whose
+// Intersection yields the numbers that are in both s and other, descending. It skips chunks whose
 // range contains no number of other.
-func (s *runLengthSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
+func (s *RunSet) Intersection(other *rows.NodeSet) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
-		if s.empty() {
+		if s.Empty() {
 			return
 		}
 		// n walks down through the other set, starting at the highest number of s.

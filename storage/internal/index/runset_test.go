@@ -1,4 +1,4 @@
-package storage
+package index
 
 import (
 	"maps"
@@ -6,9 +6,11 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-func TestRunLengthSet_AgreesWithMap(t *testing.T) {
+func TestRunSet_AgreesWithMap(t *testing.T) {
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		limit := []uint32{300, 5000, 1 << 20, math.MaxUint32 - 8}[seed%4]
@@ -22,11 +24,11 @@ func TestRunLengthSet_AgreesWithMap(t *testing.T) {
 		if seed%3 == 2 {
 			slices.Reverse(firsts)
 		}
-		var set runLengthSet
+		var set RunSet
 		want := make(map[uint32]bool)
 		for _, first := range firsts {
 			for i := range 1 + r.Uint32N(2)*r.Uint32N(8) {
-				if got := set.add(first + i); got == want[first+i] {
+				if got := set.Add(first + i); got == want[first+i] {
 					t.Fatalf("seed %d: add(%d) = %v, want %v", seed, first+i, got, !got)
 				}
 				want[first+i] = true
@@ -34,9 +36,9 @@ func TestRunLengthSet_AgreesWithMap(t *testing.T) {
 		}
 		var all []uint32
 		runs := 0
-		for run := range set.runs() {
+		for first, last := range set.Runs {
 			runs++
-			for n := run.first; n <= run.last; n++ {
+			for n := first; n <= last; n++ {
 				all = append(all, n)
 			}
 		}
@@ -47,19 +49,29 @@ func TestRunLengthSet_AgreesWithMap(t *testing.T) {
 		if most := 1 + len(firsts)/3; len(set.chunks) > most {
 			t.Errorf("seed %d: %d chunks for %d runs, want at most %d", seed, len(set.chunks), runs, most)
 		}
-		var probes []uint32
+		other := new(rows.NodeSet)
 		for _, first := range firsts[:r.IntN(len(firsts)+1)] {
 			n := max(first, 2) - 2 + r.Uint32N(6)
-			if got := set.has(n); got != want[n] {
+			if got := set.Has(n); got != want[n] {
 				t.Fatalf("seed %d: has(%d) = %v, want %v", seed, n, got, want[n])
 			}
-			probes = append(probes, n%(1<<21))
+			other.Add(n % (1 << 21))
 		}
-		other := newNodeSet(probes)
 		common := slices.DeleteFunc(other.AppendTo(nil), func(n uint32) bool { return !want[n] })
 		slices.Reverse(common)
-		if got := slices.Collect(set.intersection(other)); !slices.Equal(got, common) {
+		if got := slices.Collect(set.Intersection(other)); !slices.Equal(got, common) {
 			t.Fatalf("seed %d: common = %v, want %v", seed, got, common)
 		}
+	}
+}
+
+func TestRunSet_KeepsRolloutsInOneChunk(t *testing.T) {
+	var set RunSet
+	for n := range uint32(160) {
+		set.Add(n/10*20 + n%10)
+	}
+	clone := set.Clone()
+	if set.Add(1000); cap(set.chunks) != 1 || clone.Has(1000) {
+		t.Errorf("%d chunks, and the clone has a later number: %v, want 1 and false", cap(set.chunks), clone.Has(1000))
 	}
 }

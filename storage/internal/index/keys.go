@@ -1,14 +1,16 @@
-package storage
+// Package index has the compact in-memory structures from which the catalogue and the table of marks
+// are built. They know metrics and nodes only by number. None is safe for concurrent use.
+package index
 
 import "hash/maphash"
 
-// keyIndex maps keys to numbers without storing the keys. Each method takes a function that returns
+// Keys maps keys to numbers without storing the keys. Each method takes a function that returns
 // the key of a number. Numbers must be assigned consecutively from 0, or reused after a removal.
 // The zero value is empty.
 //
 // It is a hash table with linear probing, and uses 5 to 11 bytes per key. A Go map uses 30 to 50,
 // and grows further when keys are replaced, because it does not free deleted slots.
-type keyIndex[K comparable] struct {
+type Keys[K comparable] struct {
 	seed  maphash.Seed
 	count int
 
@@ -18,13 +20,16 @@ type keyIndex[K comparable] struct {
 	slots []uint32
 }
 
-func (x *keyIndex[K]) mask() uint32 { return uint32(len(x.slots) - 1) }
+// Len returns the number of keys.
+func (x *Keys[K]) Len() int { return x.count }
+
+func (x *Keys[K]) mask() uint32 { return uint32(len(x.slots) - 1) }
 
 // hash returns the hash of a key. The low bits of the hash select the first slot to probe.
-func (x *keyIndex[K]) hash(key K) uint32 { return uint32(maphash.Comparable(x.seed, key)) }
+func (x *Keys[K]) hash(key K) uint32 { return uint32(maphash.Comparable(x.seed, key)) }
 
 // findSlot returns the slot that holds a key, or else the free slot where it belongs.
-func (x *keyIndex[K]) findSlot(key K, hash uint32, keyOf func(uint32) K) uint32 {
+func (x *Keys[K]) findSlot(key K, hash uint32, keyOf func(uint32) K) uint32 {
 	mask := x.mask()
 	for i := hash & mask; ; i = (i + 1) & mask {
 		if s := x.slots[i]; s == 0 || (s^hash)&^mask == 0 && keyOf(s&mask-1) == key {
@@ -33,8 +38,8 @@ func (x *keyIndex[K]) findSlot(key K, hash uint32, keyOf func(uint32) K) uint32 
 	}
 }
 
-// find returns the number of a key, and whether it has one.
-func (x *keyIndex[K]) find(key K, keyOf func(uint32) K) (number uint32, ok bool) {
+// Find returns the number of a key, and whether it has one.
+func (x *Keys[K]) Find(key K, keyOf func(uint32) K) (number uint32, ok bool) {
 	if x.count == 0 {
 		return 0, false
 	}
@@ -44,14 +49,14 @@ func (x *keyIndex[K]) find(key K, keyOf func(uint32) K) (number uint32, ok bool)
 	return 0, false
 }
 
-// add adds a key that is not in the index.
-func (x *keyIndex[K]) add(key K, number uint32, keyOf func(uint32) K) {
+// Add adds a key that is not in the index.
+func (x *Keys[K]) Add(key K, number uint32, keyOf func(uint32) K) {
 	if x.count >= len(x.slots)/4*3 {
 		old, mask := x.slots, x.mask()
-		*x = keyIndex[K]{seed: maphash.MakeSeed(), slots: make([]uint32, max(16, 2*len(old)))}
+		*x = Keys[K]{seed: maphash.MakeSeed(), slots: make([]uint32, max(16, 2*len(old)))}
 		for _, s := range old {
 			if s != 0 {
-				x.add(keyOf(s&mask-1), s&mask-1, keyOf)
+				x.Add(keyOf(s&mask-1), s&mask-1, keyOf)
 			}
 		}
 	}
@@ -60,8 +65,8 @@ func (x *keyIndex[K]) add(key K, number uint32, keyOf func(uint32) K) {
 	x.count++
 }
 
-// remove removes a key that is in the index.
-func (x *keyIndex[K]) remove(key K, keyOf func(uint32) K) {
+// Remove removes a key that is in the index.
+func (x *Keys[K]) Remove(key K, keyOf func(uint32) K) {
 	mask, free := x.mask(), x.findSlot(key, x.hash(key), keyOf)
 	// A lookup stops at a free slot. So move back every later key whose lookup would pass the freed
 	// slot.

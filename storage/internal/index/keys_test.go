@@ -1,4 +1,4 @@
-package storage
+package index
 
 import (
 	"math/rand/v2"
@@ -6,9 +6,9 @@ import (
 )
 
 // Keys are replaced continually, as checkpoints are during roll-outs. The table must not grow.
-func TestKeyIndex_AgreesWithMap(t *testing.T) {
+func TestKeys_AgreesWithMap(t *testing.T) {
 	const most = 96 // fills 128 slots as far as allowed
-	var x keyIndex[int]
+	var x Keys[int]
 	var keys []int
 	var free []uint32
 	keyOf := func(number uint32) int { return keys[number] }
@@ -17,12 +17,12 @@ func TestKeyIndex_AgreesWithMap(t *testing.T) {
 	for step := range 100_000 {
 		key := r.IntN(300)
 		number, ok := want[key]
-		if got, found := x.find(key, keyOf); got != number || found != ok || x.count != len(want) {
+		if got, found := x.Find(key, keyOf); got != number || found != ok || x.count != len(want) {
 			t.Fatalf("step %d: find(%d) = %d, %v among %d keys, want %d, %v among %d", step, key, got, found, x.count, number, ok, len(want))
 		}
 		switch {
 		case ok:
-			x.remove(key, keyOf)
+			x.Remove(key, keyOf)
 			delete(want, key)
 			free = append(free, number)
 		case len(want) < most:
@@ -30,7 +30,7 @@ func TestKeyIndex_AgreesWithMap(t *testing.T) {
 				free, keys = append(free, uint32(len(keys))), append(keys, 0)
 			}
 			number, free = free[0], free[1:]
-			x.add(key, number, keyOf)
+			x.Add(key, number, keyOf)
 			keys[number], want[key] = key, number
 		}
 	}
