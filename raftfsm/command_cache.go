@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -108,25 +109,12 @@ func (c *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 
 // recordRemovedMembers compares the member IDs before and after a configuration change. It caches a
 // "remove member" command for each ID that the change removed.
-func (c *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
-	for _, id := range before {
-		if !slices.Contains(after, id) {
+func (c *commandCache) recordRemovedMembers(before, after []raft.Server, index uint64, clockMs int64) {
+	for _, s := range before {
+		if id := roster.MemberID(s.ID); roster.Index(after, id) < 0 {
 			c.add(appliedCommand{cacheKey: removeMemberCacheKey(id), index: index, clockMs: clockMs})
 		}
 	}
-}
-
-// memberIDs returns the member IDs in an encoded Raft configuration, or nil if conf is empty.
-func memberIDs(conf []byte) []string {
-	if len(conf) == 0 {
-		return nil
-	}
-	var ids []string
-	for _, s := range raft.DecodeConfiguration(conf).Servers {
-		id, _ := splitServerID(s.ID)
-		ids = append(ids, id)
-	}
-	return ids
 }
 
 // earlierAttemptsOfCommand looks up the earlier attempts of a retried command in the cache. It

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // maxLeaderClockSkew is how far a leader's wall clock may deviate from the median wall clock of a
@@ -85,7 +87,7 @@ func (n *Node) checkClockSkew() {
 	if !off || closest == "" {
 		return
 	}
-	id, _ := splitServerID(raft.ServerID(closest))
+	id := roster.MemberID(raft.ServerID(closest))
 	if n.needsUpgrade(raft.ServerID(closest)) {
 		id = "" // the voter with the median clock is too old to lead, so try any other voter
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
@@ -63,8 +64,7 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 		default:
 			const mebibyte = 1 << 20
 			short[s.ID] = fmt.Sprintf("has %.1f MiB of disk free and needs %.1f MiB", float64(h.FreeDiskBytes)/mebibyte, float64(needs)/mebibyte)
-			id, _ := splitServerID(s.ID)
-			shortages = append(shortages, id+" "+short[s.ID])
+			shortages = append(shortages, roster.MemberID(s.ID)+" "+short[s.ID])
 		}
 	}
 	var full error
@@ -211,7 +211,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 	if own < slowAppendThreshold || faster < voters/2+1 {
 		return
 	}
-	id, _ := splitServerID(fastest)
+	id := roster.MemberID(fastest)
 	n.log.Warn("leader's disk is slow, transferring leadership", "append", own, "hands_over_to", id, "its_append", least)
 	n.tryLeadershipTransfer(id)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -102,7 +103,7 @@ func raftStateName(s raft.RaftState) string {
 // Leader returns the ID and address of the leader, or empty strings if it is unknown.
 func (n *Node) Leader() (id, address string) {
 	addr, server := n.raft.LeaderWithID()
-	id, _ = splitServerID(server)
+	id = roster.MemberID(server)
 	return id, string(addr)
 }
 

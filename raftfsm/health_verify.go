@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -294,7 +295,7 @@ func (n *Node) fetchVerification(ctx context.Context, s raft.Server, id Verifica
 	if s.ID == n.localID {
 		return n.HandleVerification(id)
 	}
-	member, uuid := splitServerID(s.ID)
+	member, uuid := roster.Split(s.ID)
 	m, err := MemberVerification{}, errors.New("raftfsm: cannot reach members: Options.Peers is not set")
 	if n.o.Peers != nil {
 		m, err = n.o.Peers.Verification(ctx, string(s.Address), id)

@@ -7,6 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // maxApplyLag is how long a voter may take to apply a committed entry before the alarm "behind" is
@@ -67,7 +68,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		if responding {
 			alarms = append(alarms, h.Alarms...)
 		}
-		id, _ := splitServerID(server.ID)
+		id := roster.MemberID(server.ID)
 		useful := responding && !n.divergedPeers.has(server.ID)
 		raise := func(name, why string) {
 			useful = false

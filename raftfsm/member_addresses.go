@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // Raft's configuration stores the address of each member, and changing it takes a quorum. While
@@ -109,7 +111,7 @@ func (n *Node) knownAddresses() []string {
 // recordPeerAddress records the address in a peer's Hello. Two members thus find each other even if
 // only one has the other in its join list.
 func (n *Node) recordPeerAddress(h Hello) {
-	id := serverID(h.ID, h.UUID)
+	id := roster.ServerID(h.ID, h.UUID)
 	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
 		n.addresses.recordAdvertisedAddress(id, h.Address)
 	}
@@ -185,7 +187,7 @@ func (n *Node) peersWithConfirmedAddress(replies map[string]Hello) []discoveredP
 		if r.History > epoch || r.LeaderAddress != "" {
 			return nil
 		}
-		id := serverID(r.ID, r.UUID)
+		id := roster.ServerID(r.ID, r.UUID)
 		if incarnation, seen := incarnationByID[id]; seen && incarnation != r.Life {
 			duplicated[id] = true
 		}
@@ -200,7 +202,7 @@ func (n *Node) peersWithConfirmedAddress(replies map[string]Hello) []discoveredP
 func (n *Node) adoptPeerAddress(found discoveredPeerAddress, seen []discoveredPeerAddress) {
 	for _, s := range n.currentServers() {
 		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
-			id, _ := splitServerID(s.ID)
+			id := roster.MemberID(s.ID)
 			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
 			n.stopDialingUnresponsiveMembers(seen)
 			n.addresses.overrideAddress(s.ID, raft.ServerAddress(found.address))
@@ -226,8 +228,7 @@ func (n *Node) stopDialingUnresponsiveMembers(seen []discoveredPeerAddress) {
 // placeholderAddress returns a stand-in for a member's unknown address. The result is unique to the
 // member and cannot be dialed.
 func placeholderAddress(member raft.ServerID) raft.ServerAddress {
-	id, _ := splitServerID(member)
-	return raft.ServerAddress(id + ".invalid:0")
+	return raft.ServerAddress(roster.MemberID(member) + ".invalid:0")
 }
 
 // commitAddresses commits the new addresses of members that have moved, including the leader
@@ -272,7 +273,7 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 			n.addresses.dropAddressOverride(s.ID)
 		}
 		if s.Address == address {
-			id, _ := splitServerID(s.ID)
+			id := roster.MemberID(s.ID)
 			if err := store(s.ID, placeholderAddress(s.ID)); err != nil {
 				return fmt.Errorf("replace the old address of member %q with a placeholder: %w", id, err)
 			}
@@ -282,8 +283,7 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 		return err
 	}
 	n.addresses.dropAddressOverride(member)
-	id, _ := splitServerID(member)
-	n.log.Info("member address changed", "id", id, "address", string(address))
+	n.log.Info("member address changed", "id", roster.MemberID(member), "address", string(address))
 	return nil
 }
 

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // joinRetryInterval is the time between attempts to bootstrap or join.
@@ -308,7 +310,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 
 func (n *Node) newJoinRequest(cluster string) Join {
 	return Join{ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.requiredPrecision(), Life: n.incarnation,
-		WasMember: isInConfiguration(n.db.Configuration(), n.localID)}
+		WasMember: roster.Contains(roster.Decode(n.db.Configuration()), n.localID)}
 }
 
 // requiredPrecision returns the precision that this member requires of the cluster, or 0 for any. The

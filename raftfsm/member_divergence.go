@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
@@ -89,7 +90,7 @@ func (n *Node) unappliedEntryFingerprints() (marks []transport.Fingerprint) {
 func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 	ours := n.fingerprintAt(theirs.Index)
 	if theirs.Index > 0 && ours.Index == theirs.Index && ours != theirs {
-		id, _ := splitServerID(server)
+		id := roster.MemberID(server)
 		n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, both committed (terms %d and %d): one of them came back with an old copy of its directory; "+
 			"the member that stops still has the lost writes; see \"dmt salvage\"",
 			id, n.memberIdentity.ID, ours.Index, theirs.Term, ours.Term))
@@ -108,7 +109,7 @@ func (n *Node) checkLogTailDiverged(server raft.ServerID, tail []transport.Finge
 			break
 		}
 		if ours := fingerprintOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
-			id, _ := splitServerID(server)
+			id := roster.MemberID(server)
 			n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
 				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.memberIdentity.ID, ours.Index, ours.Term))
 			break
@@ -138,7 +139,7 @@ func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID,
 	if r, err := n.ReadIndex(ctx); err != nil || r.Term != term {
 		return false
 	}
-	id, _ := splitServerID(server)
+	id := roster.MemberID(server)
 	n.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.memberIdentity.ID, last))
 	return true
 }
@@ -147,7 +148,7 @@ func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID,
 // the local state has.
 func (n *Node) onLeaderSnapshotLacksBatches(err error) {
 	_, leader := n.raft.LeaderWithID()
-	id, _ := splitServerID(leader)
+	id := roster.MemberID(leader)
 	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.memberIdentity.ID, err))
 }
 
@@ -155,7 +156,7 @@ func (n *Node) onLeaderSnapshotLacksBatches(err error) {
 // committed entries from index lo on. The returned error prevents their deletion.
 func (n *Node) rejectCommittedOverwrite(lo uint64) error {
 	_, leader := n.raft.LeaderWithID()
-	id, _ := splitServerID(leader)
+	id := roster.MemberID(leader)
 	err := fmt.Errorf("%w: the leader %s has different entries from index %d on", ErrForgotten, id, lo)
 	n.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.memberIdentity.ID, lo, id))
 	return err

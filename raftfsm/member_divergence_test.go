@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -320,7 +321,7 @@ func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
 		f := func(theirs EntryMark, want error) {
 			t.Helper()
 			hs := transport.Handshake{Tail: []transport.Fingerprint{transport.Fingerprint(theirs)}}
-			if err := m.CheckHandshake(serverID("b", uuidA), hs); !errors.Is(err, want) {
+			if err := m.CheckHandshake(roster.ServerID("b", uuidA), hs); !errors.Is(err, want) {
 				t.Errorf("CheckHandshake with tail %v = %v, want %v", theirs, err, want)
 			}
 		}

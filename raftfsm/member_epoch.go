@@ -3,6 +3,8 @@ package raftfsm
 import (
 	"fmt"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // Recover and Restore may discard acknowledged writes, but keep the cluster ID, which clients and
@@ -14,9 +16,9 @@ import (
 // newEpoch returns the name of a new epoch. The name sorts after the previous epoch's name, even if
 // the wall clock is wrong.
 func newEpoch(previous string) string {
-	next := time.Now().UTC().Format("20060102T150405Z") + "-" + randomHex(4)
+	next := time.Now().UTC().Format("20060102T150405Z") + "-" + roster.RandomHex(4)
 	if next <= previous {
-		return previous + "-" + randomHex(4)
+		return previous + "-" + roster.RandomHex(4)
 	}
 	return next
 }

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // Raft does not notify a member that the cluster has continued without it. The member checks this
@@ -89,7 +89,7 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		case leader.History > ours:
 			return &HistoryError{Ours: leader.History, Theirs: ours}
 		case leader.History < ours:
-		case leader.Differs || n.checkPeerDiverged(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
+		case leader.Differs || n.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
 				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
 				ErrForgotten, leader.ID, index.Index, n.memberIdentity.ID, applied, shell.Quote(n.o.Dir))
@@ -116,16 +116,7 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 }
 
 // isMember reports whether the latest configuration includes this member.
-func (n *Node) isMember() bool { return isListedIn(n.currentServers(), n.localID) }
-
-func isListedIn(servers []raft.Server, id raft.ServerID) bool {
-	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
-}
-
-// isInConfiguration reports whether an encoded Raft configuration includes a server.
-func isInConfiguration(conf []byte, id raft.ServerID) bool {
-	return len(conf) > 0 && isListedIn(raft.DecodeConfiguration(conf).Servers, id)
-}
+func (n *Node) isMember() bool { return roster.Contains(n.currentServers(), n.localID) }
 
 // isFormerMember reports whether this member was removed: an earlier configuration in the log
 // includes it, but the last one does not. It reads the log instead of asking Raft, because Raft
@@ -141,11 +132,11 @@ func (n *Node) isFormerMember() bool {
 		if n.logStore.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
 			continue
 		}
-		if isInConfiguration(entry.Data, n.localID) {
+		if roster.Contains(roster.Decode(entry.Data), n.localID) {
 			return lacks
 		}
 		lacks = true
 	}
 	state, ok := n.db.FlushedState()
-	return lacks && ok && isInConfiguration(state.Configuration, n.localID)
+	return lacks && ok && roster.Contains(roster.Decode(state.Configuration), n.localID)
 }

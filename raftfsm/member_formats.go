@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -130,7 +131,7 @@ func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, kno
 func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
 	for _, s := range n.currentServers() {
 		if r, known := n.supportedFormatsOf(s.ID); r.maxVersionByFormatName[key] < version {
-			id, _ := splitServerID(s.ID)
+			id := roster.MemberID(s.ID)
 			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.programVersion, Silent: !known})
 		}
 	}
@@ -314,6 +315,6 @@ func (n *Node) fetchSupportedFormats(ctx context.Context, s raft.Server) (suppor
 		return supportedFormats{}, false
 	}
 	h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
-	id, uuid := splitServerID(s.ID)
+	id, uuid := roster.Split(s.ID)
 	return supportedFormats{h.Formats, h.Version}, err == nil && h.ID == id && (h.UUID == uuid || h.UUID == "")
 }

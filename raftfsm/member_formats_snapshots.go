@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -106,7 +107,7 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 		n.peersTooOldForSnapshot.remove(s.ID)
 		return true
 	case n.peersTooOldForSnapshot.add(s.ID, term):
-		id, _ := splitServerID(s.ID)
+		id := roster.MemberID(s.ID)
 		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", r.programVersion)
 	}
 	return false
@@ -120,7 +121,7 @@ const tooOldJoinPause = readDeadline * 3 / 4
 // rejectJoinIfTooOldForSnapshot returns a *FormatError if the joining member needs a snapshot and
 // its version cannot read that snapshot. It waits for tooOldJoinPause before it rejects the member.
 func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error {
-	server := serverID(j.ID, j.UUID)
+	server := roster.ServerID(j.ID, j.UUID)
 	for began := time.Now(); n.needsUpgrade(server); {
 		if time.Since(began) >= tooOldJoinPause {
 			r, _ := n.supportedFormatsOf(server)

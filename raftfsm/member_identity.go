@@ -1,26 +1,21 @@
 package raftfsm
 
 import (
-	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
-const (
-	maxIDLen     = 64
-	identityFile = "member.json"
-)
+const identityFile = "member.json"
 
 // Identity identifies a member by its human-readable ID and the UUID of its data directory. Raft
 // uses both, as "id@uuid", so a member that lost its directory is a different server and cannot use
@@ -50,41 +45,7 @@ type memberFile struct {
 }
 
 // ServerID returns the member's ID in Raft, "id@uuid".
-func (i Identity) ServerID() raft.ServerID { return serverID(i.ID, i.UUID) }
-
-func serverID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + uuid) }
-
-// splitServerID splits a Raft server ID, "id@uuid", into the member ID and the UUID.
-func splitServerID(s raft.ServerID) (id, uuid string) {
-	id, uuid, _ = strings.Cut(string(s), "@")
-	return id, uuid
-}
-
-func validID(id string) bool {
-	if id == "" || len(id) > maxIDLen {
-		return false
-	}
-	for _, c := range []byte(id) {
-		switch {
-		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
-		default:
-			return false
-		}
-	}
-	return true
-}
-
-func validUUID(uuid string) bool {
-	b, err := hex.DecodeString(uuid)
-	return err == nil && len(b) == 16
-}
-
-// randomHex returns n random bytes as 2n hex digits.
-func randomHex(n int) string {
-	b := make([]byte, n)
-	_, _ = rand.Read(b) // crypto/rand.Read never returns an error
-	return hex.EncodeToString(b)
-}
+func (i Identity) ServerID() raft.ServerID { return roster.ServerID(i.ID, i.UUID) }
 
 // loadOrCreateMemberFile reads member.json in dir, or creates it. It rejects an id that differs
 // from the stored ID.
@@ -93,9 +54,9 @@ func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if id == "" {
-			id = "m-" + randomHex(4)
+			id = "m-" + roster.RandomHex(4)
 		}
-		m := memberFile{Identity{ID: id, UUID: randomHex(16)}, []uint64{0}}
+		m := memberFile{Identity{ID: id, UUID: roster.RandomHex(16)}, []uint64{0}}
 		return m, m.save(dir)
 	}
 	if err != nil {
@@ -105,7 +66,7 @@ func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 	if err := json.Unmarshal(data, &m); err != nil {
 		return memberFile{}, incompleteDirErrorf("%s is damaged: %v", path, err)
 	}
-	if !validID(m.ID) || !validUUID(m.UUID) {
+	if !roster.ValidID(m.ID) || !roster.ValidUUID(m.UUID) {
 		return memberFile{}, incompleteDirErrorf("%s is damaged: its id or uuid is invalid", path)
 	}
 	if id != "" && id != m.ID {

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 const uuidA = "000102030405060708090a0b0c0d0e0f"
@@ -14,7 +16,7 @@ const uuidA = "000102030405060708090a0b0c0d0e0f"
 func TestIdentity_IsKept(t *testing.T) {
 	dir := tempDir(t)
 	first, err := loadOrCreateMemberFile(dir, "")
-	if err != nil || !validID(first.ID) || !validUUID(first.UUID) {
+	if err != nil || !roster.ValidID(first.ID) || !roster.ValidUUID(first.UUID) {
 		t.Fatalf("loadMember = %+v, %v", first, err)
 	}
 	for _, id := range []string{"", first.ID} {
@@ -38,18 +40,6 @@ func TestIdentity_DamagedIsRejected(t *testing.T) {
 		}
 		if got, err := loadOrCreateMemberFile(dir, ""); err == nil {
 			t.Errorf("identity %q was read as %+v", text, got)
-		}
-	}
-}
-
-func TestServerID_Splits(t *testing.T) {
-	id, uuid := splitServerID(serverID("node.1", uuidA))
-	if id != "node.1" || uuid != uuidA {
-		t.Errorf("splitServerID = %q, %q", id, uuid)
-	}
-	for _, bad := range []string{"", "a b", "a@b", strings.Repeat("a", maxIDLen+1), "é"} {
-		if validID(bad) {
-			t.Errorf("validID(%q)", bad)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -29,9 +30,9 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 		return JoinReply{}, &ClusterIDError{Ours: cluster.ID, Theirs: j.ClusterID}
 	case j.Precision != 0 && j.Precision != cluster.Precision:
 		return JoinReply{}, &PrecisionError{Ours: cluster.Precision, Theirs: j.Precision}
-	case !validID(j.ID):
+	case !roster.ValidID(j.ID):
 		return JoinReply{}, &window.InputError{Field: "id", Reason: "bad_id", Message: "want 1 to 64 of A-Z a-z 0-9 . _ -"}
-	case !validUUID(j.UUID):
+	case !roster.ValidUUID(j.UUID):
 		return JoinReply{}, &window.InputError{Field: "uuid", Reason: "bad_uuid", Message: "want 32 hex digits"}
 	case !validAddress(j.Address):
 		return JoinReply{}, &window.InputError{Field: "address", Reason: "bad_address", Message: "want host:port"}
@@ -107,13 +108,13 @@ func (n *Node) admitMember(ctx context.Context, j Join) error {
 		return err
 	}
 	defer unlock()
-	server, address := serverID(j.ID, j.UUID), raft.ServerAddress(j.Address)
+	server, address := roster.ServerID(j.ID, j.UUID), raft.ServerAddress(j.Address)
 	servers := n.storedServers()
 	if i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server }); i >= 0 {
 		return n.handleJoinOfExistingMember(ctx, j, servers[i])
 	}
 	for _, s := range servers {
-		switch id, uuid := splitServerID(s.ID); {
+		switch id, uuid := roster.Split(s.ID); {
 		case id == j.ID:
 			return &MemberConflictError{ID: id, UUID: uuid, Address: string(s.Address), Field: "id"}
 		case s.Address == address:
@@ -174,7 +175,7 @@ func (n *Node) checkNoDuplicateProcess(ctx context.Context, j Join, address stri
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	h, err := n.o.Peers.Hello(ctx, address, n.newHello())
-	health, _ := n.memberHealth.healthOf(serverID(j.ID, j.UUID))
+	health, _ := n.memberHealth.healthOf(roster.ServerID(j.ID, j.UUID))
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
@@ -230,13 +231,13 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 // checkNotAddedAfter rejects a joining server that a configuration after the given log index lists.
 // The latest configuration lacks the server, so it has been removed since.
 func (n *Node) checkNotAddedAfter(index uint64, j Join) error {
-	server := serverID(j.ID, j.UUID)
+	server := roster.ServerID(j.ID, j.UUID)
 	for i := n.raft.LastIndex(); i > index; i-- {
 		var entry raft.Log
 		if err := n.logStore.GetLog(i, &entry); err != nil {
 			return fmt.Errorf("%w: cannot check whether %q was removed: entry %d: %w", ErrNoLeader, j.ID, i, err)
 		}
-		if entry.Type == raft.LogConfiguration && isInConfiguration(entry.Data, server) {
+		if entry.Type == raft.LogConfiguration && roster.Contains(roster.Decode(entry.Data), server) {
 			return &HoldsDataError{ID: j.ID, Address: j.Address}
 		}
 	}

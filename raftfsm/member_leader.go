@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -34,8 +35,7 @@ func (n *Node) observeRaft() {
 		select {
 		case o := <-seen:
 			if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
-				id, _ := splitServerID(l.LeaderID)
-				n.log.Info("leader", "id", id, "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
+				n.log.Info("leader", "id", roster.MemberID(l.LeaderID), "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
 			}
 			n.proposer.notifyLeadershipChange()
 			n.stateChanged.fire()
@@ -74,7 +74,7 @@ func (n *Node) newClusterSettings() *storage.Cluster {
 	if n.isInitialised() {
 		return nil
 	}
-	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.highestSupportedClusterFormat()}
+	return &storage.Cluster{ID: roster.RandomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.highestSupportedClusterFormat()}
 }
 
 // monitorMembers runs the periodic health checks. The leader polls the members' clocks, disks and
@@ -203,7 +203,7 @@ func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 		wg.Go(func() {
 			sentAt := time.Now()
 			h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
-			id, uuid := splitServerID(s.ID)
+			id, uuid := roster.Split(s.ID)
 			if err != nil || h.ID != id {
 				n.log.Debug("heartbeat request failed", "id", id, "answered", h.ID, "error", err)
 				n.memberHealth.recordMissedHealthCheck(s.ID)

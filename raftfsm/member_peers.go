@@ -3,6 +3,8 @@ package raftfsm
 import (
 	"context"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // Peers sends RPCs to other members, outside Raft. The server implements it over its API, and tests
@@ -118,18 +120,6 @@ type JoinReply struct {
 	Members   []Member
 }
 
-// Member describes a member of the cluster. AppliedIndex and the later fields come from health
-// checks, and are zero for an unreachable member. A follower that has a leader sends no health
-// checks.
-type Member struct {
-	ID, UUID, Address string
-	Voter, Leader     bool
-
-	AppliedIndex  uint64
-	Reachable     bool // the member responds, with the expected data directory
-	FreeDiskBytes int64
-	ClockSkewMs   int64 // the member's wall clock minus the median of a quorum
-	ClockKnown    bool  // the member's clock skew was measured, so ClockSkewMs is valid
-	Version       string
-	Formats       map[string]uint32 // version of each kind of entry or file that the member supports
-}
+// Member describes a member of the cluster: its ID, UUID, address and role, and the results of its
+// last health check. See [roster.Member] for the fields.
+type Member = roster.Member

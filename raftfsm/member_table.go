@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // memberHealthTable holds the results of this member's health checks of its peers.
@@ -161,7 +163,7 @@ func (n *Node) HandleHello(h Hello) Hello {
 		n.possiblyDivergedLeader.Store(&h.Address)
 	}
 	if h.History == me.History && h.Committed.Index > 0 {
-		me.Differs = n.checkPeerDiverged(serverID(h.ID, h.UUID), h.Committed)
+		me.Differs = n.checkPeerDiverged(roster.ServerID(h.ID, h.UUID), h.Committed)
 		me.Committed = n.fingerprintAt(h.Committed.Index)
 	}
 	return me
@@ -222,7 +224,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	servers := n.currentServers()
 	responded := n.pollMembers(servers)
 	for _, s := range servers {
-		if sid, _ := splitServerID(s.ID); sid == id {
+		if roster.MemberID(s.ID) == id {
 			target = s.ID
 			continue
 		}
@@ -261,7 +263,7 @@ func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 		switch {
 		case n.raft.State() != raft.Leader:
 			return n.notLeaderError()
-		case slices.Contains(memberIDs(n.db.Configuration()), id):
+		case roster.Index(roster.Decode(n.db.Configuration()), id) >= 0:
 		case n.isRetryOfAppliedCommand(ctx, removeMemberCacheKey(id)):
 			return nil
 		default:
@@ -282,8 +284,8 @@ func (n *Node) Members() []Member {
 	_, leader := n.raft.LeaderWithID()
 	var list []Member
 	for _, s := range n.currentServers() {
-		id, uuid := splitServerID(s.ID)
-		m := Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter, Leader: s.ID == leader}
+		m := roster.Describe(s)
+		m.Leader = s.ID == leader
 		h, ok := n.memberHealth.healthOf(s.ID)
 		if s.ID == n.localID {
 			h.Heartbeat, ok = n.HandleHeartbeat(), true

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // Transfer transfers leadership to the voter id. If id is empty, it tries the reachable voters with
@@ -91,7 +93,7 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 		case n.pacingTransport.matchIndex(follower, term) >= n.raft.LastIndex():
 			return nil
 		case time.Now().After(deadline):
-			id, _ := splitServerID(follower)
+			id := roster.MemberID(follower)
 			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout)
 		case n.pacingTransport.takeAppendFailure(follower):
 			// Raft retries a failed request only with the next entry, or after one to two seconds.
@@ -151,11 +153,8 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 	servers := n.currentServers()
 	if id != "" {
-		i := slices.IndexFunc(servers, func(s raft.Server) bool {
-			sid, _ := splitServerID(s.ID)
-			return sid == id && s.Suffrage == raft.Voter
-		})
-		if i < 0 {
+		i := roster.Index(servers, id)
+		if i < 0 || servers[i].Suffrage != raft.Voter {
 			return nil, fmt.Errorf("%w: %q is not a voting member", ErrUnknownMember, id)
 		}
 		if n.needsUpgrade(servers[i].ID) {

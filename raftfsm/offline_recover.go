@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -74,7 +75,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if err != nil {
 		return Recovery{}, err
 	}
-	r, servers, err := planRecovery(&report)
+	r, err := planRecovery(&report)
 	if err != nil {
 		return r, err
 	}
@@ -91,10 +92,10 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if err != nil {
 		return r, err
 	}
-	ident.UUID = randomHex(16)
+	ident.UUID = roster.RandomHex(16)
 	ident.ClusterID, ident.History = r.ClusterID, newEpoch(ident.History)
 	alone := raft.Configuration{Servers: []raft.Server{{
-		Suffrage: raft.Voter, ID: ident.ServerID(), Address: servers[report.ownIndexIn(servers)].Address,
+		Suffrage: raft.Voter, ID: ident.ServerID(), Address: raft.ServerAddress(r.Address),
 	}}}
 	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
 		return r, err
@@ -104,9 +105,8 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	return r, ident.save(dir)
 }
 
-// planRecovery derives the recovery from a directory report. It also returns the servers of the
-// latest configuration.
-func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
+// planRecovery derives the recovery from a directory report.
+func planRecovery(report *DirReport) (Recovery, error) {
 	state := &report.File.State
 	r := Recovery{
 		ID: report.ID, ClusterID: state.Cluster.ID, StateIndex: state.Index, Damaged: report.File.Damaged,
@@ -121,7 +121,7 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	if len(report.LogDamaged) > 0 {
 		first := report.LogDamaged[0].Index
 		if first <= state.Index {
-			return r, nil, fmt.Errorf("%w: the Raft log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
+			return r, fmt.Errorf("%w: the Raft log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
 		}
 		// Dropped is only a lower bound, because the number of entries in a corrupt journal file is
 		// unknown.
@@ -134,37 +134,25 @@ func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 		r.Dropped, r.LogLast, r.LogTerm = report.LogLast-state.Index, state.Index, state.Term
 	}
 	r.Kept = r.LogLast - state.Index
-	var servers []raft.Server
-	switch {
-	case len(report.configuration) > 0 && report.configurationIndex > state.ConfigurationIndex && !report.logDivergedFromState:
-		servers = raft.DecodeConfiguration(report.configuration).Servers
-	case len(state.Configuration) > 0:
-		servers = raft.DecodeConfiguration(state.Configuration).Servers
+	servers := roster.Decode(state.Configuration)
+	if len(report.configuration) > 0 && report.configurationIndex > state.ConfigurationIndex && !report.logDivergedFromState {
+		servers = roster.Decode(report.configuration)
 	}
-	own := report.ownIndexIn(servers)
+	// Ignore the UUID, because an interrupted recovery may have stored a new one.
+	own := roster.Index(servers, report.ID)
 	if own < 0 {
-		return r, nil, fmt.Errorf("%w: %q is not in the latest Raft configuration: it never joined, or was removed", ErrNotMember, report.ID)
+		return r, fmt.Errorf("%w: %q is not in the latest Raft configuration: it never joined, or was removed", ErrNotMember, report.ID)
 	}
 	r.Address, r.Voter = string(servers[own].Address), servers[own].Suffrage == raft.Voter
 	for i, s := range servers {
 		if i != own {
-			id, uuid := splitServerID(s.ID)
-			r.Others = append(r.Others, Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter})
+			r.Others = append(r.Others, roster.Describe(s))
 		}
 	}
 	slices.SortFunc(r.Others, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
-	_, uuid := splitServerID(servers[own].ID)
+	_, uuid := roster.Split(servers[own].ID)
 	r.Alone = len(servers) == 1 && r.Voter && uuid == report.UUID && report.Incomplete == nil
-	return r, servers, nil
-}
-
-// ownIndexIn returns the position of this member in servers, or -1. It compares only the member ID,
-// not the UUID, because an interrupted recovery may have stored a new UUID.
-func (r *DirReport) ownIndexIn(servers []raft.Server) int {
-	return slices.IndexFunc(servers, func(s raft.Server) bool {
-		id, _ := splitServerID(s.ID)
-		return id == r.ID
-	})
+	return r, nil
 }
 
 // firstProblem returns the message of the first problem found.

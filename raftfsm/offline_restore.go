@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -76,8 +77,8 @@ const (
 // (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
 // restarted from the beginning.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
-	if o.ID != "" && !validID(o.ID) {
-		return Restored{}, fmt.Errorf("raftfsm: id %q: want 1 to %d of A-Z a-z 0-9 . _ -", o.ID, maxIDLen)
+	if err := roster.CheckOptionalID(o.ID); err != nil {
+		return Restored{}, err
 	}
 	if isInsideDir(file, dir) {
 		return Restored{}, fmt.Errorf("raftfsm: restore: %s is inside %s, which will be replaced: move it out first", file, dir)
@@ -119,7 +120,7 @@ func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
 	// default to the old member's ID, which its command-line flags may name
-	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4))
+	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+roster.RandomHex(4))
 	state := filepath.Join(r.raftDir(), "state.db")
 	some := pathExists(state)
 	r.Again = pathExists(filepath.Join(r.raftDir(), identityFile)) || !some && pathExists(r.stagingDir())
@@ -210,14 +211,14 @@ func (r *restoreJob) checkBackup(ctx context.Context) error {
 		return fmt.Errorf("raftfsm: restore: the backup %s has no initialised cluster", r.backupPath)
 	}
 	if r.o.NewCluster {
-		r.State.Cluster.ID = randomHex(16)
+		r.State.Cluster.ID = roster.RandomHex(16)
 	}
 	return nil
 }
 
 // writeMemberFiles writes the files of the new member to the staging directory.
 func (r *restoreJob) writeMemberFiles(ctx context.Context) error {
-	ident := Identity{ID: r.ID, UUID: randomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
+	ident := Identity{ID: r.ID, UUID: roster.RandomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
 	if err := r.writeRaftFiles(ctx, ident); err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}

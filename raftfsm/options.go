@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -172,8 +173,8 @@ func (o Options) validateAndSetDefaults() (Options, error) {
 	if _, _, err := net.SplitHostPort(o.Address); err != nil {
 		return o, fmt.Errorf("raftfsm: address %q: %w", o.Address, err)
 	}
-	if o.ID != "" && !validID(o.ID) {
-		return o, fmt.Errorf("raftfsm: id %q: want 1 to %d of A-Z a-z 0-9 . _ -", o.ID, maxIDLen)
+	if err := roster.CheckOptionalID(o.ID); err != nil {
+		return o, err
 	}
 	o.Join = normaliseJoinAddresses(o.Join)
 	if o.BootstrapExpect > 1 && o.BootstrapExpect != len(o.Join) {

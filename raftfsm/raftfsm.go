@@ -41,6 +41,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -173,7 +174,7 @@ func Open(o Options) (*Node, error) {
 	n := &Node{
 		o: o, dir: filepath.Join(o.Dir, "group-0"),
 		tickRequests: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
-		identity: identity{incarnation: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
+		identity: identity{incarnation: roster.RandomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.inbox = newRPCInbox(n)
 	n.membershipChangeSem = make(chan struct{}, 1)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
@@ -52,8 +53,8 @@ func (m transportAdapter) PeerAddress(id raft.ServerID, configured raft.ServerAd
 }
 
 func (transportAdapter) ValidID(server raft.ServerID) bool {
-	id, uuid := splitServerID(server)
-	return validID(id) && validUUID(uuid)
+	id, uuid := roster.Split(server)
+	return roster.ValidID(id) && roster.ValidUUID(uuid)
 }
 
 func (m transportAdapter) Handshake(upTo uint64) transport.Handshake {

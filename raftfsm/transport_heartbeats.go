@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // heartbeatPacingTransport reduces the traffic of an idle leader. It is the transport that Raft
@@ -133,7 +135,7 @@ func (t *heartbeatPacingTransport) hasMissedHeartbeat(id raft.ServerID) bool {
 // a follower. This member must still lead in the given term, and the follower must still be a member.
 func (t *heartbeatPacingTransport) isSafeToBlockReplication(id raft.ServerID, term uint64) bool {
 	n := t.node
-	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && isListedIn(n.currentServers(), id)
+	return n.raftStarted.Load() && n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term && roster.Contains(n.currentServers(), id)
 }
 
 // pushCommitIndex sends the commit index to followers without waiting for the next heartbeat. Their

@@ -6,6 +6,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // A follower of hashicorp/raft learns the commit index only from the next AppendEntries request,
@@ -173,7 +175,7 @@ func (in *rpcInbox) takeSyntheticAppendRequest() *raft.AppendEntriesRequest {
 	in.mu.Unlock()
 	mark := r.Committed
 	addr, leader := n.raft.LeaderWithID()
-	id, _ := splitServerID(leader)
+	id := roster.MemberID(leader)
 	wanted := mark.Index > n.raft.CommitIndex() && r.Term == n.raft.CurrentTerm() &&
 		id == r.LeaderID && leader != n.localID && !n.divergedPeers.has(leader)
 	// Compare the entry's checksum as well as its term, because members that lost data can use a

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // A member needs a full snapshot if the leader has truncated entries that the member lacks. To
@@ -99,7 +101,7 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 		// entry.
 		from := max(p.appliedIndex, first, 1)
 		hold := LogHold{LimitBytes: n.maxRetainedLogBytesPerPeer(p.absentSince.IsZero())}
-		hold.Member, _ = splitServerID(server)
+		hold.Member = roster.MemberID(server)
 		_, hold.Bytes = n.logStore.sizeFrom(from)
 		reasonNotToRetain := n.reasonNotToRetainLog(p, hold, first)
 		// Protect the entries of every member, even of a member that is nearly up to date. The log
@@ -180,7 +182,7 @@ func (n *Node) pollPeerProgress() {
 		peers[s.ID] = p
 		wg.Go(func() {
 			h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
-			id, uuid := splitServerID(s.ID)
+			id, uuid := roster.Split(s.ID)
 			responded := err == nil && h.ID == id && (h.UUID == "" || h.UUID == uuid)
 			if responded {
 				p.appliedIndex = h.AppliedIndex
