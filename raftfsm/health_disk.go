@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"path/filepath"
 	"strings"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
 // Raft does not notice a bad disk, so the leader checks for three faults:
@@ -23,7 +21,7 @@ import (
 //   - Full: replication to a voter that is low on space is suspended (checkDiskSpace).
 //   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
 //   - Stalled: a leader whose append hangs stops sending heartbeats, so that another member
-//     is elected (diskHealthCheckingTransport).
+//     is elected (transportAdapter.CheckSend).
 
 var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")
 
@@ -222,10 +220,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 // value blocks writers for longer.
 const appendStallThreshold = 2 * time.Second
 
-var (
-	errStalled              = errors.New("raftfsm: writes to the Raft log are stalled on disk")
-	errEntriesFromLaterTerm = errors.New("raftfsm: AppendEntries request not sent: its entries have a later term than the request")
-)
+var errStalled = errors.New("raftfsm: writes to the Raft log are stalled on disk")
 
 // beginAppend records the start of an append and returns a function that records its end. Raft
 // appends from a single goroutine.
@@ -250,54 +245,3 @@ func (l *logStore) isAppendStalled() bool {
 func (n *Node) isActiveLeader() bool {
 	return n.raft.State() == raft.Leader && !n.logStore.isAppendStalled()
 }
-
-// diskHealthCheckingTransport blocks requests that a leader must not send. A leader with a stalled
-// disk sends nothing, so that the followers hold an election. Raft's main loop hangs in the append
-// meanwhile, and steps down once the append returns. Voters that are low on disk space receive only
-// heartbeats; see checkDiskSpace.
-type diskHealthCheckingTransport struct {
-	raft.Transport
-	preVote raft.WithPreVote
-	node    *Node
-}
-
-func (t diskHealthCheckingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if t.node.logStore.isAppendStalled() {
-		return errStalled
-	}
-	if len(req.Entries) > 0 && t.node.memberHealth.isReplicationSuspended(id) {
-		return errSuspended
-	}
-	// The log of a deposed leader may already contain entries of its successor. Sending them under
-	// the old term would give a follower entries from a term later than its own.
-	if k := len(req.Entries); k > 0 && req.Entries[k-1].Term > req.Term {
-		return errEntriesFromLaterTerm
-	}
-	transport.LimitRequest(req)
-	return t.Transport.AppendEntries(id, to, req, resp)
-}
-
-// AppendEntriesPipeline disables pipelining, so that Raft waits for each response before the next
-// append. In hashicorp/raft 1.7.3 a pipeline can deadlock after a follower rejects a request;
-// replication then stops and Shutdown hangs. Throughput is unaffected, because entries that arrive
-// while Raft waits share the next append.
-func (t diskHealthCheckingTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
-	return nil, raft.ErrPipelineReplicationNotSupported
-}
-
-func (t diskHealthCheckingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if t.node.logStore.isAppendStalled() {
-		return errStalled
-	}
-	if t.node.memberHealth.isReplicationSuspended(id) {
-		return errSuspended
-	}
-	return t.Transport.InstallSnapshot(id, to, req, resp, data)
-}
-
-// RequestPreVote implements raft.WithPreVote.
-func (t diskHealthCheckingTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return t.preVote.RequestPreVote(id, to, req, resp)
-}
-
-func (t diskHealthCheckingTransport) Close() error { return closeTransport(t.Transport) }

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -278,17 +276,6 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 		c.awaitCounts(map[string]uint64{"n": 2})
 		if a := n.Status().Alarms; slices.Contains(a, "disk_stalled") {
 			t.Errorf("alarms with the disk back: %v", a)
-		}
-	})
-}
-
-// A deposed leader must not send entries of its successor. After a restart, the receiver would
-// conclude that its raft.db is outdated.
-func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
-	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
-		req := &raft.AppendEntriesRequest{Term: 8, Entries: []*raft.Log{{Index: 1, Term: 8}, {Index: 2, Term: 9}}}
-		if err := c.leader().running().raftTransport.AppendEntries("b", "b:1", req, new(raft.AppendEntriesResponse)); !errors.Is(err, errEntriesFromLaterTerm) {
-			t.Errorf("an entry of term 9 under term 8: %v, want errDeposed", err)
 		}
 	})
 }

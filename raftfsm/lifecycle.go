@@ -56,7 +56,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 		// If followers respond to heartbeats but not to appends, pending writes never finish. So
 		// close the transport when ctx ends. The leader then steps down, which fails those writes.
 		// The error is ignored here, because Node.stop closes the transport again and returns it.
-		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.raftTransport) })()
+		defer context.AfterFunc(ctx, func() { _ = n.shim.Close() })()
 		n.stopErr = n.stop(false)
 	})
 	return n.stopErr
@@ -80,16 +80,16 @@ func (n *Node) stop(kill bool) error {
 		// Kill storage first, so that no concurrent flush persists entries that a real crash would
 		// lose.
 		n.killed.Store(true)
-		err = errors.Join(n.db.Kill(), closeTransport(n.raftTransport))
+		err = errors.Join(n.db.Kill(), n.shim.Close())
 	}
 	n.cancel()
 	n.stateChanged.fire()
 	n.backgroundLoops.Wait()
 	// closing the transport fails the RPCs that Raft is blocked on
-	err = errors.Join(err, closeTransport(n.raftTransport))
+	err = errors.Join(err, n.shim.Close())
 	n.goroutinesUsingRaft.close()
 	err = errors.Join(err, n.raft.Shutdown().Error())
-	n.inbox.close()
+	n.stopShim()
 	return errors.Join(err, n.closeFiles(kill))
 }
 
@@ -106,11 +106,4 @@ func (n *Node) closeFiles(kill bool) error {
 		errs = append(errs, n.logStore.Close())
 	}
 	return errors.Join(errs...)
-}
-
-func closeTransport(t raft.Transport) error {
-	if c, ok := t.(raft.WithClose); ok {
-		return c.Close()
-	}
-	return nil
 }

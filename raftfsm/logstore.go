@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
 // logStore is Raft's log and stable store, in group-0/raft.db. It adds three things to
@@ -75,7 +75,7 @@ func openLogStore(dir string, fatal func(error)) (*logStore, error) {
 // loadEntrySizes reads every log entry to record its size. The startup time therefore grows with
 // the log, which is one reason to limit the entries that are kept for absent members.
 func (l *logStore) loadEntrySizes() error {
-	first, last, err := logBounds(l)
+	first, last, err := raftlog.Bounds(l)
 	if err != nil || last == 0 {
 		return err
 	}
@@ -153,7 +153,7 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	}
 	l.mu.Unlock()
 	if l.node != nil {
-		l.node.inbox.retryCommitIndexAdvance()
+		l.node.shim.NotifyAppend()
 	}
 	select {
 	case l.appendSignal <- struct{}{}:
@@ -254,7 +254,7 @@ const bootstrapTerm = 1
 // counts as 0. Skipping the write lets a member start on a full disk: raft.NewRaft stores the term
 // that it has just read, and would panic if that failed.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
-	if stored, err := storedUint64(l.Store, key); err == nil && stored == value {
+	if stored, err := raftlog.StoredUint64(l.Store, key); err == nil && stored == value {
 		return nil
 	}
 	switch err := l.Store.SetUint64(key, value); {
@@ -267,15 +267,6 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 	default:
 		return l.reportFatalAndGoexit("store "+string(key), err)
 	}
-}
-
-// storedUint64 reads a number from Raft's stable store, 0 if it was never set.
-func storedUint64(log raftlog.Reader, key []byte) (uint64, error) {
-	value, err := log.GetUint64(key)
-	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
-		return 0, nil
-	}
-	return value, err
 }
 
 // reportFatalAndGoexit passes err to Options.OnFatal, which stops the process, and then ends the
@@ -376,10 +367,10 @@ func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	return uint64(len(sizes)), bytes
 }
 
-// backpressureIndex returns the index that the state machine must apply before the member accepts
+// BackpressureIndex returns the index that the state machine must apply before the member accepts
 // more entries. The goal is a backlog of at most limit bytes of committed but unapplied entries. It
 // returns 0 if the backlog is already that small.
-func (l *logStore) backpressureIndex(applied, commit uint64, limit int64) uint64 {
+func (l *logStore) BackpressureIndex(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	end := l.firstIndex + uint64(len(l.entrySizes))
@@ -411,4 +402,13 @@ func (l *logStore) trailingEntryCount(n uint64, limit int64) uint64 {
 		count++
 	}
 	return count
+}
+
+// Fingerprint returns the index, term and checksum of an entry, or zero if the log lacks it.
+func (l *logStore) Fingerprint(index uint64) transport.Fingerprint {
+	var entry raft.Log
+	if l.Store.GetLog(index, &entry) != nil {
+		return transport.Fingerprint{}
+	}
+	return transport.Fingerprint(fingerprintOf(&entry))
 }

@@ -225,7 +225,7 @@ func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
 func startRaftOnFailingLog(t *testing.T, term uint64, fatal func(error)) *raft.Raft {
 	t.Helper()
 	l, files := openWithFiles(t, fatal)
-	if err := errors.Join(l.SetUint64(currentTermKey, term), files[raftlog.FileName].Close()); err != nil {
+	if err := errors.Join(l.SetUint64(raftlog.CurrentTermKey, term), files[raftlog.FileName].Close()); err != nil {
 		t.Fatal(err)
 	}
 	config := raft.DefaultConfig()
@@ -283,7 +283,7 @@ func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
 		follower := c.followers()[0]
 		n := follower.running()
 		c.partition(follower)
-		first, last, err := logBounds(n.logStore)
+		first, last, err := raftlog.Bounds(n.logStore)
 		if err := errors.Join(err, n.db.Flush(t.Context()), n.logStore.deleteRange(first, last)); err != nil {
 			t.Fatal(err)
 		}

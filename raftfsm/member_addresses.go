@@ -286,17 +286,3 @@ func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, ad
 	n.log.Info("member address changed", "id", roster.MemberID(member), "address", string(address))
 	return nil
 }
-
-// oneVotePerTermStore wraps Raft's stable store to prevent a second vote in the same term. Raft
-// remembers only the address that it voted for. It would vote again for a different member that has
-// taken over that address. No valid vote is lost, because a candidate requests each vote only once
-// per term.
-type oneVotePerTermStore struct{ raft.StableStore }
-
-func (s oneVotePerTermStore) Get(key []byte) ([]byte, error) {
-	value, err := s.StableStore.Get(key)
-	if string(key) == "LastVoteCand" && value != nil {
-		value = []byte("voted") // hide the address that Raft voted for, so that no later vote request matches it
-	}
-	return value, err
-}

@@ -61,10 +61,10 @@ func (e logBoundsAndTerm) isHalfBootstrapped(m memberFile, state storage.Flushed
 // checkDataDirConsistent returns ErrIncomplete if the log, member.json and the state do not fit
 // together. It writes nothing, so that Open and CheckDir can share it.
 func checkDataDirConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logBoundsAndTerm, err error) {
-	if p.firstIndex, p.lastIndex, err = logBounds(log); err != nil {
+	if p.firstIndex, p.lastIndex, err = raftlog.Bounds(log); err != nil {
 		return p, err
 	}
-	if p.term, err = storedUint64(log, currentTermKey); err != nil || p.isHalfBootstrapped(m, state) {
+	if p.term, err = raftlog.StoredUint64(log, raftlog.CurrentTermKey); err != nil || p.isHalfBootstrapped(m, state) {
 		return p, err
 	}
 	known, installed := m.LogEnds != nil, slices.Contains(m.LogEnds, state.Index)
@@ -111,11 +111,11 @@ func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
 	case err != nil:
 		return err
 	case p.isHalfBootstrapped(member, state):
-		return n.logStore.SetUint64(currentTermKey, 0)
+		return n.logStore.SetUint64(raftlog.CurrentTermKey, 0)
 	case p.term < state.Term:
 		// Raise the stored term to the term of the state file. The two differ if a deposed leader
 		// sent a snapshot that included entries of its successor.
-		if err := n.logStore.SetUint64(currentTermKey, state.Term); err != nil {
+		if err := n.logStore.SetUint64(raftlog.CurrentTermKey, state.Term); err != nil {
 			return err
 		}
 	}
@@ -126,14 +126,6 @@ func (n *Node) checkAndRepairLog(state storage.FlushedState) error {
 		return n.forbidLogShorterThanState()
 	}
 	return n.allowLogShorterThanState(state.Index)
-}
-
-// logBounds returns the first and the last index of a log, 0 for an empty one.
-func logBounds(log raftlog.Reader) (first, last uint64, err error) {
-	if first, err = log.FirstIndex(); err == nil {
-		last, err = log.LastIndex()
-	}
-	return first, last, err
 }
 
 // allowLogShorterThanState records in member.json that the log need not reach the given index. The
@@ -183,7 +175,7 @@ func (n *Node) updateMemberFile(change func(*memberFile)) error {
 // deleted only as part of a prefix that the state file contains. Any other attempt to delete a
 // committed entry means that the leader has lost it.
 func (n *Node) checkDeleteRange(lo, hi uint64) error {
-	first, last, err := logBounds(n.logStore)
+	first, last, err := raftlog.Bounds(n.logStore)
 	if err != nil {
 		return err
 	}

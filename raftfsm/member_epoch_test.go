@@ -151,7 +151,7 @@ func TestBootstrap_CrashBetweenTwoWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(l.SetUint64(currentTermKey, 1), l.Close()); err != nil {
+		if err := errors.Join(l.SetUint64(raftlog.CurrentTermKey, 1), l.Close()); err != nil {
 			t.Fatal(err)
 		}
 		c.startAll()
@@ -224,7 +224,7 @@ func TestLogStore_FailedTermWriteDoesNotPanic(t *testing.T) {
 		returned := make(chan bool, 1)
 		go func() {
 			defer close(returned)
-			_ = n.logStore.SetUint64(currentTermKey, 99) // Raft would panic if this returned an error
+			_ = n.logStore.SetUint64(raftlog.CurrentTermKey, 99) // Raft would panic if this returned an error
 			returned <- true
 		}()
 		if <-returned {

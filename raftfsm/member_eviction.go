@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
@@ -122,7 +123,7 @@ func (n *Node) isMember() bool { return roster.Contains(n.currentServers(), n.lo
 // includes it, but the last one does not. It reads the log instead of asking Raft, because Raft
 // adopts a new configuration only after its entry is synced.
 func (n *Node) isFormerMember() bool {
-	first, last, err := logBounds(n.logStore)
+	first, last, err := raftlog.Bounds(n.logStore)
 	if err != nil || first == 0 {
 		return false // the next eviction check retries; logStore stops the process if the log is unreadable
 	}

@@ -262,8 +262,8 @@ func (n *Node) raiseClusterFormat() error {
 		return nil
 	}
 	// if the term has changed, another leader may have added a member that was not polled
-	if err := n.checkSameTerm(term); err != nil {
-		return err
+	if n.raft.CurrentTerm() != term {
+		return n.notLeaderError()
 	}
 	// The commit has no deadline, because the membership lock must be held until the entry is
 	// applied or the term is over.

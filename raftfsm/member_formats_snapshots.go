@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -138,10 +139,18 @@ func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error 
 	return nil
 }
 
+// snapshotGate is the transport that Raft calls. It withholds snapshots from old members.
+type snapshotGate struct {
+	*raftshim.Transport
+	node *Node
+}
+
 // InstallSnapshot sends a snapshot, unless the member is too old to read it. In that case
 // InstallSnapshot blocks, and returns an error once the member is upgraded or removed, or the term
 // ends.
-func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t snapshotGate) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	n := t.node
 	receives := func() bool {
 		s := raft.Server{ID: id, Address: to}
@@ -153,16 +162,12 @@ func (t *heartbeatPacingTransport) InstallSnapshot(id raft.ServerID, to raft.Ser
 		return n.checkSnapshotReceiver(s, req.Term)
 	}
 	if n.allCanInstallOurSnapshots() || n.raftStarted.Load() && receives() {
-		err := t.diskHealthCheckingTransport.InstallSnapshot(id, to, req, resp, data)
-		if err == nil && resp.Success {
-			t.recordInstalledSnapshot(id, req)
-		}
-		return err
+		return t.Transport.InstallSnapshot(id, to, req, resp, data)
 	}
 	if stream, ok := data.(io.Closer); ok {
 		_ = stream.Close() // closing ends the read transaction and cannot fail; Raft closes the reader again later
 	}
-	for t.isSafeToBlockReplication(id, req.Term) {
+	for t.MayBlockReplication(id, req.Term) {
 		select {
 		case <-time.After(formatPollInterval):
 		case <-n.ctx.Done():

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
@@ -40,14 +38,6 @@ func TestIdentity_DamagedIsRejected(t *testing.T) {
 		}
 		if got, err := loadOrCreateMemberFile(dir, ""); err == nil {
 			t.Errorf("identity %q was read as %+v", text, got)
-		}
-	}
-}
-
-func TestTransportMember_ValidID(t *testing.T) {
-	for id, want := range map[raft.ServerID]bool{"a@" + uuidA: true, "a": false, "a@00": false, "@" + uuidA: false} {
-		if got := (transportAdapter{}).ValidID(id); got != want {
-			t.Errorf("ValidID(%q) = %v, want %v", id, got, want)
 		}
 	}
 }

@@ -48,7 +48,7 @@ func (n *Node) observeRaft() {
 
 // onApplied is called by the state machine after it has applied entries.
 func (n *Node) onApplied(configuration bool) {
-	n.pacingTransport.pushCommitIndex()
+	n.shim.PushCommitIndex()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
 	if term != n.lastSeenAppliedTerm || initialised != n.wasClusterInitialised || configuration {

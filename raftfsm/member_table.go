@@ -123,15 +123,11 @@ func (n *Node) storedServers() []raft.Server {
 	return slices.Clone(f.Configuration().Servers)
 }
 
-func (n *Node) otherVoterCount() int {
-	count := 0
-	for _, s := range n.currentServers() {
-		if s.Suffrage == raft.Voter && s.ID != n.localID {
-			count++
-		}
-	}
-	return count
+func (n *Node) otherVoters() []raft.Server {
+	return slices.DeleteFunc(n.currentServers(), func(s raft.Server) bool { return s.Suffrage != raft.Voter || s.ID == n.localID })
 }
+
+func (n *Node) otherVoterCount() int { return len(n.otherVoters()) }
 
 // isVoter reports whether this member has a vote.
 func (n *Node) isVoter() bool {

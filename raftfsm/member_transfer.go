@@ -90,12 +90,12 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 			return raft.ErrNotLeader
 		case n.logStore.isAppending():
 			deadline = time.Now().Add(timeout)
-		case n.pacingTransport.matchIndex(follower, term) >= n.raft.LastIndex():
+		case n.shim.MatchIndex(follower, term) >= n.raft.LastIndex():
 			return nil
 		case time.Now().After(deadline):
 			id := roster.MemberID(follower)
 			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout)
-		case n.pacingTransport.takeAppendFailure(follower):
+		case n.shim.TakeAppendFailure(follower):
 			// Raft retries a failed request only with the next entry, or after one to two seconds.
 			n.requestLogClockTick()
 		}

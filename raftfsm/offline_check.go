@@ -115,7 +115,7 @@ func checkLogFile(ctx context.Context, group string, member memberFile, r *DirRe
 }
 
 func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progress func(uint64)) (err error) {
-	if r.LogFirst, r.LogLast, err = logBounds(store); err != nil {
+	if r.LogFirst, r.LogLast, err = raftlog.Bounds(store); err != nil {
 		return err
 	}
 	if r.LogFirst > r.File.State.Index+1 {

@@ -31,7 +31,7 @@ func TestCheckDir_FailsWhereOpenDoes(t *testing.T) {
 		})
 	}
 	damages := map[string]func(group string) error{
-		"old term":              changeLog(func(log *raftlog.Store, _ uint64) error { return log.SetUint64(currentTermKey, 1) }),
+		"old term":              changeLog(func(log *raftlog.Store, _ uint64) error { return log.SetUint64(raftlog.CurrentTermKey, 1) }),
 		"short log":             changeLog(func(log *raftlog.Store, last uint64) error { return log.DeleteRange(last-2, last) }),
 		"empty log":             changeLog(func(log *raftlog.Store, last uint64) error { return log.DeleteRange(1, last) }),
 		"gap":                   appendEntry(2, raft.LogNoop),

@@ -166,9 +166,6 @@ func (r *DirReport) firstProblem() string {
 	return r.LogDamaged[0].Error()
 }
 
-// currentTermKey is the key of the current term in Raft's stable store.
-var currentTermKey = []byte("CurrentTerm")
-
 // appendConfiguration truncates the log after r.LogLast and appends a configuration entry.
 func appendConfiguration(group string, r *Recovery, conf raft.Configuration) error {
 	// The lock keeps the member from starting meanwhile. storage.Open is avoided, because it would
@@ -194,10 +191,10 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 		}
 		// The term in Raft's stable store must not be lower than the term of the appended entry. A
 		// newly created log has no stored term yet.
-		if term, err := storedUint64(store, currentTermKey); err != nil {
+		if term, err := raftlog.StoredUint64(store, raftlog.CurrentTermKey); err != nil {
 			return err
 		} else if term < r.LogTerm {
-			if err := store.SetUint64(currentTermKey, r.LogTerm); err != nil {
+			if err := store.SetUint64(raftlog.CurrentTermKey, r.LogTerm); err != nil {
 				return err
 			}
 		}

@@ -264,7 +264,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		return ended
 	}
 	err := raftlog.View(s.raftDir, func(log raftlog.Reader, damage error) error {
-		first, end, err := logBounds(log)
+		first, end, err := raftlog.Bounds(log)
 		if err != nil {
 			return err
 		}

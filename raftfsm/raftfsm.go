@@ -41,6 +41,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -57,9 +58,9 @@ import (
 //     storage, commandCache.mu, verifications.mu and goroutinesUsingRaft.mu.
 //   - logStore.deleteMu, then saveMu, then identityMu. logStore.deleteMu also comes before
 //     logStore.mu, divergedPeers.mu and the locks of raftlog.Store and storage.
-//   - readIndexBatcher.mu and pacingTransport.mu, each before goroutinesUsingRaft.mu.
+//   - readIndexBatcher.mu and the lock of shim, each before goroutinesUsingRaft.mu.
 //   - missingBatches.mu, before the locks of storage.
-//   - stableStore.mu, held while Raft handles a heartbeat; see transport_fastpath.go.
+//   - the lock of raftshim.StableStore, held while Raft handles a heartbeat.
 //
 // The other mutexes guard only the fields of their own struct and are held briefly.
 type Node struct {
@@ -67,21 +68,18 @@ type Node struct {
 	dir string // directory of the log and the state file: group-0 in Options.Dir
 	log *slog.Logger
 
-	db                       *storage.DB
-	logStore                 *logStore
-	snapshots                *snapshotStore
-	fsm                      *fsm
-	raftTransport            diskHealthCheckingTransport
-	pacingTransport          *heartbeatPacingTransport
-	inbox                    *rpcInbox
-	stableStore              termLockingStableStore
-	streamLayer              *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
-	raft                     *raft.Raft
-	clock                    *quorumClock
-	proposer                 *proposer
-	readIndexBatcher         readIndexBatcher
-	leadershipChecksInFlight peersWithHeartbeatInFlight
-	laggingPeers             laggingPeerTracker
+	db               *storage.DB
+	logStore         *logStore
+	snapshots        *snapshotStore
+	fsm              *fsm
+	shim             *raftshim.Transport
+	stopShim         func()
+	streamLayer      *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
+	raft             *raft.Raft
+	clock            *quorumClock
+	proposer         *proposer
+	readIndexBatcher readIndexBatcher
+	laggingPeers     laggingPeerTracker
 
 	identity
 	membership
@@ -176,7 +174,6 @@ func Open(o Options) (*Node, error) {
 		tickRequests: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
 		identity: identity{incarnation: roster.RandomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
-	n.inbox = newRPCInbox(n)
 	n.membershipChangeSem = make(chan struct{}, 1)
 	n.verifications.startSem = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -273,28 +270,30 @@ func (n *Node) openRaft() error {
 	if err != nil {
 		return err
 	}
-	preVote, ok := trans.(raft.WithPreVote)
+	network, ok := trans.(raftshim.Network)
 	if !ok {
-		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), closeTransport(trans))
+		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), transport.Close(trans))
 	}
-	n.raftTransport = diskHealthCheckingTransport{trans, preVote, n}
 	machine := raft.FSM(n.fsm)
 	if n.o.wrapFSM != nil {
 		machine = n.o.wrapFSM(machine)
 	}
 	config := n.raftConfig()
-	n.pacingTransport = &heartbeatPacingTransport{diskHealthCheckingTransport: n.raftTransport, heartbeatInterval: config.HeartbeatTimeout / 4, followerByID: make(map[raft.ServerID]*followerState)}
+	stable := &raftshim.StableStore{StableStore: n.logStore}
+	n.shim = raftshim.NewTransport(network, raftshim.Config{
+		Member: transportAdapter{n}, Log: n.logStore, State: n.db, Stable: stable, Stopping: n.ctx.Done(),
+		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
+	})
 	if err := n.replayCommittedLog(machine); err != nil {
-		return errors.Join(err, closeTransport(n.raftTransport))
+		return errors.Join(err, n.shim.Close())
 	}
-	n.stableStore.StableStore = oneVotePerTermStore{n.logStore}
-	n.raft, err = raft.NewRaft(config, machine, n.logStore, &n.stableStore, n.snapshots, n.pacingTransport)
+	n.raft, err = raft.NewRaft(config, machine, n.logStore, stable, n.snapshots, snapshotGate{n.shim, n})
 	if err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.raftTransport))
+		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), n.shim.Close())
 	}
 	n.raftStarted.Store(true)
 	n.logStore.raftRunning.Store(true)
-	n.inbox.start(trans.Consumer())
+	n.stopShim = n.shim.Start(n.raft)
 	return nil
 }
 
@@ -326,10 +325,10 @@ func (n *Node) raftConfig() *raft.Config {
 	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
 	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
 	c.ElectionTimeout = scale(c.ElectionTimeout)
-	// Reads do not rely on the leader lease (see confirmLeader), so it may be as long as Raft
+	// Reads do not rely on the leader lease (see ConfirmLeader), so it may be as long as Raft
 	// allows.
 	c.LeaderLeaseTimeout = c.HeartbeatTimeout
-	// Raft need not send the commit index to idle followers often, because heartbeatPacingTransport
+	// Raft need not send the commit index to idle followers often, because raftshim.Transport
 	// sends it when it changes.
 	c.CommitTimeout = time.Second
 	c.BatchApplyCh = true

@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -18,7 +20,7 @@ import (
 //
 //  1. The leader waits until it has applied an entry of its own term (waitFirstEntryOfTerm).
 //  2. It reads its commit index, then confirms with a quorum that it is still the
-//     leader (confirmLeader). Concurrent reads share one confirmation.
+//     leader (ConfirmLeader). Concurrent reads share one confirmation.
 //  3. The member that serves the read waits until it has applied that index
 //     (readBarrier), and queries its local state.
 
@@ -99,20 +101,11 @@ func (n *Node) confirmReadIndex() (ReadIndex, error) {
 		return ReadIndex{}, err
 	}
 	index := n.raft.CommitIndex()
-	if err := n.confirmLeader(term); err != nil {
-		return ReadIndex{}, err
+	if !n.shim.ConfirmLeader(term, n.otherVoters(), n.o.quorumRPCTimeout()) || n.raft.CurrentTerm() != term {
+		return ReadIndex{}, n.notLeaderError()
 	}
-	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: n.fingerprintOfCommitted(index)}, nil
-}
-
-// fingerprintOfCommitted returns the index, term and checksum of an entry that this leader has
-// committed, whether or not it is applied yet. The result is zero if the entry has been truncated.
-func (n *Node) fingerprintOfCommitted(index uint64) EntryMark {
-	var entry raft.Log
-	if n.logStore.Store.GetLog(index, &entry) != nil {
-		return EntryMark{}
-	}
-	return fingerprintOf(&entry)
+	committed := EntryMark(n.logStore.Fingerprint(index))
+	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: committed}, nil
 }
 
 // WaitLeading waits until this leader has applied all entries of earlier terms, so that its state
@@ -227,7 +220,7 @@ func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, erro
 	defer cancel()
 	r, err := n.o.Peers.ReadIndex(rpcCtx, string(addr))
 	if err == nil {
-		n.inbox.scheduleCommitIndexAdvance(r)
+		n.shim.AdvanceCommitIndex(raftshim.Commit{LeaderID: r.LeaderID, Term: r.Term, Entry: transport.Fingerprint(r.Committed)})
 	}
 	return r.Index, err
 }
@@ -335,106 +328,4 @@ func (n *Node) Settled(ctx context.Context, read window.Read, ids []storage.Prod
 	}
 	known, index := n.db.ProducersOf(ids)
 	return known, index, nil
-}
-
-// confirmLeader checks that this member is still the leader of the given term, in which it must
-// have been elected. It succeeds if a majority of the voters, including this member, is still in
-// that term.
-//
-// confirmLeader sends its own heartbeats, called probes. It cannot use raft.VerifyLeader, which
-// also counts responses to requests from before the call. After a network delay or a process pause,
-// such a response could confirm a deposed leader.
-//
-// A peer gets no new probe until its previous probe has returned, so that probes do not pile up.
-// After a successful call, a quorum of peers is ready for the next probe. After a failed call too
-// few may be ready; the next call then fails too, and the read is retried.
-func (n *Node) confirmLeader(term uint64) error {
-	var others []raft.Server
-	voters := 1
-	for _, s := range n.currentServers() {
-		if s.Suffrage == raft.Voter && s.ID != n.localID {
-			others = append(others, s)
-			voters++
-		}
-	}
-	need := voters / 2 // confirmations needed from other voters
-	if need == 0 {
-		return n.checkSameTerm(term)
-	}
-	addr := n.raftTransport.EncodePeer(n.localID, n.raftTransport.LocalAddr())
-	acks := make(chan bool, len(others))
-	sent := 0
-	for _, s := range others {
-		if !n.leadershipChecksInFlight.tryRegister(s.ID) {
-			continue
-		}
-		sent++
-		probe := func() {
-			req := &raft.AppendEntriesRequest{
-				RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.localID), Addr: addr},
-				Term:      term,
-			}
-			var resp raft.AppendEntriesResponse
-			err := n.raftTransport.AppendEntries(s.ID, s.Address, req, &resp)
-			n.leadershipChecksInFlight.unregister(s.ID)
-			acks <- err == nil && resp.Success && resp.Term == term
-		}
-		if !n.goroutinesUsingRaft.start(probe) {
-			n.leadershipChecksInFlight.unregister(s.ID)
-			return ErrClosed
-		}
-	}
-	timeout := time.NewTimer(n.o.quorumRPCTimeout())
-	defer timeout.Stop()
-	for range sent {
-		select {
-		case yes := <-acks:
-			if yes {
-				need--
-			}
-		case <-timeout.C:
-			return n.notLeaderError()
-		case <-n.ctx.Done():
-			return ErrClosed
-		}
-		if need == 0 {
-			return n.checkSameTerm(term)
-		}
-	}
-	return n.notLeaderError()
-}
-
-func (n *Node) checkSameTerm(term uint64) error {
-	if n.raft.CurrentTerm() != term {
-		return n.notLeaderError()
-	}
-	return nil
-}
-
-// peersWithHeartbeatInFlight is the set of peers that have not yet responded to a heartbeat from
-// confirmLeader.
-type peersWithHeartbeatInFlight struct {
-	mu    sync.Mutex // guards peers
-	peers map[raft.ServerID]struct{}
-}
-
-// tryRegister records that a heartbeat is being sent to the peer. It returns false if the peer has
-// not yet responded to the previous heartbeat.
-func (p *peersWithHeartbeatInFlight) tryRegister(id raft.ServerID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if _, ok := p.peers[id]; ok {
-		return false
-	}
-	if p.peers == nil {
-		p.peers = make(map[raft.ServerID]struct{})
-	}
-	p.peers[id] = struct{}{}
-	return true
-}
-
-func (p *peersWithHeartbeatInFlight) unregister(id raft.ServerID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.peers, id)
 }

@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -35,23 +34,6 @@ func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
 				})
 			}
 			wg.Wait()
-		}
-	})
-}
-
-// Watches, tokens and stale reads use the state of a follower without asking the leader.
-func TestPacing_SingleWriteIsAppliedEverywhereAtOnce(t *testing.T) {
-	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
-		followers := c.followers()
-		for seq := range uint64(5) {
-			time.Sleep(310 * time.Millisecond)
-			index := c.ingest(testBatch(t, 1, seq+1, "n", 1)).Index
-			synctest.Wait()
-			for _, m := range followers {
-				if applied, _ := m.running().db.Applied(); applied < index {
-					t.Errorf("%s has applied entry %d, want %d", m.id, applied, index)
-				}
-			}
 		}
 	})
 }

@@ -221,5 +221,5 @@ func (t *simTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, a
 }
 
 func (t *simTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
-	return nil, raft.ErrPipelineReplicationNotSupported // diskHealthCheckingTransport disables pipelining too
+	return nil, raft.ErrPipelineReplicationNotSupported // raftshim.Transport disables pipelining too
 }

@@ -43,7 +43,7 @@ func (n *Node) UpgradeHandler() http.Handler {
 	return n.streamLayer
 }
 
-// transportAdapter implements transport.Member without adding to the API of Node.
+// transportAdapter implements transport.Member and raftshim.Member without adding to the API of Node.
 type transportAdapter struct{ *Node }
 
 func (m transportAdapter) LocalID() raft.ServerID { return m.localID }
@@ -74,3 +74,22 @@ func (m transportAdapter) CheckHandshake(peer raft.ServerID, h transport.Handsha
 func (transportAdapter) RejectionError(address string, status int, reason string) error {
 	return &RefusedError{Address: address, Status: status, Reason: reason}
 }
+
+// CheckSend silences a leader with a stalled disk, so that the followers hold an election. Raft's main
+// loop hangs in the append meanwhile, and steps down once the append returns. Voters that are low on
+// disk space receive only heartbeats; see checkDiskSpace.
+func (m transportAdapter) CheckSend(to raft.ServerID, hasData bool) error {
+	switch {
+	case m.logStore.isAppendStalled():
+		return errStalled
+	case hasData && m.memberHealth.isReplicationSuspended(to):
+		return errSuspended
+	}
+	return nil
+}
+
+func (m transportAdapter) HasPeer(id raft.ServerID) bool {
+	return roster.Contains(m.storedServers(), id)
+}
+func (m transportAdapter) HasDiverged(id raft.ServerID) bool { return m.divergedPeers.has(id) }
+func (m transportAdapter) Go(f func()) bool                  { return m.goroutinesUsingRaft.start(f) }

@@ -86,3 +86,23 @@ func Compact(dir string) error {
 	}
 	return fileops.SyncDir(dir)
 }
+
+// CurrentTermKey is the key of the current term in Raft's stable store.
+var CurrentTermKey = []byte("CurrentTerm")
+
+// Bounds returns the first and the last index of a log, 0 for an empty one.
+func Bounds(log Reader) (first, last uint64, err error) {
+	if first, err = log.FirstIndex(); err == nil {
+		last, err = log.LastIndex()
+	}
+	return first, last, err
+}
+
+// StoredUint64 reads a number from Raft's stable store, 0 if it was never set.
+func StoredUint64(log Reader, key []byte) (uint64, error) {
+	value, err := log.GetUint64(key)
+	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return 0, nil
+	}
+	return value, err
+}

@@ -79,3 +79,11 @@ func (r *Router) TimeoutNow(id raft.ServerID, to raft.ServerAddress, req *raft.T
 func (r *Router) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	return r.NetworkTransport.InstallSnapshot(id, r.endpoint(id, to), req, resp, data)
 }
+
+// Close closes t if it has a Close method.
+func Close(t raft.Transport) error {
+	if c, ok := t.(raft.WithClose); ok {
+		return c.Close()
+	}
+	return nil
+}

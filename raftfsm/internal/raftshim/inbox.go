@@ -1,4 +1,4 @@
-package raftfsm
+package raftshim
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
 // A follower of hashicorp/raft learns the commit index only from the next AppendEntries request,
@@ -29,22 +30,30 @@ import (
 // A read still waits until the state has reached its index, so dropping a synthetic request only
 // costs time.
 
-// rpcInbox passes RPCs to Raft's main loop. Besides the RPCs from the transport, it passes locally
+// Commit is a leader's statement that an entry is committed.
+type Commit struct {
+	LeaderID string // member ID
+	Term     uint64
+	Entry    transport.Fingerprint
+}
+
+// inbox passes RPCs to Raft's main loop. Besides the RPCs from the transport, it passes locally
 // built AppendEntries requests that advance a follower's commit index.
-type rpcInbox struct {
-	node   *Node
-	toRaft chan raft.RPC
+type inbox struct {
+	Config
+	network Network
+	raft    Raft
+	toRaft  chan raft.RPC
 	// heartbeats that Raft's main loop must handle, because they may change the term or the role
 	slowPathHeartbeats chan raft.RPC
-	// wakes the inbox to check again whether it can advance the commit index to pendingReadIndex
+	// wakes the inbox to check again whether it can advance the commit index to pending
 	commitIndexWakeup chan struct{}
-	cancel            context.CancelFunc
-	goroutines        goroutineGroup
+	goroutines        sync.WaitGroup
 
-	mu sync.Mutex // guards pendingReadIndex
+	mu sync.Mutex // guards pending
 	// the leader's latest ReadIndex response, kept until the local commit index has been advanced
 	// to it; zero otherwise
-	pendingReadIndex ReadIndex
+	pending Commit
 }
 
 // maxQueuedHeartbeats bounds the heartbeats that wait for Raft's main loop. A leader has at
@@ -53,41 +62,38 @@ const maxQueuedHeartbeats = 16
 
 var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
 
-func newRPCInbox(n *Node) *rpcInbox {
-	return &rpcInbox{node: n, toRaft: make(chan raft.RPC), slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitIndexWakeup: make(chan struct{}, 1), cancel: func() {}}
+func newInbox(network Network, cfg Config) *inbox {
+	return &inbox{
+		Config: cfg, network: network, toRaft: make(chan raft.RPC),
+		slowPathHeartbeats: make(chan raft.RPC, maxQueuedHeartbeats), commitIndexWakeup: make(chan struct{}, 1),
+	}
 }
 
-// start forwards requests to Raft until the inbox is closed. It does not use Node.ctx, because Raft
-// still needs requests during shutdown.
-func (in *rpcInbox) start(requests <-chan raft.RPC) {
-	ctx, cancel := context.WithCancel(context.Background())
-	in.cancel = cancel
-	in.goroutines.start(func() {
-		for {
-			select {
-			case rpc := <-requests:
-				in.deliverWithBackpressure(ctx, rpc)
-			case rpc := <-in.slowPathHeartbeats:
-				in.deliver(ctx, rpc)
-			case <-in.commitIndexWakeup:
-				if req := in.takeSyntheticAppendRequest(); req != nil {
-					in.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
-				}
-			case <-ctx.Done():
-				return
+// run forwards requests to Raft until ctx ends.
+func (in *inbox) run(ctx context.Context) {
+	requests := in.network.Consumer()
+	for {
+		select {
+		case rpc := <-requests:
+			in.deliverWithBackpressure(ctx, rpc)
+		case rpc := <-in.slowPathHeartbeats:
+			in.deliver(ctx, rpc)
+		case <-in.commitIndexWakeup:
+			if req := in.takeSyntheticAppendRequest(); req != nil {
+				in.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
 			}
+		case <-ctx.Done():
+			return
 		}
-	})
+	}
 }
 
-func (in *rpcInbox) close() {
-	in.cancel()
-	in.goroutines.close()
-}
+// Consumer implements raft.Transport.
+func (t *Transport) Consumer() <-chan raft.RPC { return t.inbox.toRaft }
 
 // queueHeartbeat queues a heartbeat for Raft's main loop. If the queue is full, it responds with an
 // error instead of blocking.
-func (in *rpcInbox) queueHeartbeat(rpc raft.RPC) {
+func (in *inbox) queueHeartbeat(rpc raft.RPC) {
 	select {
 	case in.slowPathHeartbeats <- rpc:
 	default:
@@ -105,24 +111,23 @@ func capCommitIndexAtLastEntry(req *raft.AppendEntriesRequest) *raft.AppendEntri
 }
 
 // deliverWithBackpressure passes a request to Raft, but delays a request with new entries while the
-// state machine has more than Options.maxUnappliedBytes to apply. Raft itself would queue 128
+// state machine has more than Config.MaxUnappliedBytes to apply. Raft itself would queue 128
 // requests in memory, which is 256 MiB for a member that catches up from a long log. Other requests
 // overtake a delayed request.
-func (in *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
-	n := in.node
+func (in *inbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	var index uint64
 	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
 		rpc.Command = capCommitIndexAtLastEntry(req)
 		if len(req.Entries) > 0 {
-			index = n.logStore.backpressureIndex(n.logStore.Committed(), n.raft.CommitIndex(), n.o.maxUnappliedBytes)
+			index = in.Log.BackpressureIndex(in.Log.Committed(), in.raft.CommitIndex(), in.MaxUnappliedBytes)
 		}
 	}
 	if index == 0 {
 		in.deliver(ctx, rpc)
 		return
 	}
-	in.goroutines.start(func() {
-		if err := n.db.WaitApplied(ctx, index); err != nil {
+	in.goroutines.Go(func() {
+		if err := in.State.WaitApplied(ctx, index); err != nil {
 			rpc.Respond(new(raft.AppendEntriesResponse), err) // the member is stopping
 			return
 		}
@@ -130,31 +135,33 @@ func (in *rpcInbox) deliverWithBackpressure(ctx context.Context, rpc raft.RPC) {
 	})
 }
 
-func (in *rpcInbox) deliver(ctx context.Context, rpc raft.RPC) {
+func (in *inbox) deliver(ctx context.Context, rpc raft.RPC) {
 	select {
 	case in.toRaft <- rpc:
 	case <-ctx.Done():
 	}
 }
 
-// scheduleCommitIndexAdvance takes the leader's response to a ReadIndex request, which names a
+// AdvanceCommitIndex takes the leader's response to a ReadIndex request, which names a
 // committed entry. The local commit index advances to that entry as soon as the local log contains
 // it. The call does not block.
-func (in *rpcInbox) scheduleCommitIndexAdvance(r ReadIndex) {
+func (t *Transport) AdvanceCommitIndex(r Commit) {
+	in := t.inbox
 	in.mu.Lock()
-	if r.Committed.Index > 0 && r.Committed.Index >= in.pendingReadIndex.Committed.Index {
-		in.pendingReadIndex = r
+	if r.Entry.Index > 0 && r.Entry.Index >= in.pending.Entry.Index {
+		in.pending = r
 	}
 	in.mu.Unlock()
-	in.retryCommitIndexAdvance()
+	t.NotifyAppend()
 }
 
-// retryCommitIndexAdvance is called after each log append. If a ReadIndex response named a
+// NotifyAppend is called after each log append. If a ReadIndex response named a
 // committed entry that the local log lacked, it wakes the inbox to look for that entry again.
-func (in *rpcInbox) retryCommitIndexAdvance() {
+func (t *Transport) NotifyAppend() {
+	in := t.inbox
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.pendingReadIndex.Committed.Index == 0 {
+	if in.pending.Entry.Index == 0 {
 		return
 	}
 	select {
@@ -164,36 +171,34 @@ func (in *rpcInbox) retryCommitIndexAdvance() {
 }
 
 // takeSyntheticAppendRequest builds an empty AppendEntries request that advances the local commit
-// index to pendingReadIndex. It returns nil in two cases:
+// index to pending. It returns nil in two cases:
 //
-//   - The local log lacks the committed entry. pendingReadIndex is kept for a retry.
-//   - pendingReadIndex is obsolete, for example because the leader has changed. It is cleared.
-func (in *rpcInbox) takeSyntheticAppendRequest() *raft.AppendEntriesRequest {
-	n := in.node
+//   - The local log lacks the committed entry. pending is kept for a retry.
+//   - pending is obsolete, for example because the leader has changed. It is cleared.
+func (in *inbox) takeSyntheticAppendRequest() *raft.AppendEntriesRequest {
 	in.mu.Lock()
-	r := in.pendingReadIndex
+	r := in.pending
 	in.mu.Unlock()
-	mark := r.Committed
-	addr, leader := n.raft.LeaderWithID()
+	mark := r.Entry
+	addr, leader := in.raft.LeaderWithID()
 	id := roster.MemberID(leader)
-	wanted := mark.Index > n.raft.CommitIndex() && r.Term == n.raft.CurrentTerm() &&
-		id == r.LeaderID && leader != n.localID && !n.divergedPeers.has(leader)
+	wanted := mark.Index > in.raft.CommitIndex() && r.Term == in.raft.CurrentTerm() &&
+		id == r.LeaderID && leader != in.LocalID && !in.Member.HasDiverged(leader)
 	// Compare the entry's checksum as well as its term, because members that lost data can use a
 	// term twice.
-	var entry raft.Log
-	if wanted && (n.logStore.Store.GetLog(mark.Index, &entry) != nil || fingerprintOf(&entry) != mark) {
+	if wanted && in.Log.Fingerprint(mark.Index) != mark {
 		return nil
 	}
 	in.mu.Lock()
-	if in.pendingReadIndex == r {
-		in.pendingReadIndex = ReadIndex{}
+	if in.pending == r {
+		in.pending = Commit{}
 	}
 	in.mu.Unlock()
 	if !wanted {
 		return nil
 	}
 	return &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader), Addr: n.raftTransport.EncodePeer(leader, addr)},
+		RPCHeader: newHeader(in.network, leader, addr),
 		Term:      r.Term, PrevLogEntry: mark.Index, PrevLogTerm: mark.Term, LeaderCommitIndex: mark.Index,
 	}
 }

@@ -1,4 +1,4 @@
-package raftfsm
+package raftshim
 
 import (
 	"bytes"
@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
 // hashicorp/raft has a fast path for heartbeats: it handles them on the transport's goroutine. A
@@ -19,10 +21,10 @@ import (
 // if the receiver is a follower and the term is unchanged. All other heartbeats are queued for the
 // main loop.
 
-// termLockingStableStore wraps Raft's stable store so that the term cannot rise while a heartbeat
+// StableStore wraps Raft's stable store so that the term cannot rise while a heartbeat
 // is being handled. Raft handles heartbeats outside its main loop, and that handler could overwrite
 // a new term with the old one.
-type termLockingStableStore struct {
+type StableStore struct {
 	raft.StableStore
 
 	mu          sync.Mutex    // held to raise highestTerm, and while Raft handles a heartbeat outside its main loop
@@ -30,10 +32,10 @@ type termLockingStableStore struct {
 }
 
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
-func (s *termLockingStableStore) SetUint64(key []byte, value uint64) error {
+func (s *StableStore) SetUint64(key []byte, value uint64) error {
 	// Lock only if the term rises. Raft's heartbeat handler already holds mu, and may store the
 	// same term again when it ends a pre-vote. Locking for that call would deadlock.
-	if bytes.Equal(key, currentTermKey) && value > s.highestTerm.Load() {
+	if bytes.Equal(key, raftlog.CurrentTermKey) && value > s.highestTerm.Load() {
 		s.mu.Lock()
 		s.highestTerm.Store(value)
 		s.mu.Unlock()
@@ -43,7 +45,7 @@ func (s *termLockingStableStore) SetUint64(key []byte, value uint64) error {
 
 // runIfTermCurrent calls f only if the given term is Raft's current term, and reports whether it
 // did. The term cannot rise while f runs.
-func (s *termLockingStableStore) runIfTermCurrent(term uint64, f func()) bool {
+func (s *StableStore) runIfTermCurrent(term uint64, f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.highestTerm.Load() != term {
@@ -53,17 +55,25 @@ func (s *termLockingStableStore) runIfTermCurrent(term uint64, f func()) bool {
 	return true
 }
 
-// SetHeartbeatHandler implements raft.Transport.
-func (t *heartbeatPacingTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
-	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) { t.node.routeHeartbeatRPC(rpc, fastPath) })
+// SetHeartbeatHandler passes heartbeats to fastPath if that is safe, or else to Raft's main loop.
+func (t *Transport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
+	t.Network.SetHeartbeatHandler(func(rpc raft.RPC) {
+		req, ok := rpc.Command.(*raft.AppendEntriesRequest)
+		if ok && t.hasRole(raft.Follower, req.Term) && t.cfg.Stable.runIfTermCurrent(req.Term, func() { fastPath(rpc) }) {
+			return
+		}
+		t.inbox.queueHeartbeat(rpc)
+	})
 }
 
-// routeHeartbeatRPC passes a heartbeat to fastPath if that is safe, or else to Raft's main loop.
-func (n *Node) routeHeartbeatRPC(rpc raft.RPC, fastPath func(raft.RPC)) {
-	req, ok := rpc.Command.(*raft.AppendEntriesRequest)
-	if ok && n.raftStarted.Load() && n.raft.CurrentTerm() == req.Term && n.raft.State() == raft.Follower &&
-		n.stableStore.runIfTermCurrent(req.Term, func() { fastPath(rpc) }) {
-		return
+// Get implements raft.StableStore, and prevents a second vote in the same term. Raft
+// remembers only the address that it voted for. It would vote again for a different member that has
+// taken over that address. No valid vote is lost, because a candidate requests each vote only once
+// per term.
+func (s *StableStore) Get(key []byte) ([]byte, error) {
+	value, err := s.StableStore.Get(key)
+	if string(key) == "LastVoteCand" && value != nil {
+		value = []byte("voted") // hide the address that Raft voted for, so that no later vote request matches it
 	}
-	n.inbox.queueHeartbeat(rpc)
+	return value, err
 }

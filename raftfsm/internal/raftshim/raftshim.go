@@ -1,0 +1,113 @@
+// Package raftshim wraps the transport and the stable store of hashicorp/raft, to work around faults
+// of that library. DESIGN.md lists each fault, its test, and when its workaround can be removed.
+package raftshim
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
+)
+
+// Raft is the part of *raft.Raft that a Transport observes.
+type Raft interface {
+	State() raft.RaftState
+	CurrentTerm() uint64
+	CommitIndex() uint64
+	LeaderWithID() (raft.ServerAddress, raft.ServerID)
+}
+
+// Member is the owner of a Transport.
+type Member interface {
+	// CheckSend returns an error if a request must not be sent. Entries and snapshots are data.
+	CheckSend(to raft.ServerID, hasData bool) error
+	// HasPeer reports whether the latest configuration includes a server.
+	HasPeer(id raft.ServerID) bool
+	// HasDiverged reports whether a peer's log conflicts with the local log.
+	HasDiverged(id raft.ServerID) bool
+	// Go runs f in a goroutine, or returns false if the member is stopping.
+	Go(f func()) bool
+}
+
+// Log is the member's Raft log.
+type Log interface {
+	// Committed returns the last index that is known to be committed. It does not block.
+	Committed() uint64
+	// Fingerprint describes an entry. The result is zero if the log lacks the entry.
+	Fingerprint(index uint64) transport.Fingerprint
+	// BackpressureIndex returns the index that must be applied so that at most limit bytes remain up
+	// to commit, or 0 if no more remain already.
+	BackpressureIndex(applied, commit uint64, limit int64) uint64
+}
+
+// State is the member's state machine. Its methods may wait while an entry is applied.
+type State interface {
+	Applied() (index, term uint64)
+	WaitApplied(ctx context.Context, index uint64) error
+}
+
+// Network is a Raft transport that supports pre-votes.
+type Network interface {
+	raft.Transport
+	raft.WithPreVote
+}
+
+// Config holds the dependencies and settings of a Transport. All fields are required.
+type Config struct {
+	Member   Member
+	Log      Log
+	State    State
+	Stable   *StableStore    // must also be Raft's stable store
+	Stopping <-chan struct{} // closed to release the senders that are waiting
+
+	LocalID           raft.ServerID
+	HeartbeatInterval time.Duration // time between two heartbeats to a follower
+	MaxUnappliedBytes int64         // backlog of the state machine above which new entries are delayed
+}
+
+// Transport corrects the requests that Raft sends and receives. It is safe for concurrent use.
+type Transport struct {
+	Network
+	cfg   Config
+	inbox *inbox
+
+	raft    Raft
+	started atomic.Bool // set once raft is assigned; Raft may call the transport before that
+
+	mu           sync.Mutex // guards followerByID and its values; held while calling Member.Go
+	followerByID map[raft.ServerID]*followerState
+}
+
+// NewTransport wraps network. Raft receives no request until Start is called.
+func NewTransport(network Network, cfg Config) *Transport {
+	return &Transport{Network: network, cfg: cfg, inbox: newInbox(network, cfg), followerByID: make(map[raft.ServerID]*followerState)}
+}
+
+// Start passes requests to r until stop is called. Raft needs requests until it has shut down.
+func (t *Transport) Start(r Raft) (stop func()) {
+	t.raft, t.inbox.raft = r, r
+	t.started.Store(true)
+	ctx, cancel := context.WithCancel(context.Background())
+	t.inbox.goroutines.Go(func() { t.inbox.run(ctx) })
+	return func() {
+		cancel()
+		t.inbox.goroutines.Wait()
+	}
+}
+
+// Close closes the network, which fails the requests in flight.
+func (t *Transport) Close() error { return transport.Close(t.Network) }
+
+// hasRole reports whether Raft is in the given role and term.
+func (t *Transport) hasRole(role raft.RaftState, term uint64) bool {
+	return t.started.Load() && t.raft.CurrentTerm() == term && t.raft.State() == role
+}
+
+// newHeader returns the header of a request from the given server.
+func newHeader(t raft.Transport, id raft.ServerID, addr raft.ServerAddress) raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: t.EncodePeer(id, addr)}
+}
