@@ -13,8 +13,8 @@ import (
 var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	{
 		name: "batches are not deduplicated", file: "storage/apply.go",
-		before: "if status != Applied {",
-		bug:    "status, rejected = Applied, b.Refused",
+		before: "if status != dedup.Applied {",
+		bug:    "status, rejected = dedup.Applied, b.Refused",
 	},
 	{
 		name: "each member uses its own clock", file: "storage/retention.go",
@@ -30,20 +30,20 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 			for _, d := range byNode { deltas = append(deltas, d) }`,
 	},
 	{
-		name: "no producers in the file", file: "storage/producers_file.go",
-		before:      "t.write(f.writer)",
+		name: "no producers in the file", file: "storage/producers.go",
+		before:      "t.Write(f.writer)",
 		bug:         "return",
 		storageTest: "TestModel_AnyInterleaving",
 	},
 	{
-		name: "the producers of the live head in the file", file: "storage/producers_file.go",
-		before:      "t.write(f.writer)",
-		bug:         "f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.markDirty(id) }; f.db.mu.RUnlock()",
+		name: "the producers of the live head in the file", file: "storage/producers.go",
+		before:      "t.Write(f.writer)",
+		bug:         "f.db.mu.Lock(); h := f.db.currentHead; t.Replay(h.producerChanges, 0); h.producerChanges = nil; f.db.mu.Unlock()",
 		storageTest: "TestCrash_WhileTheNextHeadIsFilled",
 	},
 	{
 		name: "an install merges into the head", file: "storage/storage.go",
-		before:      "db.producers, db.idempotencyProducerCount = l.producers,",
+		before:      "db.producers = l.",
 		bug:         "if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }",
 		storageTest: "TestModel_AnyInterleaving",
 	},

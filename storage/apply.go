@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -148,19 +149,15 @@ func (db *DB) setAppliedIndex(index, term uint64) {
 }
 
 func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
-	status, rejected := db.producers.classifyBatch(b, db.appliedState.expiryClockMs, db.appliedState.dedupCutoffMs())
-	if status != Applied {
-		return Outcome{Status: status, Refused: rejected, Index: index}
+	status, rejected := db.producers.Classify(b.header(), db.appliedState.expiryClockMs, db.appliedState.dedupCutoffMs())
+	if status != dedup.Applied {
+		return Outcome{Status: Status(status), Refused: rejected, Index: index}
 	}
 	if !db.ingestDeltas(b.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	s := appliedBatch{producerID: b.Producer, seq: b.Seq, producerLastActiveMs: db.appliedState.producerLastActiveMs(b), expiryClockMs: db.appliedState.expiryClockMs, batchRecord: batchRecord{b.Hash, b.Refused}}
-	if b.Producer.SharedByRequests() && db.producers[b.Producer] == nil {
-		db.idempotencyProducerCount++
-	}
-	db.producers.recordApplied(s)
-	db.currentHead.appliedBatches = appendDoubling(db.currentHead.appliedBatches, s)
+	change := db.producers.Record(b.header(), db.appliedState.producerLastActiveMs(b), db.appliedState.expiryClockMs)
+	db.currentHead.producerChanges = appendDoubling(db.currentHead.producerChanges, change)
 	db.currentHead.sizeBytes += deltaOverheadBytes
 	for i := range b.Sums {
 		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {

@@ -204,13 +204,6 @@ func (c *catalogue) dropSeries(m *metric) {
 
 func metricName(m *metric) string { return window.Metric(m.name).Name() }
 
-// KnowsProducer reports whether a producer is in the deduplication table.
-func (db *DB) KnowsProducer(id ProducerID) bool {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.producers[id] != nil
-}
-
 // Knows reports whether the metric has values, whether the node has ever had values, and whether
 // the series has ever had values. Quarantined values count; liveness reports do not.
 func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {

@@ -65,10 +65,8 @@ func TestCensus_IsAFunctionOfTheLog(t *testing.T) {
 
 // nextSeq returns the sequence number of a producer's next batch.
 func (db *DB) nextSeq(id ProducerID) uint64 {
-	if p := db.producers[id]; p != nil {
-		return p.lastContiguousSeq + 1
-	}
-	return 1
+	s, _ := db.producers.State(id, 0)
+	return s.Low + 1
 }
 
 // A deleted metric no longer counts towards the limits, also after a restart and when it is written

@@ -84,7 +84,7 @@ func (db *DB) censusReferenceTime() int64 {
 func (db *DB) censusAt(t int64) Census {
 	a, from := &db.catalogue.recentSeries, db.oldestTimeCountedAsLive(t)
 	return Census{
-		Producers: len(db.producers) - db.idempotencyProducerCount,
+		Producers: db.producers.ClientCount(),
 		Metrics:   a.metricLastActiveTimes.CountSince(from), Nodes: a.nodeLastActiveTimes.CountSince(from), Series: a.seriesLastActiveTimes.CountSince(from),
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -16,7 +17,7 @@ import (
 //     directly into the coarser tiers, like late values.
 //   - The time that deduplication uses. The state keeps the clocks from before the rewind in
 //     peakClockMs and peakExpiryClockMs, so an expired producer stays expired. A batch created
-//     before the rewind has a future timestamp. Its producer is kept for producerTTL after that.
+//     before the rewind has a future timestamp. Its producer is kept for a week after that.
 //
 // A rewind is rejected in two cases:
 //
@@ -30,7 +31,7 @@ import (
 // maxClockRewind is how far the expiry clock may be ahead of the time to which the clock is
 // rewound. It is a day less than SeenHorizon, to allow for clients whose last known log clock is
 // old.
-const maxClockRewind = SeenHorizon - 24*time.Hour
+const maxClockRewind = dedup.SeenHorizon - 24*time.Hour
 
 // errClockNotAhead rejects a rewind to a time that is not in the log clock's past.
 var errClockNotAhead = errors.New("the log clock can only be set back, and the requested time is not earlier; the clock moves forward by itself")
@@ -72,11 +73,9 @@ func (db *DB) setClock(ms int64) {
 	}
 	s := &db.appliedState
 	// The rewind must not revive expired producers that are still in memory. Remove them now, and
-	// queue a marker so that the flush removes them from the file too.
-	expiry := appliedBatch{isExpiryMarker: true, expiryClockMs: s.expiryClockMs}
-	db.producers.dropExpired(s.expiryClockMs)
-	db.idempotencyProducerCount = db.producers.countIdempotencyProducers()
-	db.currentHead.appliedBatches = append(db.currentHead.appliedBatches, expiry)
+	// queue the change so that the flush removes them from the file too.
+	expiry := db.producers.DropExpired(s.expiryClockMs)
+	db.currentHead.producerChanges = append(db.currentHead.producerChanges, expiry)
 	db.dropExpiredMarks()
 	db.currentHead.needsFlush = true
 	if s.peakClockMs == 0 {
@@ -104,7 +103,7 @@ func (s *state) dedupCutoffMs() int64 {
 	if s.peakClockMs != 0 {
 		expiryMs = max(expiryMs, s.peakExpiryClockMs)
 	}
-	return expiryMs - SeenHorizon.Milliseconds()
+	return expiryMs - dedup.SeenHorizon.Milliseconds()
 }
 
 // producerLastActiveMs returns the time to record as a producer's last activity when its batch b is

@@ -7,6 +7,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -102,6 +103,10 @@ type ProducerID [16]byte
 // String returns the id in hex.
 func (p ProducerID) String() string { return hex.EncodeToString(p[:]) }
 
+// SharedByRequests reports whether p is one of the 65,536 producers shared by requests with
+// idempotency keys. They do not count towards the producer limit.
+func (p ProducerID) SharedByRequests() bool { return dedup.IsShared(p) }
+
 // Batch is a set of deltas that a producer sends together. It is ingested exactly once. A batch
 // without deltas only consumes its sequence number.
 type Batch struct {
@@ -122,6 +127,11 @@ type Batch struct {
 	// Sums holds merges that the leader computed while validating the deltas, so that members need
 	// not repeat them. They do not affect the stored result.
 	Sums []Sum
+}
+
+// header returns the fields that deduplication uses.
+func (b *Batch) header() dedup.Batch {
+	return dedup.Batch{Producer: b.Producer, Seq: b.Seq, SeenMs: b.SeenMs, Hash: b.Hash, Rejected: b.Refused}
 }
 
 // Sum is the merge of all the deltas that a batch has for one bucket of a metric.
@@ -150,6 +160,7 @@ type Delta struct {
 // Status is the result of applying a Batch or a Marked.
 type Status uint8
 
+// The statuses up to SeqWindow have the same values in package dedup.
 const (
 	// Applied means that this entry ingested the batch.
 	Applied Status = iota

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 )
 
 // compactAtOpen compacts a file that is more than half empty. If compaction fails, the file is used
@@ -127,7 +128,7 @@ func (db *DB) Replace(path string) error {
 // passes. The file must not be open for writing, and a file of an earlier release needs Migrate
 // first.
 func (db *DB) CoveredBy(path string) error {
-	var later *storedProducers
+	var later *dedup.Stored
 	var clockMs int64
 	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
 		s, err := readState(tx)
@@ -140,12 +141,11 @@ func (db *DB) CoveredBy(path string) error {
 	}); err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
+	table := later.CloneTable()
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	for id, p := range db.producers {
-		if missing := p.countBatchesMissingIn(later.producers[id]); missing > 0 && !p.isExpired(clockMs) {
-			return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, id)
-		}
+	if id, missing := db.producers.FindMissing(table, clockMs); missing > 0 {
+		return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, ProducerID(id))
 	}
 	return nil
 }

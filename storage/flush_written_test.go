@@ -61,14 +61,15 @@ func TestFlush_WritesOnlyChangedProducers(t *testing.T) {
 	if pages := pagesWritten(t, db); pages > whole/4 {
 		t.Errorf("two producers cost %d pages, all of them %d", pages, whole)
 	}
-	rows := len(db.fileCache.producers.rows)
+	rows := db.fileCache.producers.RowCount()
 	later := 1000 + producerTTL.Milliseconds()
 	mustApply(t, db, &Entry{Index: 4, Term: 1, ClockMs: later, Kind: KindAcceptClock})
 	mustFlush(t, db)
 	mustApply(t, db, batches(5, later, batch(many+1, 1, later)))
 	mustFlush(t, db)
-	if db = reopen(t, db); len(db.producers) != 1 || len(db.fileCache.producers.rows) != rows {
-		t.Errorf("%d producers in %d rows after the others expired, want 1 producer in the same %d rows", len(db.producers), len(db.fileCache.producers.rows), rows)
+	if db = reopen(t, db); db.Census().Producers != 1 || db.fileCache.producers.RowCount() != rows {
+		t.Errorf("%d producers in %d rows after the others expired, want 1 producer in the same %d rows",
+			db.Census().Producers, db.fileCache.producers.RowCount(), rows)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -72,7 +73,7 @@ type head struct {
 	skippedFlushCount int                // number of periodic flushes that were skipped
 	liveness          livenessLog
 	gaps              []rows.Gap // in log order; append-only
-	appliedBatches    []appliedBatch
+	producerChanges   []dedup.Change
 	needsFlush        bool // true if the head has changes other than an advanced log clock
 
 	// stateAtFreeze, cluster and raftConfig are copies taken when the head was frozen.
@@ -91,7 +92,7 @@ type largeBucket struct {
 }
 
 // deltaOverheadBytes is the approximate memory use of a delta without its sketch. It also serves as
-// the estimate for an appliedBatch.
+// the estimate for a dedup.Change.
 const deltaOverheadBytes = 64
 
 // headSegment holds a delete or quarantine and the deltas that were applied before it.

@@ -21,6 +21,12 @@ import (
 
 const testPrecision = 7
 
+// The limits of deduplication, as DESIGN.md gives them.
+const (
+	producerTTL              = SeenHorizon + time.Hour
+	recentRecordsPerProducer = 8
+)
+
 // eventTimeout is how long a test waits in real time for an event that must happen. It only turns a
 // hang into a failure.
 const eventTimeout = 2 * time.Minute

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"encoding/hex"
-	"math"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -48,34 +47,6 @@ func TestLayout_IsPinned(t *testing.T) {
 	f("cluster", c.append(nil), "026162"+"07"+"02"+"0a3c00"+"3c0000")
 	conf := raftConfiguration{300, []byte("xy")}
 	f("configuration", conf.append(nil), "ac02"+"7879")
-	table := producers{}
-	for i, seq := range []uint64{1, 2, 4} {
-		table.recordApplied(appliedBatch{producerID: ProducerID{15: 9}, seq: seq, producerLastActiveMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
-	}
-	f("producers", table.append(nil, 1000), "01"+"00000000000000000000000000000009"+"02"+"d00f"+"01"+
-		"0100000000000000ac02"+"0200000000000000ac02"+"01"+"0300000000000000ac02")
-}
-
-func FuzzProducers(f *testing.F) {
-	table := producers{}
-	for seq := range uint64(12) {
-		table.recordApplied(appliedBatch{producerID: ProducerID{1}, seq: seq*seq + 1, producerLastActiveMs: 1000, batchRecord: batchRecord{seq, 1}})
-	}
-	f.Add(table.append(nil, 1000))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		table, err := parseProducers(b)
-		if err != nil {
-			return
-		}
-		for _, p := range table {
-			if p.isExpired(math.MinInt64 / 2) {
-				return // the time is too far in the past for any clock
-			}
-		}
-		if again := table.append(nil, math.MinInt64/2); string(again) != string(b) {
-			t.Errorf("%x is accepted and encodes to %x", b, again)
-		}
-	})
 }
 
 func FuzzMeta(f *testing.F) {

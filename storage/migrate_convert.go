@@ -7,12 +7,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/layout1"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -194,19 +194,11 @@ func (c *layoutMigration) convertProducers() error {
 	if err != nil {
 		return err
 	}
-	t := newStoredProducers()
-	if t.producers, err = parseProducers(b); err != nil {
+	table, err := dedup.Parse(b)
+	if err != nil {
 		return newDamagedError(rows.TableProducers, string(layout1.ProducersKey), err)
 	}
-	byAge := func(a, b ProducerID) int {
-		return cmp.Or(cmp.Compare(t.producers[a].lastBatchClockMs, t.producers[b].lastBatchClockMs), bytes.Compare(a[:], b[:]))
-	}
-	// The table stores several producers in one record. Sorting by last activity keeps active
-	// producers together, so that flushes rewrite fewer records.
-	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) {
-		t.markDirty(id)
-	}
-	t.write(c.writer)
+	dedup.NewStored(table).Write(c.writer)
 	return c.commitIfDue(nil, b)
 }
 

@@ -56,7 +56,7 @@ func writeLayout1(tx *bbolt.Tx, w *rows.Writer) error {
 		format = append(format, byte(l.cluster.Format))
 	}
 	w.Put(rows.TableMeta, []byte(metaKeyFormat), format)
-	w.Put(rows.TableProducers, layout1.ProducersKey, l.producers.append(nil, l.state.expiryClockMs))
+	w.Put(rows.TableProducers, layout1.ProducersKey, l.storedProducers.CloneTable().Append(nil, l.state.expiryClockMs))
 	w.Table(rows.TableSeries)
 	in := &rows.Reader{Tx: tx}
 	err = errors.Join(err, writeOldBlocks(in, w, rows.TableSeries, func(r rows.Record) (key, value []byte, err error) {

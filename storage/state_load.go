@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -17,8 +18,7 @@ type loadedFile struct {
 	cluster         Cluster
 	raftConfig      raftConfiguration
 	catalogue       *catalogue
-	producers       producers
-	storedProducers *storedProducers // second copy of the deduplication table, which mirrors the file
+	storedProducers *dedup.Stored
 	marks           *markIndex
 	totalSets       []storedTotalSet
 }
@@ -58,7 +58,7 @@ func createTables(tx *bbolt.Tx) error {
 	// Write empty values, so that a missing key always means corruption.
 	w.Put(rows.TableMeta, []byte(metaKeyCluster), nil)
 	w.Put(rows.TableMeta, []byte(metaKeyConfiguration), nil)
-	newStoredProducers().write(w)
+	dedup.NewStored(dedup.NewTable()).Write(w)
 	return w.Err
 }
 
@@ -112,7 +112,6 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
-	l.producers = l.storedProducers.clone()
 	l.marks, err = readMarks(tx, l.state.markCount)
 	return err
 }
@@ -157,6 +156,11 @@ func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
 		return raftConfiguration{}, newDamagedError(rows.TableMeta, metaKeyConfiguration, err)
 	}
 	return c, nil
+}
+
+func readProducers(tx *bbolt.Tx) (*dedup.Stored, error) {
+	read := func(key []byte) ([]byte, error) { return readChecksummedValue(tx, rows.TableProducers, key) }
+	return dedup.Load(read, func(key string, err error) error { return newDamagedError(rows.TableProducers, key, err) })
 }
 
 // readCatalogue reads the metric names and node IDs, which are numbered without gaps.

@@ -31,6 +31,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -109,20 +110,6 @@ type Row struct {
 	Nodes []string
 }
 
-// ProducerState is the deduplication state of a producer.
-type ProducerState struct {
-	// Low is the sequence number up to which all batches have been applied.
-	Low uint64
-	// LastMs is the log clock of the last batch that was applied.
-	LastMs int64
-	// Ahead lists the sequence numbers above Low that were applied out of order.
-	Ahead []uint64
-	// Hashes[i] is the content hash of the batch with sequence number Ahead[i]. The number alone
-	// may not identify a batch: after a recovery, the cluster can assign it to a different request
-	// with an idempotency key.
-	Hashes []uint64
-}
-
 // DB is one member's state. Its methods are safe for concurrent use, except that Apply and
 // SetConfiguration must be called in log order.
 //
@@ -153,31 +140,28 @@ type DB struct {
 	writeLock chan struct{}    // semaphore of size 1, held to flush, replace or close the file
 	fileCache flushedFileCache // guarded by writeLock
 
-	mu           sync.RWMutex // guards the fields below
-	file         *boltfile.File
-	catalogue    *catalogue
-	appliedState state
-	flushedState state // state in the file after the last flush
-	cluster      Cluster
-	raftConfig   raftConfiguration
-	producers    producers
-	// idempotencyProducerCount is the number of producers that the cluster itself uses to
-	// deduplicate requests with idempotency keys.
-	idempotencyProducerCount int
-	marks                    *markIndex
-	quarantineRuleIndex      *quarantineRuleIndex // compiled form of the active quarantine rules
-	lastProducerEvictionMs   int64                // expiry clock when expired producers were last evicted from memory
-	lastFlushIndex           uint64               // applied index at the last flush or file replacement
-	nextRollupAt             int64                // log clock, in seconds, at which the next rollup is due
-	currentHead              *head
-	frozenHead               *head         // the head that a flush is writing, or nil
-	maintenanceRunning       bool          // a rollup or totals transaction is running, so the next flush must wait
-	compacting               bool          // the file is being compacted, so flushes must wait
-	headHasCapacity          chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
-	indexWaiters             []indexWaiter
-	snapshotReaders          map[*snapshotReader]struct{}
-	closed                   bool
-	fatalErr                 error
+	mu                     sync.RWMutex // guards the fields below
+	file                   *boltfile.File
+	catalogue              *catalogue
+	appliedState           state
+	flushedState           state // state in the file after the last flush
+	cluster                Cluster
+	raftConfig             raftConfiguration
+	producers              *dedup.Table
+	marks                  *markIndex
+	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
+	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
+	lastFlushIndex         uint64               // applied index at the last flush or file replacement
+	nextRollupAt           int64                // log clock, in seconds, at which the next rollup is due
+	currentHead            *head
+	frozenHead             *head         // the head that a flush is writing, or nil
+	maintenanceRunning     bool          // a rollup or totals transaction is running, so the next flush must wait
+	compacting             bool          // the file is being compacted, so flushes must wait
+	headHasCapacity        chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
+	indexWaiters           []indexWaiter
+	snapshotReaders        map[*snapshotReader]struct{}
+	closed                 bool
+	fatalErr               error
 
 	flushRequests        chan struct{} // signals the background goroutine to flush
 	stopped              chan struct{} // closed by Close, or when a write first fails
@@ -207,7 +191,7 @@ type flushedFileCache struct {
 	// last flush wrote; see rows.Fleet.OldestRecent. More rows may arrive from that time on, so
 	// packing should stop before it.
 	oldestFlushedRowByTier []int64
-	producers              *storedProducers
+	producers              *dedup.Stored
 	livenessExpiry         livenessExpiryProgress
 	nextGapExpiryKey       []byte // gap row at which the search for expired rows continues
 	// stored record of each set of totals, indexed by totalSet.number
@@ -274,7 +258,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.file, db.catalogue, db.appliedState, db.cluster, db.raftConfig = file, l.catalogue, l.state, l.cluster, l.raftConfig
 	db.catalogue.appliedIndexAtOpen, db.catalogue.lastChangeLogIndex = l.state.index, l.state.index
-	db.producers, db.idempotencyProducerCount = l.producers, l.producers.countIdempotencyProducers()
+	db.producers = l.storedProducers.CloneTable()
 	db.marks = l.marks
 	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
 	db.flushedState, db.quarantineRuleIndex = l.state, l.state.quarantineRules.compile()

@@ -312,7 +312,7 @@ func BenchmarkMemory(b *testing.B) {
 		runtime.GC()
 		runtime.ReadMemStats(&after)
 		b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/nodes, "B/node")
-		b.ReportMetric(float64(len(db.producers.append(nil, 0)))/nodes, "stored-B/producer")
+		b.ReportMetric(float64(len(db.producers.Append(nil, 0)))/nodes, "stored-B/producer")
 		runtime.KeepAlive(db)
 	}
 	total := 0

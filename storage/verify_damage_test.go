@@ -370,7 +370,7 @@ func TestOpen_RejectsDamagedMeta(t *testing.T) {
 	for _, key := range []string{metaKeyFormat, metaKeyState, metaKeyCluster, metaKeyConfiguration} {
 		f(rows.TableMeta, []byte(key), key)
 	}
-	f(rows.TableProducers, producerRowsKey, "producers")
+	f(rows.TableProducers, []byte("rows"), "producers")
 	f(rows.TableProducers, rows.NumberKey(nil, 1), "producers")
 	f(rows.TableNodes, rows.NumberKey(nil, 3), "node 3")
 	f(rows.TableMetrics, rows.NumberKey(nil, 1), "metric 1")

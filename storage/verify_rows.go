@@ -220,7 +220,7 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 
 // checkTableNamesAndCounts looks for unknown tables and wrong record counts.
 func (v *verifier) checkTableNamesAndCounts() error {
-	want := map[string]uint32{rows.TableMetrics: v.state.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.storedRowCount) + 1}
+	want := map[string]uint32{rows.TableMetrics: v.state.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.RowCount()) + 1}
 	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
 	for _, t := range v.cluster.Tiers {
 		for _, name := range rows.TierTables(t.Width) {

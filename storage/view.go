@@ -90,7 +90,7 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 		db.mu.RLock()
 		err := v.captureHeads()
 		if err == nil {
-			v.encodedProducers, v.marks = db.producers.append(nil, db.appliedState.expiryClockMs), db.marks.unexpiredMarks(db.markExpiryClockMs())
+			v.encodedProducers, v.marks = db.producers.Append(nil, db.appliedState.expiryClockMs), db.marks.unexpiredMarks(db.markExpiryClockMs())
 		}
 		db.mu.RUnlock()
 		if err == nil {

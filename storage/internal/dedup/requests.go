@@ -1,4 +1,4 @@
-package storage
+package dedup
 
 import (
 	"encoding/binary"
@@ -49,58 +49,36 @@ const (
 	minFullProducersPerRing = 2
 )
 
-// RequestName identifies a request by hashes of its idempotency key and its body. Ring and ID
-// together hold 59 bits of the key's hash. Content holds 16 bits of the body's hash. If a key is
-// reused with a different body, that goes undetected once in 65,536 cases.
-type RequestName struct {
-	Ring    uint16 // 11 bits of the key's hash; they choose which group of producers records the key
-	ID      uint64 // a further 48 bits of the key's hash
+// Request has the fields of storage.RequestName.
+type Request struct {
+	Ring    uint16
+	ID      uint64
 	Content uint16
 }
 
-// NameRequest builds a RequestName from the hashes of an idempotency key and of the request's
-// content.
-func NameRequest(id, content uint64) RequestName {
-	return RequestName{Ring: uint16(id>>48) % requestRingCount, ID: id & (1<<48 - 1), Content: uint16(content)}
+// NewRequest builds a Request from the hashes of an idempotency key and of the request's content.
+func NewRequest(id, content uint64) Request {
+	return Request{Ring: uint16(id>>48) % requestRingCount, ID: id & (1<<48 - 1), Content: uint16(content)}
 }
 
-func (r RequestName) hash() uint64 { return r.ID<<16 | uint64(r.Content) }
+func (r Request) hash() uint64 { return r.ID<<16 | uint64(r.Content) }
 
-// RequestPlace is the result of looking up an idempotency key: a status, and the slot to use for a
-// new request.
-type RequestPlace struct {
-	// Status is Applied if the request may be proposed, Duplicate if it was already ingested,
-	// Conflict if its key was used with different content, and SeqWindow if no slot is free.
-	Status Status
-	// Settle lists the batches that record the idempotency key. The caller adds the request's
-	// deltas to the last batch, and proposes all batches in one log entry. A Conflict for the last
-	// batch means that another request took its sequence number first. The caller must then call
-	// PlaceRequest again.
-	Settle []Batch
-}
-
-// PlaceRequest looks up an idempotency key. For a new key, it chooses the producer and sequence
-// number under which the request will be deduplicated.
-func (db *DB) PlaceRequest(r RequestName) RequestPlace {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.producers.findIdempotencyKeySlot(r, db.appliedState.clockMs, db.appliedState.expiryClockMs)
-}
-
-func (t producers) findIdempotencyKeySlot(r RequestName, clockMs, expiryMs int64) RequestPlace {
+// PlaceRequest looks up an idempotency key, given the log clock and the expiry clock. For a new key it
+// returns Applied, and the batches that record the key. The last of them takes the slot.
+func (t *Table) PlaceRequest(r Request, clockMs, expiryMs int64) (_ Status, batches []Batch) {
 	var ring [producersPerRing]*producer
 	filledMs := int64(math.MaxInt64)
 	for i := range ring {
-		p := t[idempotencyProducerID(r.Ring, i)]
+		p := t.producers[idempotencyProducerID(r.Ring, i)]
 		if p == nil || p.isExpired(expiryMs) {
 			p = &producer{}
 		}
 		for _, a := range p.outOfOrderBatches {
 			switch {
 			case a.contentHash == r.hash():
-				return RequestPlace{Status: Duplicate}
+				return Duplicate, nil
 			case a.contentHash>>16 == r.ID:
-				return RequestPlace{Status: Conflict}
+				return Conflict, nil
 			}
 		}
 		ring[i] = p
@@ -118,13 +96,13 @@ func (t producers) findIdempotencyKeySlot(r RequestName, clockMs, expiryMs int64
 			break
 		}
 	}
-	var place RequestPlace
 	mustForget := len(ring[open].outOfOrderBatches) == 0 && full == producersPerRing-1
 	switch mayForget := full > 0 && clockMs-filledMs >= RequestMemory.Milliseconds(); {
 	case mustForget && !mayForget:
-		return RequestPlace{Status: SeqWindow}
+		return SeqWindow, nil
 	case mayForget && full > minFullProducersPerRing:
-		place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, oldest), Seq: ring[oldest].lastContiguousSeq + 1, SeenMs: clockMs})
+		id := idempotencyProducerID(r.Ring, oldest)
+		batches = append(batches, Batch{Producer: id, Seq: ring[oldest].lastContiguousSeq + 1, SeenMs: clockMs})
 	}
 	seq := ring[open].lastContiguousSeq + 2
 	for _, a := range ring[open].outOfOrderBatches {
@@ -132,8 +110,8 @@ func (t producers) findIdempotencyKeySlot(r RequestName, clockMs, expiryMs int64
 			seq++
 		}
 	}
-	place.Settle = append(place.Settle, Batch{Producer: idempotencyProducerID(r.Ring, open), Seq: seq, SeenMs: clockMs, Hash: r.hash()})
-	return place
+	batches = append(batches, Batch{Producer: idempotencyProducerID(r.Ring, open), Seq: seq, SeenMs: clockMs, Hash: r.hash()})
+	return Applied, batches
 }
 
 // findProducerWithFreeSlot returns the index of the producer that records the next idempotency key.
@@ -169,19 +147,9 @@ func idempotencyProducerID(ring uint16, i int) (id ProducerID) {
 	return id
 }
 
-// SharedByRequests reports whether p is one of the 65,536 producers shared by requests with
-// idempotency keys. They do not count towards the producer limit.
-func (p ProducerID) SharedByRequests() bool {
-	return string(p[:12]) == idempotencyProducerPrefix && binary.BigEndian.Uint16(p[12:]) < requestRingCount && binary.BigEndian.Uint16(p[14:]) < producersPerRing
-}
-
-// countIdempotencyProducers returns the number of producers that deduplicate requests with
+// IsShared reports whether p is one of the 65,536 producers shared by requests with
 // idempotency keys.
-func (t producers) countIdempotencyProducers() (n int) {
-	for id := range t {
-		if id.SharedByRequests() {
-			n++
-		}
-	}
-	return n
+func IsShared(p ProducerID) bool {
+	return string(p[:12]) == idempotencyProducerPrefix &&
+		binary.BigEndian.Uint16(p[12:]) < requestRingCount && binary.BigEndian.Uint16(p[14:]) < producersPerRing
 }

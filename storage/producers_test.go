@@ -8,6 +8,32 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
+func TestPlaceRequest_IsDurableAndNotCountedAsProducer(t *testing.T) {
+	db := newDB(t)
+	name := NameRequest(1<<60+7, 9)
+	p := db.PlaceRequest(name)
+	b := p.Settle[0]
+	b.Deltas = []Delta{newDelta("m", "n", 0, 1)}
+	mustApply(t, db, &Entry{Index: 2, Term: 1, ClockMs: 2000, Kind: KindBatches, Batches: []Batch{b}})
+	f := func(db *DB) {
+		t.Helper()
+		if got := db.PlaceRequest(name).Status; got != Duplicate {
+			t.Errorf("the request again = %v, want %v", got, Duplicate)
+		}
+		if n := db.Census().Producers; n != 0 {
+			t.Errorf("%d producers are counted, want 0", n)
+		}
+	}
+	f(db)
+	mustFlush(t, db)
+	path := db.path
+	if err := db.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	again := mustOpen(t, path, manualFlush(t))
+	f(again)
+}
+
 // Books must agree with Apply for random batches: repeated, reordered, beyond the window, and from
 // expired producers.
 func TestBooks_AgreeWithApply(t *testing.T) {

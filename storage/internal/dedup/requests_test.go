@@ -1,4 +1,4 @@
-package storage
+package dedup
 
 import (
 	"math/rand/v2"
@@ -8,12 +8,11 @@ import (
 )
 
 // applyAll applies batches to a deduplication table as an entry does, and returns the last outcome.
-func (t producers) applyAll(batches []Batch, clockMs int64) (last Status) {
-	for i := range batches {
-		b := &batches[i]
-		last, _ = t.classifyBatch(b, clockMs, clockMs-SeenHorizon.Milliseconds())
+func (t *Table) applyAll(batches []Batch, clockMs int64) (last Status) {
+	for _, b := range batches {
+		last, _ = t.Classify(b, clockMs, clockMs-SeenHorizon.Milliseconds())
 		if last == Applied {
-			t.recordApplied(appliedBatch{producerID: b.Producer, seq: b.Seq, producerLastActiveMs: clockMs, expiryClockMs: clockMs, batchRecord: batchRecord{contentHash: b.Hash}})
+			t.Record(b, clockMs, clockMs)
 		}
 	}
 	return last
@@ -34,19 +33,19 @@ func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 		id    uint64
 		place []Batch
 	}
-	table := make(producers)
+	table := NewTable()
 	counted := make([]int, requests)
 	late := make(map[int][]proposal) // keyed by the tick at which the proposal is applied
 	clockMs := int64(1e12)
 	full := 0
 	try := func(tick int, id uint64) {
-		switch p := table.findIdempotencyKeySlot(RequestName{ID: id}, clockMs, clockMs); p.Status {
+		switch status, batches := table.PlaceRequest(Request{ID: id}, clockMs, clockMs); status {
 		case Applied:
 			at := tick + 1
 			if r.IntN(50) == 0 {
 				at += r.IntN(lateMost)
 			}
-			late[at] = append(late[at], proposal{id, p.Settle})
+			late[at] = append(late[at], proposal{id, batches})
 		case SeqWindow:
 			full++
 			late[tick+1] = append(late[tick+1], proposal{id: id})
@@ -55,7 +54,7 @@ func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 				t.Fatalf("seed %d: request %d is a duplicate, and was counted %d times", seed, id, counted[id])
 			}
 		default:
-			t.Fatalf("seed %d: request %d: %v", seed, id, p.Status)
+			t.Fatalf("seed %d: request %d: %v", seed, id, status)
 		}
 	}
 	for tick := 0; tick < requests*every || len(late) > 0; tick++ {
@@ -81,28 +80,29 @@ func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 		}
 	}
 	emptied := uint64(0)
-	for _, p := range table {
+	for _, p := range table.producers {
 		emptied += p.lastContiguousSeq / WindowSize
 	}
-	if emptied < 3*producersPerRing || len(table) > producersPerRing {
-		t.Errorf("seed %d: emptied producers %d times, %d producers, %d times full: the test does not go round the ring", seed, emptied, len(table), full)
+	if emptied < 3*producersPerRing || len(table.producers) > producersPerRing {
+		t.Errorf("seed %d: emptied producers %d times, %d producers, %d times full: the test does not go round the ring",
+			seed, emptied, len(table.producers), full)
 	}
 }
 
 func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
-	table, clockMs := make(producers), int64(1e12)
+	table, clockMs := NewTable(), int64(1e12)
 	id := uint64(0)
 	fill := func(want int) {
 		t.Helper()
 		for n := 0; ; n++ {
-			p := table.findIdempotencyKeySlot(RequestName{ID: id}, clockMs, clockMs)
-			if p.Status != Applied {
-				if n != want || p.Status != SeqWindow {
-					t.Errorf("%d more requests, then %v; want %d", n, p.Status, want)
+			status, batches := table.PlaceRequest(Request{ID: id}, clockMs, clockMs)
+			if status != Applied {
+				if n != want || status != SeqWindow {
+					t.Errorf("%d more requests, then %v; want %d", n, status, want)
 				}
 				return
 			}
-			if got := table.applyAll(p.Settle, clockMs); got != Applied {
+			if got := table.applyAll(batches, clockMs); got != Applied {
 				t.Fatalf("request %d = %v", id, got)
 			}
 			id++
@@ -110,7 +110,7 @@ func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
 	}
 	f := func(id uint64, content uint16, want Status) {
 		t.Helper()
-		if got := table.findIdempotencyKeySlot(RequestName{ID: id, Content: content}, clockMs, clockMs).Status; got != want {
+		if got, _ := table.PlaceRequest(Request{ID: id, Content: content}, clockMs, clockMs); got != want {
 			t.Errorf("request %d = %v, want %v", id, got, want)
 		}
 	}
@@ -122,33 +122,24 @@ func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
 	f(0, 0, Duplicate)
 	clockMs++
 	f(0, 0, Duplicate) // the key is remembered until its slot is needed
-	if p := table.findIdempotencyKeySlot(RequestName{ID: id}, clockMs, clockMs); p.Status != Applied || len(p.Settle) != 2 {
-		t.Errorf("a request after %v = %+v", RequestMemory, p)
+	if status, batches := table.PlaceRequest(Request{ID: id}, clockMs, clockMs); status != Applied || len(batches) != 2 {
+		t.Errorf("a request after %v = %+v", RequestMemory, batches)
 	}
 }
 
-func TestPlaceRequest_IsDurableAndNotCountedAsProducer(t *testing.T) {
-	db := newDB(t)
-	name := NameRequest(1<<60+7, 9)
-	p := db.PlaceRequest(name)
-	b := p.Settle[0]
-	b.Deltas = []Delta{newDelta("m", "n", 0, 1)}
-	mustApply(t, db, &Entry{Index: 2, Term: 1, ClockMs: 2000, Kind: KindBatches, Batches: []Batch{b}})
-	f := func(db *DB) {
-		t.Helper()
-		if got := db.PlaceRequest(name).Status; got != Duplicate {
-			t.Errorf("the request again = %v, want %v", got, Duplicate)
+// The worst case: a full ring that does not contain the request.
+func BenchmarkPlaceRequest_FullRing(b *testing.B) {
+	table, clockMs := NewTable(), int64(1e12)
+	for id := uint64(0); ; id++ {
+		status, batches := table.PlaceRequest(Request{ID: id}, clockMs, clockMs)
+		if status != Applied {
+			break
 		}
-		if n := db.Census().Producers; n != 0 {
-			t.Errorf("%d producers are counted, want 0", n)
+		table.applyAll(batches, clockMs)
+	}
+	for b.Loop() {
+		if status, _ := table.PlaceRequest(Request{ID: 1 << 47}, clockMs, clockMs); status != SeqWindow {
+			b.Fatal(status)
 		}
 	}
-	f(db)
-	mustFlush(t, db)
-	path := db.path
-	if err := db.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	again := mustOpen(t, path, manualFlush(t))
-	f(again)
 }
