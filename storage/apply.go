@@ -134,7 +134,7 @@ func (db *DB) applyInit(c *Cluster) {
 func (db *DB) setAppliedIndex(index, term uint64) {
 	db.appliedState.index, db.appliedState.term = index, term
 	db.appliedState.metricCount, db.appliedState.nodeCount = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.Len()
-	db.appliedState.markCount = uint32(db.marks.len())
+	db.appliedState.markCount = uint32(db.marks.Len())
 	db.appliedState.numTotals = uint32(len(db.catalogue.totals))
 	db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(w indexWaiter) bool {
 		if w.index > index {
@@ -143,7 +143,7 @@ func (db *DB) setAppliedIndex(index, term uint64) {
 		close(w.appliedCh)
 		return true
 	})
-	if db.currentHead.sizeBytes > db.headLimitBytes && db.frozenHead == nil {
+	if db.currentHead.totalBytes() > db.headLimitBytes && db.frozenHead == nil {
 		db.requestFlush()
 	}
 }
@@ -321,5 +321,5 @@ func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 func (db *DB) HeadBytes() (current, limit int64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.sizeBytes, db.headLimitBytes
+	return db.currentHead.totalBytes(), db.headLimitBytes
 }

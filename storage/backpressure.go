@@ -14,7 +14,7 @@ const (
 // next flush cannot start. A running flush, compaction or maintenance transaction blocks the next
 // flush. DB.mu is held.
 func (db *DB) isHeadBackedUp(times int64) bool {
-	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.sizeBytes > times*db.headLimitBytes
+	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes
 }
 
 // Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice

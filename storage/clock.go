@@ -84,7 +84,7 @@ func (db *DB) setClock(ms int64) {
 	s.peakClockMs, s.peakExpiryClockMs = max(s.peakClockMs, s.clockMs), max(s.peakExpiryClockMs, s.expiryClockMs)
 	s.clockMs, s.expiryClockMs, s.expirySuspendedAtMs = ms, ms, 0
 	db.lastProducerEvictionMs = ms
-	db.lowerEvictionWatermark(ms)
+	db.editMarks().LowerWatermark()
 	db.advanceRetentionCutoffs()
 }
 

@@ -61,3 +61,8 @@ func (e *DamagedError) Unwrap() error { return e.Err }
 func newDamagedError(table, key string, err error) *DamagedError {
 	return &DamagedError{table, key, err}
 }
+
+// damagedIn returns a function that builds the errors for the corrupt records of a table.
+func damagedIn(table string) func(key string, err error) error {
+	return func(key string, err error) error { return newDamagedError(table, key, err) }
+}

@@ -47,7 +47,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	db.wakeBlockedApply()
 	db.mu.Unlock()
 	f.reportPlannedRemovals()
-	info := FlushInfo{Took: time.Since(began), Bytes: h.sizeBytes, RowsWritten: f.rowsWritten, RowsRolledUp: f.rowsRolledUp, RowsDropped: f.rowsDropped}
+	info := FlushInfo{Took: time.Since(began), Bytes: h.totalBytes(), RowsWritten: f.rowsWritten, RowsRolledUp: f.rowsRolledUp, RowsDropped: f.rowsDropped}
 	if err := fileops.Guard(func() error { return db.runMaintenance(file, f, &info) }); err != nil {
 		return db.fail(err)
 	}
@@ -57,12 +57,12 @@ func (db *DB) Flush(ctx context.Context) error {
 		db.onFlush(info)
 	}
 	db.mu.Lock()
-	again := db.fileCache.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() || db.currentHead.sizeBytes > db.headLimitBytes
+	again := db.fileCache.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() || db.currentHead.totalBytes() > db.headLimitBytes
 	db.mu.Unlock()
 	if again {
 		db.requestFlush()
 	}
-	db.log.Debug("flushed", "index", h.stateAtFreeze.index, "bytes", h.sizeBytes, "rows", f.rowsWritten, "rolled_up", info.RowsRolledUp,
+	db.log.Debug("flushed", "index", h.stateAtFreeze.index, "bytes", h.totalBytes(), "rows", f.rowsWritten, "rolled_up", info.RowsRolledUp,
 		"dropped", info.RowsDropped, "took", info.Took)
 	return nil
 }
@@ -242,7 +242,8 @@ const maxIdleEntries = 100
 func (db *DB) hasDataToFlush() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.needsFlush || db.hasTotalsToPlan() || len(db.flushedState.pendingRemovals) > 0 || db.appliedState.index > db.lastFlushIndex+maxIdleEntries ||
+	return db.currentHead.needsFlush || db.currentHead.changedMarks.Len() > 0 ||
+		db.hasTotalsToPlan() || len(db.flushedState.pendingRemovals) > 0 || db.appliedState.index > db.lastFlushIndex+maxIdleEntries ||
 		db.appliedState.index > db.lastFlushIndex && db.cluster.ID != "" && db.appliedState.clockMs/1000 >= db.nextRollupAt
 }
 
@@ -272,8 +273,9 @@ func (db *DB) shouldDeferFlush() bool {
 	h := db.currentHead
 	// Checkpoint updates alone would undercount the points, because one update can cover many
 	// points of a stream.
-	points := max(h.markUpdateCount, int(h.deltaCount))
-	if len(h.changedMarks) < minMarksToDefer || points >= pointsPerMarkToFlush*len(h.changedMarks) || h.skippedFlushCount >= maxDeferredFlushes || len(db.flushedState.pendingRemovals) > 0 {
+	points := max(h.changedMarks.UpdateCount(), int(h.deltaCount))
+	if h.changedMarks.Len() < minMarksToDefer || points >= pointsPerMarkToFlush*h.changedMarks.Len() ||
+		h.skippedFlushCount >= maxDeferredFlushes || len(db.flushedState.pendingRemovals) > 0 {
 		return false
 	}
 	h.skippedFlushCount++

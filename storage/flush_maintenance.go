@@ -90,9 +90,9 @@ func (db *DB) isHeadFillingUp() bool {
 	switch {
 	case len(db.flushedState.pendingRemovals) > 0: // queries are waiting for these deletes
 		return false
-	case db.flushInterval <= 0 || db.currentHead.sizeBytes <= db.headLimitBytes/4 || len(db.flushedState.rolledUpUntil) < 2:
+	case db.flushInterval <= 0 || db.currentHead.totalBytes() <= db.headLimitBytes/4 || len(db.flushedState.rolledUpUntil) < 2:
 		return false
-	case db.currentHead.sizeBytes > db.headLimitBytes:
+	case db.currentHead.totalBytes() > db.headLimitBytes:
 		return true
 	}
 	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())

@@ -1,12 +1,14 @@
 package storage
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"hash"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -85,11 +87,11 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for i := range v.appliedState.tokens {
 		d.writeBytes(v.appliedState.tokens[i].AppendBinary(nil))
 	}
-	slices.SortFunc(v.marks, func(a, b markRecord) int { return compareMarkKeys(a.key, b.key) })
+	slices.SortFunc(v.marks, func(a, b marks.Record) int { return bytes.Compare(a.Key[:], b.Key[:]) })
 	for _, m := range v.marks {
-		d.writeBytes(m.key[:])
-		d.writeNumber(m.hash)
-		d.writeNumber(uint64(m.lastChangeClockMs))
+		d.writeBytes(m.Key[:])
+		d.writeNumber(m.Hash)
+		d.writeNumber(uint64(m.LastChangeMs))
 	}
 	if err := v.hashLiveness(ctx, d); err != nil {
 		return sum, 0, err

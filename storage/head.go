@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -68,13 +69,12 @@ type head struct {
 	deltaCount             uint32        // deltas added so far; a reader snapshots the head by copying this number
 	sizeBytes              int64         // estimated memory use of the deltas and new names
 
-	changedMarks      map[MarkKey][]byte // payloads of the changed marks; nil for a deleted mark
-	markUpdateCount   int                // number of mark updates in this head
-	skippedFlushCount int                // number of periodic flushes that were skipped
+	changedMarks      marks.Changes
+	skippedFlushCount int // number of periodic flushes that were skipped
 	liveness          livenessLog
 	gaps              []rows.Gap // in log order; append-only
 	producerChanges   []dedup.Change
-	needsFlush        bool // true if the head has changes other than an advanced log clock
+	needsFlush        bool // true if the head has changes other than marks and an advanced log clock
 
 	// stateAtFreeze, cluster and raftConfig are copies taken when the head was frozen.
 	stateAtFreeze state
@@ -110,8 +110,11 @@ func (h *head) splitAtRemoval(r *removal) {
 }
 
 func newHead() *head {
-	return &head{bucketsByMetric: make(map[uint32]map[int64]*headBucket), changedMarks: make(map[MarkKey][]byte)}
+	return &head{bucketsByMetric: make(map[uint32]map[int64]*headBucket)}
 }
+
+// totalBytes estimates the memory use of the head.
+func (h *head) totalBytes() int64 { return h.sizeBytes + h.changedMarks.SizeBytes() }
 
 // add appends a delta. It copies the sketch, which may alias a much larger log entry.
 func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool) {

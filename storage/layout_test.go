@@ -39,7 +39,6 @@ func TestLayout_IsPinned(t *testing.T) {
 	withRuling := s.append(nil)
 	s.markCount = 300
 	f("state with marks", s.append(nil)[len(withRuling):], "00"+"00"+"ac02") // neither coarse spans nor tokens
-	f("mark", appendMark(nil, 1000, []byte("xy")), "d00f"+"7879")
 	if got, want := MarkHash([]byte("xy")), uint64(0x769a4e6d0003189c); got != want {
 		t.Errorf("MarkHash = %#x, want %#x", got, want)
 	}

@@ -4,31 +4,31 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"errors"
-	"fmt"
-	"maps"
 	"slices"
-	"time"
 
 	"go.etcd.io/bbolt"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
 const (
 	// MaxMarkBytes bounds the value of a mark. The leader checks it before proposing the entry.
-	MaxMarkBytes = 64 << 10
+	MaxMarkBytes = marks.MaxValueBytes // 64 KiB
 
 	// MarkMemory is how long an unchanged mark is kept, by the expiry clock. A larger value keeps
 	// the marks of departed senders for longer. From ClusterFormat2 on, the leader removes expired
 	// marks through the log.
-	MarkMemory = 7 * 24 * time.Hour
+	MarkMemory = marks.TTL // 7 days
 )
+
+// StreamSilence is how long a stream must be idle before it may be evicted to admit a new stream.
+// It must be at least the export interval of live senders plus stream.Refresh. With a longer time,
+// replacing many senders at once needs a higher stream limit.
+const StreamSilence = marks.StreamSilence // one hour
 
 // MarkKey identifies a mark. It is derived from a hash of the stream's identity.
 type MarkKey = [16]byte
@@ -80,15 +80,11 @@ func (m *Marked) Format() ClusterFormat {
 	return ClusterFormat1
 }
 
-// MarkHash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value. The function
-// must never change, because log entries contain its results.
-func MarkHash(value []byte) uint64 {
-	if len(value) == 0 {
-		return 0
-	}
-	sum := sha256.Sum256(value)
-	return max(1, binary.BigEndian.Uint64(sum[:]))
-}
+// MarkHash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value.
+func MarkHash(value []byte) uint64 { return marks.Hash(value) }
+
+// IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
+func IsStreamKey(key MarkKey) bool { return marks.IsStreamKey(key) }
 
 // markExpiryClockMs returns the current time for the automatic expiry of marks. From ClusterFormat2
 // on, only log entries may remove marks. It then returns 0, a time at which no mark has expired.
@@ -100,119 +96,53 @@ func (db *DB) markExpiryClockMs() int64 {
 }
 
 func (db *DB) applyWriteWithMarks(m *Marked, index uint64) Outcome {
-	if !db.marks.preconditionsHold(m, db.markExpiryClockMs()) {
+	if !db.preconditionsHold(m) {
 		return Outcome{Status: Moved, Index: index}
 	}
 	if !db.ingestDeltas(m.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	db.applyLivenessReports(m.Reports)
-	if s := m.Sender; s != nil && db.marks.get(s.Key).hash != MarkHash(s.Value) {
-		db.setMark(s.Key, s.Value)
+	if s := m.Sender; s != nil {
+		db.editMarks().SetSender(s.Key, s.Value)
 	}
-	for i := range m.Marks {
-		key := m.Marks[i].Key
-		old := db.marks.get(key)
-		db.setMark(key, m.Marks[i].Value)
-		if m.Forget && old.hash != 0 {
-			db.raiseEvictionWatermark(old)
-		}
-		if old.senderHash != 0 && db.marks.streamCountBySender[old.senderHash] == 0 {
-			db.setMark(metricstream.SenderKey(old.senderHash), nil)
-		}
+	for _, mark := range m.Marks {
+		db.editMarks().Set(mark.Key, mark.Value, m.Forget)
 	}
 	return Outcome{Status: Applied, Index: index}
 }
 
-// setMark updates a mark in memory, and queues its row for the next flush.
-func (db *DB) setMark(key MarkKey, value []byte) {
-	h := db.currentHead
-	h.needsFlush = true
-	h.markUpdateCount++
-	h.sizeBytes += int64(len(value)) + deltaOverheadBytes
-	db.marks.set(key, value, db.appliedState.clockMs)
-	if len(value) == 0 {
-		h.changedMarks[key] = nil
-		return
+// preconditionsHold reports whether all compare-and-swap conditions of m hold.
+func (db *DB) preconditionsHold(m *Marked) bool {
+	for _, mark := range m.Marks {
+		if hash, _ := db.marks.Find(mark.Key, db.markExpiryClockMs()); hash != mark.Before {
+			return false
+		}
 	}
-	h.changedMarks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.appliedState.clockMs, value)
+	if s := m.Sender; s != nil {
+		if hash, _ := db.marks.Find(s.Key, db.markExpiryClockMs()); hash != s.Before && hash != marks.Hash(s.Value) {
+			return false
+		}
+	}
+	_, size := db.marks.Family(m.Family, 0)
+	return m.Family == 0 || size == int(m.FamilySize)
+}
+
+func (db *DB) editMarks() marks.Editor {
+	return db.marks.Edit(&db.currentHead.changedMarks, db.appliedState.clockMs)
 }
 
 // dropExpiredMarks deletes the marks that have expired. It does nothing from ClusterFormat2 on.
 func (db *DB) dropExpiredMarks() {
-	clockMs := db.markExpiryClockMs()
-	if clockMs == 0 {
-		return
+	if clockMs := db.markExpiryClockMs(); clockMs != 0 {
+		db.editMarks().DropExpired(clockMs)
 	}
-	for m := range db.marks.all() {
-		if m.isExpired(clockMs) {
-			db.setMark(m.key, nil)
-		}
-	}
-}
-
-// appendMark appends the payload of a row:
-//
-//	zigzag log clock of the last change (ms) . value
-func appendMark(b []byte, changedMs int64, value []byte) []byte {
-	return append(binary.AppendVarint(b, changedMs), value...)
-}
-
-func parseMark(b []byte) (changedMs int64, value []byte, err error) {
-	r := binread.Reader{Rest: b}
-	changedMs = r.Varint("changed")
-	if r.Err == nil && (len(r.Rest) == 0 || len(r.Rest) > MaxMarkBytes) {
-		r.Fail("mark has an invalid length of %d bytes", len(r.Rest))
-	}
-	return changedMs, r.Rest, r.Err
 }
 
 // writeMarks writes the marks that changed in the frozen head.
 func (f *flusher) writeMarks() {
-	keys := slices.SortedFunc(maps.Keys(f.frozenHead.changedMarks), compareMarkKeys)
-	for i, key := range keys {
-		f.yielder.maybeYield(i, deltasPerYield)
-		if row := f.frozenHead.changedMarks[key]; row != nil {
-			f.writer.Put(rows.TableMarks, key[:], row)
-		} else {
-			f.writer.Delete(rows.TableMarks, key[:])
-		}
-	}
-	f.rowsWritten += len(keys)
-	// drop the empty table, so that releases without marks can read the file
-	if len(keys) > 0 && f.newState.markCount == 0 && f.writer.Err == nil {
-		f.writer.Err = f.writer.Tx.DeleteBucket([]byte(rows.TableMarks))
-	}
-}
-
-func compareMarkKeys(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }
-
-// readMarks loads the marks of a file, and checks that there are n of them.
-func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
-	list := newMarkIndex()
-	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
-		if err := t.ForEach(func(key, value []byte) error {
-			payload, err := rows.VerifyChecksum(rows.TableMarks, key, value)
-			if err == nil && len(key) != len(MarkKey{}) {
-				err = fmt.Errorf("key has an invalid length of %d bytes", len(key))
-			}
-			var changedMs int64
-			if err == nil {
-				changedMs, payload, err = parseMark(payload)
-			}
-			if err != nil {
-				return newDamagedError(rows.TableMarks, "key "+rows.KeyText(key), err)
-			}
-			list.set(MarkKey(key), payload, changedMs)
-			return nil
-		}); err != nil {
-			return nil, err
-		}
-	}
-	if list.len() != int(n) {
-		return nil, newDamagedError(rows.TableMarks, "all", fmt.Errorf("table has %d records, want %d", list.len(), n))
-	}
-	return list, nil
+	f.frozenHead.changedMarks.Write(f.writer, f.newState.markCount, func(i int) { f.yielder.maybeYield(i, deltasPerYield) })
+	f.rowsWritten += f.frozenHead.changedMarks.Len()
 }
 
 // errMarkReplaced means that a concurrent flush overwrote a mark during a read.
@@ -245,35 +175,25 @@ func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) 
 	}
 }
 
-// storedMark is a mark whose value is in the file.
-type storedMark struct {
-	*Mark
-	checksum uint32
-}
-
 // tryReadMarks makes one attempt to read marks. It reads the heads under DB.mu, and then the file
 // without the lock. If a flush changes a mark in between, the mark's checksum does not match, and
 // tryReadMarks returns errMarkReplaced.
 func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
-	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
+	list, stored := make([]Mark, len(keys)), make([]marks.Read, 0, len(keys))
 	db.mu.RLock()
 	err, file, index := db.checkUsable(), db.file, db.appliedState.index
 	for i, key := range keys {
-		list[i].Key = key
-		m := db.marks.get(key)
-		if m.hash == 0 || m.isExpired(db.markExpiryClockMs()) {
+		hash, checksum := db.marks.Find(key, db.markExpiryClockMs())
+		m := &list[i]
+		if m.Key, m.Before = key, hash; hash == 0 {
 			continue
 		}
-		row := db.currentHead.changedMarks[key]
-		if row == nil && db.frozenHead != nil {
-			row = db.frozenHead.changedMarks[key]
+		if m.Value = db.currentHead.changedMarks.Value(key); m.Value == nil && db.frozenHead != nil {
+			m.Value = db.frozenHead.changedMarks.Value(key)
 		}
-		if list[i].Before = m.hash; row == nil {
-			stored = append(stored, storedMark{&list[i], m.checksum})
-			continue
+		if m.Value == nil {
+			stored = append(stored, marks.Read{Key: key, Checksum: checksum, Into: &m.Value})
 		}
-		_, value, _ := parseMark(row) // cannot fail: appendMark encoded the row
-		list[i].Value = slices.Clip(value)
 	}
 	if err == nil && !file.Acquire() {
 		err = ErrClosed
@@ -291,7 +211,7 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	}
 	return list, fileops.Guard(func() error {
 		return file.View(func(tx *bbolt.Tx) error {
-			err := readStoredMarks(tx, stored)
+			err := marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
 			if err == nil {
 				return nil
 			}
@@ -303,29 +223,97 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	})
 }
 
-// readStoredMarks sets the values of marks from the file.
-func readStoredMarks(tx *bbolt.Tx, stored []storedMark) error {
-	table := tx.Bucket([]byte(rows.TableMarks))
-	if table == nil {
-		return newDamagedError(rows.TableMarks, "all", rows.ErrNoTable)
+// StreamGroup returns at most limit streams of a group, and the size of the group. A group consists
+// of a sender's cumulative streams with the same metric name and start time.
+func (db *DB) StreamGroup(sender uint64, group uint32, limit int) ([]metricstream.Ref, int) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.marks.Group(sender, group, limit)
+}
+
+// StreamFamily returns at most limit streams of a family, and the size of the family. A family
+// consists of the streams that differ only in their senders' attributes.
+func (db *DB) StreamFamily(family uint64, limit int) ([]metricstream.Ref, int) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.marks.Family(family, limit)
+}
+
+// MarkCount returns how many streams have a checkpoint. Before ClusterFormat2, an expired
+// checkpoint may still be counted for up to an hour.
+func (db *DB) MarkCount() int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.marks.StreamCount()
+}
+
+// MarkKeys returns the keys of all checkpoints, in no order.
+func (db *DB) MarkKeys() []MarkKey {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	keys := make([]MarkKey, 0, db.marks.StreamCount())
+	for _, m := range db.marks.Unexpired(db.markExpiryClockMs()) {
+		if IsStreamKey(m.Key) {
+			keys = append(keys, m.Key)
+		}
 	}
-	cursor := table.Cursor()
-	for _, m := range stored {
-		key, row := cursor.Seek(m.Key[:])
-		if !bytes.Equal(key, m.Key[:]) {
-			row = nil
-		}
-		value, err := rows.VerifyChecksum(rows.TableMarks, m.Key[:], row)
-		if err == nil {
-			_, value, err = parseMark(value)
-		}
-		if err == nil && markChecksum(value) != m.checksum {
-			err = errors.New("stored value differs from the value that was written")
-		}
-		if err != nil {
-			return newDamagedError(rows.TableMarks, "key "+rows.KeyText(m.Key[:]), err)
-		}
-		m.Value = bytes.Clone(value)
+	return keys
+}
+
+// ForgottenMs returns the time of the newest point of all evicted streams, in Unix milliseconds, or
+// 0.
+func (db *DB) ForgottenMs() int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.marks.Watermark().NewestPointMs
+}
+
+// MarksKnownFrom returns a time on the log clock, in Unix milliseconds. No mark that was set after
+// that time has been evicted or has expired.
+func (db *DB) MarksKnownFrom() int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return max(db.marks.Watermark().LastChangeMs, db.appliedState.dedupCutoffMs()+(SeenHorizon-MarkMemory).Milliseconds())
+}
+
+// LiveStreams returns how many streams cannot be evicted, because they have not ended and had a
+// point within StreamSilence. Before ClusterFormat2 it counts all streams.
+func (db *DB) LiveStreams() int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if db.cluster.Format < ClusterFormat2 {
+		return db.marks.StreamCount()
 	}
-	return nil
+	return db.marks.LiveStreams(db.appliedState.clockMs)
+}
+
+// IdleStream is a stream that may be evicted. Key and Hash identify its checkpoint. Sender is the hash
+// of its sender, or 0 if the checkpoint was written before ClusterFormat2. LastMs is the time of its
+// newest point, in Unix milliseconds.
+type IdleStream = marks.IdleStream
+
+// EndedStreams returns streams that were no longer active at the timestamp atMs, oldest first. Such
+// a stream had ended, or had been idle for StreamSilence. All its points precede atMs. The limit
+// argument caps the number of streams.
+func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
+	db.mu.RLock()
+	table, atMs := db.marks, min(atMs, db.appliedState.clockMs)
+	none := db.cluster.Format < ClusterFormat2 || table.LiveStreams(atMs) == table.StreamCount()
+	db.mu.RUnlock()
+	if none { // Skip the scan of all streams. A cluster at its stream limit would run it for every request.
+		return nil
+	}
+	return table.EndedStreams(db.mu.RLocker(), atMs, limit)
+}
+
+// ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
+// first.
+func (db *DB) ExpiredStreams(limit int) []IdleStream {
+	db.mu.RLock()
+	table, format, expiryMs := db.marks, db.cluster.Format, db.appliedState.expiryClockMs
+	db.mu.RUnlock()
+	if format < ClusterFormat2 {
+		return nil
+	}
+	return table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit)
 }

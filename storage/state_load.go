@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -19,7 +20,7 @@ type loadedFile struct {
 	raftConfig      raftConfiguration
 	catalogue       *catalogue
 	storedProducers *dedup.Stored
-	marks           *markIndex
+	marks           *marks.Table
 	totalSets       []storedTotalSet
 }
 
@@ -112,7 +113,7 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
-	l.marks, err = readMarks(tx, l.state.markCount)
+	l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks))
 	return err
 }
 
@@ -160,7 +161,7 @@ func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
 
 func readProducers(tx *bbolt.Tx) (*dedup.Stored, error) {
 	read := func(key []byte) ([]byte, error) { return readChecksummedValue(tx, rows.TableProducers, key) }
-	return dedup.Load(read, func(key string, err error) error { return newDamagedError(rows.TableProducers, key, err) })
+	return dedup.Load(read, damagedIn(rows.TableProducers))
 }
 
 // readCatalogue reads the metric names and node IDs, which are numbered without gaps.

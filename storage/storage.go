@@ -32,6 +32,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -148,7 +149,7 @@ type DB struct {
 	cluster                Cluster
 	raftConfig             raftConfiguration
 	producers              *dedup.Table
-	marks                  *markIndex
+	marks                  *marks.Table
 	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
 	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
 	lastFlushIndex         uint64               // applied index at the last flush or file replacement

@@ -125,7 +125,7 @@ func TestTotals_AreBuiltUnderLoadButNotOnAFullDisk(t *testing.T) {
 	db := newFleetDB(t, o, ClusterFormat4, 1)
 	db.add(fleetDeltas(10)...)
 	db.mu.Lock()
-	db.headLimitBytes = db.currentHead.sizeBytes // the head now counts as filling up
+	db.headLimitBytes = db.currentHead.totalBytes() // the head now counts as filling up
 	db.mu.Unlock()
 	if err := db.buildTotals(totalsBuilderTxPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals on a full disk: %v, %d sets of totals left, want all 4", err, db.Stats().UnbuiltTotals)

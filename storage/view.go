@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -35,7 +36,7 @@ type view struct {
 	// encodedProducers is the encoded deduplication table when the heads were captured. Only
 	// openViewWithProducers sets it.
 	encodedProducers []byte
-	marks            []markRecord // set only by openViewWithProducers
+	marks            []marks.Record // set only by openViewWithProducers
 
 	heads [2]headView // the frozen head, then the current head
 
@@ -90,7 +91,7 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 		db.mu.RLock()
 		err := v.captureHeads()
 		if err == nil {
-			v.encodedProducers, v.marks = db.producers.Append(nil, db.appliedState.expiryClockMs), db.marks.unexpiredMarks(db.markExpiryClockMs())
+			v.encodedProducers, v.marks = db.producers.Append(nil, db.appliedState.expiryClockMs), db.marks.Unexpired(db.markExpiryClockMs())
 		}
 		db.mu.RUnlock()
 		if err == nil {

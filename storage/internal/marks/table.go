@@ -1,0 +1,357 @@
+// Package marks keeps the replicated key-value records that are updated by compare-and-swap.
+//
+// A mark is the checkpoint of a metric stream, the record of a sender or of a metric's bucket layouts,
+// or the watermark of evicted streams. The values are in Changes until they are flushed, and then in
+// the file. A Table holds a hash and the header of each mark, and indexes derived from the headers.
+//
+// Times are in Unix milliseconds. The types are not safe for concurrent use. See "Marks" in the
+// DESIGN.md of package storage.
+package marks
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"hash/crc32"
+	"iter"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/layout"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
+)
+
+// Package storage documents these limits.
+const (
+	MaxValueBytes = 64 << 10
+	TTL           = 7 * 24 * time.Hour
+	StreamSilence = time.Hour
+)
+
+// Key identifies a mark.
+type Key = [16]byte
+
+// Hash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value. The function
+// must never change, because log entries contain its results.
+func Hash(value []byte) uint64 {
+	if len(value) == 0 {
+		return 0
+	}
+	sum := sha256.Sum256(value)
+	return max(1, binary.BigEndian.Uint64(sum[:]))
+}
+
+// header is the part of a mark that stays in memory. The zero value means that the mark does
+// not exist.
+type header struct {
+	key               Key
+	hash              uint64
+	lastChangeClockMs int64 // log clock of the last change
+
+	// These fields come from the checkpoint's header. For a checkpoint without a header,
+	// lastPointMs equals lastChangeClockMs and the other fields are zero.
+	lastPointMs            int64
+	senderHash, familyHash uint64
+	nameAndStartHash       uint32
+	streamEnded            bool
+
+	checksum uint32 // CRC of the value; see markChecksum
+	// indexInGroup is this stream's position in its list in
+	// Table.streamsByGroup. indexInFamily is its position in
+	// Table.streamsByFamily.
+	indexInGroup, indexInFamily uint32
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// markChecksum returns a CRC of a mark's value. Readers use it to check that a row matches the
+// index, at a fraction of the cost of Hash. It is never stored.
+func markChecksum(value []byte) uint32 { return crc32.Checksum(value, castagnoli) }
+
+// isExpired reports whether a mark has outlived TTL at a log clock.
+func (m *header) isExpired(clockMs int64) bool {
+	return m.lastChangeClockMs <= clockMs-TTL.Milliseconds()
+}
+
+// streamTimeSlotMs is the time resolution for counting idle streams. A smaller value makes
+// LiveStreams slower.
+const streamTimeSlotMs = int64(time.Minute / time.Millisecond)
+
+func (m *header) lastPointMinute() int64 { return m.lastPointMs / streamTimeSlotMs }
+
+// groupKey identifies a group of streams: a sender's cumulative streams with the same
+// metric name and start time.
+type groupKey struct {
+	senderHash       uint64
+	nameAndStartHash uint32
+}
+
+// marksPerChunk is the unit in which the memory for marks grows. A larger one wastes more in a
+// small cluster, and a smaller one needs more allocations.
+const marksPerChunk = 512
+
+// Table is the in-memory index of all marks. A mark's number is its position in headerChunks.
+// These numbers differ between members, and so does the order of the lists of streams. Apply may
+// therefore depend only on the length of such a list.
+type Table struct {
+	markNumbersByKey index.Keys[Key]
+	headerChunks     []*[marksPerChunk]header
+	freeMarkNumbers  []uint32 // numbers of removed marks
+
+	streamCount int // number of marks that are checkpoints
+	// number of streams that have not ended, by the minute of their last point
+	activeStreamCountByMinute map[int64]int
+	streamCountBySender       map[uint64]int // keyed by the sender's hash
+	streamsByGroup            map[groupKey][]uint32
+	streamsByFamily           map[uint64][]uint32
+
+	watermark Watermark
+}
+
+func newTable() *Table {
+	return &Table{
+		activeStreamCountByMinute: make(map[int64]int), streamCountBySender: make(map[uint64]int),
+		streamsByGroup: make(map[groupKey][]uint32), streamsByFamily: make(map[uint64][]uint32),
+	}
+}
+
+// Len returns the number of marks, including expired ones.
+func (x *Table) Len() int { return x.markNumbersByKey.Len() }
+
+// StreamCount returns the number of marks that are checkpoints.
+func (x *Table) StreamCount() int { return x.streamCount }
+
+func (x *Table) headerAt(number uint32) *header {
+	return &x.headerChunks[number/marksPerChunk][number%marksPerChunk]
+}
+
+func (x *Table) keyAt(number uint32) Key { return x.headerAt(number).key }
+
+// get returns a copy of a mark's header, or the zero value if the mark does not exist.
+func (x *Table) get(key Key) header {
+	if number, ok := x.markNumbersByKey.Find(key, x.keyAt); ok {
+		return *x.headerAt(number)
+	}
+	return header{}
+}
+
+// all yields the marks in no order. The loop body may remove the current mark.
+func (x *Table) all() iter.Seq[*header] {
+	return func(yield func(*header) bool) {
+		for _, chunk := range x.headerChunks {
+			for i := range chunk {
+				if chunk[i].hash != 0 && !yield(&chunk[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// allocateMarkNumber assigns a position in headerChunks to a new mark, reusing a free position if
+// possible.
+func (x *Table) allocateMarkNumber(key Key) uint32 {
+	number := uint32(x.markNumbersByKey.Len())
+	if last := len(x.freeMarkNumbers) - 1; last >= 0 {
+		number, x.freeMarkNumbers = x.freeMarkNumbers[last], x.freeMarkNumbers[:last]
+	} else if int(number) == len(x.headerChunks)*marksPerChunk {
+		x.headerChunks = append(x.headerChunks, new([marksPerChunk]header))
+	}
+	x.markNumbersByKey.Add(key, number, x.keyAt)
+	return number
+}
+
+// IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
+func IsStreamKey(key Key) bool {
+	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key) && !layout.IsKey(key)
+}
+
+// Find returns the Hash of a mark, and the checksum that ReadValues needs. Both are 0 if the mark does
+// not exist or has expired at clockMs. Expiry depends only on the clock; DropExpired merely frees the space.
+func (x *Table) Find(key Key, clockMs int64) (hash uint64, checksum uint32) {
+	if m := x.get(key); !m.isExpired(clockMs) {
+		return m.hash, m.checksum
+	}
+	return 0, 0
+}
+
+// Editor changes a table at one time of the log clock, and records the changes for the next flush.
+type Editor struct {
+	table   *Table
+	changes *Changes
+	clockMs int64
+}
+
+// Edit returns an editor that records its changes in c.
+func (x *Table) Edit(c *Changes, clockMs int64) Editor { return Editor{x, c, clockMs} }
+
+func (e Editor) set(key Key, value []byte) {
+	e.table.set(key, value, e.clockMs)
+	e.changes.add(key, value, e.clockMs)
+}
+
+// SetSender replaces the record of a sender, unless it already has the value.
+func (e Editor) SetSender(key Key, value []byte) {
+	if e.table.get(key).hash != Hash(value) {
+		e.set(key, value)
+	}
+}
+
+// Set replaces a mark. An empty value removes it, and the last stream of a sender takes the sender's
+// record with it. If evict is set, the watermark is raised to include the old checkpoint.
+func (e Editor) Set(key Key, value []byte, evict bool) {
+	old := e.table.get(key)
+	e.set(key, value)
+	if w := e.table.watermark; evict && old.hash != 0 {
+		e.setWatermark(Watermark{max(w.NewestPointMs, old.lastPointMs), max(w.LastChangeMs, old.lastChangeClockMs)})
+	}
+	if old.senderHash != 0 && e.table.streamCountBySender[old.senderHash] == 0 {
+		e.set(metricstream.SenderKey(old.senderHash), nil)
+	}
+}
+
+// DropExpired removes the marks that have expired at a time of the expiry clock.
+func (e Editor) DropExpired(expiryMs int64) {
+	for m := range e.table.all() {
+		if m.isExpired(expiryMs) {
+			e.set(m.key, nil)
+		}
+	}
+}
+
+// set replaces a mark. An empty value removes it.
+func (x *Table) set(key Key, value []byte, changedMs int64) {
+	if key == evictionWatermarkKey {
+		x.watermark = parseEvictionWatermark(value)
+	}
+	number, exists := x.markNumbersByKey.Find(key, x.keyAt)
+	var m header
+	switch {
+	case len(value) > 0:
+		if m = newHeader(key, value, changedMs); !exists {
+			number = x.allocateMarkNumber(key)
+		}
+	case exists:
+		x.markNumbersByKey.Remove(key, x.keyAt)
+		x.freeMarkNumbers = append(x.freeMarkNumbers, number)
+	default:
+		return
+	}
+	if IsStreamKey(key) {
+		x.reindexCheckpoint(number, &m)
+	}
+	*x.headerAt(number) = m
+}
+
+func newHeader(key Key, value []byte, changedMs int64) header {
+	m := header{key: key, hash: Hash(value), checksum: markChecksum(value), lastChangeClockMs: changedMs}
+	if IsStreamKey(key) {
+		h, _ := metricstream.Split(value)
+		m.senderHash, m.familyHash, m.nameAndStartHash = h.Sender, h.Family, h.Group
+		if m.lastPointMs, m.streamEnded = h.LastMs, h.EndedMs != 0; m.senderHash == 0 {
+			m.lastPointMs = changedMs
+		}
+	}
+	return m
+}
+
+// reindexCheckpoint updates the indexes for a checkpoint that is about to be replaced by m.
+func (x *Table) reindexCheckpoint(number uint32, m *header) {
+	old := x.headerAt(number)
+	x.adjustStreamCounts(old, -1)
+	x.adjustStreamCounts(m, 1)
+	if old.senderHash != m.senderHash {
+		if old.senderHash != 0 {
+			adjustMapCount(x.streamCountBySender, old.senderHash, -1)
+		}
+		if m.senderHash != 0 {
+			adjustMapCount(x.streamCountBySender, m.senderHash, 1)
+		}
+	}
+	m.indexInGroup, m.indexInFamily = old.indexInGroup, old.indexInFamily
+	if from, to := (groupKey{old.senderHash, old.nameAndStartHash}), (groupKey{m.senderHash, m.nameAndStartHash}); from != to {
+		if from.nameAndStartHash != 0 {
+			x.headerAt(swapRemove(x.streamsByGroup, from, old.indexInGroup)).indexInGroup = old.indexInGroup
+		}
+		if to.nameAndStartHash != 0 {
+			m.indexInGroup, x.streamsByGroup[to] = uint32(len(x.streamsByGroup[to])), append(x.streamsByGroup[to], number)
+		}
+	}
+	if old.familyHash != m.familyHash {
+		if old.familyHash != 0 {
+			x.headerAt(swapRemove(x.streamsByFamily, old.familyHash, old.indexInFamily)).indexInFamily = old.indexInFamily
+		}
+		if m.familyHash != 0 {
+			m.indexInFamily = uint32(len(x.streamsByFamily[m.familyHash]))
+			x.streamsByFamily[m.familyHash] = append(x.streamsByFamily[m.familyHash], number)
+		}
+	}
+}
+
+// adjustStreamCounts adds n to the stream counters for a checkpoint, if it exists.
+func (x *Table) adjustStreamCounts(m *header, n int) {
+	if m.hash == 0 {
+		return
+	}
+	if x.streamCount += n; !m.streamEnded {
+		adjustMapCount(x.activeStreamCountByMinute, m.lastPointMinute(), n)
+	}
+}
+
+func adjustMapCount[K comparable](counts map[K]int, key K, n int) {
+	if n += counts[key]; n == 0 {
+		delete(counts, key)
+	} else {
+		counts[key] = n
+	}
+}
+
+// swapRemove removes the element at index at from lists[name] by moving the last element there, and
+// returns the moved element.
+func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
+	list := lists[name]
+	last := len(list) - 1
+	if list[at] = list[last]; last == 0 {
+		delete(lists, name)
+	} else {
+		lists[name] = list[:last]
+	}
+	return list[at]
+}
+
+// lastStreamsOfList returns the last limit streams of a list, which are usually the newest, and the
+// length of the list.
+func (x *Table) lastStreamsOfList(list []uint32, limit int) (members []metricstream.Ref, total int) {
+	for _, number := range list[max(0, len(list)-limit):] {
+		m := x.headerAt(number)
+		members = append(members, metricstream.Ref{Key: m.key, Sender: m.senderHash})
+	}
+	return members, len(list)
+}
+
+// Group returns at most limit streams of a sender's group, and the size of the group.
+func (x *Table) Group(sender uint64, group uint32, limit int) ([]metricstream.Ref, int) {
+	return x.lastStreamsOfList(x.streamsByGroup[groupKey{sender, group}], limit)
+}
+
+// Family returns at most limit streams of a family, and the size of the family.
+func (x *Table) Family(family uint64, limit int) ([]metricstream.Ref, int) {
+	return x.lastStreamsOfList(x.streamsByFamily[family], limit)
+}
+
+// Record is the part of a mark that the content hash covers.
+type Record struct {
+	Key          Key
+	Hash         uint64
+	LastChangeMs int64
+}
+
+// Unexpired returns the marks that have not expired at a log clock, in no order.
+func (x *Table) Unexpired(clockMs int64) []Record {
+	list := make([]Record, 0, x.Len())
+	for m := range x.all() {
+		if !m.isExpired(clockMs) {
+			list = append(list, Record{m.key, m.hash, m.lastChangeClockMs})
+		}
+	}
+	return list
+}
