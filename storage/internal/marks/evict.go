@@ -90,18 +90,54 @@ func (x *Table) ExpiredStreams(lock sync.Locker, expiryMs int64, limit int) []Id
 	return x.oldestStreams(lock, limit, func(m *header) bool { return m.isExpired(expiryMs) })
 }
 
-// oldestStreams returns up to limit streams that satisfy match, oldest first.
+// chunksPerLock is how many chunks of marks a search examines before it releases the lock. A larger
+// value delays writers for longer. With a smaller one, the search waits for more of them.
+const chunksPerLock = 8
+
+// oldestStreams returns up to limit streams that satisfy match, oldest first. A mark keeps its position
+// while the lock is released, so every stream that does not change is examined once.
 func (x *Table) oldestStreams(lock sync.Locker, limit int, match func(*header) bool) []IdleStream {
-	var list []IdleStream
+	var oldest, found []IdleStream
 	lock.Lock()
-	for m := range x.all() {
-		if match(m) && IsStreamKey(m.key) {
-			list = append(list, IdleStream{m.key, m.hash, m.senderHash, m.lastPointMs})
+	all := x.headerChunks
+	lock.Unlock()
+	for chunks := range slices.Chunk(all, chunksPerLock) {
+		found = found[:0]
+		lock.Lock()
+		for m := range headersIn(chunks) {
+			if match(m) && IsStreamKey(m.key) {
+				found = append(found, IdleStream{m.key, m.hash, m.senderHash, m.lastPointMs})
+			}
+		}
+		lock.Unlock()
+		for _, s := range found {
+			oldest = keepOldest(oldest, s, limit)
 		}
 	}
-	lock.Unlock()
-	slices.SortFunc(list, compareIdleStreams)
-	return list[:min(limit, len(list))]
+	slices.SortFunc(oldest, compareIdleStreams)
+	return oldest
+}
+
+// keepOldest adds s to a list of the oldest limit streams. A full list is a binary heap with the newest
+// stream at its root.
+func keepOldest(list []IdleStream, s IdleStream, limit int) []IdleStream {
+	if len(list) < limit {
+		if list = append(list, s); len(list) == limit {
+			slices.SortFunc(list, func(a, b IdleStream) int { return compareIdleStreams(b, a) })
+		}
+		return list
+	}
+	// s replaces the root if it is older, and then sinks below its newer children.
+	for i := 0; i < len(list) && compareIdleStreams(s, list[i]) < 0; {
+		if i > 0 {
+			list[(i-1)/2] = list[i]
+		}
+		list[i] = s
+		if i = 2*i + 1; i+1 < len(list) && compareIdleStreams(list[i], list[i+1]) < 0 {
+			i++
+		}
+	}
+	return list
 }
 
 func compareIdleStreams(a, b IdleStream) int {

@@ -3,6 +3,7 @@ package marks
 import (
 	"math"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -36,6 +37,17 @@ func TestEndedStreams_ReturnsTheOldest(t *testing.T) {
 				t.Fatalf("limit %d: stream %d = %+v, want time %d and hash %d", limit, i, s, i+1, hash)
 			}
 		}
+	}
+}
+
+func TestEndedStreams_BoundsMemoryAndLocking(t *testing.T) {
+	table, lock := tableOfStreams(100_000), new(timedLock)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	table.EndedStreams(lock, dayMs, 100)
+	runtime.ReadMemStats(&after)
+	if size := after.TotalAlloc - before.TotalAlloc; size > 2<<20 || lock.count < 20 {
+		t.Errorf("EndedStreams allocated %d bytes and locked %d times, want under 2 MiB and at least 20", size, lock.count)
 	}
 }
 

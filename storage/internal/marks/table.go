@@ -134,10 +134,10 @@ func (x *Table) get(key Key) header {
 	return header{}
 }
 
-// all yields the marks in no order. The loop body may remove the current mark.
-func (x *Table) all() iter.Seq[*header] {
+// headersIn yields the marks of some chunks. The loop body may remove the current mark.
+func headersIn(chunks []*[marksPerChunk]header) iter.Seq[*header] {
 	return func(yield func(*header) bool) {
-		for _, chunk := range x.headerChunks {
+		for _, chunk := range chunks {
 			for i := range chunk {
 				if chunk[i].hash != 0 && !yield(&chunk[i]) {
 					return
@@ -211,7 +211,7 @@ func (e Editor) Set(key Key, value []byte, evict bool) {
 
 // DropExpired removes the marks that have expired at a time of the expiry clock.
 func (e Editor) DropExpired(expiryMs int64) {
-	for m := range e.table.all() {
+	for m := range headersIn(e.table.headerChunks) {
 		if m.isExpired(expiryMs) {
 			e.set(m.key, nil)
 		}
@@ -348,7 +348,7 @@ type Record struct {
 // Unexpired returns the marks that have not expired at a log clock, in no order.
 func (x *Table) Unexpired(clockMs int64) []Record {
 	list := make([]Record, 0, x.Len())
-	for m := range x.all() {
+	for m := range headersIn(x.headerChunks) {
 		if !m.isExpired(clockMs) {
 			list = append(list, Record{m.key, m.hash, m.lastChangeClockMs})
 		}
