@@ -139,8 +139,9 @@ type recentSeriesIndex struct {
 	censusByNodeGroup  []*nodeGroupCensus
 	lastEvictionMinute int64 // log clock of the last eviction pass, in minutes
 
-	openSeriesCounts openSeriesCounts
-	metricsByNode    index.NodeMetrics
+	metricsWithSeries rows.NodeSet // numbers of the metrics that have a series in the index
+	openSeriesCounts  openSeriesCounts
+	metricsByNode     index.NodeMetrics
 
 	// lastBackfilledSeries describes the latest backfill: the arrival of a new series with data
 	// more than an hour old. The minute field is the log clock at the arrival. The dataTime field
@@ -226,6 +227,7 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 		s = m.recentSeries.insert(node, span)
 		m.recentSeries.numSeriesWithoutValues++
 		m.family.livenessNodeGroups.Add(node / rows.GroupSize)
+		x.metricsWithSeries.Add(m.number)
 		x.metricsByNode.Add(node, m.number)
 	}
 	before, at := *s, span.Last
@@ -384,6 +386,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 	}
 	if len(m.recentSeries.seriesByNodeGroup) == 0 {
 		m.recentSeries.seriesByNodeGroup = nil // release the memory of the empty map
+		x.metricsWithSeries.Remove(m.number)
 	}
 }
 
@@ -395,7 +398,8 @@ func (db *DB) evictInactiveSeries() {
 		return
 	}
 	x.lastEvictionMinute = now
-	for _, m := range db.catalogue.metrics {
+	for _, n := range x.metricsWithSeries.AppendTo(nil) {
+		m := db.catalogue.metrics[n]
 		for number, g := range m.recentSeries.seriesByNodeGroup {
 			var old uint64
 			for slot := range rows.SetBits(g.nodeMask) {

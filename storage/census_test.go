@@ -104,3 +104,18 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		}
 	}
 }
+
+func TestCensus_EvictionSkipsMetricsWithoutRecentSeries(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+	db.values("old", "x", db.now)
+	db.wait(4200)
+	db.values("m", "x", db.now)
+	old := db.catalogue.metrics[0]
+	db.catalogue.metrics[0] = nil // a visit would panic
+	db.wait(4200)
+	db.catalogue.metrics[0] = old
+	db.values("old", "x", db.now)
+	if db.wait(4200); db.Tracked() != (Tracked{}) {
+		t.Errorf("Tracked = %+v, want all series evicted", db.Tracked())
+	}
+}
