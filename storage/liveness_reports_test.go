@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -39,8 +38,10 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 			t.Errorf("metrics %v, names %v, nodes %v, %v, want one of each", metrics, names, nodes, err)
 		}
 		for _, metric := range []window.Metric{"idle", "idle{*}", `idle{i="1"}`} {
-			if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric})); !errors.Is(err, window.ErrUnknownMetric) || strings.Contains(err.Error(), "labels only") {
-				t.Errorf("Query(%s) = %v, want an unknown metric without advice", metric, err)
+			_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric}))
+			want := fmt.Sprintf("%q: %v", metric, window.ErrUnknownMetric)
+			if !errors.Is(err, window.ErrUnknownMetric) || err.Error() != want {
+				t.Errorf("Query(%s) = %v, want %s, without advice", metric, err, want)
 			}
 		}
 		if c := completenessOf(t, db.DB, window.Query{Metric: "m", Span: spanOf(800, 1000)}); c.Expected != 1 || c.Missing != 0 {
