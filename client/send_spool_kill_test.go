@@ -118,7 +118,6 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 // A producer process is killed at random times while the cluster is healthy, partitioned or losing
 // members. In the end, every member must hold exactly the values that were added.
 func TestSpool_SurvivesRepeatedSIGKILL(t *testing.T) {
-	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	// No step relies on a stable leader, so elections may be fast.
 	cluster := clustertest.Start(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: raftfsm.DefaultTimeoutScale}})
 	seed := testenv.Seed(t)

@@ -91,7 +91,6 @@ func TestPlantedBugs_AreFound(t *testing.T) {
 	if !*simReplay {
 		t.Skip("needs -dmt.replay")
 	}
-	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	simulation, storage := buildReplayBinary(t, "."), buildReplayBinary(t, "../storage")
 	for _, p := range plantedBugs {
 		t.Run(p.name, func(t *testing.T) {

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,10 +22,10 @@ func Hold(path string) (release func() error, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := boltfile.Lock(f); err != nil {
-		return nil, errors.Join(err, f.Close())
+	if ok, err := fileops.TryLock(f); !ok {
+		return nil, errors.Join(cmp.Or(err, ErrLocked), f.Close())
 	}
-	return f.Close, nil
+	return func() error { return errors.Join(fileops.Unlock(f), f.Close()) }, nil
 }
 
 // SetClusterID changes the cluster ID in a state file, which must not be open.

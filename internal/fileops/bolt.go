@@ -2,6 +2,7 @@ package fileops
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 )
@@ -24,3 +25,16 @@ func OpenBolt(path string, pageSize int64, open func() error) error {
 	}
 	return err
 }
+
+// ReadOnlyBolt unlocks a read-only bbolt file when it is closed. bbolt only closes the descriptor, so a
+// child process that was forked meanwhile would keep the lock until it calls exec.
+type ReadOnlyBolt struct{ file *os.File }
+
+// OpenFile is the value for bbolt.Options.OpenFile.
+func (r *ReadOnlyBolt) OpenFile(name string, flag int, perm os.FileMode) (_ *os.File, err error) {
+	r.file, err = os.OpenFile(name, flag, perm)
+	return r.file, err
+}
+
+// Close unlocks the file, and closes the database that opened it.
+func (r *ReadOnlyBolt) Close(db io.Closer) error { return errors.Join(Unlock(r.file), db.Close()) }

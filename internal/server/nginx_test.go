@@ -73,8 +73,6 @@ func startNginx(t *testing.T, upstream string) *http.Transport {
 }
 
 func TestNginx_TLS(t *testing.T) {
-	// The test is not parallel, because a forked child can inherit the file locks of tests that run
-	// in fake time.
 	if _, err := exec.LookPath("nginx"); err != nil {
 		t.Skip("nginx is not installed")
 	}

@@ -34,8 +34,10 @@ func View(dir string, fn func(log Reader, journalErr error) error) error {
 		return err
 	}
 	return fileops.Guard(func() error {
+		var readOnly fileops.ReadOnlyBolt
 		store, err := raftboltdb.New(raftboltdb.Options{
-			Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second},
+			Path: path, MsgpackUseNewTimeFormat: true,
+			BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second, OpenFile: readOnly.OpenFile},
 		})
 		if errors.Is(err, bolterrors.ErrTimeout) {
 			return storage.ErrLocked
@@ -54,7 +56,7 @@ func View(dir string, fn func(log Reader, journalErr error) error) error {
 			}
 			s.cache.add(pending, true)
 			return fn(s, journalErr)
-		}), store.Close())
+		}), readOnly.Close(store))
 	})
 }
 
@@ -67,16 +69,17 @@ func Compact(dir string) error {
 		return err
 	}
 	err := fileops.Guard(func() error {
-		from, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+		var readOnly fileops.ReadOnlyBolt
+		from, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second, OpenFile: readOnly.OpenFile})
 		if err != nil {
 			return err
 		}
 		into, err := bbolt.Open(temporary, 0o600, &bbolt.Options{PageSize: from.Info().PageSize, NoFreelistSync: true})
 		if err != nil {
-			return errors.Join(err, from.Close())
+			return errors.Join(err, readOnly.Close(from))
 		}
 		err = fileops.Guard(func() error { return bbolt.Compact(into, from, 16<<20) })
-		return errors.Join(err, into.Sync(), into.Close(), from.Close())
+		return errors.Join(err, into.Sync(), into.Close(), readOnly.Close(from))
 	})
 	if err != nil {
 		return err

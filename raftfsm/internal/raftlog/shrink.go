@@ -156,7 +156,8 @@ func readStableStoreKeys(path string) (map[string]struct{}, error) {
 		return keys, nil
 	}
 	return keys, fileops.Guard(func() error {
-		db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+		var readOnly fileops.ReadOnlyBolt
+		db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second, OpenFile: readOnly.OpenFile})
 		if err != nil {
 			return err
 		}
@@ -169,6 +170,6 @@ func readStableStoreKeys(path string) (map[string]struct{}, error) {
 				keys[string(key)] = struct{}{}
 				return nil
 			})
-		}), db.Close())
+		}), readOnly.Close(db))
 	})
 }

@@ -98,7 +98,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	if f.DB == nil && f.Disk != nil {
 		// After a panic, bbolt leaves the file open and locked. After an ordinary error it is
 		// already closed, so these calls fail harmlessly.
-		_ = unlock(f.Disk)
+		_ = fileops.Unlock(f.Disk)
 		_ = f.Disk.Close()
 	}
 	switch {
@@ -179,6 +179,14 @@ func (f *File) Retire() {
 	if idle {
 		f.closeAndNotify()
 	}
+}
+
+// Close unlocks and closes the file. bbolt unlocks only writable files; see fileops.ReadOnlyBolt.
+func (f *File) Close() error {
+	if f.IsReadOnly() {
+		_ = fileops.Unlock(f.Disk) // fails if the file is already closed
+	}
+	return f.DB.Close()
 }
 
 func (f *File) closeAndNotify() {

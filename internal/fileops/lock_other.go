@@ -1,0 +1,11 @@
+//go:build !(linux || darwin || freebsd || netbsd || openbsd || dragonfly)
+
+package fileops
+
+import "os"
+
+// TryLock does nothing on these systems. Holding the file open already prevents it from being moved.
+func TryLock(*os.File) (bool, error) { return true, nil }
+
+// Unlock does nothing on these systems, where closing the handle releases the lock.
+func Unlock(*os.File) error { return nil }
