@@ -355,6 +355,20 @@ func TestDamage_LostLastRowStaysDetectable(t *testing.T) {
 	}
 }
 
+// A lost write can leave a table that is intact by itself, but lacks a row in the middle.
+func TestDamage_OnlyVerificationFindsLostMiddleRow(t *testing.T) {
+	db := newDB(t)
+	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "a", 10, 1), newDelta("m", "a", 20, 1))))
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+	editRow(t, db.path, rows.Key{Start: 10, Node: fleetRowNodeNumber}, nil)
+	if _, err := VerifyFile(db.path); !errors.As(err, new(*DamagedError)) {
+		t.Errorf("VerifyFile = %v, want a DamagedError", err)
+	}
+	mustQuery(t, mustOpen(t, db.path, manualFlush(t)), window.Query{Metric: "m"}) // the limit that DESIGN.md states
+}
+
 func TestOpen_RejectsDamagedMeta(t *testing.T) {
 	t.Parallel()
 	flip := func(b []byte) []byte { b[0] ^= 1; return b }
