@@ -3,7 +3,6 @@ package storage
 import (
 	"slices"
 	"testing"
-	"time"
 
 	"pgregory.net/rapid"
 
@@ -120,29 +119,28 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := genCoarsenedCase(t)
 		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, snapshotState: &c.shown}
-		s := &queryExecution{view: v, readsFleetRows: true}
+		var all []rows.LowResolutionSpan
 		for _, list := range c.coarsened {
-			s.lowResolutionSpans = unionLowResolutionSpans(s.lowResolutionSpans, list)
+			all = unionLowResolutionSpans(all, list)
 		}
-		from := c.now - rapid.Int64Range(0, 12_000).Draw(t, "from")
-		s.span = s.newFinestTierFinder().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
-		s.step = time.Duration(rapid.SampledFrom([]int64{0, 10, 70, 600}).Draw(t, "step")) * time.Second
-		if s.planCover(); !s.span.Empty() {
-			c.check(t, "together", s.span, s.cover, slices.Concat(c.coarsened...))
+		grid, from := v.newRowGrid(true, all), c.now-rapid.Int64Range(0, 12_000).Draw(t, "from")
+		span := grid.alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
+		step := rapid.SampledFrom([]window.Width{0, 10, 70, 600}).Draw(t, "step")
+		if !span.Empty() {
+			cover := grid.appendCover(nil, span, func(w window.Width) bool { return step%w != 0 })
+			c.check(t, "together", span, cover, slices.Concat(c.coarsened...))
 		}
 		for _, list := range c.coarsened {
-			w := &rowWalker{queryExecution: queryExecution{view: v, readsFleetRows: true, lowResolutionSpans: list}}
 			at := c.shown.cutoffs.fleetRows[len(c.tiers)-1]
-			err := w.eachTier(func(tier int) error {
-				if w.span.From != at {
-					t.Fatalf("regions leave out %d to %d", at, w.span.From)
+			for run, cover := range v.newRowGrid(true, list).logicalRuns(allTime) {
+				if run.Span.From != at {
+					t.Fatalf("regions leave out %d to %d", at, run.Span.From)
 				}
-				at = w.span.To
-				c.check(t, "walk", w.span, w.cover, list)
-				return nil
-			})
-			if err != nil || at != window.MaxTime {
-				t.Fatalf("regions end at %d, %v", at, err)
+				at = run.Span.To
+				c.check(t, "walk", run.Span, cover, list)
+			}
+			if at != window.MaxTime {
+				t.Fatalf("regions end at %d", at)
 			}
 		}
 	})

@@ -7,14 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/accpool"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // WindowsQuery is the form of query that PromQL evaluation uses. It lists its time windows
-// explicitly, and selects series with callbacks.
+// explicitly, and selects series with conditions.
 type WindowsQuery struct {
 	// Name, Labels and Node select series, as in a Filter.
 	Name   string
@@ -58,13 +56,6 @@ type WindowsPart struct {
 	Windows []StoredWindow
 }
 
-// explicitWindowsState holds the state of a query execution that is specific to QueryWindows.
-type explicitWindowsState struct {
-	WindowsQuery
-	storedWindows  []StoredWindow
-	onResponsePart func(WindowsPart) error
-}
-
 // QueryWindows evaluates q and passes the results to onPart, in one or more parts. It returns the
 // same errors as Query. onPart runs while the snapshot is open, so it must not block or retain the
 // results.
@@ -72,104 +63,54 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if len(q.Windows) == 0 {
 		return onPart(WindowsPart{})
 	}
-	s := &queryExecution{query: q.Query, needsOnlyMissingNodeIDs: true, needsOnlyCounts: q.Query.Estimates() == 0}
-	s.explicitWindows = &explicitWindowsState{WindowsQuery: q, onResponsePart: onPart}
-	s.query.Metric, s.query.Span, s.query.Step, s.query.Range = window.Metric(q.Name+"{*}"), q.Windows[0], 0, 0
-	for _, w := range q.Windows {
-		s.query.Span.From, s.query.Span.To = min(s.query.Span.From, w.From), max(s.query.Span.To, w.To)
-	}
 	cluster, ok := db.Cluster()
 	if !ok {
 		return unknownMetricError(q.Name, false)
 	}
-	base := cluster.Tiers.Base()
-	var err error
-	if s.query, err = s.query.Check(time.Time{}, base); err != nil {
-		return err
-	}
-	if len(q.Query.Quantiles) == 0 && !s.needsOnlyCounts {
-		s.query.Quantiles = nil // remove the default median that Check added
-	}
-	if slices.ContainsFunc(q.Windows, func(w window.Span) bool { return w != q.Windows[0] }) {
-		// Any non-zero Step and Range select the code path for multiple windows. Their values are
-		// not used.
-		s.query.Step, s.query.Range = base.Duration(), base.Duration()
-	}
-	a, err := db.runQuery(ctx, s)
+	req, err := q.request(cluster.Tiers.Base())
 	if err != nil {
 		return err
 	}
-	return onPart(WindowsPart{a, s.explicitWindows.storedWindows})
-}
-
-// resolveWindows maps the requested windows to buckets.
-func (s *queryExecution) resolveWindows() {
-	x, resolution, oldest := s.explicitWindows, s.newFinestTierFinder(), s.snapshotState.oldestRetainedTime(s.readsFleetRows)
-	expired := s.query.Span.From < oldest && len(s.matchingMetricsIn(window.Span{From: s.query.Span.From, To: oldest}, s.explicitNodeSet)) > 0
-	x.storedWindows = make([]StoredWindow, len(x.Windows))
-	for i, w := range x.Windows {
-		stored := &x.storedWindows[i]
-		stored.Expired = expired && w.From < oldest
-		if outer := resolution.alignOutward(w); !outer.Empty() {
-			stored.Outer, stored.Inner = outer, resolution.alignInward(w, outer)
+	var stored []StoredWindow
+	a, err := db.runQuery(ctx, req, func(r *queryRun) error {
+		stored = r.plan.storedWindows
+		resultsPerPart := db.queryBatching.maxEstimatesPerPart / req.query.Estimates()
+		err := r.evaluate(resultsPerPart/len(stored), func() error {
+			if n := len(r.evaluator.Results); n == 0 || n < resultsPerPart && !req.query.ByNode {
+				return nil
+			}
+			part := WindowsPart{r.answer(), stored}
+			r.evaluator.Results = r.evaluator.Results[:0]
+			return callUnguarded(onPart, part)
+		})
+		if err != nil || q.OnGap == nil {
+			return err
 		}
-	}
-}
-
-// bucketAlignedWindows returns the spans of the results: the requested windows, widened to whole
-// buckets, without expired windows and adjacent duplicates.
-func (x *explicitWindowsState) bucketAlignedWindows() []window.Span {
-	list := make([]window.Span, 0, len(x.storedWindows))
-	for _, w := range x.storedWindows {
-		if !w.Outer.Empty() {
-			list = append(list, w.Outer)
-		}
-	}
-	return slices.Compact(list)
-}
-
-// callGroupKey calls the caller's GroupKey function. A panic in that function stays a panic,
-// instead of being reported as file corruption.
-func (x *explicitWindowsState) callGroupKey(labels []window.Label) (key string) {
-	_ = fileops.Unguarded(func() error { // there is no error to handle, because the function below returns nil
-		key = x.GroupKey(labels)
-		return nil
+		return r.evaluateGaps(q.OnGap)
 	})
-	return key
+	if err != nil {
+		return err
+	}
+	return onPart(WindowsPart{a, stored})
 }
 
-// sendWindowResults passes the results so far to the QueryWindows callback.
-func (s *queryExecution) sendWindowResults() error {
-	if len(s.results) == 0 {
-		return nil
+// request validates q, which has windows, and converts it.
+func (q WindowsQuery) request(base window.Width) (req queryRequest, err error) {
+	req = queryRequest{query: q.Query, windows: q.Windows, countsOnly: q.Query.Estimates() == 0, onlyNamesMissingNodes: true}
+	req.labelConditions, req.nodeConditions = splitConditions(q.Labels, q.Node)
+	if q.GroupKey != nil {
+		req.groupKey = func(labels []window.Label) string { return callUnguarded(q.GroupKey, labels) }
 	}
-	part := WindowsPart{s.buildResponse(), s.explicitWindows.storedWindows}
-	err := fileops.Unguarded(func() error { return s.explicitWindows.onResponsePart(part) })
-	s.results = s.results[:0]
-	return err
-}
-
-// acceptsAllNodes reports whether the query's node filter excludes no values in the query's span.
-// The query can then read fleet rows instead of node rows. This makes the "All" option of a
-// dashboard variable as fast as no filter.
-func (s *queryExecution) acceptsAllNodes() bool {
-	if s.explicitWindows == nil || s.explicitWindows.Node == nil {
-		return true
+	span := q.Windows[0]
+	for _, w := range q.Windows {
+		span.From, span.To = min(span.From, w.From), max(span.To, w.To)
 	}
-	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
-	// filter excludes.
-	span := (&finestTierFinder{tiers: s.cluster.Tiers, cutoffs: s.snapshotState.cutoffs.forRowKind(false), coarseSpans: s.coarseSpans}).alignOutward(s.query.Span)
-	if span.Empty() || span.From > s.query.Span.From {
-		return false
+	req.query.Metric, req.query.Span, req.query.Step, req.query.Range = window.Metric(q.Name+"{*}"), span, 0, 0
+	req.query, err = req.query.Check(time.Time{}, base)
+	if len(q.Query.Quantiles) == 0 && !req.countsOnly {
+		req.query.Quantiles = nil // remove the default median that Check added
 	}
-	nodes, coarsened := s.nodesActiveIn(span), len(s.lowResolutionMetrics()) > 0
-	var rejected rows.NodeSet
-	for _, n := range nodes.AppendTo(nil) {
-		if !s.isNodeSelected(n) {
-			rejected.Add(n)
-		}
-	}
-	return !coarsened && (rejected.Count == 0 || len(s.matchingMetricsIn(span, &rejected)) == 0)
+	return req, err
 }
 
 // gapResultKey identifies the gap rows that are merged into one result.
@@ -179,27 +120,27 @@ type gapResultKey struct {
 }
 
 // groupGapRows returns the selected gap rows that overlap the query's span, grouped by result.
-func (s *queryExecution) groupGapRows() (map[gapResultKey][]rows.Gap, error) {
-	readSpans := s.findGapReadSpans(s.alignedWindow)
+func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResultKey][]rows.Gap, error) {
+	readSpans := s.findGapReadSpans(plan.span)
 	if len(readSpans) == 0 {
 		return nil, nil
 	}
 	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
 	add := func(g rows.Gap) {
 		labels, selected := labelValues[g.Metric]
-		if !selected || !g.Span.Overlaps(s.alignedWindow) || !s.isNodeSelected(g.Node) ||
+		if !selected || !g.Span.Overlaps(plan.span) || !nodes.selects(g.Node) ||
 			s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
 			return
 		}
 		key := gapResultKey{labels, window.AllNodes, g.Span}
-		if s.query.ByNode {
+		if plan.query.ByNode {
 			key.node = s.nodes.ID(g.Node)
 		}
 		groups[key] = append(groups[key], g)
 	}
 	for number, span := range readSpans {
-		labelValues[number] = labelValuesKey(s.metrics[number].nameWithLabels().Group(s.query.GroupBy))
-		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, number, span, add), s.checkAborted(s.ctx)); err != nil {
+		labelValues[number] = labelValuesKey(s.metrics[number].nameWithLabels().Group(plan.query.GroupBy))
+		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, number, span, add), s.Aborted()); err != nil {
 			return nil, err
 		}
 	}
@@ -211,34 +152,31 @@ func (s *queryExecution) groupGapRows() (map[gapResultKey][]rows.Gap, error) {
 	return groups, nil
 }
 
-// sendGaps calls WindowsQuery.OnGap, if the query has one.
-func (s *queryExecution) sendGaps() error {
-	if s.explicitWindows == nil || s.explicitWindows.OnGap == nil {
-		return nil
-	}
-	groups, err := s.groupGapRows()
-	if len(groups) == 0 {
+// evaluateGaps computes the results for WindowsQuery.OnGap.
+func (r *queryRun) evaluateGaps(onGap func(*window.Result) error) error {
+	groups, err := r.scanner.groupGapRows(r.plan, r.nodeFilter)
+	if err != nil {
 		return err
 	}
-	worker := mergeWorker{acc: accpool.Get(s.cluster.Precision)}
-	defer accpool.Put(worker.acc)
 	// A fixed order lets the caller's floating-point sums agree on all members.
 	for _, key := range slices.SortedFunc(maps.Keys(groups), func(a, b gapResultKey) int {
 		return cmp.Or(cmp.Compare(a.span.To, b.span.To), cmp.Compare(a.span.From, b.span.From),
 			cmp.Compare(a.labelValues, b.labelValues), cmp.Compare(a.node, b.node))
 	}) {
-		for _, g := range groups[key] {
-			if err := s.mergeSketch(&worker, g.Sketch); err != nil {
-				return newDamagedError(rows.TableGaps, "key "+rows.KeyText(g.Key()), err)
-			}
-			if err := s.countRowAgainstLimit(); err != nil {
+		gaps := groups[key]
+		sketches := make([][]byte, len(gaps))
+		for i, g := range gaps {
+			if err := r.scanner.countRow(); err != nil {
 				return err
 			}
+			sketches[i] = g.Sketch
 		}
-		s.currentResultGroup = &resultGroup{labels: s.metrics[groups[key][0].Metric].nameWithLabels().Group(s.query.GroupBy)}
-		result := s.buildResult(worker.acc, &pendingResult{nodeID: key.node, span: key.span})
-		worker.acc.Reset(s.cluster.Precision)
-		if err := fileops.Unguarded(func() error { return s.explicitWindows.OnGap(&result) }); err != nil {
+		labels := r.scanner.metrics[gaps[0].Metric].nameWithLabels().Group(r.plan.query.GroupBy)
+		result := window.Result{Labels: labels, Node: key.node, Span: key.span}
+		if i, err := r.evaluator.Describe(&result, sketches); err != nil {
+			return newDamagedError(rows.TableGaps, "key "+rows.KeyText(gaps[i].Key()), err)
+		}
+		if err := callUnguarded(onGap, &result); err != nil {
 			return err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -66,7 +67,8 @@ func (c *countdownContext) Done() <-chan struct{} {
 
 func TestQuery_StopsWhenCancelled(t *testing.T) {
 	db := newFleetDB(t, manualFlush(t), ClusterFormat3, 30)
-	db.queryBatching.bytesPerWorker = 1 << 30 // use one goroutine, because countdown is not thread-safe
+	// Use one goroutine, because the countdown is not thread-safe.
+	db.queryBatching.merging = evaluate.Batching{NodeRows: 1 << 17, MergedRows: 1 << 12, BytesPerWorker: 1 << 30}
 	q := checkedQuery(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
 	for _, q.ByNode = range []bool{false, true} {
 		for _, checks := range []int{1, 10, 30} {

@@ -1,12 +1,12 @@
 package storage
 
 import (
-	"cmp"
 	"math"
 	"math/big"
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -17,85 +17,51 @@ import (
 // row.
 const maxSampledMissingNodes = 256
 
-// subqueryForSpan returns a new execution that reads the same snapshot and group of metrics over
-// another span. If fleet is true it reads fleet rows, and otherwise node rows.
-func (s *queryExecution) subqueryForSpan(span window.Span, fleet bool) *queryExecution {
-	o := &queryExecution{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, currentResultGroup: s.currentResultGroup, lowResolutionSpans: s.lowResolutionSpans, coarseSpans: s.coarseSpans}
-	o.span = o.newFinestTierFinder().alignOutward(span)
-	o.planCover()
-	return o
-}
-
-// eachBucket calls fn for every bucket of every metric in s.currentResultGroup.
-func (s *queryExecution) eachBucket(fn func(bucketRows) error) error {
-	for _, t := range s.currentResultGroup.metrics {
-		s.metricSnapshot = t
-		if err := s.eachBucketOfCurrentMetric(fn); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// computeCompleteness finds the missing nodes, which have values in the previous window but none in
-// the queried window. The span argument is the previous window. The bound callback then computes
-// how far the missing values could move the median.
+// missingNodeFinder finds the nodes that have values in the previous window of a plan, but none in
+// the queried window.
 //
 // It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
 // liveness and some sketch headers.
-func (s *queryExecution) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
-	before := s.subqueryForSpan(span, s.readsFleetRows)
-	if before.span.Empty() {
-		return nil // the window before the queried one has expired, so no nodes are expected
-	}
-	if err := before.collectNodesWithValues(); err != nil {
-		return err
-	}
-	expected := before.nodeSet.AppendTo(nil)
-	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isNodeSelected(n) })
-	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing, err := s.filterSilentNodes(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
-	if err != nil {
-		return err
-	}
-	c.Missing = len(missing)
-	if err := s.estimateMissingValues(c, span, missing); err != nil {
-		return err
-	}
-	if err := s.listMissingNodes(c, missing); err != nil {
-		return err
-	}
-	bound(c)
-	s.completeness = c
-	return nil
+type missingNodeFinder struct {
+	*scanner
+	plan       *queryPlan
+	nodeFilter *nodeFilter
 }
 
-// collectNodesWithValues adds the nodes with values in the span to s.nodeSet.
-func (s *queryExecution) collectNodesWithValues() error {
-	return s.eachBucket(func(src bucketRows) error {
-		if src.fleetRow.Sketch != nil {
-			if err := s.nodeSet.Union(src.fleetRow.Set, s.nodes.Len()); err != nil {
-				return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
-			}
-		}
-		for _, c := range src.headBuckets {
-			for _, d := range c.deltas {
-				s.nodeSet.Add(d.nodeNumber)
-			}
-		}
-		return s.countRowAgainstLimit()
-	})
+// find describes the missing nodes of a group, given the nodes with values in the queried window.
+// It returns nil if the plan expects no nodes.
+func (f missingNodeFinder) find(g metricGroup, reported *rows.NodeSet) (*window.Completeness, error) {
+	if f.plan.previousSpan.Empty() {
+		return nil, nil
+	}
+	before := f.plan.grid.alignOutward(f.plan.previousSpan)
+	nodes, err := f.findNodes(g.metrics, f.plan.grid.cover(before))
+	if err != nil {
+		return nil, err
+	}
+	expected := f.nodeFilter.filter(nodes.AppendTo(nil))
+	c := &window.Completeness{Before: before, Reported: reported.Count, Expected: len(expected)}
+	missing, err := f.filterSilentNodes(slices.DeleteFunc(expected, reported.Has), before)
+	if err != nil {
+		return nil, err
+	}
+	c.Missing = len(missing)
+	if err := f.estimateMissingValues(c, missing); err != nil {
+		return nil, err
+	}
+	return c, f.listMissingNodes(c, missing)
 }
 
 // estimateMissingValues estimates how many values the missing nodes would have sent. It counts
 // their values in the previous window. It scales the count by time, because the retained node rows
 // may not fit that window exactly.
-func (s *queryExecution) estimateMissingValues(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 || s.needsOnlyMissingNodeIDs {
+func (f missingNodeFinder) estimateMissingValues(c *window.Completeness, missing []uint32) error {
+	if len(missing) == 0 || f.plan.onlyNamesMissingNodes {
 		return nil
 	}
-	before := s.subqueryForSpan(span, false)
-	if c.Unknown = before.span.Empty(); c.Unknown {
+	grid := f.newRowGrid(false, nil)
+	before := grid.alignOutward(f.plan.previousSpan)
+	if c.Unknown = before.Empty(); c.Unknown {
 		return nil
 	}
 	some := missing
@@ -105,24 +71,24 @@ func (s *queryExecution) estimateMissingValues(c *window.Completeness, span wind
 			some[i] = missing[i*len(missing)/maxSampledMissingNodes]
 		}
 	}
-	targets, err := before.chooseMetricsOrTotals(before.span, newNodeSet(some))
+	metrics, err := f.chooseMetrics(before, nil, false, newNodeSet(some))
 	if err != nil {
 		return err
 	}
-	before.currentResultGroup = &resultGroup{metrics: targets}
 	var count uint64
-	g := before.newNodeRowReader(some, func(_ int, g bufferedRow) error {
-		n, err := sketch.CompactCount(g.sketch)
+	reader := f.newNodeRowReader(some, nodeRows)
+	add := func(_ int, r evaluate.Row) error {
+		n, err := sketch.CompactCount(r.Sketch)
 		if err != nil {
-			return s.rowError(g.metric, rows.NodeTable(g.Width), s.nodes.ID(g.node), g.Bucket, err)
+			return f.RowError(r, err)
 		}
 		count += n
 		return nil
-	})
-	if err := before.eachBucket(g.readBucket); err != nil {
+	}
+	if err := f.eachBucket(metrics, grid.cover(before), func(b bucketRows) error { return reader.read(b, add) }); err != nil {
 		return err
 	}
-	share := big.NewRat(s.alignedWindow.Seconds(), before.span.Seconds())
+	share := big.NewRat(f.plan.span.Seconds(), before.Seconds())
 	c.Estimated = multiplyCountRoundingUp(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
 	return nil
 }
@@ -140,16 +106,15 @@ func multiplyCountRoundingUp(count uint64, share *big.Rat) uint64 {
 
 // listMissingNodes sets c.MissingNodes to the first window.MaxMissingNamed missing nodes in order
 // of ID. Each has the time at which it was last seen.
-func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint32) error {
+func (f missingNodeFinder) listMissingNodes(c *window.Completeness, missing []uint32) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	slices.SortFunc(missing, func(a, b uint32) int { return strings.Compare(s.nodes.ID(a), s.nodes.ID(b)) })
-	missing = missing[:min(len(missing), window.MaxMissingNamed)]
+	missing = f.sortedByID(missing)[:min(len(missing), window.MaxMissingNamed)]
 	for _, node := range missing {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.ID(node)})
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: f.nodes.ID(node)})
 	}
-	if s.needsOnlyMissingNodeIDs {
+	if f.plan.onlyNamesMissingNodes {
 		return nil
 	}
 	last := make(map[uint32]int64, len(missing))
@@ -159,16 +124,16 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 	// Find each node's last value. It lies in the previous window, or later if the node has
 	// resumed.
 	since := window.Span{From: c.Before.From, To: window.MaxTime}
-	for _, m := range s.matchingMetricsIn(since, newNodeSet(missing)) {
-		t, err := s.view.newMetricSnapshot(m)
+	for _, m := range f.matchingMetricsIn(since, newNodeSet(missing)) {
+		t, err := f.readMetric(m)
 		if err == nil {
-			err = s.lookUpSeries(t, missing, func(node uint32, c rows.Counters) {
+			err = f.lookUpSeries(t, missing, func(node uint32, c rows.Counters) {
 				if c.Count > 0 {
 					last[node] = max(last[node], c.Last)
 				}
 			})
 		}
-		if err = cmp.Or(err, s.countRowAgainstLimit()); err != nil {
+		if err != nil {
 			return err
 		}
 		for _, bucket := range t.headBuckets {
@@ -180,7 +145,7 @@ func (s *queryExecution) listMissingNodes(c *window.Completeness, missing []uint
 		}
 	}
 	for i, node := range missing {
-		c.MissingNodes[i].LastSeen = last[node] + int64(s.cluster.Tiers.Base())
+		c.MissingNodes[i].LastSeen = last[node] + int64(f.cluster.Tiers.Base())
 	}
 	return nil
 }
@@ -202,37 +167,37 @@ type absentNodeLiveness struct {
 //
 // Liveness is not recorded before ClusterFormat2, or for quarantined values. In those cases all
 // absent nodes are returned.
-func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
-	if len(absent) == 0 || s.query.Quarantined {
+func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span) ([]uint32, error) {
+	if len(absent) == 0 || f.plan.query.Quarantined {
 		return absent, nil
 	}
 	named := func(m *metric) bool {
-		return m.family == s.selection.family && s.selection.metricVisibility.includes(m)
+		return m.family == f.selection.family && f.selection.metricVisibility.includes(m)
 	}
 	// Test all metrics of the name against the selector, not just the metrics that the query read.
 	// A series may be live although its metric has no values near the window.
 	matches := make(map[*metric]bool)
-	all := s.selection.usesLabelIndex && len(s.selection.filters) == 0
+	all := f.selection.usesLabelIndex && len(f.selection.filters) == 0
 	selected := func(m *metric) bool {
 		if all {
 			return named(m)
 		}
 		match, ok := matches[m]
 		if !ok && named(m) {
-			match = s.selection.matches(m)
+			match = f.selection.matches(m)
 			matches[m] = match
 		}
 		return match
 	}
-	base, services := s.cluster.Tiers.Base(), make(serviceNameCache)
+	base, services := f.cluster.Tiers.Base(), make(serviceNameCache)
 	found := make([]absentNodeLiveness, len(absent))
-	err := s.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
+	err := f.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
-		last, ok := lastSpanBefore(spans, s.alignedWindow.To)
+		last, ok := lastSpanBefore(spans, f.plan.span.To)
 		switch {
 		case !ok || liveTimeOfSpan(last, base).To <= before.From:
 			return
-		case last.Reported && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow):
+		case last.Reported && liveTimeOfSpan(last, base).Overlaps(f.plan.span):
 			// Require an explicit liveness report. Without one, the series is live only because it
 			// has values before and after the window.
 			a.liveInWindow = true
@@ -254,9 +219,9 @@ func (s *queryExecution) filterSilentNodes(absent []uint32, before window.Span) 
 	}
 
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
-	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
+	err = f.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
-		if last, ok := lastSpanBefore(spans, s.alignedWindow.To); ok && !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(s.alignedWindow) {
+		if last, ok := lastSpanBefore(spans, f.plan.span.To); ok && !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(f.plan.span) {
 			a.liveInWindow = slices.Contains(a.stoppedServices, services.serviceOf(m))
 		}
 	})
@@ -291,7 +256,7 @@ func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
 // eachSeriesOf calls fn with the live spans of each series of the given nodes, which must be
 // ascending. The want callback selects the metrics. The first argument of fn is an index into
 // nodes.
-func (s *queryExecution) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
+func (f missingNodeFinder) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
 	if len(nodes) == 0 {
 		return nil
 	}
@@ -299,11 +264,11 @@ func (s *queryExecution) eachSeriesOf(nodes []uint32, want func(*metric) bool, f
 	for i, n := range nodes {
 		groups[i] = n / rows.GroupSize
 	}
-	return s.eachLivenessRow(s.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	return f.eachLivenessRow(f.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
 		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
 			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
-				fn(i, s.metrics[k.Metric], row.Series[slot].Spans)
+				fn(i, f.metrics[k.Metric], row.Series[slot].Spans)
 			}
 		}
 	})

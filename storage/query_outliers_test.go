@@ -127,34 +127,6 @@ func TestOutliers_WithoutMatchesTheOtherNodes(t *testing.T) {
 	}
 }
 
-// The per-node sketches of one query are bounded, and the error names the limit.
-func TestNodeSketches_AreBounded(t *testing.T) {
-	acc := sketch.NewAccumulator(testPrecision)
-	s := sketch.New(testPrecision)
-	for i := range int64(1000) {
-		s.AddInt(i * i * i)
-	}
-	acc.Merge(s)
-	encoded, _ := s.AppendBinary(nil) // never fails
-	f := func(collect func(string, *sketch.Accumulator) error, ids *[]string) {
-		t.Helper()
-		if err := collect("last", acc); err != nil {
-			t.Fatalf("take: %v", err)
-		}
-		var in *window.InputError
-		if err := collect("one more", acc); !errors.As(err, &in) || in.Field != "nodes" || in.Reason != window.ReasonTooMany {
-			t.Errorf("take beyond the bound: %v", err)
-		}
-		if !slices.Equal(*ids, []string{"last"}) {
-			t.Errorf("collected nodes %v", *ids)
-		}
-	}
-	held := nodeSketches{binCount: maxNodeSketchBins - s.NumBins()}
-	f(held.collect, &held.ids)
-	packed := encodedNodeSketches{sizeBytes: maxOutlierSketchBytes - len(encoded)}
-	f(packed.collect, &packed.ids)
-}
-
 func TestOutliers_ReportsDamage(t *testing.T) {
 	path := damageFixture(t)
 	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 3}, flipBit(encode(1)))

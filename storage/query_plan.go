@@ -1,215 +1,523 @@
 package storage
 
 import (
-	"context"
+	"errors"
+	"fmt"
+	"math"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// contextCheckInterval is how many rows are read between two checks for cancellation.
-const contextCheckInterval = 256
+// queryRequest is the common form of all kinds of query.
+type queryRequest struct {
+	query window.Query
 
-// queryExecution holds the state of evaluating one query on one snapshot.
-type queryExecution struct {
-	*view
-	ctx                     context.Context
-	query                   window.Query
-	readsFleetRows          bool // the query merges all nodes, so it reads fleet rows
-	needsOnlyCounts         bool // if set, only the headers of sketches are read
-	needsOnlyMissingNodeIDs bool // if set, missing nodes are counted and named, but not examined further
-	maxRows                 int  // limit on the rows read; 0 means no limit
-	nodeMatcher             window.NodeMatcher
-	// numbers of the selected nodes, ascending, if the query lists nodes without wildcards
-	explicitNodes       []uint32
-	explicitNodeSet     *rows.NodeSet // explicitNodes as a set; nil if the query uses patterns
-	nodesTestedForMatch rows.NodeSet  // nodes for which isNodeSelected has cached its result
-	matchedNodes        rows.NodeSet  // the subset of nodesTestedForMatch that the query selects
-	// planned scans of the rows, if the query has sliding or explicitly listed windows
-	slidingWindowScans []slidingWindowScan
-	// spans in which a delete or quarantine reduced the time resolution of a queried metric
-	lowResolutionSpans  []rows.LowResolutionSpan
-	coarseSpans         coarseSpanList
-	outlierNodeSketches *encodedNodeSketches
-	streamer            *responseStreamer     // nil unless the results are streamed
-	explicitWindows     *explicitWindowsState // extra state of a QueryWindows call; nil for other queries
+	// The other fields serve QueryWindows.
+	labelConditions       []LabelCondition
+	nodeConditions        nodeConditions
+	windows               []window.Span               // replace the steps of the query
+	groupKey              func([]window.Label) string // as in WindowsQuery; it selects nothing
+	countsOnly            bool                        // see evaluate.Options
+	onlyNamesMissingNodes bool                        // missing nodes are counted and named, but not examined further
+}
 
-	currentResultGroup *resultGroup // the metrics being merged, which share their values of the GroupBy labels
-	*metricSnapshot                 // the metric or total being read
-	alignedWindow      window.Span  // the query's window, aligned to retained buckets
-	span               window.Span  // the span being read: alignedWindow, or the window of one step
-	// length of time that each result covers; 0 if one result covers the whole span
-	step  time.Duration
-	cover []window.Run // the stored buckets that make up span
+// listsSeveralWindows reports whether the request has windows that differ from its span.
+func (r *queryRequest) listsSeveralWindows() bool {
+	return slices.ContainsFunc(r.windows, func(w window.Span) bool { return w != r.windows[0] })
+}
 
-	completeness     *window.Completeness
+// queryPlan describes which rows of one view a query reads. It does not change once it is built.
+type queryPlan struct {
+	queryRequest
+	rowKind rowKind
+	grid    *rowGrid // of that kind of rows
+
+	span          window.Span    // the query's span, widened to retained buckets
+	resultSpan    window.Span    // span, but from the start of the first sliding window
+	previousSpan  window.Span    // in which nodes are expected, not widened; empty if none are reported as missing
+	storedWindows []StoredWindow // one for each listed window
+
+	passes []scanPass
+	groups []metricGroup
+
 	conflictingUnits []string // units that differ among metrics that are merged together
-
-	results    []window.Result
-	rowsMerged int
-	resultSpan window.Span  // span of the current result
-	nodeSet    rows.NodeSet // nodes seen so far in the result or subwindow being read
-	pointCount int          // number of time steps produced so far for the current node, or for all nodes merged
-	rowsRead   int
+	quarantineCount  int      // see window.Answer.Quarantines
 }
 
-// setCurrentMetric makes m the metric being read.
-func (s *queryExecution) setCurrentMetric(m *metric) error {
-	var err error
-	if s.metricSnapshot, err = s.view.newMetricSnapshot(m); err == nil {
-		s.lowResolutionSpans = s.row.LowResolutionSpans
+// scanPass is a pass over time, with the stored buckets that make up its spans.
+type scanPass struct {
+	evaluate.Pass
+	cover []window.Run
+}
+
+// metricGroup holds the metrics that share the values of the query's GroupBy labels, and so are
+// merged together.
+type metricGroup struct {
+	labels  []window.Label    // empty if the query has no GroupBy
+	metrics []*metricSnapshot // metrics or totals, sorted by metric number
+	nodes   []uint32          // numbers of the selected nodes, ascending; empty if fleet rows are read
+}
+
+// maxNodesPerScan returns how many nodes of a query by node fit in memory in every pass.
+func (p *queryPlan) maxNodesPerScan() int {
+	most := math.MaxInt32
+	for _, pass := range p.passes {
+		most = min(most, pass.MaxNodes())
 	}
-	return err
+	return most
 }
 
-// retentionCutoffs returns the per-tier retention cutoffs for the kind of rows that the query
-// reads.
-func (s *queryExecution) retentionCutoffs() []int64 {
-	return s.snapshotState.cutoffs.forRowKind(s.readsFleetRows)
+// planner builds the plan of a request.
+type planner struct {
+	queryRequest
+	*scanner            // reads the rows without which there is no result
+	probe      *scanner // reads the rows that only show nodes and units
+	nodeFilter *nodeFilter
 }
 
-// narrowAllTimeToData replaces the span "all time" with the retained buckets from the first to the
-// last value of the selected metrics and nodes.
-func (s *queryExecution) narrowAllTimeToData() error {
-	var all rows.Counters
-	retained := s.snapshotState.retainedSpan(s.readsFleetRows)
-	for _, m := range s.matchingMetricsIn(retained, s.explicitNodeSet) {
-		t, err := s.view.newMetricSnapshot(m)
-		if err == nil {
-			err = s.countRowAgainstLimit()
+func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
+	plan := &queryPlan{queryRequest: p.queryRequest, rowKind: nodeRows}
+	if !p.query.ByNode && !p.query.Weighs() && p.selectsAllNodes() {
+		plan.rowKind = fleetRows
+	}
+	fleet := plan.rowKind == fleetRows
+	if plan.grid, plan.span, err = p.resolveSpan(fleet); err != nil {
+		return nil, err
+	}
+	plan.storedWindows = p.resolveWindows(plan.grid, fleet)
+	if plan.passes, err = p.planPasses(plan, maxSubwindows); err != nil {
+		return nil, err
+	}
+	if plan.resultSpan = plan.span; p.query.Rolls() && len(plan.passes) > 0 {
+		plan.resultSpan.From = plan.passes[0].Spans()[0].From
+	}
+	merged := plan.span
+	for _, pass := range plan.passes {
+		merged.From = min(merged.From, pass.Spans()[0].From)
+	}
+	read := merged
+	if before, ok := p.query.WindowBefore(plan.span); ok && !p.listsSeveralWindows() {
+		if retained := plan.grid.alignOutward(before); !retained.Empty() {
+			plan.previousSpan, read.From = before, retained.From
 		}
+	}
+
+	metrics, err := p.chooseMetrics(read, p.query.GroupBy, fleet, p.nodeFilter.listedSet)
+	if err != nil {
+		return nil, err
+	}
+	if plan.groups, err = p.groupByLabels(metrics); err != nil {
+		return nil, err
+	}
+	for i := range plan.groups {
+		g := &plan.groups[i]
+		if !fleet {
+			if g.nodes, err = p.selectNodes(g.metrics, plan.grid, merged); err != nil {
+				return nil, err
+			}
+		}
+		units, err := p.findConflictingUnits(plan, g)
 		if err != nil {
+			return nil, err
+		}
+		plan.conflictingUnits = append(plan.conflictingUnits, units...)
+	}
+	slices.Sort(plan.conflictingUnits)
+	plan.conflictingUnits, plan.quarantineCount = slices.Compact(plan.conflictingUnits), p.countQuarantines(plan.resultSpan)
+	return plan, nil
+}
+
+// selectsAllNodes reports whether the query excludes no node with values in its span, and so can
+// read fleet rows. This makes the "All" option of a dashboard variable as fast as no filter.
+func (p *planner) selectsAllNodes() bool {
+	if all := p.nodeFilter.matcher.All(); !all || len(p.nodeConditions) == 0 {
+		return all
+	}
+	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
+	// filter excludes.
+	span := p.newRowGrid(false, nil).alignOutward(p.query.Span)
+	if span.Empty() || span.From > p.query.Span.From || len(p.lowResolutionMetrics()) > 0 {
+		return false
+	}
+	rejected := slices.DeleteFunc(p.nodesActiveIn(span).AppendTo(nil), p.nodeFilter.selects)
+	return len(rejected) == 0 || len(p.matchingMetricsIn(span, newNodeSet(rejected))) == 0
+}
+
+// resolveSpan returns the grid of the query's fleet rows or node rows, and the query's span widened
+// to that grid.
+func (p *planner) resolveSpan(fleet bool) (grid *rowGrid, span window.Span, err error) {
+	var lowResolution []rows.LowResolutionSpan
+	if err = p.checkMetricKnown(); err == nil && fleet {
+		lowResolution, err = p.findLowResolutionSpans()
+	}
+	if err != nil {
+		return nil, span, err
+	}
+	if grid = p.newRowGrid(fleet, lowResolution); !p.query.Span.IsAll() {
+		span = grid.alignOutward(p.query.Span)
+		if p.query.Align == window.Strict && span != p.query.Span {
+			err = alignmentError(grid, p.query.Span, span)
+		}
+		return grid, span, err
+	}
+	all, err := p.sumRetainedCounters(fleet)
+	if all.Count > 0 {
+		span = grid.alignOutward(all.Span(p.cluster.Tiers.Base()))
+	}
+	return grid, span, err
+}
+
+// findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
+// resolution of any selected metric.
+func (p *planner) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err error) {
+	c := p.selection
+	for _, m := range p.lowResolutionMetrics() {
+		if err := p.countRow(); err != nil {
+			return nil, err
+		}
+		if !c.matches(m) || !c.metricVisibility.includes(m) {
+			continue
+		}
+		t, err := p.newMetricSnapshot(m)
+		if err != nil {
+			return nil, err
+		}
+		if t.hasValues() {
+			spans = unionLowResolutionSpans(spans, t.row.LowResolutionSpans)
+		}
+	}
+	return spans, nil
+}
+
+// checkMetricKnown returns window.ErrUnknownMetric if none of the metrics that the selector could
+// match has a value, at any time.
+func (p *planner) checkMetricKnown() error {
+	c := p.selection
+	// try the newest metrics first: they are the least likely to be deleted
+	for _, m := range slices.Backward(c.candidates) {
+		if err := p.countRow(); err != nil {
 			return err
 		}
-		if t.endsBefore(retained.From) {
+		if !c.metricVisibility.includes(m) {
+			continue
+		}
+		if t, err := p.newMetricSnapshot(m); err != nil || t.hasValues() {
+			return err
+		}
+	}
+	if p.countQuarantines(allTime) > 0 {
+		return fmt.Errorf("%q: all of its values are quarantined: %w", c.selector, window.ErrUnknownMetric)
+	}
+	return unknownMetricError(c.selector.String(), p.query.Quarantined)
+}
+
+// alignmentError describes why a span violates window.Strict: it splits a retained bucket or has
+// expired. Query validation cannot check this, because it knows only the base width.
+func alignmentError(grid *rowGrid, requested, aligned window.Span) error {
+	e := &window.InputError{Field: "from", Reason: window.ReasonNotAligned}
+	t := requested.From
+	if !aligned.Empty() && aligned.From == t {
+		e.Field, t = "to", requested.To
+	}
+	at := window.FormatTime(t)
+	if oldest := grid.cutoffs[len(grid.cutoffs)-1]; t < oldest {
+		e.Message = fmt.Sprintf("%s is not kept any more, the oldest kept is %s", at, window.FormatTime(oldest))
+		return e
+	}
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", at, grid.tiers[grid.finestTier(t)].Width)
+	for _, c := range grid.coarseSpans {
+		if c.splitsBucket(t) {
+			e.Message = fmt.Sprintf("%s lies inside a bucket of %s, and some values have no finer timestamp", at, c.Width)
+		}
+	}
+	return e
+}
+
+// sumRetainedCounters returns the value count and time range of the selected metrics and nodes.
+func (p *planner) sumRetainedCounters(fleet bool) (all rows.Counters, _ error) {
+	filter, retained := p.nodeFilter, p.snapshotState.retainedSpan(fleet)
+	add := func(node uint32, c rows.Counters) {
+		if c.Count > 0 && (fleet || filter.selects(node)) {
+			all.Add(c.Count, c.First, true)
+			all.Add(0, c.Last, true)
+		}
+	}
+	for _, m := range p.matchingMetricsIn(retained, filter.listedSet) {
+		t, err := p.readMetric(m)
+		switch {
+		case err != nil:
+		case t.endsBefore(retained.From):
 			// Skip a metric whose values have all expired. Some members may still list it as a
 			// candidate, but all members must give the same result.
 			continue
+		case fleet:
+			add(fleetRowNodeNumber, t.row.Counters)
+		case filter.listedSet != nil && len(filter.listed) <= maxPointLookups:
+			err = p.lookUpSeries(t, filter.listed, add)
+		default:
+			err = p.eachSeries(p.ctx, m, add)
 		}
-		if err := s.sumSelectedCounters(t, &all); err != nil {
-			return err
+		if err != nil {
+			return all, err
 		}
-	}
-	s.span = window.Span{}
-	if all.Count > 0 {
-		s.span = s.newFinestTierFinder().alignOutward(all.Span(s.cluster.Tiers.Base()))
-	}
-	return nil
-}
-
-// planCover sets s.cover to the cover of s.span.
-func (s *queryExecution) planCover() { s.cover = s.appendCover(nil) }
-
-// appendCover appends the cover of s.span to the runs slice, whose buckets must all be earlier. It
-// avoids tiers whose buckets would cross a step boundary, except where all finer tiers have
-// expired.
-func (s *queryExecution) appendCover(runs []window.Run) []window.Run {
-	if s.span.Empty() {
-		return runs
-	}
-	tiers, steps := s.cluster.Tiers, s.query.Steps(nil)
-	for _, c := range s.newFinestTierFinder().splitByFinestTier(s.span) {
-		rolledUp := slices.Clone(s.fileState.rolledUpUntil)
-		for i := c.finestTier + 1; i < len(rolledUp); i++ {
-			if s.step != 0 && !steps.Fit(tiers[i].Width, s.span) {
-				rolledUp[i] = min(rolledUp[i], s.retentionCutoffs()[i-1])
-			}
-		}
-		for _, r := range tiers.CoverKept(c.span, rolledUp, c.effectiveCutoffs(s.fileState.rowDropCutoffs(s.readsFleetRows))) {
-			if n := len(runs); n > 0 && runs[n-1].Width == r.Width && runs[n-1].Span.To == r.Span.From {
-				runs[n-1].Span.To = r.Span.To
-			} else {
-				runs = append(runs, r)
+		for _, b := range t.headBuckets {
+			for _, d := range b.deltas {
+				add(d.nodeNumber, rows.Counters{Count: d.valueCount, First: b.start, Last: b.start})
 			}
 		}
 	}
-	return runs
+	return all, nil
 }
 
-// newFinestTierFinder returns a finestTierFinder for the kind of rows that the query reads. Deletes
-// and quarantines reduce the time resolution of fleet rows only.
-func (s *queryExecution) newFinestTierFinder() *finestTierFinder {
-	all := &finestTierFinder{tiers: s.cluster.Tiers, cutoffs: s.retentionCutoffs(), coarseSpans: s.coarseSpans}
-	if s.readsFleetRows {
-		all.lowResolutionSpans = s.lowResolutionSpans
+// resolveWindows maps the listed windows to buckets.
+func (p *planner) resolveWindows(grid *rowGrid, fleet bool) []StoredWindow {
+	if len(p.windows) == 0 {
+		return nil
 	}
-	return all
+	expired := window.Span{From: p.query.Span.From, To: p.snapshotState.oldestRetainedTime(fleet)}
+	lostValues := expired.From < expired.To && len(p.matchingMetricsIn(expired, p.nodeFilter.listedSet)) > 0
+	stored := make([]StoredWindow, len(p.windows))
+	for i, w := range p.windows {
+		stored[i].Expired = lostValues && w.From < expired.To
+		if outer := grid.alignOutward(w); !outer.Empty() {
+			stored[i].Outer, stored[i].Inner = outer, grid.alignInward(w, outer)
+		}
+	}
+	return stored
 }
 
-// countRowAgainstLimit counts a row against the limit, and periodically checks for cancellation.
-func (s *queryExecution) countRowAgainstLimit() error {
-	if s.rowsRead++; s.maxRows > 0 && s.rowsRead > s.maxRows {
-		return tooManyRowsError(s.maxRows)
+// maxExaminedWindows limits the sliding windows of a query before duplicates are removed. It
+// exceeds window.MaxPoints, because windows that align to the same buckets give only one result.
+const maxExaminedWindows = 10 * window.MaxPoints
+
+// planPasses divides the windows of the query into passes. Each sliding or listed window is widened
+// exactly as in a query of that window alone. Consecutive windows that widen to the same span give
+// one result.
+func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) (passes []scanPass, _ error) {
+	q, grid := &p.query, plan.grid
+	var windows []window.Span
+	add := func(w window.Span) {
+		if !w.Empty() && (len(windows) == 0 || w != windows[len(windows)-1]) {
+			windows = append(windows, w)
+		}
 	}
-	if s.rowsRead%contextCheckInterval == 0 {
-		return s.checkAborted(s.ctx)
+	switch {
+	case p.listsSeveralWindows():
+		for _, w := range plan.storedWindows {
+			add(w.Outer)
+		}
+	case plan.span.Empty():
+	case q.Rolls():
+		step := window.Width(q.Step / time.Second)
+		tooMany := plan.span.Outward(step).Seconds()/int64(step) > maxExaminedWindows
+		q.Steps(grid.splitsBucket).Windows(plan.span, q.Range, func(w window.Span) bool {
+			add(grid.alignOutward(w))
+			tooMany = tooMany || len(windows) > window.MaxPoints
+			return !tooMany
+		})
+		if tooMany {
+			return nil, evaluate.LimitError("step", window.MaxPoints, "points")
+		}
+	default:
+		steps := q.Steps(nil)
+		cover := grid.appendCover(nil, plan.span, func(w window.Width) bool { return q.Step != 0 && !steps.Fit(w, plan.span) })
+		return []scanPass{{evaluate.StepPass(*q, plan.span, grid.splitsBucket), cover}}, nil
 	}
-	return nil
+	for _, pass := range evaluate.WindowPasses(*q, windows, maxSubwindows) {
+		passes = append(passes, scanPass{pass, grid.cover(pass.Spans()...)})
+	}
+	return passes, nil
 }
 
-// stepSpanContaining returns the span of the result that includes time t. This is normally one
-// step. Adjacent steps are joined if their boundary would split a bucket, either of the finest
-// retained tier or of coarse values.
-func (s *queryExecution) stepSpanContaining(t int64) window.Span {
-	if s.step == 0 {
-		return s.span
+// groupByLabels groups metrics or totals by their values of the GroupBy labels, and sorts
+// the groups by those values. Without GroupBy it returns one group, even if there are no metrics.
+func (p *planner) groupByLabels(targets []*metricSnapshot) ([]metricGroup, error) {
+	if len(p.query.GroupBy) == 0 {
+		return []metricGroup{{metrics: targets}}, nil
 	}
-	resolution := s.newFinestTierFinder()
-	steps := s.query.Steps(resolution.splitsBucket)
-	at := steps.At(t)
-	for at.From > s.span.From && resolution.splitsBucket(at.From) {
-		at.From = steps.At(at.From - 1).From
+	byValues := make(map[string]int)
+	var groups []metricGroup
+	keyOf := labelValuesKey
+	if p.groupKey != nil {
+		keyOf = p.groupKey
 	}
-	for at.To < s.span.To && resolution.splitsBucket(at.To) {
-		at.To = steps.At(at.To).To
+	for _, t := range targets {
+		labels := t.metricForResultLabels.nameWithLabels().Group(p.query.GroupBy)
+		key := keyOf(labels)
+		at, ok := byValues[key]
+		if !ok {
+			if at = len(groups); at == window.MaxGroups {
+				return nil, evaluate.LimitError("group_by", window.MaxGroups, "groups")
+			}
+			byValues[key], groups = at, append(groups, metricGroup{labels: labels})
+		}
+		groups[at].metrics = append(groups[at].metrics, t)
+		if err := p.countRow(); err != nil {
+			return nil, err
+		}
 	}
-	return at.Intersect(s.span)
+	slices.SortFunc(groups, func(a, b metricGroup) int {
+		return slices.CompareFunc(a.labels, b.labels, func(x, y window.Label) int { return strings.Compare(x.Value, y.Value) })
+	})
+	return groups, nil
 }
 
-// buildResult builds a Result from a merged sketch.
-func (s *queryExecution) buildResult(acc *sketch.Accumulator, p *pendingResult) window.Result {
-	r := window.Result{Labels: s.currentResultGroup.labels, Node: p.nodeID, Span: p.span, Nodes: p.nodeCount}
-	if r.Count = acc.Count(); r.Count > 0 && !s.needsOnlyCounts {
-		s.query.Describe(&r, acc)
-		r.Explain(acc, s.cluster.Precision)
+// labelValuesKey joins label values into a map key. It separates them with NUL, which no value
+// contains.
+func labelValuesKey(labels []window.Label) string {
+	var b strings.Builder
+	for _, l := range labels {
+		b.WriteString(l.Value)
+		b.WriteByte(0)
 	}
-	return r
+	return b.String()
 }
 
-// enforcePointLimit enforces window.MaxPoints, which query validation cannot do for a query over
-// all time.
-func (s *queryExecution) enforcePointLimit() error {
-	if s.pointCount++; s.step > 0 && s.pointCount > window.MaxPoints {
-		return limitExceededError("step", window.MaxPoints, "points")
+// selectNodes returns the selected nodes that may have values of the metrics in a span, ascending.
+// It does no work for nodes that stopped before the span.
+func (p *planner) selectNodes(metrics []*metricSnapshot, grid *rowGrid, span window.Span) ([]uint32, error) {
+	if p.nodeFilter.listedSet != nil {
+		return p.nodeFilter.listed, nil
 	}
-	return nil
+	nodes, err := p.probe.findNodes(metrics, grid.cover(grid.alignOutward(span)))
+	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
 }
 
-// rowError returns a *DamagedError that names a row.
-func (v *view) rowError(m *metric, table string, node string, b window.Bucket, err error) error {
-	return newDamagedError(table, describeRow(m.name, node, b), err)
+// findConflictingUnits returns the units of a group, if it merges several. A metric counts only if
+// the selected nodes have values of it in the query's windows. So an old unit is no longer reported
+// once its values have left them.
+func (p *planner) findConflictingUnits(plan *queryPlan, g *metricGroup) (units []string, _ error) {
+	byUnit := make(map[string][]*metricSnapshot)
+	for _, t := range g.metrics {
+		if unit := t.metricForResultLabels.unit; unit != "" {
+			byUnit[unit] = append(byUnit[unit], t)
+		}
+	}
+	if len(byUnit) < 2 {
+		return nil, nil
+	}
+	visit := func(bucketRows) error { return errFound }
+	if plan.rowKind == nodeRows {
+		reader := p.probe.newNodeRowReader(g.nodes, nodeRowKeys)
+		visit = func(b bucketRows) error { return reader.read(b, func(int, evaluate.Row) error { return errFound }) }
+	}
+	for unit, metrics := range byUnit {
+		if err := p.eachBucket(metrics, plan.grid.cover(plan.resultSpan), visit); errors.Is(err, errFound) {
+			units = append(units, unit)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	if len(units) < 2 {
+		return nil, nil
+	}
+	return units, nil
 }
 
 // countQuarantines returns how many active quarantines may exclude values from a result over span.
-func (s *queryExecution) countQuarantines(span window.Span) (n int) {
-	if s.query.Quarantined {
+func (p *planner) countQuarantines(span window.Span) (n int) {
+	if p.query.Quarantined {
 		return 0
 	}
 	if span.Empty() {
-		span = s.query.Span
+		span = p.query.Span
 	}
-	if s.query.Span.IsAll() {
+	if p.query.Span.IsAll() {
 		span = allTime // quarantined values may be older or newer than all visible values
 	}
-	requested := Quarantine{Deletion: Deletion{Nodes: s.query.Nodes, Span: span}}
-	for i := range s.snapshotState.quarantineRules {
-		r := &s.snapshotState.quarantineRules[i]
-		if !r.Release && window.Metric(r.Metric).Name() == s.selection.selector.Name() && r.mayOverlap(&requested) && s.quarantineApplies(r, s.snapshotState.quarantineRules[i+1:], &requested) {
+	requested := Quarantine{Deletion: Deletion{Nodes: p.query.Nodes, Span: span}}
+	for i := range p.snapshotState.quarantineRules {
+		r := &p.snapshotState.quarantineRules[i]
+		if !r.Release && window.Metric(r.Metric).Name() == p.selection.selector.Name() && r.mayOverlap(&requested) &&
+			p.quarantineApplies(r, p.snapshotState.quarantineRules[i+1:], &requested) {
 			n++
 		}
 	}
 	return n
+}
+
+// nodeConditions are conditions that the ID of a node must all meet.
+type nodeConditions []LabelCondition
+
+func (l nodeConditions) match(id string) bool {
+	return !slices.ContainsFunc(l, func(c LabelCondition) bool { return !c.Match(id) })
+}
+
+// nodeCallback adapts the callback Node of a Filter or WindowsQuery to a condition.
+type nodeCallback func(id string) bool
+
+func (nodeCallback) Label() string          { return match.Node }
+func (nodeCallback) Equals() (string, bool) { return "", false }
+func (f nodeCallback) Match(id string) bool { return callUnguarded(f, id) }
+
+// splitConditions separates the conditions on labels from those on the node. The latter include the
+// callback, unless it is nil.
+func splitConditions(all []LabelCondition, callback nodeCallback) (labels []LabelCondition, nodes nodeConditions) {
+	for _, c := range all {
+		if c.Label() == match.Node {
+			nodes = append(nodes, c)
+		} else {
+			labels = append(labels, c)
+		}
+	}
+	if callback != nil {
+		nodes = append(nodes, callback)
+	}
+	return labels, nodes
+}
+
+// callUnguarded calls a function of the caller. A panic in it stays a panic, instead of being
+// reported as file corruption.
+func callUnguarded[A, R any](fn func(A) R, arg A) (result R) {
+	_ = fileops.Unguarded(func() error { // there is no error to handle, because the function below returns nil
+		result = fn(arg)
+		return nil
+	})
+	return result
+}
+
+// nodeFilter applies the node patterns and conditions of a query. It tests each node only once.
+type nodeFilter struct {
+	view       *view
+	matcher    window.NodeMatcher
+	conditions nodeConditions
+
+	// The selected nodes, ascending, if the query lists them without wildcards. Otherwise the set is nil.
+	listed    []uint32
+	listedSet *rows.NodeSet
+
+	tested, selected rows.NodeSet
+}
+
+func newNodeFilter(v *view, matcher window.NodeMatcher, conditions nodeConditions) *nodeFilter {
+	f := &nodeFilter{view: v, matcher: matcher, conditions: conditions}
+	if ids, ok := matcher.Exact(); ok {
+		f.listed = f.filter(v.lookUpNodes(ids))
+		f.listedSet = newNodeSet(f.listed)
+	}
+	return f
+}
+
+func (f *nodeFilter) selects(node uint32) bool {
+	if f.matcher.All() && len(f.conditions) == 0 {
+		return true
+	}
+	if f.tested.Add(node) {
+		if id := f.view.nodes.ID(node); f.matcher.Match(id) && f.conditions.match(id) {
+			f.selected.Add(node)
+		}
+	}
+	return f.selected.Has(node)
+}
+
+// filter removes the nodes that are not selected, in place.
+func (f *nodeFilter) filter(nodes []uint32) []uint32 {
+	return slices.DeleteFunc(nodes, func(n uint32) bool { return !f.selects(n) })
 }

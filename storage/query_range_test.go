@@ -5,38 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// slidingNodeCounter must count the same nodes as a separate set for each window.
-func TestSlidingNodeCounter_AgreesWithSets(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		all := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 130), 0, 40), 1, 12).Draw(t, "slices")
-		var recent slidingNodeCounter
-		first := 0
-		for i, nodes := range all {
-			var set, want rows.NodeSet
-			addAll(&set, nodes)
-			recent.add(&set)
-			first = rapid.IntRange(first, i).Draw(t, "first")
-			for _, nodes := range all[first : i+1] {
-				addAll(&want, nodes)
-			}
-			if got := recent.countInLastSubwindows(i + 1 - first); got != want.Count {
-				t.Fatalf("slices %d to %d have %d nodes, want %d", first, i, got, want.Count)
-			}
-		}
-	})
-}
-
-func addAll(set *rows.NodeSet, numbers []uint32) {
-	for _, n := range numbers {
-		set.Add(n)
-	}
-}
 
 // With windows of an hour and steps of a minute, each row is in sixty windows but is read once.
 func TestRolling_ReadsARowOnce(t *testing.T) {

@@ -2,24 +2,444 @@ package storage
 
 import (
 	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"math"
 	"slices"
+	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// contextCheckInterval is how many rows are read between two checks for cancellation.
+const contextCheckInterval = 256
+
+const (
+	// Up to maxPointLookups nodes are looked up one by one, instead of listing all nodes of a
+	// metric or bucket.
+	maxPointLookups = 8
+
+	// Node rows of up to maxCopiedRowBytes are copied when they are buffered. Each would otherwise
+	// keep a whole decompressed block in memory.
+	maxCopiedRowBytes = 128
+)
+
+// errFound ends a scan at its first row.
+var errFound = errors.New("found")
+
+// queryLimits bound the cost of one query. Tests make them small.
+type queryLimits struct {
+	// maxLabelSets limits the metrics that a query reads, and so its memory. Each metric needs
+	// about 1 KiB for its counters and a cursor.
+	maxLabelSets int
+
+	// maxRows limits the rows that a scanner reads, and so the time of a query.
+	maxRows int
+
+	// maxLiveSeriesGroups bounds the result of LiveGroups, at about 150 bytes for each group.
+	maxLiveSeriesGroups int
+}
+
+var defaultQueryLimits = queryLimits{maxLabelSets: 1 << 18, maxRows: 1 << 27, maxLiveSeriesGroups: 1 << 19}
+
+func (l queryLimits) withoutRowLimit() queryLimits {
+	l.maxRows = math.MaxInt
+	return l
+}
+
+// scanner reads the rows of a view within limits. It knows nothing of results.
+type scanner struct {
+	*view
+	ctx    context.Context
+	limits queryLimits
+
+	rowsRead    int // all work that counts towards limits.maxRows
+	rowsYielded int // a row and the head's deltas in its bucket count as one
+}
+
+func newScanner(ctx context.Context, v *view, limits queryLimits) *scanner {
+	return &scanner{view: v, ctx: ctx, limits: limits}
+}
+
+// countRow counts a row against the limit, and periodically checks for cancellation.
+func (s *scanner) countRow() error {
+	if s.rowsRead++; s.rowsRead > s.limits.maxRows {
+		return &window.InputError{
+			Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(s.limits.maxRows),
+			Message: fmt.Sprintf("the query reads more than %d rows: "+
+				"narrow the selector, or ask for a shorter span, fewer nodes or a longer step", s.limits.maxRows),
+		}
+	}
+	if s.rowsRead%contextCheckInterval == 0 {
+		return s.Aborted()
+	}
+	return nil
+}
+
+// Aborted implements evaluate.Source.
+func (s *scanner) Aborted() error { return s.checkAborted(s.ctx) }
+
+// RowError implements evaluate.Source. It returns a *DamagedError that names the row.
+func (s *scanner) RowError(r evaluate.Row, cause error) error {
+	table, node := rows.FleetTable(r.Bucket.Width), window.AllNodes
+	if r.Node != fleetRowNodeNumber {
+		table, node = rows.NodeTable(r.Bucket.Width), s.nodes.ID(r.Node)
+	}
+	if r.Unflushed {
+		table = "head"
+	}
+	return newDamagedError(table, describeRow(r.Metric, node, r.Bucket), cause)
+}
+
+func (s *scanner) idsOf(nodes []uint32) []string {
+	ids := make([]string, len(nodes))
+	for i, n := range nodes {
+		ids[i] = s.nodes.ID(n)
+	}
+	return ids
+}
+
+// sortedByID returns a copy of the nodes in the order of their IDs.
+func (s *scanner) sortedByID(nodes []uint32) []uint32 {
+	nodes = slices.Clone(nodes)
+	slices.SortFunc(nodes, func(a, b uint32) int { return strings.Compare(s.nodes.ID(a), s.nodes.ID(b)) })
+	return nodes
+}
+
+// readMetric returns the snapshot of a metric, which counts as a row.
+func (s *scanner) readMetric(m *metric) (*metricSnapshot, error) {
+	t, err := s.newMetricSnapshot(m)
+	return t, cmp.Or(err, s.countRow())
+}
+
+// chooseMetrics returns the totals that can serve a query in a span, or else the selected metrics
+// that may have values there. If nodes is not nil, it skips metrics that have none of those nodes.
+func (s *scanner) chooseMetrics(span window.Span, groupBy []string, fleet bool, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
+	if totals, ok, err := s.totalsForSpan(span, groupBy, fleet); ok || err != nil {
+		return totals, err
+	}
+	metrics := s.matchingMetricsIn(span, nodes)
+	if most := s.limits.maxLabelSets; len(metrics) > most {
+		return nil, &window.InputError{
+			Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(most),
+			Message: fmt.Sprintf("%s selects %d label sets that have to be read one by one, and a query has memory for %d: "+
+				"narrow the selector, or filter and group by a single label", s.selection.selector, len(metrics), most),
+		}
+	}
+	chosen := make([]*metricSnapshot, 0, len(metrics))
+	for _, m := range metrics {
+		t, err := s.readMetric(m)
+		if err != nil {
+			return nil, err
+		}
+		if t.hasValues() { // a metric without values was deleted, or is newer than the snapshot
+			chosen = append(chosen, t)
+		}
+	}
+	return chosen, nil
+}
+
+// findNodes returns the nodes that have values of the metrics in a cover. It decodes no sketches.
+func (s *scanner) findNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, error) {
+	nodes := new(rows.NodeSet)
+	return nodes, s.eachBucket(metrics, cover, func(b bucketRows) error { return s.addNodesOf(&b, nodes) })
+}
+
+// addNodesOf adds the nodes with values in a bucket to a set, which counts as a row.
+func (s *scanner) addNodesOf(b *bucketRows, nodes *rows.NodeSet) error {
+	if b.fleetRow.Sketch != nil {
+		if err := nodes.Union(b.fleetRow.Set, s.nodes.Len()); err != nil {
+			return s.RowError(b.storedFleetRow(), err)
+		}
+	}
+	for _, h := range b.headBuckets {
+		for _, d := range h.deltas {
+			nodes.Add(d.nodeNumber)
+		}
+	}
+	return s.countRow()
+}
+
+// headRow returns the row for a sketch in the head bucket of a metric.
+func (s *scanner) headRow(m *metric, start int64, node uint32, sketch []byte) evaluate.Row {
+	return evaluate.Row{Sketch: sketch, Metric: m.name, Bucket: s.cluster.Tiers.Base().Bucket(start), Node: node, Unflushed: true}
+}
+
+// rowKind names the rows that a scan yields.
+type rowKind uint8
+
+const (
+	fleetRows   rowKind = iota // all nodes merged
+	nodeRows                   // one for each node
+	nodeRowKeys                // node rows whose sketches may be omitted, so only fleet rows are read
+)
+
+// sketchScan yields the rows of several metrics in order of time. It holds only one bucket per
+// metric in memory. It implements evaluate.Scan.
+type sketchScan struct {
+	*scanner
+	sources    []*metricSnapshot
+	nodeReader *nodeRowReader // nil for fleet rows
+	cursors    []bucketCursor
+	seenNodes  rows.NodeSet // in the last call of ReadUntil
+}
+
+// newSketchScan returns a scan that is empty until seek is called. For node rows, nodes must ascend.
+func (s *scanner) newSketchScan(metrics []*metricSnapshot, kind rowKind, nodes []uint32) *sketchScan {
+	if kind == fleetRows {
+		return &sketchScan{scanner: s, sources: metrics}
+	}
+	return &sketchScan{scanner: s, sources: s.metricsWithSelectedNodes(metrics, nodes), nodeReader: s.newNodeRowReader(nodes, kind)}
+}
+
+// seek positions the scan at the first bucket of a cover.
+func (s *sketchScan) seek(cover []window.Run) error {
+	s.cursors = slices.Grow(s.cursors[:0], len(s.sources))
+	for _, t := range s.sources {
+		c := s.newBucketCursor(t, cover)
+		if err := cmp.Or(c.next(), s.countRow()); err != nil {
+			return err
+		}
+		if c.hasBucket {
+			s.cursors = append(s.cursors, c)
+		}
+	}
+	return nil
+}
+
+func (s *sketchScan) NextStart() (int64, bool) {
+	least, some := window.MaxTime, false
+	for i := range s.cursors {
+		if c := &s.cursors[i]; c.hasBucket {
+			least, some = min(least, c.Start), true
+		}
+	}
+	return least, some
+}
+
+func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) (err error) {
+	s.seenNodes.Reset()
+	for i := range s.cursors {
+		for c := &s.cursors[i]; c.hasBucket && c.Start < end; {
+			if s.nodeReader == nil {
+				err = s.readFleetRows(&c.bucketRows, yield)
+			} else {
+				err = s.nodeReader.read(c.bucketRows, func(at int, r evaluate.Row) error {
+					s.seenNodes.Add(r.Node)
+					return yield(at, r)
+				})
+			}
+			if err == nil {
+				err = c.next()
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return s.Aborted()
+}
+
+func (s *sketchScan) Nodes() (int, iter.Seq2[uint32, uint64]) {
+	return s.seenNodes.Count, s.seenNodes.Words()
+}
+
+// readFleetRows yields the stored fleet row of a bucket, and the head's deltas in it.
+func (s *sketchScan) readFleetRows(b *bucketRows, yield func(int, evaluate.Row) error) error {
+	s.rowsYielded++
+	if b.fleetRow.Sketch != nil {
+		if err := yield(0, b.storedFleetRow()); err != nil {
+			return err
+		}
+	}
+	for _, h := range b.headBuckets {
+		merged, err := s.mergeHeadBucket(b.metric, h)
+		row := s.headRow(b.metric, h.start, fleetRowNodeNumber, merged.sketch)
+		if err != nil {
+			return s.RowError(row, err)
+		}
+		if merged.deltaCount > 0 {
+			if err := yield(0, row); err != nil {
+				return err
+			}
+		}
+		for _, d := range h.deltas[merged.deltaCount:] {
+			row.Node, row.Sketch = d.nodeNumber, d.sketch
+			if err := yield(0, row); err != nil {
+				return err
+			}
+		}
+	}
+	return s.addNodesOf(b, &s.seenNodes)
+}
+
+// mergeHeadBucket returns a cached merge of most deltas of a head bucket. Queries and the flush
+// share it, so each delta is decoded for the fleet row only once.
+func (s *scanner) mergeHeadBucket(m *metric, c bucketView) (mergedDeltas, error) {
+	if len(c.deltas) <= maxUnmergedDeltas {
+		return mergedDeltas{}, nil
+	}
+	acc := accpool.Get(s.cluster.Precision)
+	defer accpool.Put(acc)
+	m.mergeCacheMu.Lock()
+	defer m.mergeCacheMu.Unlock()
+	return c.bucket.mergeAndCacheDeltas(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))
+}
+
+// nodeRowReader reads the rows of the selected nodes, bucket by bucket.
+type nodeRowReader struct {
+	*scanner
+	selectedNodes []uint32 // ascending
+	kind          rowKind
+
+	storedNodes         []uint32
+	selectedNodeIndexes []int
+	// lastCountedBucketByNode prevents counting a node twice in one bucket. It holds the value that
+	// bucketsRead had when each node was last counted.
+	lastCountedBucketByNode []int64
+	bucketsRead             int64
+	slab                    rows.Slab
+}
+
+func (s *scanner) newNodeRowReader(nodes []uint32, kind rowKind) *nodeRowReader {
+	return &nodeRowReader{scanner: s, selectedNodes: nodes, kind: kind, lastCountedBucketByNode: make([]int64, len(nodes))}
+}
+
+// read yields the selected nodes' rows in one bucket, each with the index of its node: first the
+// stored rows, then the head's deltas.
+func (r *nodeRowReader) read(b bucketRows, yield func(int, evaluate.Row) error) error {
+	r.bucketsRead++
+	if err := r.countRow(); err != nil {
+		return err
+	}
+	if b.fleetRow.Sketch != nil {
+		if err := r.readStoredRows(&b, yield); err != nil {
+			return err
+		}
+	}
+	for _, h := range b.headBuckets {
+		for _, d := range h.deltas {
+			if at, ok := slices.BinarySearch(r.selectedNodes, d.nodeNumber); ok {
+				if err := cmp.Or(r.countNodeRow(at), yield(at, r.headRow(b.metric, h.start, d.nodeNumber, d.sketch))); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// readStoredRows requires a stored row for every node in the node set of the fleet row.
+func (r *nodeRowReader) readStoredRows(b *bucketRows, yield func(int, evaluate.Row) error) error {
+	positions, err := r.selectedNodeIndexesIn(b.fleetRow.Set)
+	if err != nil {
+		return r.RowError(b.storedFleetRow(), err)
+	}
+	table, row := r.rowReader.Nodes(b.Width), evaluate.Row{Metric: b.metric.name, Bucket: b.Bucket}
+	for _, at := range positions {
+		if row.Node = r.selectedNodes[at]; r.kind == nodeRows {
+			if row.Sketch, err = table.GetRequired(rows.Key{Start: b.Start, Metric: b.metric.number, Node: row.Node}); err != nil {
+				return r.RowError(row, err)
+			}
+			if len(row.Sketch) <= maxCopiedRowBytes {
+				row.Sketch = r.slab.Copy(row.Sketch)
+			}
+		}
+		if err := r.countNodeRow(at); err != nil {
+			return err
+		}
+		if err := yield(at, row); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// countNodeRow counts a row of the node with the given index.
+func (r *nodeRowReader) countNodeRow(at int) error {
+	if r.lastCountedBucketByNode[at] != r.bucketsRead {
+		r.lastCountedBucketByNode[at] = r.bucketsRead
+		r.rowsYielded++
+	}
+	return r.countRow()
+}
+
+// selectedNodeIndexesIn returns the indexes of the selected nodes that are in an encoded set. The
+// work is bounded by the smaller of the two sets.
+func (r *nodeRowReader) selectedNodeIndexesIn(set []byte) ([]int, error) {
+	r.selectedNodeIndexes = r.selectedNodeIndexes[:0]
+	if len(r.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(r.selectedNodes) < 8*len(set) {
+		for at, node := range r.selectedNodes {
+			ok, err := rows.HasNumber(set, node)
+			if err != nil {
+				return nil, err
+			}
+			if ok {
+				r.selectedNodeIndexes = append(r.selectedNodeIndexes, at)
+			}
+		}
+		return r.selectedNodeIndexes, nil
+	}
+	var err error
+	if r.storedNodes, err = rows.AppendNumbers(r.storedNodes[:0], set, r.nodes.Len()); err != nil {
+		return nil, err
+	}
+	stored := r.storedNodes
+	for at := 0; at < len(r.selectedNodes) && len(stored) > 0; {
+		switch node := r.selectedNodes[at]; {
+		case node == stored[0]:
+			r.selectedNodeIndexes = append(r.selectedNodeIndexes, at)
+			at, stored = at+1, stored[1:]
+		case node < stored[0]:
+			n, _ := slices.BinarySearch(r.selectedNodes[at:], stored[0])
+			at += n
+		default:
+			n, _ := slices.BinarySearch(stored, node)
+			stored = stored[n:]
+		}
+	}
+	return r.selectedNodeIndexes, nil
+}
+
 // bucketRows is one bucket of a metric: its stored fleet row, the head's deltas in it, or both.
 type bucketRows struct {
 	window.Bucket
+	metric      *metric
 	tier        int
 	fleetRow    rows.FleetRow // empty if the file has no row for the bucket
 	headBuckets []bucketView
 }
 
-// bucketScan iterates over the buckets of one metric in a cover, oldest first. It finds the stored
+func (b *bucketRows) storedFleetRow() evaluate.Row {
+	return evaluate.Row{Sketch: b.fleetRow.Sketch, Metric: b.metric.name, Bucket: b.Bucket, Node: fleetRowNodeNumber}
+}
+
+// eachBucket calls fn for every bucket of the metrics or totals in a cover, metric by metric.
+func (v *view) eachBucket(metrics []*metricSnapshot, cover []window.Run, fn func(bucketRows) error) error {
+	for _, t := range metrics {
+		c := v.newBucketCursor(t, cover)
+		err := c.next()
+		for ; err == nil && c.hasBucket; err = c.next() {
+			if err := fn(c.bucketRows); err != nil {
+				return err
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bucketCursor iterates over the buckets of one metric in a cover, oldest first. It finds the stored
 // buckets through their fleet rows. Data that is only in the head is returned in base buckets.
-type bucketScan struct {
-	query    *queryExecution
+type bucketCursor struct {
+	view     *view
 	snapshot *metricSnapshot
 	// sequences of equal-width buckets that are still to be read; the first is being read
 	remainingBucketRuns  []window.Run
@@ -27,7 +447,7 @@ type bucketScan struct {
 
 	cursors          []rows.FleetCursor // one cursor per tier, created on first use
 	tier             int                // tier of the buckets being read
-	bucketRunStarted bool               // true once the scan is positioned in remainingBucketRuns[0]
+	bucketRunStarted bool               // true once the cursor is positioned in remainingBucketRuns[0]
 	firstAndLastRow  rows.Ends          // first and last fleet row in the current tier
 	// part of the current run of buckets whose rows have not been read from the state file yet
 	unreadStoredSpan window.Span
@@ -35,29 +455,16 @@ type bucketScan struct {
 	hasNextRow       bool
 
 	bucketRows      // the current bucket
-	hasBucket  bool // false once the scan is exhausted
+	hasBucket  bool // false once the cursor is exhausted
 }
 
-// newBucketScan returns a scan of a metric or total over the buckets in s.cover, positioned at the
-// first bucket.
-func (s *queryExecution) newBucketScan(t *metricSnapshot) (bucketScan, error) {
-	c := bucketScan{query: s, snapshot: t, remainingBucketRuns: s.cover, remainingHeadBuckets: t.headBuckets}
-	return c, c.next()
-}
-
-// eachBucketOfCurrentMetric calls fn for every bucket of the metric or total being read.
-func (s *queryExecution) eachBucketOfCurrentMetric(fn func(bucketRows) error) error {
-	c, err := s.newBucketScan(s.metricSnapshot)
-	for ; err == nil && c.hasBucket; err = c.next() {
-		if err := fn(c.bucketRows); err != nil {
-			return err
-		}
-	}
-	return err
+// newBucketCursor returns a cursor before the first bucket of a metric or total.
+func (v *view) newBucketCursor(t *metricSnapshot, cover []window.Run) bucketCursor {
+	return bucketCursor{view: v, snapshot: t, remainingBucketRuns: cover, remainingHeadBuckets: t.headBuckets}
 }
 
 // next advances to the next bucket.
-func (c *bucketScan) next() error {
+func (c *bucketCursor) next() error {
 	for c.hasBucket = false; len(c.remainingBucketRuns) > 0; c.remainingBucketRuns, c.bucketRunStarted = c.remainingBucketRuns[1:], false {
 		if err := c.startBucketRun(); err != nil {
 			return err
@@ -67,25 +474,27 @@ func (c *bucketScan) next() error {
 			until = c.nextRow.Start
 		}
 		if len(c.remainingHeadBuckets) > 0 && c.remainingHeadBuckets[0].start < until {
-			n := countBucketsWithSameStart(c.remainingHeadBuckets)
-			base := c.query.cluster.Tiers.Base()
-			c.bucketRows, c.hasBucket = bucketRows{Bucket: base.Bucket(c.remainingHeadBuckets[0].start), headBuckets: c.remainingHeadBuckets[:n]}, true
-			c.remainingHeadBuckets = c.remainingHeadBuckets[n:]
+			c.setBucket(bucketRows{Bucket: c.view.cluster.Tiers.Base().Bucket(c.remainingHeadBuckets[0].start)})
 			return nil
 		}
 		if c.hasNextRow {
-			n := countBucketsBefore(c.remainingHeadBuckets, c.nextRow.End())
-			c.bucketRows, c.hasBucket = c.nextRow, true
-			c.headBuckets, c.remainingHeadBuckets = c.remainingHeadBuckets[:n], c.remainingHeadBuckets[n:]
+			c.setBucket(c.nextRow)
 			return c.readNextRow()
 		}
 	}
 	return nil
 }
 
-// startBucketRun positions the scan at the next sequence of equal-width buckets, unless it is there
+// setBucket makes b the current bucket, and adds the head's buckets in it.
+func (c *bucketCursor) setBucket(b bucketRows) {
+	n := countBucketsBefore(c.remainingHeadBuckets, b.End())
+	c.bucketRows, c.hasBucket = b, true
+	c.metric, c.headBuckets, c.remainingHeadBuckets = c.snapshot.metric, c.remainingHeadBuckets[:n], c.remainingHeadBuckets[n:]
+}
+
+// startBucketRun positions the cursor at the next sequence of equal-width buckets, unless it is there
 // already.
-func (c *bucketScan) startBucketRun() error {
+func (c *bucketCursor) startBucketRun() error {
 	if c.bucketRunStarted {
 		return nil
 	}
@@ -93,29 +502,29 @@ func (c *bucketScan) startBucketRun() error {
 	run := c.remainingBucketRuns[0]
 	n, _ := slices.BinarySearchFunc(c.remainingHeadBuckets, run.Span.From, func(b bucketView, t int64) int { return cmp.Compare(b.start, t) })
 	c.remainingHeadBuckets = c.remainingHeadBuckets[n:]
-	c.tier = slices.IndexFunc(c.query.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
+	c.tier = slices.IndexFunc(c.view.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
 	c.firstAndLastRow = c.snapshot.row.EndsOf(c.tier)
 	if c.unreadStoredSpan = c.firstAndLastRow.Clip(run.Span); c.unreadStoredSpan.Empty() {
 		return nil
 	}
 	if c.cursors == nil {
-		c.cursors = make([]rows.FleetCursor, len(c.query.cluster.Tiers))
+		c.cursors = make([]rows.FleetCursor, len(c.view.cluster.Tiers))
 	}
 	if !c.cursors[c.tier].Valid() {
-		c.cursors[c.tier] = c.query.view.rowReader.Fleet(run.Width).Cursor(c.snapshot.metric.number)
+		c.cursors[c.tier] = c.view.rowReader.Fleet(run.Width).Cursor(c.snapshot.metric.number)
 	}
 	return c.readNextRow()
 }
 
 // readNextRow reads the next fleet row of the current tier from the file into c.nextRow.
-func (c *bucketScan) readNextRow() error {
+func (c *bucketCursor) readNextRow() error {
 	width := c.remainingBucketRuns[0].Width
 	row, err := c.cursors[c.tier].Next(c.unreadStoredSpan)
 	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}
 	if c.hasNextRow = err == nil && row.Sketch != nil; err != nil {
-		return c.query.rowError(c.snapshot.metric, rows.FleetTable(width), window.AllNodes, width.Bucket(row.Start), err)
+		return newDamagedError(rows.FleetTable(width), describeRow(c.snapshot.metric.name, window.AllNodes, width.Bucket(row.Start)), err)
 	}
 	if c.hasNextRow {
 		c.nextRow = bucketRows{Bucket: window.Bucket{Start: row.Start, Width: width}, tier: c.tier, fleetRow: row.FleetRow}
@@ -137,115 +546,4 @@ func countBucketsBefore(headBuckets []bucketView, t int64) int {
 // first.
 func countBucketsWithSameStart(headBuckets []bucketView) int {
 	return countBucketsBefore(headBuckets, headBuckets[0].start+1)
-}
-
-// scanResults scans the metrics of the current result group, one result at a time. It calls row for
-// each bucket of a result, metric by metric, and then calls t to complete that result. It holds
-// only one bucket per metric in memory.
-func (s *queryExecution) scanResults(row func(bucketRows) error, t resultCollector) error {
-	s.pointCount = 0
-	if s.query.Rolls() {
-		return s.eachWindow(row, t)
-	}
-	s.span, s.step = s.alignedWindow, s.query.Step
-	return s.eachStep(row, t.onResultEnd)
-}
-
-// scanResultsOfNodes calls scanResults, but skips the metrics that have no values from the given
-// nodes.
-func (s *queryExecution) scanResultsOfNodes(nodes []uint32, row func(bucketRows) error, t resultCollector) error {
-	all := s.currentResultGroup.metrics
-	defer func() { s.currentResultGroup.metrics = all }()
-	s.currentResultGroup.metrics = s.metricsWithSelectedNodes(all, nodes)
-	return s.scanResults(row, t)
-}
-
-// eachStep scans s.span step by step, and calls done after each step that has rows.
-func (s *queryExecution) eachStep(row func(bucketRows) error, done func(nodes int) error) error {
-	s.planCover()
-	scans, err := s.newBucketScans()
-	if err != nil {
-		return err
-	}
-	for {
-		t, ok := earliestBucketStart(scans)
-		if !ok {
-			return nil
-		}
-		s.resultSpan = s.stepSpanContaining(t)
-		if err := s.enforcePointLimit(); err != nil {
-			return err
-		}
-		s.nodeSet.Reset()
-		if err := s.advanceScansUntil(s.resultSpan.To, scans, row); err != nil {
-			return err
-		}
-		if err := done(s.nodeSet.Count); err != nil {
-			return err
-		}
-	}
-}
-
-// newBucketScans returns a scan over the buckets in s.cover for each metric of the current result
-// group. It omits metrics without rows there.
-func (s *queryExecution) newBucketScans() ([]bucketScan, error) {
-	scans := make([]bucketScan, 0, len(s.currentResultGroup.metrics))
-	for _, t := range s.currentResultGroup.metrics {
-		c, err := s.newBucketScan(t)
-		if err == nil {
-			err = s.countRowAgainstLimit()
-		}
-		if err != nil {
-			return nil, err
-		}
-		if c.hasBucket {
-			scans = append(scans, c)
-		}
-	}
-	return scans, nil
-}
-
-// advanceScansUntil advances all scans, calling row for each bucket that starts before to.
-func (s *queryExecution) advanceScansUntil(to int64, scans []bucketScan, row func(bucketRows) error) error {
-	for i := range scans {
-		c := &scans[i]
-		s.metricSnapshot = c.snapshot
-		for c.hasBucket && c.Start < to {
-			if err := row(c.bucketRows); err != nil {
-				return err
-			}
-			if err := c.next(); err != nil {
-				return err
-			}
-		}
-	}
-	return s.checkAborted(s.ctx)
-}
-
-// earliestBucketStart returns the earliest start among the scans' current buckets, and false if all
-// are exhausted.
-func earliestBucketStart(scans []bucketScan) (int64, bool) {
-	least, some := window.MaxTime, false
-	for i := range scans {
-		if scans[i].hasBucket {
-			least, some = min(least, scans[i].Start), true
-		}
-	}
-	return least, some
-}
-
-// firstWindowStart returns the start of the first window of a query with sliding windows, and
-// otherwise the start of s.alignedWindow.
-func (s *queryExecution) firstWindowStart() int64 {
-	from := s.alignedWindow.From
-	if s.query.Rolls() {
-		s.query.Steps(s.newFinestTierFinder().splitsBucket).Windows(s.alignedWindow, s.query.Range, func(w window.Span) bool {
-			first := s.newFinestTierFinder().alignOutward(w)
-			if !first.Empty() {
-				from = first.From
-			}
-			return first.Empty()
-		})
-	}
-	return from
 }

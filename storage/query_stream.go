@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -29,141 +30,117 @@ const (
 // is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
 // A slow onPart blocks neither Close nor writers.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
-	if !q.ByNode { // a query that is not by node has few results, and needs no streaming
-		return db.queryUnstreamed(ctx, q, onPart)
-	}
-	return streamResponseParts(ctx, db, onPart, func(ctx context.Context, to *responsePartSender[window.Answer]) error {
-		_, err := db.runQuery(ctx, &queryExecution{query: q, streamer: &responseStreamer{responsePartSender: to}})
-		return err
-	})
-}
-
-// streamResponseParts runs produce on a new goroutine, and calls onPart for each piece of the
-// response that produce sends.
-func streamResponseParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *responsePartSender[T]) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	r := &responsePartSender[T]{ctx: ctx, db: db, parts: make(chan T), waitBudget: initialWaitBudget}
-	var produceErr error
-	var producing sync.WaitGroup
-	producing.Go(func() {
-		defer close(r.parts)
-		produceErr = produce(ctx, r)
-	})
-	defer producing.Wait()
-	defer cancel()
-	for part := range r.parts {
-		if err := onPart(part); err != nil {
+	if q.ByNode {
+		return streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
+			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
 			return err
-		}
+		})
 	}
-	return produceErr
-}
-
-func (db *DB) queryUnstreamed(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
-	a, err := db.Query(ctx, q)
+	a, err := db.Query(ctx, q) // other queries have few results
 	if err != nil {
 		return err
 	}
-	head := a
-	head.Results = nil
-	if err := onPart(head); err != nil || len(a.Results) == 0 {
+	header := a
+	header.Results = nil
+	if err := onPart(header); err != nil || len(a.Results) == 0 {
 		return err
 	}
 	return onPart(a)
 }
 
-// responsePartSender passes the pieces of a streamed response to the consumer's goroutine. The
-// goroutine that reads the file thus never runs the consumer's code.
-type responsePartSender[T any] struct {
-	ctx        context.Context // context of the query
-	db         *DB
-	parts      chan T
-	waitBudget time.Duration // remaining time that send may block
-}
-
-// send blocks until the consumer has received part, and then adds extraWait to the wait budget. It
-// returns ErrSlowReader if the budget runs out.
-func (r *responsePartSender[T]) send(part T, extraWait time.Duration) error {
-	began := time.Now()
-	late := time.NewTimer(r.waitBudget)
-	defer late.Stop()
-	select {
-	case r.parts <- part:
-	case <-late.C:
-		return ErrSlowReader
-	case <-r.ctx.Done():
-		return r.ctx.Err()
-	case <-r.db.stopped:
-		return r.db.stoppedError()
-	}
-	r.waitBudget += extraWait - time.Since(began)
-	return nil
-}
-
-// responseStreamer sends the parts of a streamed response.
-type responseStreamer struct {
-	*responsePartSender[window.Answer]
-
-	expectedRowCount  int // number of rows that the whole query will merge
-	lastNodeBatchSize int // size of the last batch of nodes
-}
-
-// sendResponseMetadata sends the first part of a streamed response, which has no results.
-func (s *queryExecution) sendResponseMetadata(groups []resultGroup) error {
-	if s.streamer == nil {
-		return nil
-	}
-	if err := s.countRowsAndResults(groups); err != nil {
-		return err
-	}
-	return s.streamer.send(s.buildResponse(), 0)
-}
-
-// countRowsAndResults counts the rows and results of a query by node from the node sets alone. An
-// oversized query is thus rejected before anything is sent.
-func (s *queryExecution) countRowsAndResults(groups []resultGroup) error {
-	results := 0
-	for i := range groups {
-		g := &groups[i]
-		s.currentResultGroup = g
-		rows := s.newNodeRowReader(g.selectedNodes, func(at int, _ bufferedRow) error { s.nodeSet.Add(uint32(at)); return nil })
-		rows.skipSketches = true
-		count := func(nodes int) error {
-			if results += nodes; results*s.query.Estimates() > maxStreamedEstimates {
-				return limitExceededError("nodes", maxStreamedEstimates, "estimates")
-			}
-			return nil
-		}
-		err := s.scanResults(rows.readBucket, resultCollector{
-			onResultEnd: count, onSubwindowEnd: func() error { return nil }, onWindowEnd: func(_, nodes int) error { return count(nodes) },
-		})
-		if err != nil {
+// streamByNode sends the metadata, and then the results in growing batches of nodes.
+func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Answer]) error {
+	// First count the rows and results from the node sets alone. An oversized query is thus rejected
+	// before anything is sent.
+	counter := estimateCounter{perResult: r.plan.query.Estimates()}
+	estimatesPerNode := make([]int, len(r.plan.groups))
+	for i, g := range r.plan.groups {
+		if err := r.scan(r.scanner.newSketchScan(g.metrics, nodeRowKeys, g.nodes), &counter); err != nil {
 			return err
 		}
-		g.resultsPerNode = s.pointCount
-		if s.pointCount*s.query.Estimates() > maxEstimates {
-			return limitExceededError("step", maxEstimates, "estimates of one node")
+		if counter.perNode > evaluate.MaxEstimates {
+			return evaluate.LimitError("step", evaluate.MaxEstimates, "estimates of one node")
+		}
+		estimatesPerNode[i], counter.perNode = counter.perNode, 0
+	}
+	part := r.answer()
+	if err := send(part, 0); err != nil {
+		return err
+	}
+	r.scanner.rowsRead = 0 // the same rows are read again
+
+	sendResults := func() error {
+		if len(r.evaluator.Results) == 0 {
+			return nil
+		}
+		part.Results, r.evaluator.Results = r.evaluator.Results, nil // the consumer owns the slice now
+		return send(part, time.Duration(len(part.Results)*counter.perResult)*waitPerEstimate)
+	}
+	size := 0
+	for i, g := range r.plan.groups {
+		nextSize := func() int {
+			size = min(max(batching.nodesInFirstPart, 2*size), batching.maxEstimatesPerPart/max(1, estimatesPerNode[i]))
+			return size
+		}
+		if err := r.evaluateGroup(g, nextSize, sendResults); err != nil {
+			return err
 		}
 	}
-	s.streamer.expectedRowCount, s.rowsMerged, s.rowsRead = s.rowsMerged, 0, 0
 	return nil
 }
 
-// nextNodeBatchSize returns how many nodes to evaluate next, up to limit.
-func (s *responseStreamer) nextNodeBatchSize(limit, estimatesPerNode int) int {
-	s.lastNodeBatchSize = min(max(s.db.queryBatching.nodesInFirstResponsePart, 2*s.lastNodeBatchSize), s.db.queryBatching.maxEstimatesPerResponsePart/max(1, estimatesPerNode), limit)
-	return s.lastNodeBatchSize
+// estimateCounter is an evaluate.Sink that counts the estimates of a query by node.
+type estimateCounter struct {
+	perResult int
+	perNode   int // of a node that has values in every window with values
+	total     int
 }
 
-// sendResults passes the results so far to the consumer, if the query is streamed.
-func (s *queryExecution) sendResults() error {
-	if s.explicitWindows != nil {
-		return s.sendWindowResults()
+func (*estimateCounter) Add(int, evaluate.Row) error { return nil }
+
+func (c *estimateCounter) End(b evaluate.Boundary) error {
+	c.perNode += min(b.Nodes, 1) * c.perResult
+	if c.total += b.Nodes * c.perResult; c.total > maxStreamedEstimates {
+		return evaluate.LimitError("nodes", maxStreamedEstimates, "estimates")
 	}
-	if s.streamer == nil || len(s.results) == 0 {
+	return nil
+}
+
+// sendFunc blocks until the consumer has received a part of a response, and then adds extraWait to
+// the wait budget. It returns ErrSlowReader if the budget runs out.
+type sendFunc[T any] func(part T, extraWait time.Duration) error
+
+// streamParts runs produce on a new goroutine, and calls onPart for each part that it sends. The
+// goroutine that reads the file thus never runs the consumer's code.
+func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, sendFunc[T]) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	parts, waitBudget := make(chan T), initialWaitBudget
+	send := func(part T, extraWait time.Duration) error {
+		began := time.Now()
+		select {
+		case parts <- part:
+		case <-time.After(waitBudget):
+			return ErrSlowReader
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-db.stopped:
+			return db.stoppedError()
+		}
+		waitBudget += extraWait - time.Since(began)
 		return nil
 	}
-	part := s.buildResponse()
-	s.results = nil // the consumer owns the slice now
-	return s.streamer.send(part, time.Duration(len(part.Results)*s.query.Estimates())*waitPerEstimate)
+	var produceErr error
+	var producing sync.WaitGroup
+	producing.Go(func() {
+		defer close(parts)
+		produceErr = produce(ctx, send)
+	})
+	defer producing.Wait()
+	defer cancel()
+	for part := range parts {
+		if err := onPart(part); err != nil {
+			return err
+		}
+	}
+	return produceErr
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -114,7 +115,7 @@ func TestVotes_AreBounded(t *testing.T) {
 	db := newDB(t)
 	qs := make([]float64, window.MaxQuantiles)
 	var deltas []Delta
-	for i := range maxWeightedNodeQuantiles/len(qs) + 1 {
+	for i := range evaluate.MaxVoteQuantiles/len(qs) + 1 {
 		deltas = append(deltas, newDelta("m", fmt.Sprint("node-", i), 0, int64(i)))
 	}
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, deltas...)))

@@ -14,6 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -178,7 +179,11 @@ func (m *tierMachine) query() {
 	if err != nil {
 		return // the query exceeds the limit on points
 	}
-	m.db.queryBatching = rapid.SampledFrom([]queryBatching{defaultQueryBatching, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
+	m.db.queryBatching = rapid.SampledFrom([]queryBatching{
+		defaultQueryBatching,
+		{evaluate.Batching{NodeRows: 1, MergedRows: 1, BytesPerWorker: 1}, 1, 1, 1},
+		{evaluate.Batching{NodeRows: 5, MergedRows: 3, BytesPerWorker: 40}, 6, 2, 7},
+	}).Draw(m.t, "pace")
 	m.outliers(q)
 	got, err := m.db.Query(context.Background(), q)
 	want, wantErr := m.expectedResult(q)

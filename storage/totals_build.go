@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -87,7 +86,8 @@ func (db *DB) runTotalsBuilderTx() (more bool, err error) {
 // totalsBuilder recomputes missing or stale rows of totals in one transaction.
 type totalsBuilder struct {
 	*flusher
-	rowReaderQuery        *queryExecution // reads rows with the query code, which detects missing rows
+	view                  *view // reads rows with the query code, which detects missing rows
+	rowsRead              int
 	sourceMetricSnapshots map[*metric]*metricSnapshot
 	totalSetQueue         []uint32 // numbers of the sets of totals that are waiting for their turn to be built
 	// the set of totals being built; nil once the transaction has finished building
@@ -143,14 +143,13 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	b.writer = newRowWriter(tx)
 	defer b.beginRowWrites()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
+	b.view = &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
-	b.rowReaderQuery = &queryExecution{view: v, ctx: context.Background()}
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
 		}
-		if b.rowReaderQuery.rowsRead >= b.db.maintenanceRowsPerTx {
+		if b.rowsRead >= b.db.maintenanceRowsPerTx {
 			break
 		}
 	}
@@ -242,13 +241,13 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, e
 		}
 		for _, m := range members[i] {
 			if b.sourceMetricSnapshots[m] == nil {
-				if b.sourceMetricSnapshots[m], err = b.rowReaderQuery.view.newMetricSnapshot(m); err != nil {
+				if b.sourceMetricSnapshots[m], err = b.view.newMetricSnapshot(m); err != nil {
 					return nil, err
 				}
 			}
 			totals[i].sourceSnapshots = append(totals[i].sourceSnapshots, b.sourceMetricSnapshots[m])
 		}
-		b.rowReaderQuery.rowsRead += 1 + len(members[i])
+		b.rowsRead += 1 + len(members[i])
 	}
 	// Trim the unbuilt span, but keep at least one second of it. A wide bucket that starts earlier
 	// may overlap that second, and must be rebuilt.
@@ -278,8 +277,7 @@ func (b *totalsBuilder) eachRow(t *metricSnapshot, run window.Run, fn func(bucke
 	if run.Span.Empty() {
 		return nil
 	}
-	b.rowReaderQuery.metricSnapshot, b.rowReaderQuery.cover = t, append(b.rowReaderQuery.cover[:0], run)
-	return b.rowReaderQuery.eachBucketOfCurrentMetric(fn)
+	return b.view.eachBucket([]*metricSnapshot{t}, []window.Run{run}, fn)
 }
 
 // metricSnapshotOfTotal wraps a total so that the query code can read it. It includes this
@@ -327,7 +325,7 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 func (b *totalsBuilder) appendFleetRowNodes(dst []uint32, src bucketRows) ([]uint32, error) {
 	dst, err := rows.AppendNumbers(dst, src.fleetRow.Set, b.fileState.nodeCount)
 	if err != nil {
-		return nil, b.rowError(src.tier, b.rowReaderQuery.metric, fleetRowNodeNumber, src.Start, err)
+		return nil, b.rowError(src.tier, src.metric, fleetRowNodeNumber, src.Start, err)
 	}
 	return dst, nil
 }
@@ -368,7 +366,7 @@ func (b *totalsBuilder) rebuildTotalInBuckets(t unbuiltTotal, tier int, run wind
 func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalSourceRows, error) {
 	buckets := make(map[int64]*totalSourceRows)
 	add := func(src bucketRows) (err error) {
-		m := b.rowReaderQuery.metricSnapshot
+		m := b.sourceMetricSnapshots[src.metric]
 		if finestTierAfterDeletes(m.row.LowResolutionSpans, src.Start) > src.tier {
 			return nil // a delete has made this tier's fleet rows unusable at this time
 		}
@@ -382,7 +380,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 			return err
 		}
 		into.fleetSketches = append(into.fleetSketches, src.fleetRow.Sketch)
-		if b.rowReaderQuery.rowsRead++; src.Start < nodesFrom {
+		if b.rowsRead++; src.Start < nodesFrom {
 			return nil
 		}
 		for _, node := range into.nodes[first:] {
@@ -391,7 +389,7 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 				return err
 			}
 			into.nodeRows = append(into.nodeRows, delta{sketch: value, nodeNumber: node})
-			b.rowReaderQuery.rowsRead++
+			b.rowsRead++
 		}
 		return nil
 	}
@@ -415,14 +413,14 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 		return err
 	}
 	for _, src := range old {
-		if b.rowReaderQuery.rowsRead++; src.Start >= nodesFrom {
+		if b.rowsRead++; src.Start >= nodesFrom {
 			if b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src); err != nil {
 				return err
 			}
 			for _, node := range b.nodeNumberBuf {
 				b.nodeRows(tier).Delete(rows.Key{Start: src.Start, Metric: t.number, Node: node})
 			}
-			b.rowReaderQuery.rowsRead += len(b.nodeNumberBuf)
+			b.rowsRead += len(b.nodeNumberBuf)
 		}
 		if err := b.deleteFleetRow(tier, &t.metric, src.Start); err != nil {
 			return err

@@ -70,6 +70,11 @@ func TestImports_PointOneWay(t *testing.T) {
 			t.Errorf("internal/otlp reaches %s; dmt speaks gRPC without it", pkg)
 		}
 	}
+	for pkg := range deps(t, "-deps", "./internal/evaluate") {
+		if matches(pkg, []string{"storage", "go.etcd.io/bbolt"}) {
+			t.Errorf("internal/evaluate reaches %s; it must evaluate sketches of any origin", pkg)
+		}
+	}
 	for pkg := range deps(t, "-deps", "./client") {
 		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "go.etcd.io/bbolt", "golang.org/x/", "github.com/hashicorp/", "github.com/prometheus/"}) {
 			t.Errorf("client reaches %s", pkg)

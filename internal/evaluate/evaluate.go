@@ -1,0 +1,141 @@
+// Package evaluate computes the results of a query from encoded sketches. It merges them, slides
+// windows over them, weights nodes and ranks outliers. It does not know where sketches are stored.
+//
+// The caller starts an Evaluation for each group of series, and feeds it rows and the ends of
+// windows. A Pass does that for a Scan, which has rows in order of time. A source whose sketches are
+// already divided by window calls the Evaluation directly.
+//
+//	Scan --rows--> Pass.Run --rows, boundaries--> Evaluation --> Evaluator.Results
+//
+// The order of the rows within a window, and their division into sketches, do not affect a result.
+// No type is safe for concurrent use.
+package evaluate
+
+import (
+	"fmt"
+
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Row is a sketch with values, in the compact encoding. Its bytes must not change until the
+// Evaluation finishes.
+type Row struct {
+	Sketch []byte
+
+	// The other fields only serve Source.RowError.
+	Metric    string
+	Bucket    window.Bucket
+	Node      uint32
+	Unflushed bool
+}
+
+// Source is the origin of the rows. Its methods are called from several goroutines.
+type Source interface {
+	// Aborted returns an error if the evaluation must stop.
+	Aborted() error
+	// RowError returns the error to report for a row that cannot be decoded.
+	RowError(r Row, cause error) error
+}
+
+// Sink receives rows and the boundaries between them.
+type Sink interface {
+	// Add receives a row. node is an index into the nodes of the scan, or 0 for a row of all nodes.
+	Add(node int, r Row) error
+	// End follows the last row of a window or subwindow.
+	End(Boundary) error
+}
+
+// Boundary is the end of a window. The zero Boundary is the end of a subwindow; see Pass.
+type Boundary struct {
+	Window window.Span
+	Nodes  int // number of nodes with values in the window
+	// Subwindows is the number of subwindows, up to the latest, that make up the window. If it is 0,
+	// the window has the rows since the previous boundary.
+	Subwindows int
+}
+
+func (b Boundary) endsSubwindow() bool { return b == Boundary{} }
+
+// Evaluation computes the results of one group of series.
+type Evaluation interface {
+	Sink
+	// Finish completes the results. If missing is not nil, there must be only one window, and Finish
+	// sets the bounds within which the missing values could move its median.
+	Finish(missing *window.Completeness) error
+}
+
+// Options describe the results to compute.
+type Options struct {
+	Query      window.Query // validated
+	Precision  int          // of all sketches
+	CountsOnly bool         // results get no estimates, so only the headers of sketches are decoded
+	Batching   Batching     // the zero value means the defaults
+}
+
+// Evaluator computes the results of one query, one Evaluation at a time.
+type Evaluator struct {
+	// Results has the results with values of all finished evaluations. Those of one evaluation are
+	// sorted by node, and then as their windows ended. The caller may empty it between evaluations.
+	Results []window.Result
+
+	query  window.Query
+	merger *merger
+}
+
+// New returns an Evaluator, which the caller must close.
+func New(source Source, o Options) *Evaluator {
+	return &Evaluator{query: o.Query, merger: newMerger(source, o)}
+}
+
+// Close releases the buffers of e. Its results stay valid.
+func (e *Evaluator) Close() { e.merger.close() }
+
+// Start begins the evaluation of the group with the given labels. It needs the IDs of the scan's
+// nodes only for a query by node, or one that weights nodes. The latter cannot have subwindows.
+func (e *Evaluator) Start(labels []window.Label, nodes []string) Evaluation {
+	if e.query.Weighs() {
+		return &votes{nodeMerger: newNodeMerger(e.merger, nodes), evaluator: e, labels: labels}
+	}
+	return newWindowResults(e, labels, nodes)
+}
+
+// Describe sets the count and the estimates of r from a few sketches. If one cannot be decoded, it
+// returns the index of that sketch with the error.
+func (e *Evaluator) Describe(r *window.Result, sketches [][]byte) (int, error) {
+	w := e.merger.workers[0]
+	defer w.acc.Reset(e.merger.precision)
+	for i, encoded := range sketches {
+		if err := e.merger.mergeSketch(w, encoded); err != nil {
+			return i, err
+		}
+	}
+	e.describe(r, w.acc)
+	return 0, nil
+}
+
+func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {
+	if r.Count = acc.Count(); r.Count > 0 && !e.merger.countsOnly {
+		e.query.Describe(r, acc)
+		r.Explain(acc, e.merger.precision)
+	}
+}
+
+// MaxEstimates bounds Evaluator.Results: the number of results times the estimates per result.
+const MaxEstimates = 1 << 19
+
+// checkRoomFor returns an error about a field of the query if n more results exceed MaxEstimates.
+func (e *Evaluator) checkRoomFor(n int, field string) error {
+	if (len(e.Results)+n)*e.query.Estimates() > MaxEstimates {
+		return LimitError(field, MaxEstimates, "estimates")
+	}
+	return nil
+}
+
+// LimitError returns the *window.InputError for a result that is too large.
+func LimitError(field string, limit int, unit string) error {
+	return &window.InputError{
+		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
+		Message: fmt.Sprintf("the result has more than %d %s: ask for a shorter span, fewer nodes or a longer step", limit, unit),
+	}
+}

@@ -1,0 +1,427 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Sketches and Walk list the logical rows: those of the finest retained tier, with the head merged
+// in. Where a bucket is not rolled up yet, its logical row is the merge of finer stored rows.
+
+const (
+	// exportPartBytes is the approximate size of the sketches in one part of an export.
+	exportPartBytes = 256 << 10
+
+	// exportBatchNodes is the number of nodes whose rows an export buffers at once for one bucket.
+	// For a one-hour bucket built from 360 base buckets, that takes 15 MiB. A larger value decodes
+	// the node sets less often.
+	exportBatchNodes = 512
+
+	// waitPerSketch is the extra time that a consumer may block for each sketch delivered.
+	// Formatting and compressing a sketch takes about 0.1 ms.
+	waitPerSketch = time.Millisecond
+
+	// exportKeepAlive is the longest time between two messages of an export. After that time an
+	// empty message is sent, so that the consumer sees progress.
+	exportKeepAlive = 5 * time.Second
+)
+
+// Sketches exports the stored sketches for the metrics, nodes and span of a validated query, and
+// returns the index of the snapshot. Other fields of the query are ignored. There is one row per
+// metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
+// coarse values has their bucket width; see Coarse.
+//
+// It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
+// returns. onPart owns the rows.
+func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
+	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
+		return db.withPlanner(ctx, queryRequest{query: q}, db.queryLimits.withoutRowLimit(), func(p *planner) error {
+			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: send, lastSentAt: time.Now()}
+			defer accpool.Put(e.acc)
+			index = p.index
+			return e.run(p)
+		})
+	})
+	return index, err
+}
+
+// Walk calls fn for every row of the logical content, with head and file merged, and returns the
+// index of the snapshot. Fleet rows come first, by metric and time, and then node rows, by time,
+// metric and node. Metrics and nodes are ordered by their first appearance in the log. Each time is
+// covered once, in the finest tier that retains it. Walk stops at the first error from fn.
+func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err error) {
+	v, err := db.openView(ctx, nil)
+	if err != nil {
+		return 0, err
+	}
+	defer v.close()
+	return v.index, v.walk(ctx, fn)
+}
+
+// rowMerger builds logical rows.
+type rowMerger struct {
+	*scanner
+	acc *sketch.Accumulator // from accpool
+}
+
+func newRowMerger(s *scanner) rowMerger { return rowMerger{s, accpool.Get(s.cluster.Precision)} }
+
+// eachLogicalBucket calls fn for each bucket of a metric in a span, with the stored buckets and head
+// buckets that make it up.
+func (m rowMerger) eachLogicalBucket(t *metricSnapshot, grid *rowGrid, span window.Span, fn func(window.Bucket, []bucketRows) error) error {
+	var at window.Bucket
+	var finer []bucketRows
+	for logical, cover := range grid.logicalRuns(span) {
+		err := m.eachBucket([]*metricSnapshot{t}, cover, func(b bucketRows) (err error) {
+			if len(finer) > 0 && logical.Width.Bucket(b.Start) != at {
+				err, finer = fn(at, finer), finer[:0]
+			}
+			at, finer = logical.Width.Bucket(b.Start), append(finer, b)
+			return err
+		})
+		if err == nil && len(finer) > 0 {
+			err, finer = fn(at, finer), finer[:0]
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// add adds a stored row or a delta to the current logical row.
+func (m rowMerger) add(r evaluate.Row) error {
+	if err := m.acc.MergeCompact(r.Sketch); err != nil {
+		return m.RowError(r, err)
+	}
+	return nil
+}
+
+// finishRow appends the encoding of the current logical row to dst, and begins the next.
+func (m rowMerger) finishRow(dst []byte) []byte {
+	dst, _ = m.acc.AppendBinary(dst) // encoding never fails
+	m.acc.Reset(m.cluster.Precision)
+	return dst
+}
+
+// newRow builds a Row for the metric. For a hidden metric of quarantined values, the Row has the
+// original metric's name, and Quarantined is set.
+func (m *metric) newRow(node string, b window.Bucket, sketch []byte) Row {
+	name := window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
+	return Row{Metric: name, Quarantined: m.holdsQuarantinedValues, Node: node, Bucket: b, Sketch: sketch}
+}
+
+// sketchExporter holds the state of one call of Sketches.
+type sketchExporter struct {
+	rowMerger
+	send sendFunc[[]Row]
+
+	pendingRows  []Row
+	pendingBytes int // total size of the sketches in pendingRows
+	lastSentAt   time.Time
+}
+
+// nodeBatch is a set of nodes whose rows are buffered together.
+type nodeBatch struct {
+	reader          *nodeRowReader
+	indexesByNodeID []int // indexes into the reader's nodes, in the order of their IDs
+}
+
+func (e *sketchExporter) run(p *planner) error {
+	grid, span, err := p.resolveSpan(false)
+	if err != nil {
+		return err
+	}
+	metrics := e.matchingMetricsIn(span, p.nodeFilter.listedSet)
+	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
+	buffered := make([][]evaluate.Row, exportBatchNodes)
+	for _, m := range metrics {
+		t, err := e.readMetric(m)
+		if err != nil {
+			return err
+		}
+		nodes, err := p.selectNodes([]*metricSnapshot{t}, grid, span)
+		if err != nil {
+			return err
+		}
+		batches := e.batchNodes(nodes)
+		err = e.eachLogicalBucket(t, grid, span, func(b window.Bucket, finer []bucketRows) error {
+			for _, c := range grid.coarseSpans {
+				// Coarse values are stored at the start of their wide bucket.
+				if c.Width > b.Width && c.Span.Contains(b.Start) && c.Width.Floor(b.Start) == b.Start {
+					b.Width = c.Width
+				}
+			}
+			for _, batch := range batches {
+				if err := e.exportBatch(batch, b, finer, buffered); err != nil {
+					return err
+				}
+			}
+			if time.Since(e.lastSentAt) < exportKeepAlive {
+				return nil
+			}
+			return e.sendPendingRows()
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return e.sendPendingRows()
+}
+
+// batchNodes sorts nodes by ID and divides them into batches whose rows fit in memory.
+func (e *sketchExporter) batchNodes(nodes []uint32) (batches []nodeBatch) {
+	for byID := range slices.Chunk(e.sortedByID(nodes), exportBatchNodes) {
+		byNumber, indexes := slices.Sorted(slices.Values(byID)), make([]int, len(byID))
+		for i, node := range byID {
+			indexes[i], _ = slices.BinarySearch(byNumber, node)
+		}
+		batches = append(batches, nodeBatch{e.newNodeRowReader(byNumber, nodeRows), indexes})
+	}
+	return batches
+}
+
+// exportBatch exports the rows of some nodes in one bucket. buffered has an empty list for each node.
+func (e *sketchExporter) exportBatch(batch nodeBatch, b window.Bucket, finer []bucketRows, buffered [][]evaluate.Row) error {
+	for _, src := range finer {
+		err := batch.reader.read(src, func(at int, r evaluate.Row) error {
+			buffered[at] = append(buffered[at], r)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, at := range batch.indexesByNodeID {
+		if len(buffered[at]) == 0 {
+			continue
+		}
+		for _, r := range buffered[at] {
+			if err := e.add(r); err != nil {
+				return err
+			}
+		}
+		row := finer[0].metric.newRow(e.nodes.ID(buffered[at][0].Node), b, e.finishRow(nil))
+		e.pendingRows, buffered[at] = append(e.pendingRows, row), buffered[at][:0]
+		if e.pendingBytes += len(row.Sketch); e.pendingBytes >= exportPartBytes {
+			if err := e.sendPendingRows(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// sendPendingRows sends the buffered rows to the consumer.
+func (e *sketchExporter) sendPendingRows() error {
+	part := e.pendingRows
+	e.pendingRows, e.pendingBytes = nil, 0
+	err := e.send(part, time.Duration(len(part))*waitPerSketch)
+	e.lastSentAt = time.Now()
+	return err
+}
+
+// rowWalker holds the state of one call of Walk.
+type rowWalker struct {
+	rowMerger
+	onRow     func(Row) error
+	nodeSet   rows.NodeSet
+	encodeBuf []byte
+}
+
+func (v *view) walk(ctx context.Context, fn func(Row) error) error {
+	w := &rowWalker{rowMerger: newRowMerger(newScanner(ctx, v, defaultQueryLimits.withoutRowLimit())), onRow: fn}
+	defer accpool.Put(w.acc)
+	return fileops.Guard(func() error {
+		var head []nodeRowOrDelta
+		for _, m := range v.metrics {
+			t, err := w.readMetric(m)
+			if err == nil {
+				err = w.eachLogicalBucket(t, v.newRowGrid(true, t.row.LowResolutionSpans), allTime, w.emitFleetRow)
+			}
+			if err != nil {
+				return err
+			}
+			for _, h := range t.headBuckets {
+				for _, d := range h.deltas {
+					head = append(head, nodeRowOrDelta{m.number, d.nodeNumber, v.cluster.Tiers.Base().Bucket(h.start), d.sketch})
+				}
+			}
+		}
+		slices.SortStableFunc(head, func(a, b nodeRowOrDelta) int { return cmp.Compare(a.bucket.Start, b.bucket.Start) })
+		for logical, cover := range v.newRowGrid(false, nil).logicalRuns(allTime) {
+			if err := w.walkNodeRows(logical, cover, head); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// emit passes a row to the caller, unless the walk is aborted.
+func (w *rowWalker) emit(row Row) error {
+	if err := w.Aborted(); err != nil {
+		return err
+	}
+	return callUnguarded(w.onRow, row)
+}
+
+// emitFleetRow emits the fleet row of one logical bucket.
+func (w *rowWalker) emitFleetRow(b window.Bucket, finer []bucketRows) error {
+	w.nodeSet.Reset()
+	for _, src := range finer {
+		err := w.addNodesOf(&src, &w.nodeSet)
+		if src.fleetRow.Sketch != nil {
+			err = cmp.Or(w.add(src.storedFleetRow()), err)
+		}
+		for _, h := range src.headBuckets {
+			for _, d := range h.deltas {
+				err = cmp.Or(err, w.add(w.headRow(src.metric, h.start, d.nodeNumber, d.sketch)))
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	w.encodeBuf = w.finishRow(w.encodeBuf[:0])
+	row := finer[0].metric.newRow(window.AllNodes, b, w.encodeBuf)
+	row.Nodes = w.idsOf(w.nodeSet.AppendTo(nil))
+	return w.emit(row)
+}
+
+// nodeRowOrDelta is a stored node row or a delta in the head.
+type nodeRowOrDelta struct {
+	metric, node uint32
+	bucket       window.Bucket
+	sketch       []byte
+}
+
+// walkNodeRows emits the node rows of all metrics in the buckets of one tier, one bucket at a time.
+func (w *rowWalker) walkNodeRows(logical window.Run, cover []window.Run, head []nodeRowOrDelta) error {
+	for len(head) > 0 && head[0].bucket.Start < logical.Span.From { // the head's deltas are sorted by time
+		head = head[1:]
+	}
+	var pieces []nodeRowOrDelta
+	var at window.Bucket
+	add := func(p nodeRowOrDelta) error {
+		if b := logical.Width.Bucket(p.bucket.Start); b != at {
+			if err := w.emitNodeRows(at, pieces); err != nil {
+				return err
+			}
+			pieces, at = pieces[:0], b
+		}
+		pieces = append(pieces, p)
+		return nil
+	}
+	until := func(t int64) error {
+		for ; len(head) > 0 && head[0].bucket.Start < t; head = head[1:] {
+			if err := add(head[0]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for _, run := range cover {
+		err := w.scanNodeRows(run, func(p nodeRowOrDelta) error {
+			if err := until(p.bucket.Start); err != nil {
+				return err
+			}
+			return add(p)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if err := until(logical.Span.To); err != nil {
+		return err
+	}
+	return w.emitNodeRows(at, pieces)
+}
+
+// scanNodeRows calls fn for each node row in consecutive buckets of one tier.
+func (w *rowWalker) scanNodeRows(run window.Run, fn func(nodeRowOrDelta) error) error {
+	table := rows.NodeTable(run.Width)
+	if len(w.fileState.rolledUpUntil) == 0 { // the file is not initialised, and has no tables of rows
+		return nil
+	}
+	for r, err := range w.rowReader.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
+		switch {
+		case err != nil:
+			return newDamagedError(table, "key "+rows.KeyText(r.Append(nil)), err)
+		case r.Metric >= rows.FirstTotal && w.fileState.hasMetricRecord(r.Metric):
+			continue
+		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.Len():
+			return newDamagedError(table, "key with an unknown metric or node number", rows.ErrNodeSet)
+		}
+		if err := fn(nodeRowOrDelta{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// emitNodeRows merges the stored rows and head deltas of one bucket by metric and node, and emits
+// the merged rows.
+func (w *rowWalker) emitNodeRows(b window.Bucket, pieces []nodeRowOrDelta) error {
+	byRow := func(x, y nodeRowOrDelta) int {
+		return cmp.Or(cmp.Compare(x.metric, y.metric), cmp.Compare(x.node, y.node))
+	}
+	if !slices.IsSortedFunc(pieces, byRow) {
+		slices.SortStableFunc(pieces, byRow)
+	}
+	for len(pieces) > 0 {
+		n := 1
+		for n < len(pieces) && byRow(pieces[n], pieces[0]) == 0 {
+			n++
+		}
+		m := w.metrics[pieces[0].metric]
+		if err := w.encodeNodeRow(m, pieces[:n]); err != nil {
+			return err
+		}
+		if err := w.emit(m.newRow(w.nodes.ID(pieces[0].node), b, w.encodeBuf)); err != nil {
+			return err
+		}
+		pieces = pieces[n:]
+	}
+	return nil
+}
+
+// encodeNodeRow sets w.encodeBuf to the merge of one node's pieces.
+func (w *rowWalker) encodeNodeRow(m *metric, pieces []nodeRowOrDelta) error {
+	for _, p := range pieces {
+		row := evaluate.Row{Sketch: p.sketch, Metric: m.name, Bucket: p.bucket, Node: p.node}
+		if len(pieces) == 1 {
+			return w.expandRow(row)
+		}
+		if err := w.add(row); err != nil {
+			return err
+		}
+	}
+	w.encodeBuf = w.finishRow(w.encodeBuf[:0])
+	return nil
+}
+
+// expandRow sets w.encodeBuf to the sketch of a row, which is faster than merging it.
+func (w *rowWalker) expandRow(row evaluate.Row) error {
+	h, err := sketch.ReadCompactHeader(row.Sketch)
+	if err == nil && h.Precision != w.cluster.Precision {
+		err = sketch.ErrPrecision
+	}
+	if err == nil {
+		w.encodeBuf, err = sketch.AppendExpanded(w.encodeBuf[:0], row.Sketch)
+	}
+	if err != nil {
+		return w.RowError(row, err)
+	}
+	return nil
+}
