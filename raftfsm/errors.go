@@ -3,6 +3,9 @@ package raftfsm
 import (
 	"errors"
 	"fmt"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 )
 
 // Sentinel errors that callers can match with errors.Is.
@@ -141,15 +144,42 @@ func clockErrorf(format string, args ...any) error {
 }
 
 // EntryError reports a log entry that cannot be decoded, because it is corrupt or was written by a
-// newer version. A running member stops on this error.
-type EntryError struct {
-	Index  uint64 // log index of the entry; 0 if unknown
-	Reason string
+// newer version. A running member stops on this error. Its fields are Index (0 if unknown) and Reason.
+type EntryError = codec.EntryError
+
+// Errors about a data directory.
+var (
+	// ErrIncomplete means that a file of the data directory is missing or older than the others.
+	ErrIncomplete = datadir.ErrIncomplete
+	// ErrDamaged means that a directory or backup is corrupt. Nothing was changed.
+	ErrDamaged = datadir.ErrDamaged
+	// ErrNotMember means that the directory's server never joined a cluster or was removed, so it
+	// cannot be recovered.
+	ErrNotMember = datadir.ErrNotMember
+	// ErrNotEmpty means that the directory already holds a member. Nothing was changed.
+	ErrNotEmpty = datadir.ErrNotEmpty
+	// ErrHalfRestored means that the directory holds only an incomplete restore, so no member can start
+	// in it. The restore was interrupted or is still running.
+	ErrHalfRestored = datadir.ErrHalfRestored
+)
+
+// HistoryError reports that a member belongs to a different epoch of the cluster.
+type HistoryError struct {
+	Ours, Theirs string
 }
 
-func (e *EntryError) Error() string {
-	if e.Index == 0 {
-		return "raftfsm: log entry: " + e.Reason
+func (e *HistoryError) Error() string {
+	if e.Theirs < e.Ours {
+		return fmt.Sprintf("raftfsm: a member belongs to %s of the cluster, which was recovered or restored since and is at %s now: "+
+			"\"dmt salvage\" lists the writes that only that member has; then delete its directory and start it with --join, to copy the data from the other members",
+			describeEpoch(e.Theirs), describeEpoch(e.Ours))
 	}
-	return fmt.Sprintf("raftfsm: log entry %d: %s", e.Index, e.Reason)
+	return fmt.Sprintf("raftfsm: the peer belongs to %s of the cluster, but this member belongs to %s: the cluster was recovered or restored since", describeEpoch(e.Theirs), describeEpoch(e.Ours))
+}
+
+func describeEpoch(h string) string {
+	if h == "" {
+		return "the first history"
+	}
+	return "history " + h
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -24,8 +26,7 @@ type fsm struct {
 	onSnapshotInstalled func() // called after a snapshot was installed
 
 	commandCache *commandCache
-	// beforeSnapshotInstall is called before a snapshot that ends at index replaces the state.
-	beforeSnapshotInstall func(index uint64) error
+	memberFile   *datadir.MemberFile
 
 	// onSnapshotLacksBatches is called with the error if a snapshot from the leader lacks batches
 	// that this member has applied.
@@ -88,13 +89,9 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 	if applied, _ := f.db.Applied(); entry.Index <= applied {
 		return []storage.Outcome(nil) // the entry is replayed after a restart, and the state already includes it
 	}
-	e, err := decodeEntry(entry.Data)
+	e, err := codec.Decode(entry.Data)
 	if err != nil {
-		var bad *EntryError
-		if errors.As(err, &bad) {
-			bad.Index = entry.Index
-		}
-		return f.stopWithError(err)
+		return f.stopWithError(&EntryError{Index: entry.Index, Reason: err.Error()})
 	}
 	e.Index, e.Term = entry.Index, entry.Term
 	outcomes, err := f.db.Apply(&e)
@@ -163,7 +160,8 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 		f.onSnapshotLacksBatches(err)
 	}
 	if err == nil {
-		err = f.beforeSnapshotInstall(r.meta.Index)
+		state, _ := f.db.FlushedState()
+		err = f.memberFile.AllowShortLog(r.meta.Index, state)
 	}
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)

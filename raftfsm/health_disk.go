@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -138,15 +137,6 @@ func (o Options) defaultMinFreeDisk(volumeBytes int64) int64 {
 		return min(reserve, volumeBytes/minFreeDiskDivisor)
 	}
 	return reserve
-}
-
-// volumeSizeBytes returns the size of the volume on which dir is or will be created, or -1.
-func volumeSizeBytes(dir string) int64 {
-	for !pathExists(dir) && dir != filepath.Dir(dir) {
-		dir = filepath.Dir(dir)
-	}
-	_, total := fileops.DiskSpace(dir)
-	return total
 }
 
 // freeDiskBytes returns the bytes available to this process on the volume of path, or -1.

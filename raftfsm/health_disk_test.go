@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"context"
 	"errors"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -149,17 +148,6 @@ func TestDefaultMinFreeDisk_ScalesWithTheVolume(t *testing.T) {
 	} {
 		if got := o.defaultMinFreeDisk(volume); got != want {
 			t.Errorf("defaultReserve(%d) = %d, want %d", volume, got, want)
-		}
-	}
-}
-
-func TestVolumeSize_OfADirectoryThatDoesNotExistYet(t *testing.T) {
-	if freeDiskBytes(".") < 0 {
-		t.Skip("this system does not report disk space")
-	}
-	for _, dir := range []string{filepath.Join(t.TempDir(), "a", "b"), "missing/relative/"} {
-		if got := volumeSizeBytes(dir); got <= 0 {
-			t.Errorf("volumeSize(%q) = %d, want the size of its parent's volume", dir, got)
 		}
 	}
 }

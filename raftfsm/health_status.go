@@ -5,6 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -55,7 +56,7 @@ func (n *Node) Status() Status {
 	entries, bytes := n.logStore.size()
 	leaderID, leaderAddr := n.Leader()
 	s := Status{
-		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address,
+		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.id, UUID: n.uuid, Address: n.o.Address,
 		LeaderID: leaderID, LeaderAddress: leaderAddr, State: raftStateName(n.raft.State()),
 		// Raft's commit index is 0 after a restart, so report at least the applied index.
 		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()),
@@ -133,19 +134,23 @@ func (n *Node) notLeaderError() error {
 }
 
 // ID returns the member ID.
-func (n *Node) ID() string { return n.memberIdentity.ID }
+func (n *Node) ID() string { return n.id }
 
 // UUID returns the ID of the member's data directory.
-func (n *Node) UUID() string { return n.memberIdentity.UUID }
+func (n *Node) UUID() string { return n.uuid }
 
 // Address returns the address that the member advertises.
 func (n *Node) Address() string { return n.o.Address }
 
+// Identity identifies a member by its ID, the UUID of its data directory, its Address, its ClusterID
+// and its epoch (History).
+type Identity = datadir.Identity
+
 // Identity returns the member's ID, UUID, address, cluster ID and epoch.
 func (n *Node) Identity() Identity {
-	n.identityMu.Lock()
-	defer n.identityMu.Unlock()
-	return n.memberIdentity
+	identity := n.memberFile.Identity()
+	identity.Address = n.o.Address
+	return identity
 }
 
 // ClusterID returns the ID of the cluster that this member belongs to or has begun to join, or ""

@@ -261,7 +261,7 @@ func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 	if !ok || last != id {
 		found = MemberVerification{Phase: PhaseWaiting, Index: index}
 	}
-	found.ID, found.UUID, found.Address = n.memberIdentity.ID, n.memberIdentity.UUID, n.o.Address
+	found.ID, found.UUID, found.Address = n.id, n.uuid, n.o.Address
 	return found
 }
 

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -138,7 +139,7 @@ func BenchmarkEntry(b *testing.B) {
 		b.SetBytes(int64(len(entry)))
 		b.ReportAllocs()
 		for b.Loop() {
-			if _, err := decodeEntry(entry); err != nil {
+			if _, err := codec.Decode(entry); err != nil {
 				b.Fatal(err)
 			}
 		}

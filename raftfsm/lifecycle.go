@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"syscall"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -23,7 +23,7 @@ func (n *Node) stopProcess(err error) {
 	}
 	err = n.addOperatorAdvice(err)
 	n.reportFatalErrorOnce.Do(func() {
-		n.o.Logger.Error("member stops", "member", n.memberIdentity.ID, "error", err)
+		n.o.Logger.Error("member stops", "member", n.id, "error", err)
 		n.o.OnFatal(err)
 	})
 }
@@ -37,7 +37,7 @@ func (n *Node) addOperatorAdvice(err error) error {
 	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
 		return fmt.Errorf("%w; this member cannot continue: run \"dmt remove %s\", delete its directory, and start it again with --join, "+
 			"to copy the data from the other members; if there are none, \"dmt restore %s --dir NEW\" starts a new cluster from its state file",
-			err, shell.Quote(cmp.Or(n.memberIdentity.ID, n.o.ID, "ID")), shell.Quote(filepath.Join(n.dir, "state.db")))
+			err, shell.Quote(cmp.Or(n.id, n.o.ID, "ID")), shell.Quote(datadir.StatePath(n.o.Dir)))
 	}
 	return err
 }

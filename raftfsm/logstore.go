@@ -34,9 +34,6 @@ type logStore struct {
 	raftRunning atomic.Bool
 
 	node *Node // member that owns the log; nil in tests of the log alone
-	// member.json records that the log may be shorter than the state file, as after a snapshot
-	// install
-	mayBeShorterThanStateFile atomic.Bool
 
 	keepFromIndex atomic.Uint64 // first index that truncation must keep; 0 for no limit
 
@@ -141,11 +138,10 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	if err := l.Store.StoreLogs(entries); err != nil {
 		return l.reportFatal("append to log", err)
 	}
-	if l.node != nil && l.mayBeShorterThanStateFile.Load() {
-		if err := l.node.forbidLogShorterThanState(); err != nil {
+	if l.node != nil {
+		if err := l.node.memberFile.ForbidShortLog(); err != nil {
 			return l.reportFatal("append to log", err)
 		}
-		l.mayBeShorterThanStateFile.Store(false)
 	}
 	l.mu.Lock()
 	for _, entry := range entries {
@@ -411,4 +407,22 @@ func (l *logStore) Fingerprint(index uint64) transport.Fingerprint {
 		return transport.Fingerprint{}
 	}
 	return transport.Fingerprint(fingerprintOf(&entry))
+}
+
+// checkDeleteRange checks that the log entries lo to hi may be deleted. A committed entry may be
+// deleted only as part of a prefix that the state file contains. Any other attempt to delete a
+// committed entry means that the leader has lost it.
+func (n *Node) checkDeleteRange(lo, hi uint64) error {
+	first, last, err := raftlog.Bounds(n.logStore)
+	if err != nil {
+		return err
+	}
+	state, _ := n.db.FlushedState()
+	switch {
+	case lo <= n.logStore.Committed() && (lo > first || hi > state.Index):
+		return n.rejectCommittedOverwrite(lo)
+	case lo <= first && hi >= last:
+		return n.memberFile.AllowShortLog(state.Index, state)
+	}
+	return nil
 }

@@ -12,7 +12,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // route makes Peers calls to addr reach m, as a DNS record would.
@@ -149,7 +151,11 @@ func TestAddresses_CopiesLeaveStoppedOriginalsAlone(t *testing.T) {
 }
 
 func TestAddresses_AmbiguousRepliesAreIgnored(t *testing.T) {
-	n := &Node{identity: identity{localID: "a@1", incarnation: "x", memberIdentity: Identity{History: "2"}}}
+	file, err := datadir.OpenMemberFile(t.TempDir(), "a", storage.FlushedState{})
+	if err != nil || file.BindToCluster("c", "2") != nil {
+		t.Fatal("cannot create member.json:", err)
+	}
+	n := &Node{localID: "a@1", incarnation: "x", memberFile: file}
 	moved := Hello{ID: "b", UUID: "2", Address: "new:1", Life: "y", History: "2"}
 	f := func(name string, other Hello, want int) {
 		t.Helper()

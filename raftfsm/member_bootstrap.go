@@ -124,7 +124,7 @@ func (n *Node) sendHelloToOthers(addrs []string) []Hello {
 // replies, since it may have been dialed under another name.
 func (n *Node) repliesFromOthers(replies map[string]Hello) []Hello {
 	list := slices.SortedFunc(maps.Values(replies), func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
-	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.memberIdentity.UUID })
+	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.uuid })
 }
 
 // sendHellos sends the Hello me to all addresses concurrently, and returns the replies keyed by
@@ -162,7 +162,7 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 		switch {
 		case !r.Empty:
 			return fmt.Sprintf("member %q at %s, which is forming a cluster", r.ID, r.Address)
-		case r.ID == n.memberIdentity.ID:
+		case r.ID == n.id:
 			return fmt.Sprintf("another id: the member at %s is called %q too", r.Address, r.ID)
 		case r.Precision != n.o.Precision:
 			return fmt.Sprintf("the same precision everywhere: %d at %s, %d here", r.Precision, r.Address, n.o.Precision)
@@ -174,7 +174,7 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 		return missing
 	}
 	for _, r := range replies {
-		if r.ID < n.memberIdentity.ID {
+		if r.ID < n.id {
 			return fmt.Sprintf("member %q to found the cluster", r.ID)
 		}
 	}
@@ -279,7 +279,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	if leader == "" {
 		return "a leader"
 	}
-	if err := n.bindToCluster(ours, history); err != nil {
+	if err := n.memberFile.BindToCluster(ours, history); err != nil {
 		n.stopProcess(err)
 		return "a disk that can be written: " + err.Error()
 	}
@@ -298,7 +298,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 	}
 	// Version 0.1.0 omits the epoch from its Hello reply, so take the epoch from the join reply.
 	if !me.HoldsData && reply.History > history {
-		if err := n.bindToCluster(ours, reply.History); err != nil {
+		if err := n.memberFile.BindToCluster(ours, reply.History); err != nil {
 			n.stopProcess(err)
 		}
 	}
@@ -309,7 +309,7 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 }
 
 func (n *Node) newJoinRequest(cluster string) Join {
-	return Join{ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.requiredPrecision(), Life: n.incarnation,
+	return Join{ID: n.id, UUID: n.uuid, Address: n.o.Address, ClusterID: cluster, Precision: n.requiredPrecision(), Life: n.incarnation,
 		WasMember: roster.Contains(roster.Decode(n.db.Configuration()), n.localID)}
 }
 
@@ -320,11 +320,6 @@ func (n *Node) requiredPrecision() int {
 		return 0
 	}
 	return n.o.Precision
-}
-
-// bindToCluster persists the cluster ID and epoch of this directory in member.json.
-func (n *Node) bindToCluster(cluster, history string) error {
-	return n.updateMemberFile(func(m *memberFile) { m.ClusterID, m.History = cluster, history })
 }
 
 // notReadyReason describes why the member is not ready yet.

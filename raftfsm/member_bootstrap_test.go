@@ -2,8 +2,10 @@ package raftfsm
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -246,7 +248,7 @@ func TestJoin_OtherClusterIsRejected(t *testing.T) {
 		// A directory that is bound to one cluster finds a different cluster at its join address.
 		stray := one.add("s")
 		dir := stray.dir
-		if err := (Identity{ID: "s", UUID: uuidA, ClusterID: two.members[0].running().ClusterID()}).save(dir); err != nil {
+		if err := writeIdentity(dir, Identity{ID: "s", UUID: uuidA, ClusterID: two.members[0].running().ClusterID()}); err != nil {
 			t.Fatal(err)
 		}
 		stray.start(func(o *Options) { o.BootstrapExpect, o.Join = 0, []string{one.members[0].addr} })
@@ -336,4 +338,12 @@ func TestJoin_VoterReturnsAtAnotherAddress(t *testing.T) {
 			t.Errorf("Members = %+v, want a voter at %s", members, m.addr)
 		}
 	})
+}
+
+const uuidA = "000102030405060708090a0b0c0d0e0f"
+
+// writeIdentity replaces member.json.
+func writeIdentity(dir string, identity Identity) error {
+	data, err := json.Marshal(identity)
+	return errors.Join(err, os.WriteFile(filepath.Join(dir, "member.json"), data, 0o600))
 }

@@ -93,7 +93,7 @@ func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 		id := roster.MemberID(server)
 		n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, both committed (terms %d and %d): one of them came back with an old copy of its directory; "+
 			"the member that stops still has the lost writes; see \"dmt salvage\"",
-			id, n.memberIdentity.ID, ours.Index, theirs.Term, ours.Term))
+			id, n.id, ours.Index, theirs.Term, ours.Term))
 	}
 	return n.divergedPeers.has(server)
 }
@@ -111,7 +111,7 @@ func (n *Node) checkLogTailDiverged(server raft.ServerID, tail []transport.Finge
 		if ours := fingerprintOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
 			id := roster.MemberID(server)
 			n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
-				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.memberIdentity.ID, ours.Index, ours.Term))
+				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.id, ours.Index, ours.Term))
 			break
 		}
 	}
@@ -140,7 +140,7 @@ func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID,
 		return false
 	}
 	id := roster.MemberID(server)
-	n.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.memberIdentity.ID, last))
+	n.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.id, last))
 	return true
 }
 
@@ -149,7 +149,7 @@ func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID,
 func (n *Node) onLeaderSnapshotLacksBatches(err error) {
 	_, leader := n.raft.LeaderWithID()
 	id := roster.MemberID(leader)
-	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.memberIdentity.ID, err))
+	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.id, err))
 }
 
 // rejectCommittedOverwrite marks the leader as diverged because it tried to overwrite
@@ -158,7 +158,7 @@ func (n *Node) rejectCommittedOverwrite(lo uint64) error {
 	_, leader := n.raft.LeaderWithID()
 	id := roster.MemberID(leader)
 	err := fmt.Errorf("%w: the leader %s has different entries from index %d on", ErrForgotten, id, lo)
-	n.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.memberIdentity.ID, lo, id))
+	n.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.id, lo, id))
 	return err
 }
 

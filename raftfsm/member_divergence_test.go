@@ -192,7 +192,7 @@ func TestDataLoss_MissingFilesAreDetected(t *testing.T) {
 			f("a journal gone", remove(journalFiles[0]))
 			f("a journal cut between frames", cut(journalFiles[0], 2*journalPage))
 			f("the other journal cut", cut(journalFiles[1], journalSize-journalPage))
-			f("no identity", remove("../"+identityFile))
+			f("no identity", remove("../"+"member.json"))
 			f("no state", remove("state.db"))
 			f("an older state", older("state.db"))
 			f("an older log", older(raftlog.FileName, journalFiles[0], journalFiles[1]))
@@ -298,7 +298,8 @@ func TestDataLoss_StartsWithEmptyLogAfterInstall(t *testing.T) {
 		c.ingestMany(1, 1, 10, "n", 5)
 		m := c.members[0]
 		n := m.running()
-		if err := errors.Join(n.allowLogShorterThanState(5), n.db.Flush(t.Context())); err != nil {
+		state, _ := n.db.FlushedState()
+		if err := errors.Join(n.memberFile.AllowShortLog(5, state), n.db.Flush(t.Context())); err != nil {
 			t.Fatal(err)
 		}
 		first, _ := n.logStore.FirstIndex()

@@ -93,7 +93,7 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		case leader.Differs || n.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
 				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
-				ErrForgotten, leader.ID, index.Index, n.memberIdentity.ID, applied, shell.Quote(n.o.Dir))
+				ErrForgotten, leader.ID, index.Index, n.id, applied, shell.Quote(n.o.Dir))
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():

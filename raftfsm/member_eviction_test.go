@@ -106,7 +106,7 @@ func TestRemoved_NotWhileItJoins(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		n := c.add("d").start(func(o *Options) { o.Join, o.BootstrapExpect = []string{"nobody:1"}, 0 })
-		leader := raft.Server{ID: roster.ServerID("a", n.memberIdentity.UUID), Address: "a:1"}
+		leader := raft.Server{ID: roster.ServerID("a", n.uuid), Address: "a:1"}
 		f := func(desc string, index uint64, removed bool, servers ...raft.Server) {
 			t.Helper()
 			conf := raft.EncodeConfiguration(raft.Configuration{Servers: servers})

@@ -19,7 +19,7 @@ import (
 // A kind that is missing from gatedKinds could be written while old members would stop at it.
 func TestGate_HasEveryKindSinceTheFirstRelease(t *testing.T) {
 	for kind := range 256 {
-		_, err := decodeEntry(rawEntry(byte(kind), make([]byte, 64)))
+		_, err := codec.Decode(rawEntry(byte(kind), make([]byte, 64)))
 		known := err == nil || !strings.Contains(err.Error(), "is unknown")
 		if _, gated := gatedKinds[byte(kind)]; gated != (known && kind > codec.KindSums && kind != codec.KindFormat && kind != codec.KindInitFormat) {
 			t.Errorf("kind %d: known %v, gated %v", kind, known, gated)

@@ -40,7 +40,7 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	// Store the cluster ID in member.json before adding a second member. After a restart, this
 	// member needs the ID to accept Raft connections. The log has the ID too, but applying that
 	// entry may need a quorum, and thus a connection.
-	if err := n.bindToCluster(cluster.ID, n.Identity().History); err != nil {
+	if err := n.memberFile.BindToCluster(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
 	if err := n.admitMemberWithRetries(ctx, j); err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -42,7 +43,7 @@ func TestMigrate_SkippedIfRejectedOrCancelled(t *testing.T) {
 		t.Fatalf("Migrate = %v, unmigrated %t, want nil and false", err, NeedsMigration(dir))
 	}
 	for _, name := range leftovers {
-		if pathExists(filepath.Join(dir, "group-0", name)) {
+		if _, err := os.Lstat(filepath.Join(dir, "group-0", name)); err == nil {
 			t.Errorf("%s was not removed", name)
 		}
 	}
@@ -65,7 +66,7 @@ func receiveOldSnapshot(t *testing.T, n *Node) (sizeBytes int64, err error) {
 }
 
 func receivedFiles(n *Node) []string {
-	files, _ := filepath.Glob(filepath.Join(n.dir, receivedSnapshotPrefix+"*")) // the pattern is valid
+	files, _ := filepath.Glob(filepath.Join(n.dir, datadir.ReceivedSnapshotPrefix+"*")) // the pattern is valid
 	return files
 }
 

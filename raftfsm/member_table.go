@@ -171,7 +171,7 @@ func (n *Node) newHello() Hello {
 	applied, _ := n.db.Applied()
 	return Hello{
 		History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
-		ID: n.memberIdentity.ID, UUID: n.memberIdentity.UUID, Address: n.o.Address,
+		ID: n.id, UUID: n.uuid, Address: n.o.Address,
 		ClusterID: n.ClusterID(), Empty: n.hasEmptyDataDir(), LeaderAddress: string(addr),
 		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
 	}
@@ -181,10 +181,10 @@ func (n *Node) newHello() Hello {
 func (n *Node) HandleHeartbeat() Heartbeat {
 	applied, _ := n.db.Applied()
 	return Heartbeat{
-		ID: n.memberIdentity.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		ID: n.id, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.isAppendStalled(), Formats: n.reportedFormats(),
 		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: time.Duration(n.logStore.appendLatency.minOfPreviousPeriodNanos.Load()),
-		UUID: n.memberIdentity.UUID, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
+		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
 	}
 }
 

@@ -13,8 +13,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func mustRecover(t *testing.T, dir string, o RecoverOptions) Recovery {
@@ -301,12 +303,12 @@ func TestRecover_Interrupted(t *testing.T) {
 		for _, m := range c.members {
 			m.kill()
 		}
-		ident, err := readIdentity(last.dir)
+		ident, err := datadir.ReadIdentity(last.dir)
 		if err != nil {
 			t.Fatal(err)
 		}
 		mustRecover(t, last.dir, RecoverOptions{})
-		if err := ident.save(last.dir); err != nil { // undo the second write
+		if err := writeIdentity(last.dir, ident); err != nil { // undo the second write
 			t.Fatal(err)
 		}
 		if r := mustRecover(t, last.dir, RecoverOptions{}); r.Alone {
@@ -315,5 +317,30 @@ func TestRecover_Interrupted(t *testing.T) {
 		last.start()
 		c.leader()
 		c.awaitCounts(map[string]uint64{"n": 5})
+	})
+}
+
+func TestRecover_ListsTheTokensOfStateAndLog(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		m := c.members[0]
+		set := func(name string, secrets int) {
+			t.Helper()
+			if err := m.running().SetToken(t.Context(), &storage.Token{Name: name, Role: "admin", Secrets: make([]storage.Secret, secrets)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		set("kept", 1)
+		set("revoked", 1)
+		flushed, _ := m.backup(window.Linearizable)
+		set("new", 1)
+		set("revoked", 0)
+		m.kill()
+		if err := os.Rename(flushed, filepath.Join(m.dir, "group-0", "state.db")); err != nil {
+			t.Fatal(err)
+		}
+		got := mustRecover(t, m.dir, RecoverOptions{DryRun: true}).Tokens
+		if len(got) != 2 || got[0].Name != "kept" || got[1].Name != "new" {
+			t.Errorf("Recover lists %+v, want the tokens kept and new", got)
+		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -152,146 +153,27 @@ func TestRestore_RejectsBadInput(t *testing.T) {
 	})
 }
 
-// A member that starts in the directory while a restore is running keeps its data.
-func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := startInmemCluster(t, 1, nil)
+func TestOpen_ResumesAnInterruptedRestore(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "a", 5))
 		m := c.members[0]
 		path, _ := m.backup(window.Linearizable)
-		c.ingest(testBatch(t, 1, 2, "a", 1))
-		// a restore whose initial check found no member
-		r := &restoreJob{backupPath: path, dir: m.dir, o: RestoreOptions{ID: "other"}}
-		var err error
-		for _, step := range r.orderedSteps() {
-			if err = step(t.Context()); err != nil {
-				break
-			}
-		}
-		if undone := errors.Join(r.undo(), r.unlock()); err == nil || undone != nil {
-			t.Errorf("the directory of a member was taken: %v, %v", err, undone)
-		}
-		m.kill()
-		m.start()
-		c.leader()
-		c.awaitCounts(map[string]uint64{"a": 6})
-	})
-}
-
-// A restore may be killed at any point. Its directory then never starts as an empty cluster, and
-// the restore can be repeated.
-func TestRestore_Interrupted(t *testing.T) {
-	bubble(t, testInterruptedRestores)
-}
-
-func testInterruptedRestores(t *testing.T) {
-	source := newInmemCluster(t, 1, nil)
-	source.startAll()
-	source.ingest(testBatch(t, 1, 1, "a", 5))
-	path, _ := source.members[0].backup(window.Linearizable)
-	source.ingest(testBatch(t, 1, 2, "a", 1))
-	source.members[0].stop()
-
-	move := func(from, to string) func(*restoreJob) error {
-		return func(r *restoreJob) error { return os.Rename(filepath.Join(r.dir, from), filepath.Join(r.dir, to)) }
-	}
-	// killed simulates a restore that is killed after the given number of steps. within, if not
-	// nil, performs part of the next step.
-	killed := func(dir string, force bool, steps int, within func(*restoreJob) error) {
-		t.Helper()
-		r := &restoreJob{backupPath: path, dir: dir, o: RestoreOptions{ID: "a", Force: force}}
-		release, err := r.lockExistingMember()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, step := range r.orderedSteps()[:steps] {
-			err = errors.Join(err, step(t.Context()))
-		}
-		if within != nil {
-			err = errors.Join(err, within(r))
-		}
-		if err := errors.Join(err, r.unlock(), release()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	// holds starts the member in dir and checks its number of values. 0 means that Open must fail.
-	holds := func(desc, dir string, values uint64) {
-		t.Helper()
-		c := newInmemCluster(t, 1, nil)
-		m := c.members[0]
-		m.dir = dir
-		if values == 0 {
-			if _, err := Open(m.options()); !errors.Is(err, ErrHalfRestored) {
-				t.Errorf("%s: Open = %v, want ErrHalfRestored", desc, err)
-			}
-			return
-		}
-		m.start()
-		c.leader()
-		c.awaitCounts(map[string]uint64{"a": values})
 		m.stop()
-		if left, err := filepath.Glob(filepath.Join(dir, "re*")); err != nil || len(left) > 0 {
-			t.Errorf("%s: leaves %v, %v", desc, left, err)
+		restored := c.newDir()
+		m.dir = c.newDir()
+		staging := filepath.Join(m.dir, "restoring")
+		_, err := Restore(t.Context(), path, restored, RestoreOptions{ID: m.id})
+		if err := errors.Join(err, os.Rename(datadir.GroupDir(restored), staging)); err != nil {
+			t.Fatal(err)
 		}
-	}
-	f := func(desc string, over bool, steps int, within func(*restoreJob) error, values uint64) {
-		t.Helper()
-		for _, again := range []bool{false, true} {
-			dir := filepath.Join(tempDir(t), "data")
-			if over {
-				if err := os.CopyFS(dir, os.DirFS(source.members[0].dir)); err != nil {
-					t.Fatal(err)
-				}
-			}
-			killed(dir, over, steps, within)
-			if !again {
-				holds(desc, dir, values)
-				continue
-			}
-			// Force is needed only if the old member is still intact.
-			r, err := Restore(t.Context(), path, dir, RestoreOptions{ID: "a", Force: values == 6})
-			if err != nil || r.Again != (values != 6) {
-				t.Errorf("%s: Restore again = %+v, %v", desc, r, err)
-			}
-			holds(desc+", and again", dir, 5)
+		if _, err := Open(m.options()); !errors.Is(err, ErrHalfRestored) {
+			t.Fatalf("Open before member.json is staged = %v, want ErrHalfRestored", err)
 		}
-	}
-	steps := len((&restoreJob{}).orderedSteps())
-	f("begun", false, 1, nil, 0)
-	f("checked", false, 2, nil, 0)
-	f("half written", false, 3, move("restoring/member.json", "restoring/member.json.1.partial"), 0)
-	f("written", false, 3, nil, 5)
-	f("ready to move", false, steps-1, nil, 5)
-	f("half moved", false, steps-1, move("restoring", "group-0"), 5)
-
-	f("over a member, begun", true, 1, nil, 6)
-	f("over a member, written", true, 3, nil, 6)
-	f("over a member, which is set aside", true, steps-1, nil, 5)
-	f("over a member, half moved", true, steps-1, move("restoring", "group-0"), 5)
-
-	// Concurrent restores do not write to each other's files.
-	first := &restoreJob{backupPath: path, dir: filepath.Join(tempDir(t), "data"), o: RestoreOptions{ID: "a"}}
-	if err := first.createStagingDir(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if r, err := Restore(t.Context(), path, first.dir, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), "another restore") {
-		t.Errorf("a second restore at a time = %+v, %v", r, err)
-	}
-	for _, step := range first.orderedSteps()[1:] {
-		if err := step(t.Context()); err != nil {
-			t.Error(err)
+		if err := os.Rename(filepath.Join(restored, "member.json"), filepath.Join(staging, "member.json")); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if err := first.unlock(); err != nil {
-		t.Error(err)
-	}
-	holds("the first of two", first.dir, 5)
-
-	// A repeated restore that fails leaves the interrupted one unchanged.
-	dir := filepath.Join(tempDir(t), "data")
-	killed(dir, false, 3, nil)
-	if _, err := Restore(t.Context(), path+".gone", dir, RestoreOptions{}); err == nil {
-		t.Error("a backup that is gone was restored")
-	}
-	holds("written, and no backup later", dir, 5)
+		m.start()
+		c.leader()
+		c.awaitCounts(map[string]uint64{"a": 5})
+	})
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -120,11 +122,11 @@ type batchLocation struct {
 // storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
 // log entries read.
 func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
-	s := &Salvage{raftDir: filepath.Join(dir, "group-0"), batchLocations: make(map[batchID]batchLocation), lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{})}
+	s := &Salvage{raftDir: datadir.GroupDir(dir), batchLocations: make(map[batchID]batchLocation), lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{})}
 	if _, err := os.ReadDir(s.raftDir); err != nil {
 		return nil, fmt.Errorf("raftfsm: %s is not the data directory of a member: %w", dir, err)
 	}
-	if ident, err := readIdentity(dir); err != nil {
+	if ident, err := datadir.ReadIdentity(dir); err != nil {
 		s.recordUnreadable(err)
 	} else {
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
@@ -252,9 +254,9 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		if last = l.Index; l.Type != raft.LogCommand {
 			return nil
 		}
-		e, err := decodeEntry(l.Data)
+		e, err := codec.Decode(l.Data)
 		if err != nil {
-			onUnreadable(l.Index, err)
+			onUnreadable(l.Index, &codec.EntryError{Reason: err.Error()})
 			return nil
 		}
 		e.Index, e.Term = l.Index, l.Term

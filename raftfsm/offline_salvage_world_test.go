@@ -109,7 +109,7 @@ func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
 	if err := os.Mkdir(group, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := (Identity{ID: "m1", UUID: roster.RandomHex(16), ClusterID: "c1"}).save(w.dir); err != nil {
+	if err := writeIdentity(w.dir, Identity{ID: "m1", UUID: roster.RandomHex(16), ClusterID: "c1"}); err != nil {
 		t.Fatal(err)
 	}
 	w.old = clusterFork{db: open(filepath.Join(group, "state.db")), logs: testLog(t, group)}

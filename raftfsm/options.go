@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -220,7 +221,7 @@ func (o Options) withDefaults() Options {
 		o.OnFatal = func(err error) { panic("raftfsm: " + err.Error()) }
 	}
 	if o.MinFreeDisk == 0 {
-		o.MinFreeDisk = o.defaultMinFreeDisk(volumeSizeBytes(o.Dir))
+		o.MinFreeDisk = o.defaultMinFreeDisk(datadir.VolumeSizeBytes(o.Dir))
 	}
 	return o
 }

@@ -30,7 +30,6 @@ import (
 	"hash/crc32"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -40,6 +39,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
@@ -56,7 +56,7 @@ import (
 //     applies to verifications.startSem.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
 //     storage, commandCache.mu, verifications.mu and goroutinesUsingRaft.mu.
-//   - logStore.deleteMu, then saveMu, then identityMu. logStore.deleteMu also comes before
+//   - logStore.deleteMu, then the lock of memberFile. logStore.deleteMu also comes before
 //     logStore.mu, divergedPeers.mu and the locks of raftlog.Store and storage.
 //   - readIndexBatcher.mu and the lock of shim, each before goroutinesUsingRaft.mu.
 //   - missingBatches.mu, before the locks of storage.
@@ -68,6 +68,7 @@ type Node struct {
 	dir string // directory of the log and the state file: group-0 in Options.Dir
 	log *slog.Logger
 
+	memberFile       *datadir.MemberFile
 	db               *storage.DB
 	logStore         *logStore
 	snapshots        *snapshotStore
@@ -81,7 +82,11 @@ type Node struct {
 	readIndexBatcher readIndexBatcher
 	laggingPeers     laggingPeerTracker
 
-	identity
+	// These IDs are constant after Open.
+	id, uuid    string
+	localID     raft.ServerID
+	incarnation string // random ID of this run of the process
+
 	membership
 	lifecycle
 
@@ -100,20 +105,6 @@ type Node struct {
 
 	tickRequests chan struct{} // makes the proposer commit an entry that only advances the log clock
 	stateChanged broadcast     // fires when the leader, the configuration or the applied term changes
-}
-
-// identity holds the IDs of this member and the content of member.json. The lock order is saveMu,
-// then identityMu.
-type identity struct {
-	localID     raft.ServerID // Raft server ID of this member, constant after Open
-	incarnation string        // random ID of this run of the process, constant after Open
-
-	saveMu sync.Mutex // serialises writes of member.json and guards shortLogAllowedAtIndexes
-	// applied indexes of the state file that the log need not reach; a copy of memberFile.LogEnds
-	shortLogAllowedAtIndexes []uint64
-
-	identityMu     sync.Mutex // guards the fields of memberIdentity that are set on joining
-	memberIdentity Identity
 }
 
 // membership is this member's view of its peers and of its own place in the cluster.
@@ -170,9 +161,9 @@ func Open(o Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{
-		o: o, dir: filepath.Join(o.Dir, "group-0"),
+		o: o, dir: datadir.GroupDir(o.Dir),
 		tickRequests: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
-		identity: identity{incarnation: roster.RandomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
+		incarnation: roster.RandomHex(8), lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.membershipChangeSem = make(chan struct{}, 1)
 	n.verifications.startSem = make(chan struct{}, 1)
@@ -188,34 +179,29 @@ func Open(o Options) (*Node, error) {
 // open opens the member's files. The state file comes first, because its lock keeps a second
 // process out of the directory.
 func (n *Node) open() error {
-	if err := resumeRestore(n.o.Dir); err != nil {
+	if err := datadir.ResumeRestore(n.o.Dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(n.dir, 0o700); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
-	if err := migrateDir(n.ctx, &n.o); err != nil {
+	if err := datadir.Migrate(n.ctx, n.o.Dir, n.o.ID, n.o.Logger); err != nil {
 		return err
 	}
 	var err error
-	if n.db, err = storage.Open(filepath.Join(n.dir, "state.db"), n.storageOptions()); err != nil {
+	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), n.storageOptions()); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
 	if n.o.onOpened != nil {
 		n.o.onOpened(n.db)
 	}
 	state, _ := n.db.FlushedState()
-	if err := checkMemberFileExists(n.o.Dir, state); err != nil {
+	if n.memberFile, err = datadir.OpenMemberFile(n.o.Dir, n.o.ID, state); err != nil {
 		return err
 	}
-	member, err := loadOrCreateMemberFile(n.o.Dir, n.o.ID)
-	if err != nil {
-		return err
-	}
-	n.memberIdentity, n.shortLogAllowedAtIndexes = member.Identity, member.LogEnds
-	n.memberIdentity.Address = n.o.Address
-	n.localID = n.memberIdentity.ServerID()
-	n.log = n.o.Logger.With("member", n.memberIdentity.ID)
+	identity := n.Identity()
+	n.id, n.uuid, n.localID = identity.ID, identity.UUID, identity.ServerID()
+	n.log = n.o.Logger.With("member", n.id)
 	if n.logStore, err = openLogStore(n.dir, n.stopProcess); err != nil {
 		return err
 	}
@@ -225,7 +211,7 @@ func (n *Node) open() error {
 		return err
 	}
 	n.logStore.beforeAppend = n.o.beforeAppend
-	if err := n.checkAndRepairLog(state); err != nil {
+	if err := n.memberFile.CheckAndRepairLog(n.logStore.Store, n.logStore, state); err != nil {
 		return err
 	}
 	if state.Index > 0 {
@@ -235,14 +221,13 @@ func (n *Node) open() error {
 	}
 	n.logStore.AdvanceCommitted(state.Index)
 	n.logStore.node = n
-	n.logStore.mayBeShorterThanStateFile.Store(len(n.shortLogAllowedAtIndexes) > 0)
 	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
 	n.commandCache.markEarlierCommandsUnknown()
 	n.fsm = &fsm{
 		db: n.db, logStore: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
-		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markEarlierCommandsUnknown() }, beforeSnapshotInstall: n.allowLogShorterThanState, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches, applySem: make(chan struct{}, 1),
+		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markEarlierCommandsUnknown() }, memberFile: n.memberFile, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches, applySem: make(chan struct{}, 1),
 	}
 	n.snapshots.advanceAppliedIndex, n.snapshots.requestLogClockTick, n.snapshots.migrateSnapshotFile = n.fsm.advanceAppliedIndex, n.requestLogClockTick, n.migrateSnapshot
 	return n.openRaft()

@@ -105,7 +105,7 @@ func (n *Node) confirmReadIndex() (ReadIndex, error) {
 		return ReadIndex{}, n.notLeaderError()
 	}
 	committed := EntryMark(n.logStore.Fingerprint(index))
-	return ReadIndex{Index: index, Term: term, LeaderID: n.memberIdentity.ID, ClockMs: n.db.ClockMs(), Committed: committed}, nil
+	return ReadIndex{Index: index, Term: term, LeaderID: n.id, ClockMs: n.db.ClockMs(), Committed: committed}, nil
 }
 
 // WaitLeading waits until this leader has applied all entries of earlier terms, so that its state

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -57,12 +58,10 @@ type receivedSnapshot struct {
 	meta raft.SnapshotMeta
 }
 
-const receivedSnapshotPrefix = "install-"
-
 // newSnapshotStore returns the store for dir, after removing the temporary files of interrupted
 // installs.
 func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
-	names, err := filepath.Glob(filepath.Join(dir, receivedSnapshotPrefix+"*"))
+	names, err := filepath.Glob(filepath.Join(dir, datadir.ReceivedSnapshotPrefix+"*"))
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
 	}
@@ -238,7 +237,7 @@ func (s *snapshotSink) flush(ctx context.Context) error {
 // Write receives a part of another member's state file.
 func (s *snapshotSink) Write(p []byte) (int, error) {
 	if s.file == nil {
-		name := fmt.Sprintf("%s%d-%d.tmp", receivedSnapshotPrefix, s.meta.Index, s.sinkNumber)
+		name := fmt.Sprintf("%s%d-%d.tmp", datadir.ReceivedSnapshotPrefix, s.meta.Index, s.sinkNumber)
 		f, err := os.OpenFile(filepath.Join(s.store.dir, name), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if err != nil {
 			return 0, fmt.Errorf("raftfsm: receive snapshot: %w", err)

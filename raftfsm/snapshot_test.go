@@ -13,8 +13,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func snapshot(t testing.TB, m *testMember) {
@@ -128,7 +130,7 @@ func TestSnapshot_InstallOnMemberThatWasAway(t *testing.T) {
 		}
 		c.ready()
 		c.awaitCounts(map[string]uint64{"n": 60})
-		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", receivedSnapshotPrefix+"*")); len(names) != 0 {
+		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", datadir.ReceivedSnapshotPrefix+"*")); len(names) != 0 {
 			t.Errorf("leftover files: %v", names)
 		}
 	})

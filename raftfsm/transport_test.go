@@ -10,8 +10,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // countingTransport counts AppendEntries requests.
@@ -275,11 +277,11 @@ func TestReplication_ContinuesAfterRejections(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		refusals := make(map[string]*atomic.Int32)
 		for _, m := range c.members {
-			ident, err := loadOrCreateMemberFile(m.dir, m.id)
+			file, err := datadir.OpenMemberFile(m.dir, m.id, storage.FlushedState{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			layer := transport.NewLayer(m.addr, anyMember{ident.ServerID()}, m.dial)
+			layer := transport.NewLayer(m.addr, anyMember{file.Identity().ServerID()}, m.dial)
 			r := &rejectingTransport{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
 			refusals[m.addr], m.upgrade = r.remaining, layer
 			go r.run(stopped)

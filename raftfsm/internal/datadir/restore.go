@@ -1,4 +1,4 @@
-package raftfsm
+package datadir
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ import (
 //
 // The restore writes its files to the subdirectory "restoring", with member.json last. It then
 // renames that subdirectory to "group-0", and moves member.json up to the data directory. After a
-// crash, the next start calls resumeRestore, which acts on the location of the new member.json:
+// crash, the next start calls ResumeRestore, which acts on the location of the new member.json:
 //
 //  - Not written yet: the restore is incomplete. Only a previous member can start.
 //  - In "restoring": the subdirectory is renamed, unless a previous member's files are still there.
@@ -54,13 +54,6 @@ type Restored struct {
 	Again bool
 }
 
-// ErrNotEmpty means that the directory already holds a member. Nothing was changed.
-var ErrNotEmpty = errors.New("raftfsm: the target directory already holds a member")
-
-// ErrHalfRestored means that the directory holds only an incomplete restore, so no member can start
-// in it. The restore was interrupted or is still running.
-var ErrHalfRestored = errors.New("raftfsm: the restore into this directory was interrupted, or is still running")
-
 // Names of the temporary directories and files of a restore.
 const (
 	// a restore writes here, and finally renames it to the member's directory group-0
@@ -72,10 +65,7 @@ const (
 	restoreLockName = "lock"
 )
 
-// Restore creates a single-member cluster in dir from a backup file, including its deduplication
-// table. A corrupt or invalid file changes nothing (ErrDamaged). A member that is running in dir
-// (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
-// restarted from the beginning.
+// Restore creates a single-member cluster in dir from a backup file; see raftfsm.Restore.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
 	if err := roster.CheckOptionalID(o.ID); err != nil {
 		return Restored{}, err
@@ -110,7 +100,6 @@ type restoreJob struct {
 	Restored
 }
 
-func (r *restoreJob) raftDir() string    { return filepath.Join(r.dir, "group-0") }
 func (r *restoreJob) stagingDir() string { return filepath.Join(r.dir, stagingDirName) }
 
 // lockExistingMember keeps a member that already exists in the directory from starting, until
@@ -118,12 +107,12 @@ func (r *restoreJob) stagingDir() string { return filepath.Join(r.dir, stagingDi
 // of an unfinished restore may be replaced without Force, because a backup has their data.
 func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
-	ident, identErr := readIdentity(r.dir)
+	ident, identErr := ReadIdentity(r.dir)
 	// default to the old member's ID, which its command-line flags may name
 	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+roster.RandomHex(4))
-	state := filepath.Join(r.raftDir(), "state.db")
+	state := filepath.Join(GroupDir(r.dir), "state.db")
 	some := pathExists(state)
-	r.Again = pathExists(filepath.Join(r.raftDir(), identityFile)) || !some && pathExists(r.stagingDir())
+	r.Again = pathExists(filepath.Join(GroupDir(r.dir), identityFile)) || !some && pathExists(r.stagingDir())
 	r.dirHasMember = some || identErr == nil && !r.Again
 	switch {
 	case r.dirHasMember && !r.Again && !r.o.Force:
@@ -253,7 +242,7 @@ func (r *restoreJob) writeRaftFiles(ctx context.Context, ident Identity) (err er
 	if err := errors.Join(os.Remove(filepath.Join(r.stagingDir(), restoreLockName)), fileops.SyncDir(r.stagingDir())); err != nil {
 		return err
 	}
-	return ident.save(r.stagingDir())
+	return memberFile{Identity: ident}.save(r.stagingDir())
 }
 
 // clearStagingDir removes the files of an interrupted restore, starting with member.json.
@@ -281,7 +270,7 @@ func (r *restoreJob) moveOldFilesAway(context.Context) error {
 	err := os.RemoveAll(aside)
 	if err == nil {
 		r.oldFilesMoved = true
-		err = os.Rename(r.raftDir(), aside)
+		err = os.Rename(GroupDir(r.dir), aside)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -292,7 +281,7 @@ func (r *restoreJob) moveOldFilesAway(context.Context) error {
 // moveIntoPlace renames the staging directory to group-0. It fails if another member was started
 // there meanwhile.
 func (r *restoreJob) moveIntoPlace(context.Context) error {
-	err := os.Rename(r.stagingDir(), r.raftDir())
+	err := os.Rename(r.stagingDir(), GroupDir(r.dir))
 	// If the staging directory is gone, a member that started meanwhile has already renamed it.
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -300,10 +289,10 @@ func (r *restoreJob) moveIntoPlace(context.Context) error {
 	return finishRestore(r.dir)
 }
 
-// resumeRestore completes or discards an interrupted restore. Open calls it before it creates any
+// ResumeRestore completes or discards an interrupted restore. Open calls it before it creates any
 // file.
-func resumeRestore(dir string) error {
-	group, staging := filepath.Join(dir, "group-0"), filepath.Join(dir, stagingDirName)
+func ResumeRestore(dir string) error {
+	group, staging := GroupDir(dir), filepath.Join(dir, stagingDirName)
 	state := filepath.Join(group, "state.db")
 	switch {
 	case !pathExists(staging):
@@ -329,7 +318,7 @@ func resumeRestore(dir string) error {
 // finishRestore moves member.json from group-0 to dir, the last step of a restore. Restore and Open
 // may call it concurrently.
 func finishRestore(dir string) error {
-	group := filepath.Join(dir, "group-0")
+	group := GroupDir(dir)
 	if !pathExists(filepath.Join(group, identityFile)) {
 		return nil
 	}
@@ -341,11 +330,6 @@ func finishRestore(dir string) error {
 		return fmt.Errorf("raftfsm: finish restore: %w", err)
 	}
 	return errors.Join(fileops.SyncDir(group), fileops.SyncDir(dir))
-}
-
-func pathExists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
 }
 
 // copyFile copies the file at the path from to a new file at the path to, and syncs the copy.

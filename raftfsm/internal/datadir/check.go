@@ -1,29 +1,28 @@
-package raftfsm
+package datadir
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// DirReport is the result of CheckDir.
-type DirReport struct {
+// Report is the result of Check.
+type Report struct {
 	ID, UUID string
 	File     storage.Report // result of checking the state file
 
 	// LogFirst and LogLast are the first and last index of the log, or 0 if it is empty.
 	LogFirst, LogLast uint64
-	LogDamaged        []EntryError // corrupt entries, at most storage.MaxDamaged
-	LogMore           int          // number of corrupt entries not listed in LogDamaged
+	LogDamaged        []codec.EntryError // corrupt entries, at most storage.MaxDamaged
+	LogMore           int                // number of corrupt entries not listed in LogDamaged
 
 	// Incomplete wraps ErrIncomplete if every file is intact, but Open would reject the directory
 	// because the files are inconsistent.
@@ -42,26 +41,22 @@ type DirReport struct {
 }
 
 // Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
-func (r *DirReport) Damaged() int {
+func (r *Report) Damaged() int {
 	if r.Incomplete != nil {
 		return 1
 	}
 	return len(r.File.Damaged) + r.File.More + len(r.LogDamaged) + r.LogMore
 }
 
-// CheckDir checks every page, record and log entry of a stopped member. progress, if not nil, is
-// called periodically with the number of records and entries checked. An error means that the
-// directory could not be checked; it is storage.ErrLocked if the member is running.
-//
-// If Open would reject the content of the directory, CheckDir fails or reports damage.
-func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport, error) {
-	var r DirReport
+// Check checks every page, record and log entry of a stopped member; see raftfsm.CheckDir.
+func Check(ctx context.Context, dir string, progress func(uint64)) (Report, error) {
+	var r Report
 	member, err := readMemberFile(dir)
 	if err != nil {
 		return r, err
 	}
 	r.ID, r.UUID, r.clusterID = member.ID, member.UUID, member.ClusterID
-	group := filepath.Join(dir, "group-0")
+	group := GroupDir(dir)
 	if r.File, err = storage.CheckFile(ctx, filepath.Join(group, "state.db"), progress); err != nil {
 		return r, fmt.Errorf("raftfsm: %w", err)
 	}
@@ -69,29 +64,15 @@ func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport
 	return r, err
 }
 
-// readIdentity reads the identity from an existing data directory.
-func readIdentity(dir string) (Identity, error) {
-	m, err := readMemberFile(dir)
-	return m.Identity, err
-}
-
-// readMemberFile reads member.json. Unlike loadOrCreateMemberFile, it never creates the file.
-func readMemberFile(dir string) (memberFile, error) {
-	if _, err := os.Stat(filepath.Join(dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
-		return memberFile{}, fmt.Errorf("raftfsm: %s is not the data directory of a member: it has no %s", dir, identityFile)
-	}
-	return loadOrCreateMemberFile(dir, "")
-}
-
 // checkLogFile checks the Raft log and adds its findings to r. It decodes every entry, and runs the
 // same consistency checks as Open. The argument group is the path of the log's directory.
-func checkLogFile(ctx context.Context, group string, member memberFile, r *DirReport, progress func(uint64)) error {
+func checkLogFile(ctx context.Context, group string, member memberFile, r *Report, progress func(uint64)) error {
 	check := func(log raftlog.Reader, damage error) error {
 		if err := checkLogEntries(ctx, log, r, progress); err != nil {
 			return err
 		}
 		if damage != nil {
-			r.addCorruptEntry(&EntryError{Index: max(r.LogLast, r.File.State.Index) + 1, Reason: damage.Error()})
+			r.addCorruptEntry(max(r.LogLast, r.File.State.Index)+1, damage.Error())
 		}
 		if r.Damaged() > 0 {
 			return nil // skip the consistency check, which would fail because of the corruption
@@ -107,19 +88,19 @@ func checkLogFile(ctx context.Context, group string, member memberFile, r *DirRe
 	case errors.Is(err, ErrIncomplete):
 		r.Incomplete = err
 	case errors.Is(err, fileops.ErrPages), errors.As(err, new(*storage.DamagedError)):
-		r.addCorruptEntry(&EntryError{Reason: err.Error()})
+		r.addCorruptEntry(0, err.Error())
 	case err != nil:
 		return fmt.Errorf("raftfsm: check log %s: %w", filepath.Join(group, raftlog.FileName), err)
 	}
 	return nil
 }
 
-func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progress func(uint64)) (err error) {
+func checkLogEntries(ctx context.Context, store raftlog.Reader, r *Report, progress func(uint64)) (err error) {
 	if r.LogFirst, r.LogLast, err = raftlog.Bounds(store); err != nil {
 		return err
 	}
 	if r.LogFirst > r.File.State.Index+1 {
-		r.addCorruptEntry(&EntryError{Index: r.File.State.Index + 1, Reason: fmt.Sprintf("the entry is missing, the log begins at %d", r.LogFirst)})
+		r.addCorruptEntry(r.File.State.Index+1, fmt.Sprintf("the entry is missing, the log begins at %d", r.LogFirst))
 	}
 	for index := r.LogFirst; index <= r.LogLast; index++ {
 		if err := ctx.Err(); err != nil {
@@ -134,19 +115,18 @@ func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, pr
 			// A snapshot install leaves a gap in the log, so a missing entry is harmless if the
 			// state file already includes it.
 			if index > r.File.State.Index {
-				r.addCorruptEntry(&EntryError{Index: index, Reason: "the entry is missing"})
+				r.addCorruptEntry(index, "the entry is missing")
 			}
 			continue
 		case err != nil:
-			r.addCorruptEntry(&EntryError{Index: index, Reason: err.Error()})
+			r.addCorruptEntry(index, err.Error())
 			continue
 		case entry.Type == raft.LogConfiguration && len(r.LogDamaged) == 0:
 			r.configuration, r.configurationIndex = entry.Data, index
 		case entry.Type == raft.LogCommand:
-			e, err := decodeEntry(entry.Data)
-			var bad *EntryError
-			if errors.As(err, &bad) {
-				r.addCorruptEntry(&EntryError{Index: index, Reason: bad.Reason})
+			e, err := codec.Decode(entry.Data)
+			if err != nil {
+				r.addCorruptEntry(index, err.Error())
 				continue
 			}
 			if e.Kind == storage.KindToken && index > r.File.State.Index && len(r.LogDamaged) == 0 && !r.logDivergedFromState {
@@ -167,10 +147,10 @@ func checkLogEntries(ctx context.Context, store raftlog.Reader, r *DirReport, pr
 	return nil
 }
 
-func (r *DirReport) addCorruptEntry(e *EntryError) {
+func (r *Report) addCorruptEntry(index uint64, reason string) {
 	if len(r.LogDamaged) >= storage.MaxDamaged {
 		r.LogMore++
 		return
 	}
-	r.LogDamaged = append(r.LogDamaged, *e)
+	r.LogDamaged = append(r.LogDamaged, codec.EntryError{Index: index, Reason: reason})
 }

@@ -1,12 +1,14 @@
-package raftfsm
+package datadir
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -33,7 +35,7 @@ type Recovery struct {
 	// Alone is set if the member already forms a cluster on its own, and no file of its directory
 	// is missing.
 	Alone  bool
-	Others []Member
+	Others []roster.Member
 
 	StateIndex       uint64 // last index in the state file
 	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
@@ -61,17 +63,9 @@ type RecoverOptions struct {
 	Progress func(uint64)
 }
 
-// ErrDamaged means that a directory or backup is corrupt. Nothing was changed.
-var ErrDamaged = errors.New("raftfsm: the directory is damaged")
-
-// ErrNotMember means that the directory's server never joined a cluster or was removed, so it
-// cannot be recovered.
-var ErrNotMember = errors.New("raftfsm: the directory does not belong to a member")
-
-// Recover turns a stopped member into a single-member cluster that keeps its state and log. It is
-// safe to repeat. It returns storage.ErrLocked if the member is running.
+// Recover turns a stopped member into a single-member cluster; see raftfsm.Recover.
 func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error) {
-	report, err := CheckDir(ctx, dir, o.Progress)
+	report, err := Check(ctx, dir, o.Progress)
 	if err != nil {
 		return Recovery{}, err
 	}
@@ -82,13 +76,13 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if report.Damaged() > 0 && !o.AcceptDamage {
 		return r, fmt.Errorf("%w: %d records or log entries are corrupt; the first is %s", ErrDamaged, report.Damaged(), report.firstProblem())
 	}
-	if r.Tokens, err = readTokens(filepath.Join(dir, "group-0", "state.db"), report.tokenChanges); err != nil {
+	if r.Tokens, err = readTokens(StatePath(dir), report.tokenChanges); err != nil {
 		return r, fmt.Errorf("raftfsm: recover: %w", err)
 	}
 	if o.DryRun || r.Alone && r.Dropped == 0 {
 		return r, nil
 	}
-	ident, err := readIdentity(dir)
+	ident, err := ReadIdentity(dir)
 	if err != nil {
 		return r, err
 	}
@@ -97,16 +91,16 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	alone := raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: ident.ServerID(), Address: raft.ServerAddress(r.Address),
 	}}}
-	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
+	if err := appendConfiguration(GroupDir(dir), &r, alone); err != nil {
 		return r, err
 	}
 	// A crash before this save is safe. The log then has the new UUID, but member.json has the old
 	// one. So the member cannot become the leader until the recovery is repeated.
-	return r, ident.save(dir)
+	return r, memberFile{Identity: ident}.save(dir)
 }
 
 // planRecovery derives the recovery from a directory report.
-func planRecovery(report *DirReport) (Recovery, error) {
+func planRecovery(report *Report) (Recovery, error) {
 	state := &report.File.State
 	r := Recovery{
 		ID: report.ID, ClusterID: state.Cluster.ID, StateIndex: state.Index, Damaged: report.File.Damaged,
@@ -149,14 +143,14 @@ func planRecovery(report *DirReport) (Recovery, error) {
 			r.Others = append(r.Others, roster.Describe(s))
 		}
 	}
-	slices.SortFunc(r.Others, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(r.Others, func(a, b roster.Member) int { return strings.Compare(a.ID, b.ID) })
 	_, uuid := roster.Split(servers[own].ID)
 	r.Alone = len(servers) == 1 && r.Voter && uuid == report.UUID && report.Incomplete == nil
 	return r, nil
 }
 
 // firstProblem returns the message of the first problem found.
-func (r *DirReport) firstProblem() string {
+func (r *Report) firstProblem() string {
 	if r.Incomplete != nil {
 		return r.Incomplete.Error()
 	}
@@ -206,4 +200,38 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 		return fmt.Errorf("raftfsm: recover: write to the log: %w", err)
 	}
 	return nil
+}
+
+// readTokens reads the tokens from the state file at path, which must not be open. It applies the
+// given changes to them, and sorts the result by name. A change that has no secrets revokes its
+// token.
+func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
+	db, err := storage.OpenReadOnly(path)
+	if err != nil {
+		return nil, err
+	}
+	byName := make(map[string]storage.Token)
+	for _, t := range slices.Concat(db.Tokens(), changes) {
+		if byName[t.Name] = t; len(t.Secrets) == 0 {
+			delete(byName, t.Name)
+		}
+	}
+	list := slices.SortedFunc(maps.Values(byName), func(a, b storage.Token) int { return strings.Compare(a.Name, b.Name) })
+	return list, db.Close()
+}
+
+// Recover and Restore may discard acknowledged writes, but keep the cluster ID, which clients and
+// spools depend on. A member from before the recovery must not rejoin with its old log, so each
+// recovery starts a new epoch ("history" in exported names and messages). Members store the epoch
+// in member.json, learn it when they join, and compare it in every handshake. The first epoch is
+// the empty string.
+
+// newEpoch returns the name of a new epoch. The name sorts after the previous epoch's name, even if
+// the wall clock is wrong.
+func newEpoch(previous string) string {
+	next := time.Now().UTC().Format("20060102T150405Z") + "-" + roster.RandomHex(4)
+	if next <= previous {
+		return previous + "-" + roster.RandomHex(4)
+	}
+	return next
 }

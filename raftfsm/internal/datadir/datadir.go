@@ -1,0 +1,96 @@
+// Package datadir manages the data directory of a member: its layout, member.json, the consistency of
+// its files, recovery and restore.
+package datadir
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// Package raftfsm exports and documents these errors.
+var (
+	ErrIncomplete   = errors.New("raftfsm: the data directory is incomplete")
+	ErrDamaged      = errors.New("raftfsm: the directory is damaged")
+	ErrNotMember    = errors.New("raftfsm: the directory does not belong to a member")
+	ErrNotEmpty     = errors.New("raftfsm: the target directory already holds a member")
+	ErrHalfRestored = errors.New("raftfsm: the restore into this directory was interrupted, or is still running")
+)
+
+const (
+	identityFile = "member.json"
+
+	// ReceivedSnapshotPrefix begins the names of the snapshots that are being received in GroupDir.
+	ReceivedSnapshotPrefix = "install-"
+)
+
+// GroupDir returns the directory of the log and the state file.
+func GroupDir(dir string) string { return filepath.Join(dir, "group-0") }
+
+// StatePath returns the path of the state file.
+func StatePath(dir string) string { return filepath.Join(GroupDir(dir), "state.db") }
+
+func pathExists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// VolumeSizeBytes returns the size of the volume on which dir is or will be created, or -1.
+func VolumeSizeBytes(dir string) int64 {
+	for !pathExists(dir) && dir != filepath.Dir(dir) {
+		dir = filepath.Dir(dir)
+	}
+	_, total := fileops.DiskSpace(dir)
+	return total
+}
+
+// Migrate converts the state file to the current layout, if necessary. That cannot be undone, so it
+// first checks that the directory belongs to the member id.
+func Migrate(ctx context.Context, dir, id string, log *slog.Logger) error {
+	if storage.MigrationBytes(StatePath(dir)) <= 0 {
+		return nil
+	}
+	if err := checkMemberFileExists(dir, storage.FlushedState{}); err != nil {
+		return err
+	}
+	if pathExists(filepath.Join(dir, identityFile)) {
+		if _, err := loadOrCreateMemberFile(dir, id); err != nil {
+			return err
+		}
+	}
+	if err := removeTempFiles(StatePath(dir)); err != nil {
+		return err
+	}
+	if err := storage.Migrate(ctx, StatePath(dir), log); err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
+	return nil
+}
+
+// removeTempFiles deletes the temporary files that a killed process left next to the state file:
+// received snapshots, and converted copies made by read-only commands.
+func removeTempFiles(state string) error {
+	release, err := storage.Hold(state)
+	if err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
+	defer func() { _ = release() }() // nothing was written, so a failed unlock loses no data
+	dir := filepath.Dir(state)
+	files, err := os.ReadDir(dir)
+	for _, f := range files {
+		if name := f.Name(); err == nil && (strings.HasPrefix(name, ReceivedSnapshotPrefix) || strings.HasSuffix(name, ".migrate")) {
+			err = os.Remove(filepath.Join(dir, name))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("raftfsm: remove temporary files: %w", err)
+	}
+	return nil
+}
