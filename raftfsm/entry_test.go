@@ -18,15 +18,6 @@ func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
 	return codec.EncodePayloads(clockMs, &p)
 }
 
-func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
-	t.Helper()
-	p, err := codec.MarkedPayload(list, storage.ClusterFormat1)
-	if err != nil {
-		t.Fatalf("MarkedPayload = %v", err)
-	}
-	return codec.EncodePayloads(clockMs, &p)
-}
-
 // rawEntry returns an entry of any kind with a valid header and checksum.
 func rawEntry(kind byte, body []byte) []byte {
 	b := append([]byte{1, kind, 0, 0}, body...)

@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/salvage"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -120,3 +121,45 @@ func compactLog(group string) (c Compaction, err error) {
 	c.After, c.Took = fileops.Size(path), time.Since(began)
 	return c, nil
 }
+
+// OpenSalvage reads the directory of a stopped member, skipping unreadable parts. It returns
+// storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
+// log entries read.
+func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
+	return salvage.Open(ctx, dir, progress)
+}
+
+type (
+	// Salvage recovers lost writes from the directory of a stopped member, which it never changes.
+	// Compare finds the batches that the cluster lacks, HandIn resubmits them, and Close unlocks the
+	// directory.
+	Salvage = salvage.Salvage
+	// SalvageValues summarises the values of one metric and node that the cluster lacks.
+	SalvageValues = salvage.Values
+	// HandInOptions configure Salvage.HandIn: Keep names the file for rejected values.
+	HandInOptions = salvage.HandInOptions
+	// HandedIn counts the batches and values that Salvage.HandIn has resubmitted.
+	HandedIn = salvage.HandedIn
+
+	// SalvageCluster is the running cluster to which a salvage resubmits lost batches.
+	SalvageCluster = salvage.Cluster
+	// SettledBatches is the part of a cluster's deduplication table for some producers.
+	SettledBatches = salvage.SettledBatches
+	// StreamCluster is a SalvageCluster that also accepts values of metric streams.
+	StreamCluster = salvage.StreamCluster
+	// MarkedAnswers is the result of StreamCluster.HandInMarked.
+	MarkedAnswers = salvage.MarkedAnswers
+	// MarkedAnswer is the result for one stream update.
+	MarkedAnswer = salvage.MarkedAnswer
+
+	// BatchRefusedError reports that the cluster has permanently rejected a batch.
+	BatchRefusedError = salvage.BatchRefusedError
+	// OtherClusterError reports that a directory belongs to a different cluster.
+	OtherClusterError = salvage.OtherClusterError
+)
+
+// Limits of one call from a salvage to the cluster.
+const (
+	SalvageProducers = salvage.MaxProducers // producers in SalvageCluster.Settled
+	SalvageStreams   = salvage.MaxStreams   // streams in StreamCluster.HandInMarked
+)

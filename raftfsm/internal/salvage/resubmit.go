@@ -1,13 +1,16 @@
-package raftfsm
+package salvage
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // A salvage normally resubmits each batch under its original producer ID and sequence number, in
@@ -75,10 +78,10 @@ type HandInOptions struct {
 
 // HandIn resubmits the batches that Compare has found missing. It is safe to repeat, even after an
 // error: every batch is ingested once. On error it returns the partial result.
-func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions) (HandedIn, error) {
+func (s *Salvage) HandIn(ctx context.Context, c Cluster, o HandInOptions) (HandedIn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	h := &salvageResubmitter{salvage: s, cluster: c, o: o, rejectedValues: rejectedValuesFile{path: o.Keep}}
+	h := &resubmitter{salvage: s, cluster: c, o: o, rejectedValues: rejectedValuesFile{path: o.Keep}}
 	h.result.Refused = make(map[string]uint64)
 	var workers sync.WaitGroup
 	var queues [resubmitWorkers]chan loggedBatch
@@ -123,10 +126,10 @@ type loggedBatch struct {
 	clockMs int64
 }
 
-// salvageResubmitter holds the state of one call to HandIn.
-type salvageResubmitter struct {
+// resubmitter holds the state of one call to HandIn.
+type resubmitter struct {
 	salvage *Salvage
-	cluster SalvageCluster
+	cluster Cluster
 	o       HandInOptions
 
 	mu               sync.Mutex // guards the fields below
@@ -136,7 +139,7 @@ type salvageResubmitter struct {
 }
 
 // runWorker resubmits the batches from queue in order.
-func (r *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
+func (r *resubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
 	// Producer states that this worker has fetched from the cluster. They are newer than the states
 	// from Salvage.Compare.
 	states := make(map[storage.ProducerID]storage.ProducerState)
@@ -164,7 +167,7 @@ func (r *salvageResubmitter) runWorker(ctx context.Context, queue <-chan loggedB
 
 // submitBatch resubmits one batch. It retries if the cluster rejects the sequence number as already
 // used or as too far ahead. A retry may use a different producer ID; see submitOnce.
-func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (r *resubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	var refused *BatchRefusedError
 	for range maxResubmitAttempts {
 		state, ok := states[b.Producer]
@@ -200,7 +203,7 @@ func (r *salvageResubmitter) submitBatch(ctx context.Context, states map[storage
 
 // submitOnce makes one attempt to resubmit a batch. If the cluster cannot accept the original
 // sequence number, submitOnce sends the batch under its derived producer ID (window.SecondName).
-func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (r *resubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	derived := *b
 	derived.Producer, derived.Seq = window.SecondName(b.Producer, b.Seq), 1
 	if b.Seq > state.Low+storage.WindowSize || isSeqUsedByOtherRequest(state, batchID{b.Producer, b.Seq}, b.Hash) {
@@ -228,7 +231,7 @@ func (r *salvageResubmitter) submitOnce(ctx context.Context, state storage.Produ
 }
 
 // recordResult adds the outcome of a batch to the result, and saves its rejected deltas.
-func (r *salvageResubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
+func (r *resubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.resubmittedCount++; r.o.Progress != nil {
@@ -250,4 +253,75 @@ func (r *salvageResubmitter) recordResult(b loggedBatch, refused map[int]string,
 		return nil
 	}
 	return r.rejectedValues.add(r.salvage, b, left)
+}
+
+// rejectedValuesFile is a separate state file for salvaged values that the cluster rejects. Like a
+// backup, it can be queried or restored. Its data never expires.
+type rejectedValuesFile struct {
+	path         string
+	db           *storage.DB // open file; nil until the first rejected value
+	appliedIndex uint64
+}
+
+// rejectFlushInterval is the flush interval of a rejectedValuesFile. A crash loses the values since the
+// last flush, but they remain in the salvaged directory.
+const rejectFlushInterval = time.Second
+
+// add stores the given deltas of a batch. Adding the same batch again has no effect.
+func (f *rejectedValuesFile) add(s *Salvage, b loggedBatch, deltas []storage.Delta) error {
+	if f.db == nil {
+		if err := f.open(s, deltas[0].Sketch); err != nil {
+			return fmt.Errorf("raftfsm: save rejected values: %w", err)
+		}
+	}
+	f.appliedIndex++
+	kept := storage.Batch{
+		// Give each batch its own producer, so that the file's deduplication table accepts the
+		// batches in any order.
+		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1,
+		SeenMs: time.Now().UnixMilli(), Hash: b.Hash, Deltas: deltas,
+	}
+	_, err := f.db.Apply(&storage.Entry{Index: f.appliedIndex, Term: 1, ClockMs: b.clockMs, Kind: storage.KindBatches, Batches: []storage.Batch{kept}})
+	return err
+}
+
+func (f *rejectedValuesFile) open(s *Salvage, sample []byte) error {
+	cluster := s.cluster
+	if cluster.ID == "" { // the cluster settings were unreadable, so take the precision from a sketch
+		header, err := sketch.ReadHeader(sample)
+		if err != nil {
+			return err
+		}
+		cluster = storage.Cluster{ID: s.ClusterID, Precision: header.Precision, Tiers: window.ForeverTiers()}
+	}
+	cluster.Tiers = slices.Clone(cluster.Tiers)
+	for i := range cluster.Tiers {
+		cluster.Tiers[i].KeepNode, cluster.Tiers[i].KeepFleet = 0, 0
+	}
+	// OnFatal does nothing, because Apply and Close return the same error.
+	db, err := storage.Open(f.path, storage.Options{FlushEvery: rejectFlushInterval, OnFatal: func(error) {}})
+	if err != nil {
+		return err
+	}
+	if f.appliedIndex, _ = db.Applied(); f.appliedIndex == 0 {
+		f.appliedIndex = 1
+		if _, err := db.Apply(&storage.Entry{Index: 1, Term: 1, Kind: storage.KindInit, Cluster: &cluster}); err != nil {
+			return errors.Join(err, db.Close())
+		}
+	}
+	if c, _ := db.Cluster(); c.ID != s.ClusterID {
+		return errors.Join(fmt.Errorf("%s belongs to cluster %q: name another file", f.path, c.ID), db.Close())
+	}
+	f.db = db
+	return nil
+}
+
+func (f *rejectedValuesFile) close() error {
+	if f.db == nil {
+		return nil
+	}
+	if err := f.db.Close(); err != nil {
+		return fmt.Errorf("raftfsm: save rejected values: %w", err)
+	}
+	return nil
 }

@@ -1,4 +1,4 @@
-package raftfsm
+package salvage
 
 import (
 	"errors"
@@ -10,7 +10,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // salvageSeeds is the number of seeds in TestSalvage_CountsEveryBatchOnce. Ten seeds have an even
@@ -111,7 +110,7 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 		if err := damage(group); err != nil {
 			t.Fatal(err)
 		}
-		s, err := OpenSalvage(t.Context(), w.dir, nil)
+		s, err := Open(t.Context(), w.dir, nil)
 		if err != nil {
 			t.Errorf("%s: %v", desc, err)
 			return
@@ -158,41 +157,4 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 	}, 20, "log entry 1: the entry is missing: the log begins at index 12")
 	f("no first page of a journal", overwrite("raft.journal-0", 0), 15, "raft.journal-0")
 	f("a page in the middle of a journal", overwrite("raft.journal-0", 16<<10), 18, "raft.journal-0")
-}
-
-// Salvaged values keep their coarse time resolution, whether it is recorded in the state file or
-// only in the log.
-func TestSalvage_KeepsTimeResolution(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := startCluster(t, 1, nil)
-		n := c.leader().running()
-		hour := window.Hour.Floor(testStart)
-		coarsen := func(name string) {
-			t.Helper()
-			if err := n.Coarsen(t.Context(), []storage.Coarse{{Name: name, Width: window.Hour, Span: window.Hour.Bucket(hour).Span()}}); err != nil {
-				t.Fatal(err)
-			}
-		}
-		coarsen("stored")
-		if err := n.Store().Flush(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		coarsen("logged")
-		c.members[0].kill()
-		s, err := OpenSalvage(t.Context(), c.members[0].dir, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer s.Close()
-		f := func(metric string, start int64, want window.Width) {
-			t.Helper()
-			if got := s.Width(metric, start); got != want {
-				t.Errorf("Width(%s, %d) = %v, want %v", metric, start, got, want)
-			}
-		}
-		f(`stored{a="1"}`, hour, window.Hour)
-		f("logged", hour, window.Hour)
-		f("logged", hour+10, 0)
-		f("other", hour, 0)
-	})
 }

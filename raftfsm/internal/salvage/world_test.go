@@ -1,4 +1,4 @@
-package raftfsm
+package salvage
 
 import (
 	"context"
@@ -9,19 +9,22 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // clusterFork is the state of one fork of a cluster, optionally with its log.
 type clusterFork struct {
 	db       *storage.DB
-	logs     *logStore
+	logs     *raftlog.Store
 	unsynced []*raft.Log // entries not yet written to logs
 	index    uint64
 }
@@ -61,7 +64,7 @@ func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 }
 
 // salvageWorld simulates a cluster that loses writes, and its clients. It implements
-// SalvageCluster.
+// Cluster.
 type salvageWorld struct {
 	t   *testing.T
 	dir string
@@ -97,7 +100,7 @@ type salvageSent struct {
 }
 
 func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
-	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: tempDir(t)}
+	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: t.TempDir()}
 	open := func(path string) *storage.DB {
 		db, err := storage.Open(path, storage.Options{FlushEvery: -1})
 		if err != nil {
@@ -109,11 +112,15 @@ func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
 	if err := os.Mkdir(group, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := writeIdentity(w.dir, Identity{ID: "m1", UUID: roster.RandomHex(16), ClusterID: "c1"}); err != nil {
+	file, err := datadir.OpenMemberFile(w.dir, "m1", storage.FlushedState{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := file.BindToCluster("c1", ""); err != nil {
 		t.Fatal(err)
 	}
 	w.old = clusterFork{db: open(filepath.Join(group, "state.db")), logs: testLog(t, group)}
-	w.now = clusterFork{db: open(filepath.Join(tempDir(t), "state.db"))}
+	w.now = clusterFork{db: open(filepath.Join(t.TempDir(), "state.db"))}
 	t.Cleanup(func() { _ = w.now.db.Kill() }) // only its memory was of interest
 	cluster := storage.Cluster{ID: "c1", Precision: 7, Tiers: window.ForeverTiers()}
 	for _, h := range []*clusterFork{&w.old, &w.now} {
@@ -204,7 +211,7 @@ func (c *salvageClient) nextIncarnation(w *salvageWorld, s *salvageSent) {
 	}
 }
 
-// Settled implements SalvageCluster. Clients keep sending during the call, as in HandIn.
+// Settled implements Cluster. Clients keep sending during the call, as in HandIn.
 func (w *salvageWorld) Settled(_ context.Context, ids []storage.ProducerID) (SettledBatches, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -243,7 +250,7 @@ func (w *salvageWorld) busy() {
 // salvage repeats the salvage until a run completes without being killed.
 func (w *salvageWorld) salvage() *Salvage {
 	for {
-		s, err := OpenSalvage(w.t.Context(), w.dir, nil)
+		s, err := Open(w.t.Context(), w.dir, nil)
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -320,4 +327,70 @@ func (w *salvageWorld) run(t *testing.T) {
 	if missing != left.Merged || left.Missing > 0 {
 		t.Errorf("%d batches are missing, the salvage reports %d, and %d in the log", missing, left.Merged, left.Missing)
 	}
+}
+
+// testStart is the start of the current bucket. An old bucket would already be rolled up or
+// expired.
+var testStart = time.Now().Unix() / 10 * 10
+
+// testBatch returns a batch with n values of one node.
+func testBatch(t testing.TB, producer byte, seq uint64, node string, n int) storage.Batch {
+	t.Helper()
+	s := sketch.New(7)
+	for i := range n {
+		s.AddInt(int64(seq)*1000 + int64(i))
+	}
+	b, err := s.AppendBinary(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return storage.Batch{
+		Producer: storage.ProducerID{producer, 1}, Seq: seq, SeenMs: 1 << 50, Hash: uint64(producer)<<32 | seq,
+		Deltas: []storage.Delta{{Metric: "m", Node: node, Start: testStart, Sketch: b, Count: uint64(n)}},
+	}
+}
+
+// countsByNode returns the number of values per node in the stored rows, excluding quarantined
+// values.
+func countsByNode(t testing.TB, db *storage.DB) map[string]uint64 {
+	t.Helper()
+	counts := make(map[string]uint64)
+	_, err := db.Walk(context.Background(), func(r storage.Row) error {
+		h, err := sketch.Check(r.Sketch)
+		if err == nil && !r.Quarantined {
+			counts[r.Node] += h.Count
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return counts
+}
+
+func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
+	t.Helper()
+	p, err := codec.BatchPayload(batches)
+	if err != nil {
+		t.Fatalf("BatchPayload = %v", err)
+	}
+	return codec.EncodePayloads(clockMs, &p)
+}
+
+func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
+	t.Helper()
+	p, err := codec.MarkedPayload(list, storage.ClusterFormat1)
+	if err != nil {
+		t.Fatalf("MarkedPayload = %v", err)
+	}
+	return codec.EncodePayloads(clockMs, &p)
+}
+
+func testLog(t *testing.T, dir string) *raftlog.Store {
+	t.Helper()
+	log, err := raftlog.Open(dir, raftlog.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return log
 }

@@ -1,4 +1,4 @@
-package raftfsm
+package salvage
 
 import (
 	"context"
@@ -146,10 +146,10 @@ func (w *streamWorld) HandInMarked(_ context.Context, list []storage.Marked) (a 
 	return a, nil
 }
 
-func (w *streamWorld) salvage(c SalvageCluster) (*Salvage, HandedIn) {
+func (w *streamWorld) salvage(c Cluster) (*Salvage, HandedIn) {
 	w.t.Helper()
 	for {
-		s, err := OpenSalvage(w.t.Context(), w.dir, nil)
+		s, err := Open(w.t.Context(), w.dir, nil)
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -216,7 +216,7 @@ func TestSalvage_CountsStreamsOnce(t *testing.T) {
 // Values that may or may not have been ingested are reported as unclear and not resubmitted.
 func TestSalvage_ReportsUnclearStreams(t *testing.T) {
 	t.Parallel()
-	f := func(desc string, cluster func(*streamWorld) SalvageCluster, change func(*streamWorld, *streamSender), want int) {
+	f := func(desc string, cluster func(*streamWorld) Cluster, change func(*streamWorld, *streamSender), want int) {
 		t.Helper()
 		w := newStreamWorld(t, 1, 1)
 		s := w.senders[0]
@@ -236,15 +236,15 @@ func TestSalvage_ReportsUnclearStreams(t *testing.T) {
 			t.Errorf("%s: %d values, and %d before the salvage", desc, got, before)
 		}
 	}
-	quiet := func(w *streamWorld) SalvageCluster { return quietStreams{w, 0} }
+	quiet := func(w *streamWorld) Cluster { return quietStreams{w, 0} }
 	f("it ended", quiet, func(*streamWorld, *streamSender) {}, 0)
 	f("the cluster came to know it too late", quiet, func(w *streamWorld, s *streamSender) {
 		w.clock = w.clock.Add(time.Hour)
 		s.unacked = []stream.Point{{Start: s.start, At: w.clock.UnixNano(), Cumulative: true, Histogram: sketch.Exponential{Scale: 3, Positive: s.counts}}}
 		w.send(s)
 	}, 1)
-	f("the cluster may have forgotten it", func(w *streamWorld) SalvageCluster { return quietStreams{w, 1 << 50} }, func(*streamWorld, *streamSender) {}, 1)
-	f("a cluster that takes no streams", func(w *streamWorld) SalvageCluster { return w.salvageWorld }, func(*streamWorld, *streamSender) {}, 1)
+	f("the cluster may have forgotten it", func(w *streamWorld) Cluster { return quietStreams{w, 1 << 50} }, func(*streamWorld, *streamSender) {}, 1)
+	f("a cluster that takes no streams", func(w *streamWorld) Cluster { return w.salvageWorld }, func(*streamWorld, *streamSender) {}, 1)
 }
 
 // Streams with values in the truncated part of the log are counted in MergedStreams. The values

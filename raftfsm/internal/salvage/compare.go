@@ -1,4 +1,4 @@
-package raftfsm
+package salvage
 
 import (
 	"cmp"
@@ -15,7 +15,7 @@ import (
 
 // Compare determines which batches the cluster lacks, and summarises their content in s. It returns
 // an *OtherClusterError if the directory belongs to a different cluster.
-func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
+func (s *Salvage) Compare(ctx context.Context, c Cluster) error {
 	if err := s.fetchClusterDedupState(ctx, c); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (s *Salvage) producerExpiryCutoffMs() int64 {
 
 // fetchClusterDedupState loads the cluster's deduplication state for all producers in the
 // directory, and checks the cluster ID.
-func (s *Salvage) fetchClusterDedupState(ctx context.Context, c SalvageCluster) error {
+func (s *Salvage) fetchClusterDedupState(ctx context.Context, c Cluster) error {
 	producers := maps.Clone(s.lastSeqByProducer)
 	if s.dedupTable != nil {
 		s.dedupTable.Producers(func(id storage.ProducerID, _ storage.ProducerState) { producers[id] = 0 })
@@ -115,11 +115,11 @@ func (e *OtherClusterError) Error() string {
 }
 
 // fetchProducerStates returns the cluster's deduplication state for any number of producers. It
-// calls c.Settled with up to SalvageProducers producers at a time.
-func fetchProducerStates(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
+// calls c.Settled with up to MaxProducers producers at a time.
+func fetchProducerStates(ctx context.Context, c Cluster, ids []storage.ProducerID) (SettledBatches, error) {
 	all := SettledBatches{Producers: make(map[storage.ProducerID]storage.ProducerState, len(ids))}
 	for first := true; first || len(ids) > 0; first = false {
-		n := min(len(ids), SalvageProducers)
+		n := min(len(ids), MaxProducers)
 		some, err := c.Settled(ctx, ids[:n])
 		if err != nil {
 			return all, err
@@ -180,7 +180,7 @@ func seqsProducerMayHaveResent(p storage.ProducerState) []uint64 {
 // For these batches, a known derived ID proves that the values were ingested. A salvage also
 // reserves derived IDs with empty batches, but only if the cluster would accept the original
 // sequence number. That is not the case here.
-func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c SalvageCluster, list []batchID) error {
+func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c Cluster, list []batchID) error {
 	if len(list) == 0 {
 		return nil
 	}
@@ -206,14 +206,14 @@ func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c SalvageClus
 }
 
 // valueCountsBySeries accumulates value counts and spans, keyed by metric and node.
-type valueCountsBySeries map[[2]string]*SalvageValues
+type valueCountsBySeries map[[2]string]*Values
 
 func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 	for _, d := range deltas {
 		sum := sums[[2]string{d.Metric, d.Node}]
 		if sum == nil {
 			// Clone the names, because they alias the log entry and would keep all of it in memory.
-			sum = &SalvageValues{Metric: strings.Clone(d.Metric), Node: strings.Clone(d.Node), Span: window.Span{From: d.Start, To: d.Start}}
+			sum = &Values{Metric: strings.Clone(d.Metric), Node: strings.Clone(d.Node), Span: window.Span{From: d.Start, To: d.Start}}
 			sums[[2]string{sum.Metric, sum.Node}] = sum
 		}
 		sum.Values += d.Count
@@ -223,14 +223,14 @@ func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 
 // sortedList returns the value counts, sorted by metric and node. It widens their time spans to
 // whole buckets of the width base.
-func (sums valueCountsBySeries) sortedList(base window.Width) []SalvageValues {
-	list := make([]SalvageValues, 0, len(sums))
+func (sums valueCountsBySeries) sortedList(base window.Width) []Values {
+	list := make([]Values, 0, len(sums))
 	for _, sum := range sums {
 		own := *sum
 		own.Span = window.Span{From: base.Floor(sum.Span.From), To: base.Bucket(sum.Span.To).Span().To}
 		list = append(list, own)
 	}
-	slices.SortFunc(list, func(a, b SalvageValues) int {
+	slices.SortFunc(list, func(a, b Values) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
 	})
 	return list

@@ -1,4 +1,5 @@
-package raftfsm
+// Package salvage resubmits the writes that only a stopped member's log still has.
+package salvage
 
 import (
 	"cmp"
@@ -22,17 +23,17 @@ import (
 // ID and sequence number, so a salvage can resubmit it like any retry: the cluster ingests the lost
 // batches and deduplicates the others. The steps:
 //
-//  1. OpenSalvage indexes the batches in the log that the member applied.
-//  2. Compare finds the batches that the cluster lacks (offline_salvage_compare.go).
-//  3. HandIn resubmits them (offline_salvage_resubmit.go, offline_salvage_streams.go)
-//     and saves rejected values in a file (offline_salvage_rejects.go).
+//  1. Open indexes the batches in the log that the member applied.
+//  2. Compare finds the batches that the cluster lacks (compare.go).
+//  3. HandIn resubmits them (resubmit.go, streams.go)
+//     and saves rejected values in a file.
 //
 // Batches that were truncated from the log are merged into the state file, and cannot be
 // resubmitted.
 
-// SalvageCluster is the running cluster to which a salvage resubmits lost batches.
-type SalvageCluster interface {
-	// Settled returns the cluster's deduplication state for up to SalvageProducers producers: the
+// Cluster is the running cluster to which a salvage resubmits lost batches.
+type Cluster interface {
+	// Settled returns the cluster's deduplication state for up to MaxProducers producers: the
 	// sequence numbers that it has ingested or permanently rejected.
 	Settled(ctx context.Context, producers []storage.ProducerID) (SettledBatches, error)
 
@@ -42,8 +43,8 @@ type SalvageCluster interface {
 	HandIn(ctx context.Context, b *storage.Batch) (refused map[int]string, err error)
 }
 
-// SalvageProducers is the maximum number of producers in one call to SalvageCluster.Settled.
-const SalvageProducers = 4096
+// MaxProducers is the maximum number of producers in one call to Cluster.Settled.
+const MaxProducers = 4096
 
 // SettledBatches is the part of a cluster's deduplication table for some producers.
 type SettledBatches struct {
@@ -68,7 +69,7 @@ type Salvage struct {
 	// Missing is the number of batches in the log that the cluster lacks, and Values summarises
 	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
 	Missing int
-	Values  []SalvageValues
+	Values  []Values
 	// Doubtful is the number of missing batches whose producers have expired from the cluster's
 	// deduplication table. The cluster may have ingested these batches earlier, so it rejects them.
 	Doubtful int
@@ -77,7 +78,7 @@ type Salvage struct {
 	Merged uint64
 	// Unclear lists values of metric streams that the cluster may or may not have ingested. They
 	// are not resubmitted. HandIn updates the list.
-	Unclear []SalvageValues
+	Unclear []Values
 	// MergedStreams is the number of streams whose lost values cannot be resubmitted, because the
 	// member's log no longer has them. The values remain only in the member's state file.
 	MergedStreams int
@@ -98,8 +99,8 @@ type Salvage struct {
 	clusterDedupState SettledBatches
 }
 
-// SalvageValues summarises the values of one metric and node that the cluster lacks.
-type SalvageValues struct {
+// Values summarises the values of one metric and node that the cluster lacks.
+type Values struct {
 	Metric, Node string
 	Span         window.Span
 	Values       uint64
@@ -118,11 +119,12 @@ type batchLocation struct {
 	contentHash  uint64
 }
 
-// OpenSalvage reads the directory of a stopped member, skipping unreadable parts. It returns
-// storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
-// log entries read.
-func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
-	s := &Salvage{raftDir: datadir.GroupDir(dir), batchLocations: make(map[batchID]batchLocation), lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{})}
+// Open reads the directory of a stopped member; see raftfsm.OpenSalvage.
+func Open(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
+	s := &Salvage{
+		raftDir: datadir.GroupDir(dir), batchLocations: make(map[batchID]batchLocation),
+		lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{}),
+	}
 	if _, err := os.ReadDir(s.raftDir); err != nil {
 		return nil, fmt.Errorf("raftfsm: %s is not the data directory of a member: %w", dir, err)
 	}

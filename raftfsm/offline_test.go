@@ -10,6 +10,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // changeLog returns a function that opens the log of a stopped member and applies change.
@@ -70,4 +72,61 @@ func TestCheckDir_FailsWhereOpenDoes(t *testing.T) {
 		}
 		t.Run(desc, func(t *testing.T) { inBubble(t, 1, nil, test) })
 	}
+}
+
+func TestCompact_KeepsTheContentOnlineAndOffline(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		m := c.members[0]
+		c.ingestMany(1, 1, 10, "n", 1)
+		if r, err := m.running().Compact(t.Context()); err != nil || r.After == 0 {
+			t.Errorf("Compact = %+v, %v", r, err)
+		}
+		if _, err := CompactDir(m.dir); !errors.Is(err, storage.ErrLocked) {
+			t.Errorf("CompactDir of a running member = %v, want ErrLocked", err)
+		}
+		c.ingestMany(1, 11, 20, "n", 1)
+		m.kill() // the last entries are only in a journal
+		if r, err := CompactDir(m.dir); err != nil || r.ID != m.id || r.State.After == 0 || r.Log.After == 0 {
+			t.Errorf("CompactDir = %+v, %v", r, err)
+		}
+		c.startAll()
+		c.awaitCounts(map[string]uint64{"n": 20})
+	})
+}
+
+// Salvaged values keep their coarse time resolution, whether it is recorded in the state file or
+// only in the log.
+func TestSalvage_KeepsTimeResolution(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		n := c.leader().running()
+		hour := window.Hour.Floor(testStart)
+		coarsen := func(name string) {
+			t.Helper()
+			if err := n.Coarsen(t.Context(), []storage.Coarse{{Name: name, Width: window.Hour, Span: window.Hour.Bucket(hour).Span()}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		coarsen("stored")
+		if err := n.Store().Flush(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		coarsen("logged")
+		c.members[0].kill()
+		s, err := OpenSalvage(t.Context(), c.members[0].dir, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		f := func(metric string, start int64, want window.Width) {
+			t.Helper()
+			if got := s.Width(metric, start); got != want {
+				t.Errorf("Width(%s, %d) = %v, want %v", metric, start, got, want)
+			}
+		}
+		f(`stored{a="1"}`, hour, window.Hour)
+		f("logged", hour, window.Hour)
+		f("logged", hour+10, 0)
+		f("other", hour, 0)
+	})
 }

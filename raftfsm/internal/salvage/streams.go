@@ -1,4 +1,4 @@
-package raftfsm
+package salvage
 
 import (
 	"bytes"
@@ -20,20 +20,20 @@ import (
 // Missing values are submitted with a compare-and-swap on the cluster's checkpoint. They are thus
 // ingested once, even if the sender or another salvage submits them too.
 
-// StreamCluster is a SalvageCluster that also accepts values of metric streams. A salvage resubmits
+// StreamCluster is a Cluster that also accepts values of metric streams. A salvage resubmits
 // such values only to a StreamCluster.
 type StreamCluster interface {
-	SalvageCluster
+	Cluster
 
-	// HandInMarked submits up to SalvageStreams stream updates, each for a different stream. An
+	// HandInMarked submits up to MaxStreams stream updates, each for a different stream. An
 	// update has exactly one mark, which is a compare-and-swap on the stream's checkpoint. If the
 	// mark has no new value, the checkpoint is only read.
 	HandInMarked(ctx context.Context, list []storage.Marked) (MarkedAnswers, error)
 }
 
 const (
-	// SalvageStreams is the maximum number of streams in one call to HandInMarked.
-	SalvageStreams = 512
+	// MaxStreams is the maximum number of streams in one call to HandInMarked.
+	MaxStreams = 512
 
 	// salvageStreamBytes limits the size of one call to HandInMarked. The last stream that is added
 	// to a call may exceed the limit.
@@ -76,7 +76,7 @@ type salvagedStream struct {
 // fetchCheckpoints reads the cluster's checkpoints for the given streams.
 func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.MarkKey]struct{}) (*salvagedStreams, error) {
 	t := &salvagedStreams{byCheckpointKey: make(map[storage.MarkKey]*salvagedStream, len(streams))}
-	for keys := range slices.Chunk(slices.Collect(maps.Keys(streams)), SalvageStreams) {
+	for keys := range slices.Chunk(slices.Collect(maps.Keys(streams)), MaxStreams) {
 		list := make([]storage.Marked, len(keys))
 		for i, key := range keys {
 			list[i].Marks = []storage.Mark{{Key: key}}
@@ -100,7 +100,7 @@ func (s *Salvage) countUnsalvageableStreams(ctx context.Context, t *salvagedStre
 	if s.db == nil || !s.logTruncated {
 		return nil
 	}
-	for keys := range slices.Chunk(slices.Collect(maps.Keys(t.byCheckpointKey)), SalvageStreams) {
+	for keys := range slices.Chunk(slices.Collect(maps.Keys(t.byCheckpointKey)), MaxStreams) {
 		own, err := s.db.Marks(ctx, keys)
 		if err != nil {
 			return fmt.Errorf("raftfsm: %w", err)
@@ -178,7 +178,7 @@ type pendingStreamValues struct {
 }
 
 // resubmitStreams resubmits the missing values of metric streams, in log order.
-func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
+func (r *resubmitter) resubmitStreams(ctx context.Context) error {
 	c, ok := r.cluster.(StreamCluster)
 	if !ok || len(r.salvage.streamsInLog) == 0 {
 		return nil
@@ -197,7 +197,7 @@ func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 			if !ok {
 				continue
 			}
-			if size > salvageStreamBytes || len(list) == SalvageStreams || slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
+			if size > salvageStreamBytes || len(list) == MaxStreams || slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
 				if err := r.submitStreams(ctx, c, list, unclear); err != nil {
 					return err
 				}
@@ -218,7 +218,7 @@ func (r *salvageResubmitter) resubmitStreams(ctx context.Context) error {
 // submitStreams resubmits the given stream updates, except the updates that the cluster already
 // has. Each update must belong to a different stream. An update is retried if the compare-and-swap
 // on its checkpoint fails.
-func (r *salvageResubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
+func (r *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
 	for len(list) > 0 {
 		var marked []storage.Marked
 		var given []pendingStreamValues
