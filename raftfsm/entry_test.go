@@ -21,5 +21,5 @@ func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
 // rawEntry returns an entry of any kind with a valid header and checksum.
 func rawEntry(kind byte, body []byte) []byte {
 	b := append([]byte{1, kind, 0, 0}, body...)
-	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }

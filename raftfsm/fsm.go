@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -19,7 +20,7 @@ import (
 // the process.
 type fsm struct {
 	db        *storage.DB
-	logStore  *logStore
+	logStore  *logstore.Store
 	onFatal   func(error)
 	onApplied func(configuration bool) // called after entries were applied
 
@@ -166,18 +167,22 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.logStore.snapshotInstallCounter.Add(1)
-	defer f.logStore.snapshotInstallCounter.Add(1)
+	defer f.logStore.BeginInstall()()
 	f.lock()
 	err = f.db.Replace(r.path)
 	f.unlock()
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	if err := f.logStore.reconcileLogWithSnapshot(r.meta.Index, r.meta.Term); err != nil {
+	if err := f.logStore.ReconcileWithSnapshot(r.meta.Index, r.meta.Term); err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
 	f.onSnapshotInstalled()
 	f.onApplied(true)
 	return nil
+}
+
+func appliedIndex(db *storage.DB) uint64 {
+	index, _ := db.Applied()
+	return index
 }

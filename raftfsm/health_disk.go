@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -154,31 +153,10 @@ const (
 	minSpeedup          = 5
 )
 
-// appendLatency measures the speed of the disk as the shortest log append in each period of two
-// seconds. Using the shortest append hides the delays that flushes cause. Raft appends from a
-// single goroutine.
-type appendLatency struct {
-	periodStart              time.Duration // start of the current period, as the time since the log was opened
-	minOfCurrentPeriod       time.Duration // shortest append of the current period; 0 before its first append
-	minOfPreviousPeriodNanos atomic.Int64  // shortest append of the previous period; 0 if unknown
-}
-
-func (l *appendLatency) observe(began, ended time.Duration) {
-	if l.minOfCurrentPeriod == 0 {
-		l.periodStart, l.minOfCurrentPeriod = began, ended-began
-		return // a new period starts; do not publish its first append alone, which may be an outlier
-	}
-	l.minOfCurrentPeriod = min(l.minOfCurrentPeriod, ended-began)
-	if ended-l.periodStart >= 2*time.Second {
-		l.minOfPreviousPeriodNanos.Store(int64(l.minOfCurrentPeriod))
-		l.minOfCurrentPeriod = 0
-	}
-}
-
 // checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
 // quorum.
 func (n *Node) checkDiskLatency(servers []raft.Server) {
-	own := time.Duration(n.logStore.appendLatency.minOfPreviousPeriodNanos.Load())
+	own := n.logStore.AppendLatency()
 	voters, faster := 0, 0
 	var fastest raft.ServerID
 	least := own / minSpeedup
@@ -204,34 +182,9 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 	n.tryLeadershipTransfer(id)
 }
 
-// appendStallThreshold is how long a log append may take before the leader stops sending, so that
-// another member is elected. Raft would otherwise keep sending heartbeats for a leader that cannot
-// write (hashicorp/raft#503). A smaller value mistakes a slow disk for a stalled one; a larger
-// value blocks writers for longer.
-const appendStallThreshold = 2 * time.Second
-
 var errStalled = errors.New("raftfsm: writes to the Raft log are stalled on disk")
-
-// beginAppend records the start of an append and returns a function that records its end. Raft
-// appends from a single goroutine.
-func (l *logStore) beginAppend() (ended func()) {
-	began := max(1, time.Since(l.openedAt))
-	l.appendStartNanos.Store(int64(began))
-	return func() {
-		l.appendStartNanos.Store(0)
-		l.appendLatency.observe(began, time.Since(l.openedAt))
-	}
-}
-
-func (l *logStore) isAppending() bool { return l.appendStartNanos.Load() != 0 }
-
-// isAppendStalled reports whether the current append has taken longer than appendStallThreshold.
-func (l *logStore) isAppendStalled() bool {
-	since := l.appendStartNanos.Load()
-	return since != 0 && time.Since(l.openedAt)-time.Duration(since) > appendStallThreshold
-}
 
 // isActiveLeader reports whether this member is the leader and its disk is not stalled.
 func (n *Node) isActiveLeader() bool {
-	return n.raft.State() == raft.Leader && !n.logStore.isAppendStalled()
+	return n.raft.State() == raft.Leader && !n.logStore.IsAppendStalled()
 }

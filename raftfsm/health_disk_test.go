@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -235,7 +236,7 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 		release := sync.OnceFunc(disk.stall(old.id))
 		t.Cleanup(release)
 		began := time.Now()
-		ctx, cancel := context.WithTimeout(context.Background(), appendStallThreshold+time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), logstore.StallThreshold+time.Second)
 		defer cancel()
 		if _, err := old.running().Ingest(ctx, []storage.Batch{testBatch(t, 1, 2, "n", 1)}); !errors.Is(err, ErrIndeterminate) {
 			t.Errorf("a batch that hangs in the log = %v, want ErrIndeterminate", err)
@@ -275,7 +276,7 @@ func TestStall_SlowDiskKeepsLeadership(t *testing.T) {
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.beforeAppend = func() {
 				if slow.Load() {
-					time.Sleep(appendStallThreshold - time.Millisecond)
+					time.Sleep(logstore.StallThreshold - time.Millisecond)
 				}
 			}
 		})

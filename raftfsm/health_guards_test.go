@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -22,7 +23,7 @@ func TestStall_FollowerRaisesAlarm(t *testing.T) {
 		leader := c.leader()
 		release := disk.stall(c.followers()[0].id)
 		c.ingest(testBatch(t, 1, 1, "n", 1))
-		time.Sleep(appendStallThreshold + 2*healthCheckInterval)
+		time.Sleep(logstore.StallThreshold + 2*healthCheckInterval)
 		if a := leader.running().Status().Alarms; !slices.Contains(a, "disk_stalled") || !leader.running().IsLeader() {
 			t.Errorf("alarms of the leader: %v, want disk_stalled", a)
 		}

@@ -53,7 +53,7 @@ func (n *Node) Status() Status {
 	applied, _ := n.db.Applied()
 	flushed, _ := n.db.FlushedState()
 	head, _ := n.db.HeadBytes()
-	entries, bytes := n.logStore.size()
+	entries, bytes := n.logStore.Size()
 	leaderID, leaderAddr := n.Leader()
 	s := Status{
 		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.id, UUID: n.uuid, Address: n.o.Address,

@@ -61,7 +61,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 	for _, server := range n.currentServers() {
 		h, responding := n.memberHealth.healthOf(server.ID)
 		if server.ID == n.localID {
-			h.DiskStalled, h.AppliedIndex, responding = n.logStore.isAppendStalled(), s.AppliedIndex, true
+			h.DiskStalled, h.AppliedIndex, responding = n.logStore.IsAppendStalled(), s.AppliedIndex, true
 		} else if !polls {
 			continue
 		}

@@ -2,9 +2,7 @@ package raftfsm
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"slices"
 	"sync"
@@ -40,48 +38,20 @@ type EntryMark struct {
 // String formats the fingerprint as it appears in the HTTP headers that open a Raft connection.
 func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-func fingerprintOf(e *raft.Log) EntryMark {
-	m := EntryMark{Index: e.Index, Term: e.Term}
-	if n := len(e.Data) - crc32.Size; e.Type == raft.LogCommand && n >= 0 {
-		m.Sum = binary.BigEndian.Uint32(e.Data[n:]) // a command ends with its own checksum; see package codec
-	} else {
-		m.Sum = crc32.Checksum(e.Data, castagnoli)
-	}
-	return m
-}
-
 // fingerprintAt returns the index, term and checksum of the log entry at the given index. If that
 // entry is not applied yet, it describes the last applied entry instead. The result is zero if the
 // entry is unavailable.
 func (n *Node) fingerprintAt(index uint64) EntryMark {
-	// detects a concurrent snapshot install, during which the log holds outdated entries
-	swaps := n.logStore.snapshotInstallCounter.Load()
-	applied, _ := n.db.Applied()
-	var e raft.Log
-	if n.logStore.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logStore.snapshotInstallCounter.Load() {
-		return EntryMark{}
+	if list := n.logStore.Fingerprints(func() uint64 { return min(index, appliedIndex(n.db)) }, 1); list != nil {
+		return EntryMark(list[0])
 	}
-	return fingerprintOf(&e)
+	return EntryMark{}
 }
 
 // unappliedEntryFingerprints returns the fingerprints of up to transport.MaxTail entries after the
 // last applied entry.
-func (n *Node) unappliedEntryFingerprints() (marks []transport.Fingerprint) {
-	swaps := n.logStore.snapshotInstallCounter.Load()
-	applied, _ := n.db.Applied()
-	for i := applied + 1; len(marks) < transport.MaxTail; i++ {
-		var e raft.Log
-		if n.logStore.Store.GetLog(i, &e) != nil {
-			break
-		}
-		marks = append(marks, transport.Fingerprint(fingerprintOf(&e)))
-	}
-	if swaps%2 == 1 || swaps != n.logStore.snapshotInstallCounter.Load() {
-		return nil
-	}
-	return marks
+func (n *Node) unappliedEntryFingerprints() []transport.Fingerprint {
+	return n.logStore.Fingerprints(func() uint64 { return appliedIndex(n.db) + 1 }, transport.MaxTail)
 }
 
 // checkPeerDiverged reports whether a peer's log is known to have diverged from the local log. The
@@ -104,11 +74,11 @@ func (n *Node) checkPeerDiverged(server raft.ServerID, theirs EntryMark) bool {
 // two leaders have used that term.
 func (n *Node) checkLogTailDiverged(server raft.ServerID, tail []transport.Fingerprint) bool {
 	for _, theirs := range tail {
-		var e raft.Log
-		if n.logStore.Store.GetLog(theirs.Index, &e) != nil || n.logStore.snapshotInstallCounter.Load()%2 == 1 {
+		local := n.logStore.Fingerprints(func() uint64 { return theirs.Index }, 1)
+		if local == nil {
 			break
 		}
-		if ours := fingerprintOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
+		if ours := local[0]; ours.Term == theirs.Term && ours != theirs {
 			id := roster.MemberID(server)
 			n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
 				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.id, ours.Index, ours.Term))

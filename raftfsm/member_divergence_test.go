@@ -332,3 +332,8 @@ func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
 		f(EntryMark{index, ours.Term, ours.Sum + 1}, ErrForgotten)
 	})
 }
+
+// Size and names of the journal files, for tests that corrupt them.
+const journalSize, journalPage = 4 << 20, 4 << 10
+
+var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -147,7 +148,7 @@ func TestBootstrap_CrashBetweenTwoWrites(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.members[0].start()
 		c.members[0].kill()
-		l, err := openLogStore(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) })
+		l, err := logstore.Open(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) }, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

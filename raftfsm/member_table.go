@@ -182,8 +182,8 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 	applied, _ := n.db.Applied()
 	return Heartbeat{
 		ID: n.id, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
-		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.isAppendStalled(), Formats: n.reportedFormats(),
-		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: time.Duration(n.logStore.appendLatency.minOfPreviousPeriodNanos.Load()),
+		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.IsAppendStalled(), Formats: n.reportedFormats(),
+		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: n.logStore.AppendLatency(),
 		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
 	}
 }

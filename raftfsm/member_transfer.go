@@ -88,7 +88,7 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 		switch {
 		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
 			return raft.ErrNotLeader
-		case n.logStore.isAppending():
+		case n.logStore.IsAppending():
 			deadline = time.Now().Add(timeout)
 		case n.shim.MatchIndex(follower, term) >= n.raft.LastIndex():
 			return nil

@@ -41,6 +41,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
@@ -56,8 +57,8 @@ import (
 //     applies to verifications.startSem.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
 //     storage, commandCache.mu, verifications.mu and goroutinesUsingRaft.mu.
-//   - logStore.deleteMu, then the lock of memberFile. logStore.deleteMu also comes before
-//     logStore.mu, divergedPeers.mu and the locks of raftlog.Store and storage.
+//   - the lock that logStore holds during a deletion, before divergedPeers.mu and the locks of
+//     memberFile and storage.
 //   - readIndexBatcher.mu and the lock of shim, each before goroutinesUsingRaft.mu.
 //   - missingBatches.mu, before the locks of storage.
 //   - the lock of raftshim.StableStore, held while Raft handles a heartbeat.
@@ -70,7 +71,7 @@ type Node struct {
 
 	memberFile       *datadir.MemberFile
 	db               *storage.DB
-	logStore         *logStore
+	logStore         *logstore.Store
 	snapshots        *snapshotStore
 	fsm              *fsm
 	shim             *raftshim.Transport
@@ -202,25 +203,24 @@ func (n *Node) open() error {
 	identity := n.Identity()
 	n.id, n.uuid, n.localID = identity.ID, identity.UUID, identity.ServerID()
 	n.log = n.o.Logger.With("member", n.id)
-	if n.logStore, err = openLogStore(n.dir, n.stopProcess); err != nil {
+	if n.logStore, err = logstore.Open(n.dir, n.stopProcess, n.o.beforeAppend); err != nil {
 		return err
 	}
-	// Make the group directory durable in case it was just created. openLogStore has synced the files
+	// Make the group directory durable in case it was just created. logstore.Open has synced the files
 	// inside it.
 	if err := fileops.SyncDir(n.o.Dir); err != nil {
 		return err
 	}
-	n.logStore.beforeAppend = n.o.beforeAppend
 	if err := n.memberFile.CheckAndRepairLog(n.logStore.Store, n.logStore, state); err != nil {
 		return err
 	}
 	if state.Index > 0 {
-		if err := n.logStore.reconcileLogWithSnapshot(state.Index, state.Term); err != nil {
+		if err := n.logStore.ReconcileWithSnapshot(state.Index, state.Term); err != nil {
 			return fmt.Errorf("raftfsm: %w", err)
 		}
 	}
 	n.logStore.AdvanceCommitted(state.Index)
-	n.logStore.node = n
+	n.logStore.Attach(logOwner{n})
 	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
@@ -277,7 +277,7 @@ func (n *Node) openRaft() error {
 		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), n.shim.Close())
 	}
 	n.raftStarted.Store(true)
-	n.logStore.raftRunning.Store(true)
+	n.logStore.SetRaftRunning()
 	n.stopShim = n.shim.Start(n.raft)
 	return nil
 }

@@ -45,7 +45,7 @@ func TestSnapshot_IdleElectionsThenRestartThenInstall(t *testing.T) {
 		for _, m := range c.members {
 			eventually(t, 10*time.Second, func() string { // retry until Raft has learned the commit index
 				snapshot(t, m)
-				if n, _ := m.running().logStore.size(); n > 3 {
+				if n, _ := m.running().logStore.Size(); n > 3 {
 					return fmt.Sprintf("member %s keeps %d log entries, want about one", m.id, n)
 				}
 				return ""
@@ -318,7 +318,7 @@ func TestTruncate_BoundsTheLog(t *testing.T) {
 			c := startCluster(t, 1, func(o *Options) { o.SnapshotInterval = 20 * time.Millisecond; tune(o) })
 			c.ingestMany(1, 1, 60, "n", 500)
 			eventually(t, 10*time.Second, func() string {
-				if entries, bytes := c.members[0].running().logStore.size(); !within(entries, bytes) {
+				if entries, bytes := c.members[0].running().logStore.Size(); !within(entries, bytes) {
 					return desc + ": the log is not cut"
 				}
 				return ""

@@ -80,7 +80,7 @@ func (transportAdapter) RejectionError(address string, status int, reason string
 // disk space receive only heartbeats; see checkDiskSpace.
 func (m transportAdapter) CheckSend(to raft.ServerID, hasData bool) error {
 	switch {
-	case m.logStore.isAppendStalled():
+	case m.logStore.IsAppendStalled():
 		return errStalled
 	case hasData && m.memberHealth.isReplicationSuspended(to):
 		return errSuspended

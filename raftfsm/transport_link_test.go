@@ -119,7 +119,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			seq++
 			c.ingest(testBatch(t, 9, seq, "n", 1))
 			time.Sleep(time.Second)
-			entries, _ := leader.logStore.size()
+			entries, _ := leader.logStore.Size()
 			return entries
 		}
 		for range 5 * most {
@@ -133,7 +133,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			load()
 		}
 		synctest.Wait()
-		if entries, _ := leader.logStore.size(); n.Stats().Installs > 0 || entries < 2*most || len(leader.Status().LogHolds) == 0 {
+		if entries, _ := leader.logStore.Size(); n.Stats().Installs > 0 || entries < 2*most || len(leader.Status().LogHolds) == 0 {
 			t.Errorf("%d entries are left of the log for a member that gets its snapshot", entries)
 		}
 		free.Store(0)

@@ -138,7 +138,7 @@ func TestHeartbeat_HandledWhileTheDiskIsStalled(t *testing.T) {
 		defer disk.stall(follower.id)()
 		c.ingest(testBatch(t, 1, 2, "n", 1))
 		time.Sleep(100 * time.Millisecond)
-		if follower.running().logStore.appendStartNanos.Load() == 0 {
+		if !follower.running().logStore.IsAppending() {
 			t.Fatal("the follower is not blocked in an append")
 		}
 		sendHeartbeat(t, leader, follower.running(), leader.raft.CurrentTerm())

@@ -40,7 +40,7 @@ func (n *Node) truncateLoop() {
 				shrinkFailed = time.Now()
 				n.log.Warn("log file was not shrunk", "error", err)
 			}
-		case <-n.logStore.appendSignal:
+		case <-n.logStore.Appended():
 			// Check after appends too, because a burst of writes can outrun the ticker. Limit these
 			// checks to one per second.
 			if time.Since(last) < time.Second {
@@ -62,7 +62,7 @@ func (n *Node) truncateLoop() {
 }
 
 func (n *Node) isLogTooLong() bool {
-	entries, bytes := n.logStore.size()
+	entries, bytes := n.logStore.Size()
 	return entries >= n.o.SnapshotEntries+n.o.TrailingLogs || bytes >= n.o.SnapshotBytes
 }
 
@@ -72,8 +72,8 @@ func (n *Node) wouldTruncationFreeEnough(keep uint64) bool {
 	if keep == 0 {
 		return true
 	}
-	entries, bytes := n.logStore.size()
-	keptEntries, keptBytes := n.logStore.sizeFrom(keep)
+	entries, bytes := n.logStore.Size()
+	keptEntries, keptBytes := n.logStore.SizeFrom(keep)
 	return entries > keptEntries+n.o.SnapshotEntries/2 || bytes > keptBytes+n.o.SnapshotBytes/2
 }
 
@@ -90,7 +90,7 @@ func (n *Node) maxPinnedDiskBytes() int64 {
 // trailingEntryCount returns the number of entries to keep after a truncation: TrailingLogs, but no
 // more than fit in half of SnapshotBytes.
 func (n *Node) trailingEntryCount() uint64 {
-	return n.logStore.trailingEntryCount(n.o.TrailingLogs, n.o.SnapshotBytes/2)
+	return n.logStore.TrailingEntryCount(n.o.TrailingLogs, n.o.SnapshotBytes/2)
 }
 
 // Snapshot flushes the state and truncates the log immediately. It keeps no extra entries for
@@ -107,8 +107,8 @@ func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 	}
 	// Make logStore stop the truncation at the index keep. Raft's TrailingLogs cannot do that: it
 	// counts entries from the end of the log, which grows during the flush.
-	n.logStore.keepFromIndex.Store(keep)
-	defer n.logStore.keepFromIndex.Store(0)
+	n.logStore.KeepFrom(keep)
+	defer n.logStore.KeepFrom(0)
 	err := n.awaitFuture(ctx, func() raft.Future { return n.raft.Snapshot() })
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return nil
@@ -124,7 +124,7 @@ func (n *Node) snapshotKeepingLogFrom(ctx context.Context, keep uint64) error {
 // kept for an absent member, has been truncated. Up to twice SnapshotBytes may stay unused, because
 // later appends will need that space.
 func (n *Node) shrinkLog() error {
-	_, bytes := n.logStore.size()
+	_, bytes := n.logStore.Size()
 	unused := n.logStore.FreeBytes()
 	if unused <= 2*max(n.o.SnapshotBytes, bytes) {
 		return nil

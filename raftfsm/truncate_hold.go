@@ -91,7 +91,7 @@ func (t *laggingPeerTracker) listLogHolds() []LogHold {
 // still needs. It returns 0 if no entries must be kept for them.
 func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 	n.pollPeerProgress()
-	first := n.logStore.cachedFirstIndex()
+	first := n.logStore.CachedFirstIndex()
 	applied, _ := n.db.Applied()
 	last := n.raft.LastIndex()
 	cut := min(applied, last-min(last, n.trailingEntryCount()))
@@ -102,7 +102,7 @@ func (n *Node) firstIndexNeededByPeers() (keep uint64) {
 		from := max(p.appliedIndex, first, 1)
 		hold := LogHold{LimitBytes: n.maxRetainedLogBytesPerPeer(p.absentSince.IsZero())}
 		hold.Member = roster.MemberID(server)
-		_, hold.Bytes = n.logStore.sizeFrom(from)
+		_, hold.Bytes = n.logStore.SizeFrom(from)
 		reasonNotToRetain := n.reasonNotToRetainLog(p, hold, first)
 		// Protect the entries of every member, even of a member that is nearly up to date. The log
 		// grows during the flush, so the truncation may reach further than expected.
@@ -177,7 +177,7 @@ func (n *Node) pollPeerProgress() {
 		}
 		p := n.laggingPeers.progressByPeer[s.ID]
 		if p == nil {
-			p = &peerProgress{appliedIndex: n.logStore.cachedFirstIndex()}
+			p = &peerProgress{appliedIndex: n.logStore.CachedFirstIndex()}
 		}
 		peers[s.ID] = p
 		wg.Go(func() {
@@ -190,7 +190,7 @@ func (n *Node) pollPeerProgress() {
 			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.memberHealth.isReplicationSuspended(s.ID)
 			// A member cannot catch up if it needs a snapshot and is too old to read one. Treat it
 			// as absent.
-			stuck := p.appliedIndex+1 < n.logStore.cachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
+			stuck := p.appliedIndex+1 < n.logStore.CachedFirstIndex() && !n.canInstallOurSnapshots(h.Formats)
 			switch {
 			case responded && !short && !stuck:
 				p.absentSince = time.Time{}

@@ -173,33 +173,10 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 			c.ingest(testBatch(t, 1, seq+2, "n", 1))
 			time.Sleep(10 * time.Millisecond)
 		}
-		if _, queued := n.logStore.sizeFrom(n.logStore.Committed() + 1); queued > 1500 {
+		if _, queued := n.logStore.SizeFrom(n.logStore.Committed() + 1); queued > 1500 {
 			t.Errorf("%d bytes wait for the state machine, want 1000 and one request", queued)
 		}
 		paused.Store(false)
 		c.awaitCounts(map[string]uint64{"n": 41})
-	})
-}
-
-func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
-	tune := func(o *Options) { o.TrailingLogs, o.SnapshotBytes = 1, 1<<40 }
-	inBubble(t, 1, tune, func(t *testing.T, c *testCluster) {
-		c.ingestMany(1, 1, 20, "n", 1)
-		n := c.leader().running()
-		n.logStore.mu.Lock()
-		for i := range n.logStore.entrySizes { // three entries make a step
-			n.logStore.entrySizes[i] += deleteChunkBytes / 3
-			n.logStore.totalBytes += deleteChunkBytes / 3
-		}
-		n.logStore.mu.Unlock()
-		if end := n.logStore.lastIndexOfDeleteChunk(1); end != 3 {
-			t.Errorf("stepEnd(1) = %d, want 3", end)
-		}
-		if err := n.snapshotKeepingLogFrom(t.Context(), 11); err != nil {
-			t.Fatal(err)
-		}
-		if first, err := n.logStore.FirstIndex(); err != nil || first != 11 {
-			t.Errorf("FirstIndex() = %d, %v, want 11", first, err)
-		}
 	})
 }

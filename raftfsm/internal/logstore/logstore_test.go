@@ -1,12 +1,15 @@
-package raftfsm
+package logstore
 
 import (
 	"errors"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -14,16 +17,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
-func testLog(t *testing.T, dir string) *logStore {
+func testLog(t *testing.T, dir string) *Store {
 	t.Helper()
-	l, err := openLogStore(dir, func(err error) { t.Errorf("fatal: %v", err) })
+	l, err := Open(dir, func(err error) { t.Errorf("fatal: %v", err) }, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return l
 }
 
-func appendLogs(t *testing.T, l *logStore, term uint64, indexes ...uint64) {
+func appendLogs(t *testing.T, l *Store, term uint64, indexes ...uint64) {
 	t.Helper()
 	for _, i := range indexes {
 		if err := l.StoreLog(&raft.Log{Index: i, Term: term, Data: make([]byte, 100)}); err != nil {
@@ -33,11 +36,11 @@ func appendLogs(t *testing.T, l *logStore, term uint64, indexes ...uint64) {
 }
 
 func TestLogStore_TracksItsSize(t *testing.T) {
-	dir := tempDir(t)
+	dir := t.TempDir()
 	l := testLog(t, dir)
 	f := func(entries uint64) {
 		t.Helper()
-		if e, b := l.size(); e != entries || b != int64(entries)*164 {
+		if e, b := l.Size(); e != entries || b != int64(entries)*164 {
 			t.Errorf("size = %d entries, %d bytes, want %d, %d", e, b, entries, entries*164)
 		}
 	}
@@ -53,10 +56,10 @@ func TestLogStore_TracksItsSize(t *testing.T) {
 	}
 	appendLogs(t, l, 2, 6, 7)
 	f(5)
-	if got := l.trailingEntryCount(100, 164*3+10); got != 3 {
+	if got := l.TrailingEntryCount(100, 164*3+10); got != 3 {
 		t.Errorf("trailing by bytes = %d, want 3", got)
 	}
-	if got := l.trailingEntryCount(2, 1<<30); got != 2 {
+	if got := l.TrailingEntryCount(2, 1<<30); got != 2 {
 		t.Errorf("trailing by entries = %d, want 2", got)
 	}
 	if err := l.Close(); err != nil {
@@ -72,14 +75,14 @@ func TestLogStore_TracksItsSize(t *testing.T) {
 func TestLogStore_AfterAnInstall(t *testing.T) {
 	f := func(desc string, terms map[uint64]uint64, index, term uint64, want ...uint64) {
 		t.Helper()
-		l := testLog(t, tempDir(t))
+		l := testLog(t, t.TempDir())
 		defer l.Close()
 		for i := uint64(1); i < 100; i++ {
 			if terms[i] != 0 {
 				appendLogs(t, l, terms[i], i)
 			}
 		}
-		if err := l.reconcileLogWithSnapshot(index, term); err != nil {
+		if err := l.ReconcileWithSnapshot(index, term); err != nil {
 			t.Fatalf("%s: %v", desc, err)
 		}
 		var left []uint64
@@ -107,16 +110,16 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 }
 
 // Size and names of the journal files, for tests that corrupt them.
-const journalSize, journalPage = 4 << 20, 4 << 10
+const journalSize = 4 << 20
 
 var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
 
 // openWithFiles opens a log and returns its files by name. Closing one makes every
 // write to it fail.
-func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.File) {
+func openWithFiles(t *testing.T, fatal func(error)) (*Store, map[string]*os.File) {
 	t.Helper()
 	files := make(map[string]*os.File)
-	store, err := raftlog.Open(tempDir(t), raftlog.Options{
+	store, err := raftlog.Open(t.TempDir(), raftlog.Options{
 		OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
 			f, err := os.OpenFile(name, flag, perm)
 			files[filepath.Base(name)] = f
@@ -126,11 +129,11 @@ func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.F
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &logStore{Store: store, onFatal: fatal, appendSignal: make(chan struct{}, 1), openedAt: time.Now()}, files
+	return &Store{Store: store, onFatal: fatal, appendSignal: make(chan struct{}, 1), openedAt: time.Now()}, files
 }
 
 func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
-	dir := tempDir(t)
+	dir := t.TempDir()
 	l := testLog(t, dir)
 	defer func() { l.Close() }()
 	random := rand.New(rand.NewPCG(3, 4))
@@ -151,7 +154,7 @@ func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
 			err = l.Abandon()
 			l = testLog(t, dir)
 		}
-		if entries, _ := l.size(); err != nil || entries != next-first {
+		if entries, _ := l.Size(); err != nil || entries != next-first {
 			t.Fatalf("step %d: %d entries, %v, want %d", step, entries, err, next-first)
 		}
 	}
@@ -256,7 +259,7 @@ func TestLogStore_RaftStartsWithoutAWrite(t *testing.T) {
 }
 
 func TestLogStore_AFailedBootstrapReturns(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var fatal error
 		r := startRaftOnFailingLog(t, 0, func(err error) { fatal = err })
 		done := make(chan error, 1)
@@ -274,26 +277,59 @@ func TestLogStore_AFailedBootstrapReturns(t *testing.T) {
 	})
 }
 
-// A truncation that races with a snapshot install may find the log empty. That must not be reported
-// as divergence.
+// recordingMember has flushed every entry, and records the deletions.
+type recordingMember struct{ deleted [][2]uint64 }
+
+func (*recordingMember) FlushedIndex() uint64 { return math.MaxUint64 }
+func (*recordingMember) AfterAppend() error   { return nil }
+
+func (m *recordingMember) BeforeDelete(lo, hi uint64) error {
+	m.deleted = append(m.deleted, [2]uint64{lo, hi})
+	return nil
+}
+
+func logWithTenEntries(t *testing.T) (*Store, *recordingMember) {
+	l, m := testLog(t, t.TempDir()), &recordingMember{}
+	t.Cleanup(func() { l.Close() })
+	l.Attach(m)
+	appendLogs(t, l, 1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+	return l, m
+}
+
+func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
+	l, m := logWithTenEntries(t)
+	for i := range l.entrySizes { // three entries make a step
+		l.entrySizes[i] += deleteChunkBytes / 3
+	}
+	l.KeepFrom(8)
+	if err, want := l.DeleteRange(1, 9), [][2]uint64{{1, 3}, {4, 6}, {7, 7}}; err != nil || !slices.Equal(m.deleted, want) {
+		t.Errorf("DeleteRange(1, 9) = %v in the steps %v, want %v", err, m.deleted, want)
+	}
+	if first, err := l.FirstIndex(); err != nil || first != 8 {
+		t.Errorf("FirstIndex() = %d, %v, want 8", first, err)
+	}
+}
+
+// A truncation that races with a snapshot install may find the log empty. The member would mistake
+// that deletion for diverged logs.
 func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
-	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
-		c.ingest(testBatch(t, 1, 1, "n", 1))
-		c.awaitCounts(map[string]uint64{"n": 1})
-		follower := c.followers()[0]
-		n := follower.running()
-		c.partition(follower)
-		first, last, err := raftlog.Bounds(n.logStore)
-		if err := errors.Join(err, n.db.Flush(t.Context()), n.logStore.deleteRange(first, last)); err != nil {
-			t.Fatal(err)
+	l, m := logWithTenEntries(t)
+	if err := errors.Join(l.ReconcileWithSnapshot(20, 2), l.DeleteRange(1, 9)); err != nil || len(m.deleted) != 1 {
+		t.Errorf("the member saw the deletions %v, %v; want only that of the install", m.deleted, err)
+	}
+}
+
+func TestLogStore_NoFingerprintsDuringAnInstall(t *testing.T) {
+	l, _ := logWithTenEntries(t)
+	f := func(desc string, meanwhile func(), want int) {
+		t.Helper()
+		if got := l.Fingerprints(func() uint64 { meanwhile(); return 8 }, 5); len(got) != want {
+			t.Errorf("%s: Fingerprints = %v, want %d", desc, got, want)
 		}
-		n.logStore.AdvanceCommitted(last) // restore the commit index that a concurrent truncation would see
-		if err := n.logStore.deleteRange(first, last-1); err != nil {
-			t.Errorf("deleteRange(%d, %d) of an empty log = %v, want nil", first, last-1, err)
-		}
-		if got := n.divergedPeers.alarmTexts(n.currentServers()); len(got) > 0 {
-			t.Errorf("divergence reports = %q, want none", got)
-		}
-		follower.kill() // Raft is unaware that its log was deleted
-	})
+	}
+	end := l.BeginInstall()
+	f("install runs", func() {}, 0)
+	f("install ends", end, 0)
+	f("install begins and ends", func() { l.BeginInstall()() }, 0)
+	f("no install", func() {}, 3)
 }
