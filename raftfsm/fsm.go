@@ -1,7 +1,6 @@
 package raftfsm
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -125,57 +125,33 @@ func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 
 // Snapshot returns a raft.FSMSnapshot that only flushes, because the state file itself is the
 // snapshot.
-func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return stateFileFSMSnapshot{}, nil }
-
-type stateFileFSMSnapshot struct{}
-
-// Persist flushes the state. Raft truncates the log afterwards, so the state file must then contain
-// all entries up to the index of the sink.
-func (stateFileFSMSnapshot) Persist(sink raft.SnapshotSink) error {
-	k, ok := sink.(*snapshotSink)
-	if !ok {
-		return fmt.Errorf("raftfsm: unexpected snapshot sink type %T", sink)
-	}
-	return k.flush(context.Background())
-}
-
-func (stateFileFSMSnapshot) Release() {}
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return snapshots.Flush{}, nil }
 
 // Restore installs a received snapshot. It leaves the old state intact until the snapshot is
 // verified, because Raft continues with the old state if Restore fails.
-func (f *fsm) Restore(rc io.ReadCloser) error {
-	for {
-		w, ok := rc.(raft.ReadCloserWrapper)
-		if !ok {
-			break
-		}
-		rc = w.WrappedReadCloser()
-	}
-	r, ok := rc.(*receivedSnapshotReader)
-	if !ok {
-		return fmt.Errorf("raftfsm: restore: unexpected snapshot reader type %T", rc)
-	}
-	defer r.discard()
-	err := f.db.CoveredBy(r.path)
+func (f *fsm) Restore(rc io.ReadCloser) error { return snapshots.Restore(rc, f.install) }
+
+func (f *fsm) install(path string, index, term uint64) error {
+	err := f.db.CoveredBy(path)
 	if errors.Is(err, storage.ErrForgotten) {
 		f.onSnapshotLacksBatches(err)
 	}
 	if err == nil {
 		state, _ := f.db.FlushedState()
-		err = f.memberFile.AllowShortLog(r.meta.Index, state)
+		err = f.memberFile.AllowShortLog(index, state)
 	}
 	if err != nil {
-		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
+		return err
 	}
 	defer f.logStore.BeginInstall()()
 	f.lock()
-	err = f.db.Replace(r.path)
+	err = f.db.Replace(path)
 	f.unlock()
 	if err != nil {
-		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
+		return err
 	}
-	if err := f.logStore.ReconcileWithSnapshot(r.meta.Index, r.meta.Term); err != nil {
-		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
+	if err := f.logStore.ReconcileWithSnapshot(index, term); err != nil {
+		return err
 	}
 	f.onSnapshotInstalled()
 	f.onApplied(true)

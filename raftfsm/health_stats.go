@@ -87,7 +87,7 @@ func (n *Node) Stats() Stats {
 		SinceLeader: -1, EntriesFlying: len(n.proposer.inFlightSlots), BytesQueued: n.proposer.queuedBytes.Load(),
 		Elections: t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
 		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
-		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.sentCount.Load(),
+		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.SentCount(),
 		Storage: n.db.Stats(),
 	}
 	if n.raft.State() == raft.Leader {

@@ -96,9 +96,9 @@ func startMixedCluster(t *testing.T, release func(*Options), tune ...func(*Optio
 func (c *mixedCluster) wantIdle(waiting *testMember) {
 	c.t.Helper()
 	leader := c.leader().running()
-	opened, logged, calls := leader.snapshots.sentCount.Load(), c.log.String(), c.calls.Load()
+	opened, logged, calls := leader.snapshots.SentCount(), c.log.String(), c.calls.Load()
 	time.Sleep(time.Minute)
-	if got := leader.snapshots.sentCount.Load() - opened; got > 0 {
+	if got := leader.snapshots.SentCount() - opened; got > 0 {
 		c.t.Errorf("the leader opened %d more snapshots, want none", got)
 	}
 	if got := strings.TrimPrefix(c.log.String(), logged); got != "" {

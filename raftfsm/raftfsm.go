@@ -44,6 +44,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -72,7 +73,7 @@ type Node struct {
 	memberFile       *datadir.MemberFile
 	db               *storage.DB
 	logStore         *logstore.Store
-	snapshots        *snapshotStore
+	snapshots        *snapshots.Store
 	fsm              *fsm
 	shim             *raftshim.Transport
 	stopShim         func()
@@ -221,15 +222,15 @@ func (n *Node) open() error {
 	}
 	n.logStore.AdvanceCommitted(state.Index)
 	n.logStore.Attach(logOwner{n})
-	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
-		return err
-	}
 	n.commandCache.markEarlierCommandsUnknown()
 	n.fsm = &fsm{
 		db: n.db, logStore: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
 		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markEarlierCommandsUnknown() }, memberFile: n.memberFile, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches, applySem: make(chan struct{}, 1),
 	}
-	n.snapshots.advanceAppliedIndex, n.snapshots.requestLogClockTick, n.snapshots.migrateSnapshotFile = n.fsm.advanceAppliedIndex, n.requestLogClockTick, n.migrateSnapshot
+	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.requestLogClockTick}
+	if n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks); err != nil {
+		return err
+	}
 	return n.openRaft()
 }
 

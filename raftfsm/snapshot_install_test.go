@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -23,7 +24,7 @@ func TestSnapshot_StaleInstallIsRejected(t *testing.T) {
 		c.ingestMany(1, 1, 5, "n", 1)
 		leader := c.leader()
 		snapshot(t, leader)
-		meta, rc, err := leader.running().snapshots.Open(stateFileSnapshotID)
+		meta, rc, err := leader.running().snapshots.Open(snapshots.StateFileID)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -139,7 +140,7 @@ func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 // Restore.
 func receiveOwnSnapshot(t *testing.T, n *Node) io.ReadCloser {
 	t.Helper()
-	meta, rc, err := n.snapshots.Open(stateFileSnapshotID)
+	meta, rc, err := n.snapshots.Open(snapshots.StateFileID)
 	if err != nil {
 		t.Fatal(err)
 	}

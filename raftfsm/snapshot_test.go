@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -332,8 +334,6 @@ func TestTruncate_BoundsTheLog(t *testing.T) {
 	})
 }
 
-var _ raft.SnapshotStore = (*snapshotStore)(nil)
-
 // A leader whose state is closed has no snapshot for the target of a transfer. If Raft retried
 // in a busy loop, the fake clock would never reach the timeout of the transfer.
 func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
@@ -348,7 +348,7 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		for _, m := range []*testMember{old, next} {
 			snapshot(t, m)
 			synctest.Wait()
-			m.running().snapshots.db = closed.db
+			reflect.ValueOf(m.running().snapshots).Elem().Set(reflect.ValueOf(closed).Elem()) // Raft keeps the pointer
 		}
 		behind.start()
 		time.Sleep(time.Second)
@@ -362,7 +362,7 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		if err := next.running().Transfer(ctx, behind.id); err == nil || !next.running().IsLeader() {
 			t.Errorf("Transfer(%s) = %v, leader = %t, want an error and true", behind.id, err, next.running().IsLeader())
 		}
-		if _, _, err := closed.Open(stateFileSnapshotID); err == nil {
+		if _, _, err := closed.Open(snapshots.StateFileID); err == nil {
 			t.Error("Open on a closed state = nil, want an error")
 		}
 	})

@@ -1,4 +1,5 @@
-package raftfsm
+// Package snapshots presents the state file to Raft as a snapshot, and receives those of the leader.
+package snapshots
 
 import (
 	"context"
@@ -19,10 +20,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// stateFileSnapshotID is the snapshot ID of the state file, a member's only snapshot.
-const stateFileSnapshotID = "live"
+// StateFileID is the snapshot ID of the state file, a member's only snapshot.
+const StateFileID = "live"
 
-// snapshotStore implements raft.SnapshotStore without copying the database. The state file is the
+// Hooks connect a Store to its member. All are required.
+type Hooks struct {
+	// AdvanceAppliedIndex raises the applied index to the index of the snapshot that Raft is taking.
+	AdvanceAppliedIndex func(index, term uint64, conf raft.Configuration)
+	// Migrate converts a file from a leader of an earlier release to the current layout.
+	Migrate func(path string, sizeBytes int64) error
+	// RequestTick asks the leader to commit an entry without data. It does not block.
+	RequestTick func()
+}
+
+// Store implements raft.SnapshotStore without copying the database. The state file is the
 // snapshot: every flush writes the index, term and configuration in the same transaction as the
 // data, and the index never decreases.
 //
@@ -32,35 +43,22 @@ const stateFileSnapshotID = "live"
 //   - A snapshot from the leader (Create, Write) is written to a temporary file,
 //     synced, converted if it has an earlier layout, and verified. Restore then
 //     replaces the state file with it.
-type snapshotStore struct {
-	dir string
-	db  *storage.DB
-	// raises the state's applied index to the index of the snapshot that Raft is taking
-	advanceAppliedIndex func(index, term uint64, conf raft.Configuration)
-
-	// converts a snapshot file from a leader of an earlier release to the current file layout
-	migrateSnapshotFile func(path string, sizeBytes int64) error
+type Store struct {
+	dir   string
+	db    *storage.DB
+	hooks Hooks
 
 	sentCount     atomic.Uint64 // number of outgoing snapshots started
 	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot
-	// asks the leader to commit an entry without data, which advances the applied index; does not
-	// block
-	requestLogClockTick func()
 
 	mu           sync.Mutex // guards the fields below
 	receivedByID map[string]*receivedSnapshot
 	sinkCount    int
 }
 
-// receivedSnapshot is a verified snapshot file that is ready for Restore.
-type receivedSnapshot struct {
-	path string
-	meta raft.SnapshotMeta
-}
-
-// newSnapshotStore returns the store for dir, after removing the temporary files of interrupted
+// NewStore returns the store for dir, after removing the temporary files of interrupted
 // installs.
-func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
+func NewStore(dir string, db *storage.DB, hooks Hooks) (*Store, error) {
 	names, err := filepath.Glob(filepath.Join(dir, datadir.ReceivedSnapshotPrefix+"*"))
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
@@ -70,13 +68,16 @@ func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
 			return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
 		}
 	}
-	return &snapshotStore{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), requestLogClockTick: func() {}}, nil
+	return &Store{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), hooks: hooks}, nil
 }
+
+// SentCount returns the number of outgoing snapshots started.
+func (s *Store) SentCount() uint64 { return s.sentCount.Load() }
 
 // Create starts a snapshot at the given index, up to which Raft may then truncate the log. The
 // index may exceed the applied index, because Raft's no-op and barrier entries never reach the
 // state machine.
-func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
+func (s *Store) Create(version raft.SnapshotVersion, index, term uint64,
 	conf raft.Configuration, confIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	s.mu.Lock()
 	s.sinkCount++
@@ -88,7 +89,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 }
 
 // List returns the state file as the only snapshot, or nothing while it is empty or closed.
-func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
+func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	state, ok := s.db.FlushedState()
 	if !ok {
 		return nil, nil
@@ -105,39 +106,38 @@ func stateFileSnapshotMeta(state storage.FlushedState, size int64) (*raft.Snapsh
 		return nil, fmt.Errorf("raftfsm: state at index %d holds no configuration", state.Index)
 	}
 	return &raft.SnapshotMeta{
-		Version: raft.SnapshotVersionMax, ID: stateFileSnapshotID, Index: state.Index, Term: state.Term,
+		Version: raft.SnapshotVersionMax, ID: StateFileID, Index: state.Index, Term: state.Term,
 		Configuration:      raft.DecodeConfiguration(state.Configuration),
 		ConfigurationIndex: state.ConfigurationIndex,
 		Size:               size,
 	}, nil
 }
 
-// Open returns a snapshot to send or to install. For stateFileSnapshotID, it flushes and returns a
+// Open returns a snapshot to send or to install. For StateFileID, it flushes and returns a
 // reader of the state file, from one read transaction. For any other ID, it returns a snapshot
 // received from the leader.
-func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	if id != stateFileSnapshotID {
+func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if id != StateFileID {
 		s.mu.Lock()
 		r := s.receivedByID[id]
 		s.mu.Unlock()
 		if r == nil {
 			return nil, nil, fmt.Errorf("raftfsm: no snapshot has the ID %q", id)
 		}
-		reader := &receivedSnapshotReader{receivedSnapshot: r, store: s}
 		// Reject a snapshot that is older than the state. Raft would roll back to its index, and
 		// crash if the following entries are already truncated. Raft calls Open between applies, so
 		// this check cannot race with an apply.
 		if applied, _ := s.db.Applied(); r.meta.Index < applied {
-			reader.discard()
+			r.discard()
 			return nil, nil, fmt.Errorf("raftfsm: received snapshot at %d is stale: the state is at %d already", r.meta.Index, applied)
 		}
-		return &r.meta, reader, nil
+		return &r.meta, r, nil
 	}
 	return s.flushAndOpenStateFile()
 }
 
 // flushAndOpenStateFile flushes the state and opens a reader of the state file.
-func (s *snapshotStore) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadCloser, error) {
+func (s *Store) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.ensureNewSnapshotIndex()
 	if err := s.db.Flush(context.Background()); err != nil {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)
@@ -167,12 +167,12 @@ const newEntryTimeout = time.Second
 // Repeating an index could cause an endless loop. The receiver's log may end in an uncommitted
 // entry at exactly that index. After the install, Raft still finds that entry's term in conflict,
 // and the leader sends the snapshot again.
-func (s *snapshotStore) ensureNewSnapshotIndex() {
+func (s *Store) ensureNewSnapshotIndex() {
 	applied, _ := s.db.Applied()
 	if applied == 0 || applied != s.lastSentIndex.Load() {
 		return
 	}
-	s.requestLogClockTick()
+	s.hooks.RequestTick()
 	ctx, cancel := context.WithTimeout(context.Background(), newEntryTimeout)
 	defer cancel()
 	// Ignore a timeout. The snapshot then has the previous index again, but the leader can follow
@@ -180,21 +180,37 @@ func (s *snapshotStore) ensureNewSnapshotIndex() {
 	_ = s.db.WaitApplied(ctx, applied+1)
 }
 
-// receivedSnapshotReader passes a received snapshot through Raft to Restore. Restore uses the
+// receivedSnapshot passes a verified snapshot file through Raft to Restore. Restore uses the
 // file's path and never calls Read.
-type receivedSnapshotReader struct {
-	*receivedSnapshot
-	store *snapshotStore
+type receivedSnapshot struct {
+	store *Store
+	path  string
+	meta  raft.SnapshotMeta
 }
 
-func (r *receivedSnapshotReader) Read([]byte) (int, error) {
+func (r *receivedSnapshot) Read([]byte) (int, error) {
 	return 0, errors.New("raftfsm: a received snapshot does not support Read; Restore opens its file by path")
 }
 
-func (r *receivedSnapshotReader) Close() error { return nil }
+func (r *receivedSnapshot) Close() error { return nil }
+
+// Restore implements raft.FSM.Restore. It passes the received file to install, which may rename it.
+func Restore(rc io.ReadCloser, install func(path string, index, term uint64) error) error {
+	switch r := rc.(type) {
+	case raft.ReadCloserWrapper:
+		return Restore(r.WrappedReadCloser(), install)
+	case *receivedSnapshot:
+		defer r.discard()
+		if err := install(r.path, r.meta.Index, r.meta.Term); err != nil {
+			return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
+		}
+		return nil
+	}
+	return fmt.Errorf("raftfsm: restore: unexpected snapshot reader type %T", rc)
+}
 
 // discard unregisters a received snapshot, and removes its file unless the file was installed.
-func (r *receivedSnapshotReader) discard() {
+func (r *receivedSnapshot) discard() {
 	r.store.mu.Lock()
 	delete(r.store.receivedByID, r.meta.ID)
 	r.store.mu.Unlock()
@@ -204,7 +220,7 @@ func (r *receivedSnapshotReader) discard() {
 // snapshotSink is a snapshot in progress: either a local flush (Persist) or a download from the
 // leader (Write).
 type snapshotSink struct {
-	store      *snapshotStore
+	store      *Store
 	sinkNumber int
 	meta       raft.SnapshotMeta
 
@@ -216,15 +232,23 @@ type snapshotSink struct {
 // ID returns the name under which Open finds the snapshot after Close.
 func (s *snapshotSink) ID() string {
 	if s.file == nil {
-		return stateFileSnapshotID
+		return StateFileID
 	}
 	return strings.TrimSuffix(filepath.Base(s.file.Name()), ".tmp")
 }
 
-// flush writes the state file up to at least the index of the snapshot.
-func (s *snapshotSink) flush(ctx context.Context) error {
-	s.store.advanceAppliedIndex(s.meta.Index, s.meta.Term, s.meta.Configuration)
-	if err := s.store.db.Flush(ctx); err != nil {
+// Flush is the raft.FSMSnapshot of a state machine whose state file is in a Store.
+type Flush struct{}
+
+// Persist flushes the state. Raft truncates the log afterwards, so the state file must then contain
+// all entries up to the index of the sink.
+func (Flush) Persist(sink raft.SnapshotSink) error {
+	s, ok := sink.(*snapshotSink)
+	if !ok {
+		return fmt.Errorf("raftfsm: unexpected snapshot sink type %T", sink)
+	}
+	s.store.hooks.AdvanceAppliedIndex(s.meta.Index, s.meta.Term, s.meta.Configuration)
+	if err := s.store.db.Flush(context.Background()); err != nil {
 		return fmt.Errorf("raftfsm: snapshot at %d: %w", s.meta.Index, err)
 	}
 	if state, ok := s.store.db.FlushedState(); !ok || state.Index < s.meta.Index {
@@ -233,6 +257,9 @@ func (s *snapshotSink) flush(ctx context.Context) error {
 	s.flushed = true
 	return nil
 }
+
+// Release implements raft.FSMSnapshot.
+func (Flush) Release() {}
 
 // Write receives a part of another member's state file.
 func (s *snapshotSink) Write(p []byte) (int, error) {
@@ -267,14 +294,14 @@ func (s *snapshotSink) Close() error {
 	}
 	s.meta.ID = s.ID()
 	s.store.mu.Lock()
-	s.store.receivedByID[s.meta.ID] = &receivedSnapshot{path: s.file.Name(), meta: s.meta}
+	s.store.receivedByID[s.meta.ID] = &receivedSnapshot{store: s.store, path: s.file.Name(), meta: s.meta}
 	s.store.mu.Unlock()
 	return nil
 }
 
 // migrateAndVerify converts a received file to the current layout, and verifies the result.
 func (s *snapshotSink) migrateAndVerify(path string) error {
-	if err := s.store.migrateSnapshotFile(path, fileops.Size(path)); err != nil {
+	if err := s.store.hooks.Migrate(path, fileops.Size(path)); err != nil {
 		return err
 	}
 	state, err := storage.VerifyFile(path)
