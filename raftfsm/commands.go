@@ -5,9 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -87,9 +86,9 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		}
 		return clockErrorf("the log clock is at %s and cannot be set back to %s: %v", at(c.LogMs), at(toMs), err)
 	}
-	if _, err := n.submitCommand(ctx, codec.KindSetClock, &proposal{
-		encodeCommand:   func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
-		onExclusiveDone: func() { n.clock.reset(n.db.ClockMs()) },
+	if _, err := n.submitCommand(ctx, codec.KindSetClock, proposer.Command{
+		Encode:          func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
+		OnExclusiveDone: func() { n.clock.reset(n.db.ClockMs()) },
 	}); err != nil {
 		return err
 	}
@@ -122,42 +121,6 @@ func (n *Node) CheckCoarsen() error {
 		return err
 	}
 	return n.checkLeaderSupportsCoarseValues()
-}
-
-// commitCommand commits a command in a separate entry. It returns a *FormatError if a member does
-// not support the kind of entry.
-func (n *Node) commitCommand(ctx context.Context, kind byte, encode func(clockMs int64) []byte) error {
-	_, err := n.submitCommand(ctx, kind, &proposal{encodeCommand: encode})
-	return err
-}
-
-// commitWithOutcome commits a command in a separate log entry, and returns the outcome of applying
-// it.
-func (n *Node) commitWithOutcome(ctx context.Context, kind byte, encode func(clockMs int64) []byte) (storage.Outcome, error) {
-	outcomes, err := n.submitCommand(ctx, kind, &proposal{encodeCommand: encode, outcomeCount: 1})
-	if err != nil {
-		return storage.Outcome{}, err
-	}
-	return outcomes[0], nil
-}
-
-func (n *Node) submitCommand(ctx context.Context, kind byte, r *proposal) ([]storage.Outcome, error) {
-	if err := n.checkCanPropose(kind); err != nil {
-		return nil, err
-	}
-	r.done = make(chan proposalResult, 1)
-	return n.proposer.enqueueAndWait(ctx, n.ctx.Done(), r)
-}
-
-// checkCanPropose returns an error if this member cannot propose an entry of the given kind now.
-func (n *Node) checkCanPropose(kind byte) error {
-	switch {
-	case n.closing.Load():
-		return ErrClosed
-	case n.raft.State() != raft.Leader || !n.isInitialised():
-		return n.notLeaderError()
-	}
-	return n.checkEntryKindAllowed(kind)
 }
 
 // Tokens returns the access tokens after a linearizable read. The read is needed even on the

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -133,11 +134,11 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		if err := n.alignDeleteSpan(ctx, deletion, requested, o); err != nil {
 			return Deleted{}, err
 		}
-		out, err := n.commitWithOutcome(ctx, o.kind, o.encode)
+		outcomes, err := n.submitCommand(ctx, o.kind, proposer.Command{Encode: o.encode, OutcomeCount: 1})
 		if err != nil {
 			return Deleted{}, err
 		}
-		res := out.Removal
+		res, index := outcomes[0].Removal, outcomes[0].Index
 		switch {
 		case res == nil:
 			return Deleted{}, fmt.Errorf("%w: the delete or quarantine entry returned no result", ErrIndeterminate)
@@ -148,9 +149,9 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		case res.Refused:
 			return Deleted{}, o.notAlignedError(requested, res.Aligned)
 		}
-		done := Deleted{Span: res.Aligned, Index: out.Index, Known: res.Known, Matches: o.nodeMatches}
+		done := Deleted{Span: res.Aligned, Index: index, Known: res.Known, Matches: o.nodeMatches}
 		removals := []*storage.Removal{res}
-		earlier, incomplete := n.earlierAttemptsOfCommand(ctx, o.cacheKey, out.Index)
+		earlier, incomplete := n.earlierAttemptsOfCommand(ctx, o.cacheKey, index)
 		for _, before := range earlier {
 			removals = append(removals, before.deleteOrQuarantineResult)
 		}
@@ -159,7 +160,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		for _, r := range removals {
 			removed, err := r.Wait(wait)
 			if err != nil {
-				n.log.Warn("number of removed values is not known yet", "index", out.Index, "error", err)
+				n.log.Warn("number of removed values is not known yet", "index", index, "error", err)
 				done.Removed, done.Uncounted = storage.Removed{}, true
 				break
 			}

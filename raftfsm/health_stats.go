@@ -69,27 +69,17 @@ func (c *eventCounters) observe(data any) {
 	}
 }
 
-// recordAppliedEntry updates the counters and calls Options.OnEntry, after an entry that this
-// member proposed has been applied.
-func (n *Node) recordAppliedEntry(i EntryInfo) {
-	n.counters.committedEntryCount.Add(1)
-	n.counters.committedBatchCount.Add(uint64(i.Batches))
-	n.counters.committedBytes.Add(uint64(i.Bytes))
-	if n.o.OnEntry != nil {
-		n.o.OnEntry(i)
-	}
-}
-
 // Stats returns the current statistics. It does not block.
 func (n *Node) Stats() Stats {
 	t := &n.counters
 	s := Stats{
-		SinceLeader: -1, EntriesFlying: len(n.proposer.inFlightSlots), BytesQueued: n.proposer.queuedBytes.Load(),
-		Elections: t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
+		SinceLeader: -1,
+		Elections:   t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
 		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
 		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.SentCount(),
 		Storage: n.db.Stats(),
 	}
+	s.EntriesFlying, s.BytesQueued = n.proposer.Backlog()
 	if n.raft.State() == raft.Leader {
 		s.SinceLeader = 0
 	} else if last := n.raft.LastContact(); !last.IsZero() {

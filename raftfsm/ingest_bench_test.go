@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -40,7 +41,7 @@ func BenchmarkIngest(b *testing.B) {
 					continue
 				}
 				b.Run(fmt.Sprintf("members=%d/sketches=%d/callers=%d", members, size, callers), func(b *testing.B) {
-					benchIngest(b, members, size, callers, maxCoalescedEntryBytes)
+					benchIngest(b, members, size, callers, proposer.DefaultSharedEntryBytes)
 				})
 			}
 		}
@@ -82,9 +83,8 @@ func BenchmarkFailover(b *testing.B) {
 }
 
 func benchIngest(b *testing.B, members, size, callers, share int) {
-	c := startTCPCluster(b, members, func(o *Options) { o.Storage.FlushEvery = 0 })
+	c := startTCPCluster(b, members, func(o *Options) { o.Storage.FlushEvery, o.sharedEntryBytes = 0, max(1, share) })
 	n := c.leader().running()
-	n.proposer.maxCoalescedEntryBytes = share
 	data := benchSketch(b)
 	before := n.raft.LastIndex()
 	var left atomic.Int64

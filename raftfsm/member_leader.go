@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
-	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // maxPromotionLag is how many log entries a non-voter may lag behind the commit index and still be
@@ -37,7 +36,7 @@ func (n *Node) observeRaft() {
 			if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
 				n.log.Info("leader", "id", roster.MemberID(l.LeaderID), "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
 			}
-			n.proposer.notifyLeadershipChange()
+			n.proposer.NotifyLeadershipChange()
 			n.stateChanged.fire()
 		case <-changed:
 		case <-n.ctx.Done():
@@ -55,26 +54,6 @@ func (n *Node) onApplied(configuration bool) {
 		n.lastSeenAppliedTerm, n.wasClusterInitialised = term, initialised
 		n.stateChanged.fire()
 	}
-}
-
-// nextEntryClockMs returns the log clock for the next entry. Only the proposer calls it.
-func (n *Node) nextEntryClockMs() int64 {
-	logMs := n.db.ClockMs()
-	if term := n.raft.CurrentTerm(); term != n.lastClockResetTerm {
-		n.lastClockResetTerm = term
-		n.clock.reset(logMs)
-	}
-	return n.clock.nowMs(n.otherVoterIDs(), logMs)
-}
-
-// newClusterSettings returns the cluster's ID and settings for the Init entry, the first command of
-// a new cluster. It returns nil if the state is already initialised. A leader that restarts before
-// the commit proposes another Init entry; storage uses the first one in the log.
-func (n *Node) newClusterSettings() *storage.Cluster {
-	if n.isInitialised() {
-		return nil
-	}
-	return &storage.Cluster{ID: roster.RandomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.highestSupportedClusterFormat()}
 }
 
 // monitorMembers runs the periodic health checks. The leader polls the members' clocks, disks and
@@ -131,7 +110,7 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	if !n.ClockSettled() {
 		// commit an entry, so that the log clock follows the wall clocks that the members have just
 		// reported
-		n.requestLogClockTick()
+		n.proposer.RequestTick()
 	}
 	n.checkDiskSpace(servers)
 	n.checkDiskLatency(servers)

@@ -62,8 +62,7 @@ func (n *Node) prepareStepDown(ctx context.Context) (done func()) {
 // replication goroutine. A second wait then blocks on that queue, for ever if this member steps
 // down. The member would reject all writes in every later term (hashicorp/raft#696).
 func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) error {
-	n.proposer.activeTransfers.Add(1)
-	defer n.proposer.activeTransfers.Add(-1)
+	defer n.proposer.BeginTransfer()()
 	for {
 		if err := n.waitUntilReplicated(ctx, target.ID); err != nil {
 			return err
@@ -97,7 +96,7 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 			return fmt.Errorf("leadership transfer timeout: member %q did not receive the latest log entries within %v", id, timeout)
 		case n.shim.TakeAppendFailure(follower):
 			// Raft retries a failed request only with the next entry, or after one to two seconds.
-			n.requestLogClockTick()
+			n.proposer.RequestTick()
 		}
 		if err := n.waitForTransferPoll(ctx); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -156,10 +157,9 @@ type Options struct {
 	reportedFormats     map[string]uint32 // test hook: the formats to report; nil reports all supported formats
 	onOpened            func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 
-	wrapFSM      func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
-	beforeAppend func()                  // test hook: called before every log append, to simulate a slow disk
-	// test hook: a non-nil error fails the proposal as if Raft had rejected it
-	injectProposalError func(entry []byte) error
+	wrapFSM          func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
+	beforeAppend     func()                  // test hook: called before every log append, to simulate a slow disk
+	sharedEntryBytes int                     // benchmark hook: 1 gives each write its own log entry
 
 	freeDiskBytes     func(dir string) int64 // test hook: returns the free disk space in bytes
 	maxUnappliedBytes int64                  // limit on committed but unapplied entries; 0 means defaultMaxUnappliedBytes
@@ -206,6 +206,7 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.SnapshotBytes, DefaultSnapshotBytes)
 	setDefault(&o.TrailingLogs, DefaultTrailingLogs)
 	setDefault(&o.SnapshotInterval, DefaultSnapshotInterval)
+	setDefault(&o.sharedEntryBytes, proposer.DefaultSharedEntryBytes)
 	setDefault(&o.HoldLog, DefaultHoldLog)
 	setDefault(&o.maxUnappliedBytes, defaultMaxUnappliedBytes)
 	if o.Logger == nil {

@@ -30,7 +30,6 @@ import (
 	"hash/crc32"
 	"log/slog"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,10 +37,10 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
@@ -80,7 +79,7 @@ type Node struct {
 	streamLayer      *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
 	raft             *raft.Raft
 	clock            *quorumClock
-	proposer         *proposer
+	proposer         *proposer.Proposer
 	readIndexBatcher readIndexBatcher
 	laggingPeers     laggingPeerTracker
 
@@ -105,8 +104,7 @@ type Node struct {
 	// term in which the log clock was last reset; only the proposer's goroutine uses it
 	lastClockResetTerm uint64
 
-	tickRequests chan struct{} // makes the proposer commit an entry that only advances the log clock
-	stateChanged broadcast     // fires when the leader, the configuration or the applied term changes
+	stateChanged broadcast // fires when the leader, the configuration or the applied term changes
 }
 
 // membership is this member's view of its peers and of its own place in the cluster.
@@ -164,7 +162,7 @@ func Open(o Options) (*Node, error) {
 	}
 	n := &Node{
 		o: o, dir: datadir.GroupDir(o.Dir),
-		tickRequests: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
+		clock:       newQuorumClock(o.Now),
 		incarnation: roster.RandomHex(8), lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.membershipChangeSem = make(chan struct{}, 1)
@@ -227,7 +225,11 @@ func (n *Node) open() error {
 		db: n.db, logStore: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
 		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markEarlierCommandsUnknown() }, memberFile: n.memberFile, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches, applySem: make(chan struct{}, 1),
 	}
-	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.requestLogClockTick}
+	n.proposer = proposer.New(proposer.Config{
+		NextClockMs: n.nextEntryClockMs, NewClusterSettings: n.newClusterSettings, OnApplied: n.recordAppliedEntry,
+		Log: n.log, Stopping: n.ctx.Done(), TickInterval: tickInterval, SharedEntryBytes: n.o.sharedEntryBytes,
+	})
+	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick}
 	if n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks); err != nil {
 		return err
 	}
@@ -335,10 +337,7 @@ func (n *Node) raftConfig() *raft.Config {
 
 // start launches the background loops.
 func (n *Node) start() {
-	n.proposer = newProposer(n.raft, n.log, n.nextEntryClockMs, n.newClusterSettings)
-	n.proposer.tickRequests, n.proposer.onApplied = n.tickRequests, n.recordAppliedEntry
-	n.proposer.injectProposalError = n.o.injectProposalError
-	n.backgroundLoops.Go(func() { n.proposer.run(n.ctx) })
+	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
 	n.backgroundLoops.Go(n.observeRaft)
 	n.backgroundLoops.Go(n.monitorMembers)
 	n.backgroundLoops.Go(n.upgradeFormatLoop)
@@ -364,73 +363,6 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %s: %w", ErrNoLeader, n.notReadyReason(), ctx.Err())
 	}
-}
-
-// Ingest commits batches and returns one outcome per batch, in order. Batches of concurrent calls
-// share log entries. Followers return a NotLeaderError. After ErrIndeterminate the batches may or
-// may not be committed. CheckMetric and CheckSketch describe when it returns a *FormatError.
-//
-// The caller must have validated the sketches; Ingest does not decode them.
-func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.Outcome, error) {
-	if err := n.Admits(); err != nil || len(batches) == 0 {
-		return nil, err
-	}
-	if err := n.checkBatchMetricFormats(batches); err != nil {
-		return nil, err
-	}
-	if err := n.checkBatchSketchFormats(batches); err != nil {
-		return nil, err
-	}
-	return n.proposer.submit(ctx, n.ctx.Done(), batches)
-}
-
-// IngestMarked commits stream updates. The values of an update are ingested only if the
-// compare-and-swap on its stream checkpoints (marks) succeeds. Each update has one of three
-// outcomes:
-//
-//   - storage.Applied: the values were ingested.
-//   - storage.Moved: the compare-and-swap failed.
-//   - storage.TotalOverflow: the number of values ever ingested would exceed storage.MaxTotal.
-//
-// IngestMarked returns the same errors as Ingest, and a *FormatError while a member does not
-// support marks. The same list may be retried after ErrIndeterminate. An update that has already
-// changed its checkpoint then has the outcome Moved.
-func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]storage.Outcome, error) {
-	if err := n.Admits(); err != nil || len(list) == 0 {
-		return nil, err
-	}
-	if err := n.checkEntryKindAllowed(codec.KindMarked); err != nil {
-		return nil, err
-	}
-	if slices.ContainsFunc(list, func(m storage.Marked) bool { return m.Format() >= storage.ClusterFormat2 }) {
-		if err := n.CheckStreams(); err != nil {
-			return nil, err
-		}
-	}
-	if err := n.checkStreamSketchFormats(list); err != nil {
-		return nil, err
-	}
-	cluster, _ := n.db.Cluster()
-	return n.proposer.submitStreamValues(ctx, n.ctx.Done(), list, cluster.Format)
-}
-
-// Admits returns the error with which Ingest would reject any batch right now, or nil. Callers use
-// it to avoid validating a request that will be rejected.
-func (n *Node) Admits() error {
-	full := n.memberHealth.diskFullError()
-	switch {
-	case n.closing.Load():
-		return ErrClosed
-	case !n.isActiveLeader() || !n.isInitialised():
-		return n.notLeaderError()
-	case full != nil:
-		return full
-	case n.memberHealth.isClockSkewed():
-		return ErrClockSkew
-	case n.db.Overloaded():
-		return ErrOverloaded
-	}
-	return nil
 }
 
 func (n *Node) isInitialised() bool {
