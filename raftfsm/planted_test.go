@@ -60,6 +60,33 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		bug:         "return nil",
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
+
+	// Each of these disables a workaround for hashicorp/raft.
+	{
+		name: "raft: every heartbeat takes the fast path", file: "raftfsm/internal/raftshim/stablestore.go",
+		before: "req, ok := rpc.Command.(*raft.AppendEntriesRequest)",
+		bug:    "fastPath(rpc); return",
+	},
+	{
+		name: "raft: the commit index is not capped", file: "raftfsm/internal/raftshim/inbox.go",
+		before: "limited := *req",
+		bug:    "return req",
+	},
+	{
+		name: "raft: entries of a later term are sent", file: "raftfsm/internal/raftshim/leader.go",
+		before: "return errEntriesFromLaterTerm",
+		bug:    "return t.Network.AppendEntries(id, to, req, resp)",
+	},
+	{
+		name: "raft: a vote goes to an address", file: "raftfsm/internal/raftshim/stablestore.go",
+		before: `value = []byte("voted")`,
+		bug:    "return value, err",
+	},
+	{
+		name: "raft: a transfer does not wait for its target", file: "raftfsm/member_transfer.go",
+		before: "deadline := time.Now().Add(timeout)",
+		bug:    "return nil",
+	},
 }
 
 // plantBugs returns the sources with all bugs. The variable DMT_PLANTED enables one per process.

@@ -65,7 +65,7 @@ func TestRead_PausedLeaderReturnsNoStaleResult(t *testing.T) {
 		if a := <-asked; a.err == nil && a.count != 2 || a.err != nil && !errors.Is(a.err, ErrNoLeader) {
 			t.Errorf("a read after the pause returns %d, %v, want 2 or ErrNoLeader", a.count, a.err)
 		}
-		net.heal(c.addrs())
+		net.heal()
 		if got, err := queryCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 2 {
 			t.Errorf("a read later returns %d, %v, want 2", got, err)
 		}

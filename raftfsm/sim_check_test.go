@@ -32,8 +32,8 @@ type simHistory struct {
 	ops      []porcupine.Operation
 }
 
-// simWindow is the number of a producer's latest batches whose outcome storage keeps.
-const simWindow = 8
+// simRetryableBatches is the number of a producer's latest batches whose outcome storage keeps.
+const simRetryableBatches = 8
 
 // isWindowFull reports whether another batch would make the retry of an unacknowledged one
 // too old to deduplicate. Real clients wait at that point.
@@ -41,7 +41,7 @@ func (k *simHistory) isWindowFull(producer int) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for name := range k.unacked {
-		if name.producer == producer && k.seqs[producer]+1-name.seq >= simWindow {
+		if name.producer == producer && k.seqs[producer]+1-name.seq >= simRetryableBatches {
 			return true
 		}
 	}
@@ -189,7 +189,7 @@ func (s *sim) checkEnd() {
 	if !s.converge() {
 		return
 	}
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		if err := simContent(m.running().Store(), settled, open); err != nil {
 			s.fail("member %s after the faults: %w", m.id, err)
 			return
@@ -203,15 +203,20 @@ func (s *sim) checkEnd() {
 	settled, _ = s.history.batchIDs()
 	s.deleteAll(deadline)
 	s.releaseAll(deadline)
+	lastPoint := latestSimPoint()
+	s.commitPoint(lastPoint)
 	s.repeatLast(settled, deadline)
 	if s.failed() || !s.converge() {
 		return
 	}
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		if err := simContent(m.running().Store(), settled, nil); err != nil {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
 		if err := simMarksAgree(m.running().Store()); err != nil {
+			s.fail("member %s at the end: %w", m.id, err)
+		}
+		if err := s.checkStream(m.running().Store(), lastPoint); err != nil {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
 		if err := simReleased(m.running().Store()); err != nil {
@@ -247,13 +252,13 @@ func (s *sim) waitForLinearizableRead(m *simMember) bool {
 // have replayed their logs.
 func (s *sim) converge() bool {
 	deadline := time.Now().Add(30 * time.Second)
-	if !s.waitForLinearizableRead(s.members[0]) {
+	if !s.waitForLinearizableRead(s.members()[0]) {
 		return false
 	}
 	for {
 		var hashes [][32]byte
 		var indexes []uint64
-		for _, m := range s.members {
+		for _, m := range s.members() {
 			h, index, err := m.running().Store().Hash(context.Background())
 			if err != nil {
 				s.fail("hash of %s: %w", m.id, err)
@@ -266,7 +271,7 @@ func (s *sim) converge() bool {
 			same = same && indexes[i] == indexes[0]
 			for j := range i {
 				if indexes[i] == indexes[j] && hashes[i] != hashes[j] {
-					s.fail("members %s and %s differ at index %d", s.members[j].id, s.members[i].id, indexes[i])
+					s.fail("members %s and %s differ at index %d", s.members()[j].id, s.members()[i].id, indexes[i])
 					return false
 				}
 			}
@@ -303,7 +308,7 @@ func simContent(db *storage.DB, must, may []simBatchID) error {
 				if want[r] == nil {
 					want[r] = sketch.New(7)
 				}
-				want[r].AddInt(name.value())
+				want[r].Merge(name.sketch())
 			}
 		}
 	}

@@ -16,6 +16,9 @@ type simFSM struct {
 // ApplyBatch compares the members at every 32nd index, because a later snapshot install could hide
 // a difference.
 func (c *simFSM) ApplyBatch(entries []*raft.Log) (responses []any) {
+	for _, e := range entries {
+		c.s.safety.checkCommitted(e)
+	}
 	for len(entries) > 0 {
 		n := 1
 		for n < len(entries) && entries[n-1].Index%32 != 0 {

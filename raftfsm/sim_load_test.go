@@ -17,8 +17,8 @@ const (
 	simProducers = 3
 	simWriters   = 2 // concurrent batches per producer
 	simReaders   = 3
-	simGap       = 160 * time.Millisecond // mean pause between the batches of one writer
-	simReadGap   = 120 * time.Millisecond
+	simGap       = 320 * time.Millisecond // mean pause between the batches of one writer
+	simReadGap   = 200 * time.Millisecond
 	simDeleteGap = 2 * time.Second
 )
 
@@ -32,7 +32,7 @@ type simBatchID struct {
 // shows whether it was ingested; the last is shared with other batches. New nodes appear regularly,
 // two per batch. All rows lie in the hour before the simulation starts.
 func (b simBatchID) rows() []simRow {
-	own, era := simFirst+10*int64(b.seq), b.seq/16
+	own, era := simFirst+10*int64(b.seq%320), b.seq/16
 	return []simRow{
 		{fmt.Sprintf("own%d-%d", b.producer, era), own},
 		{fmt.Sprintf("twin%d-%d", b.producer, era), own},
@@ -42,7 +42,21 @@ func (b simBatchID) rows() []simRow {
 
 func (b simBatchID) own() simRow { return b.rows()[0] }
 
-func (b simBatchID) value() int64 { return int64(b.seq)*1000 + int64(b.producer) }
+// sketch returns the value of a batch. Every fourth is in an explicit bucket, so that shared rows
+// merge plain and layered sketches.
+func (b simBatchID) sketch() *sketch.Sketch {
+	if b.seq%4 != uint64(b.producer) {
+		one := sketch.New(7)
+		one.AddInt(int64(b.seq)*1000 + int64(b.producer))
+		return one
+	}
+	edge := float64(1000 * (1 + b.seq%5))
+	one, err := sketch.Explicit{Edges: []float64{edge, 2 * edge}, Counts: []uint64{0, 1, 0}}.Sketch(7)
+	if err != nil || !one.Layered() {
+		panic(fmt.Sprint("no layered sketch: ", err))
+	}
+	return one
+}
 
 // simFirst is one hour before the start of fake time, in Unix seconds.
 var simFirst = time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC).Unix()
@@ -56,13 +70,11 @@ func (b simBatchID) batch() (storage.Batch, error) {
 	batch := storage.Batch{
 		Producer: storage.ProducerID{byte(b.producer + 1), 9}, Seq: b.seq, SeenMs: 1 << 50, Hash: uint64(b.producer)<<32 | b.seq,
 	}
+	bytes, err := b.sketch().AppendBinary(nil)
+	if err != nil {
+		return storage.Batch{}, err
+	}
 	for _, row := range b.rows() {
-		one := sketch.New(7)
-		one.AddInt(b.value())
-		bytes, err := one.AppendBinary(nil)
-		if err != nil {
-			return storage.Batch{}, err
-		}
 		for _, metric := range []string{"m", simQuarantined} {
 			batch.Deltas = append(batch.Deltas, storage.Delta{Metric: metric, Node: row.node, Start: row.start, Sketch: bytes, Count: 1})
 		}
@@ -77,33 +89,23 @@ func (b simBatchID) batch() (storage.Batch, error) {
 // startLoad starts writers and readers, which end when the channel is closed.
 func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 	stop = make(chan struct{})
-	stream := uint64(100)
-	for p := range simProducers {
-		for range simWriters {
-			stream++
-			rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
-			load.Go(func() { s.write(p, rnd, stop) })
+	lane := uint64(100)
+	start := func(count int, client func(*rand.Rand, <-chan struct{})) {
+		for range count {
+			lane++
+			rnd := rand.New(rand.NewPCG(s.plan.seed, lane))
+			load.Go(func() { client(rnd, stop) })
 		}
 	}
-	stream++
-	deletes := rand.New(rand.NewPCG(s.plan.seed, stream))
-	load.Go(func() { s.delete(deletes, stop) })
-	stream++
-	quarantines := rand.New(rand.NewPCG(s.plan.seed, stream))
-	load.Go(func() { s.quarantine(quarantines, stop) })
-	for range simReaders {
-		stream++
-		rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
-		load.Go(func() { s.read(rnd, stop) })
+	for p := range simProducers {
+		start(simWriters, func(rnd *rand.Rand, stop <-chan struct{}) { s.write(p, rnd, stop) })
 	}
-	stream++
-	rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
-	load.Go(func() { s.verify(rnd, stop) })
-	for range simWriters {
-		stream++
-		rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
-		load.Go(func() { s.mark(rnd, stop) })
-	}
+	start(simReaders, s.read)
+	start(simWriters, s.mark)
+	start(simWriters, s.relay)
+	start(1, s.delete)
+	start(1, s.quarantine)
+	start(1, s.verify)
 	return stop
 }
 
@@ -111,7 +113,7 @@ func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 // regardless of faults.
 func (s *sim) verify(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, 8*time.Second, stop) {
-		n := s.members[rnd.IntN(len(s.members))].running()
+		n := s.randomNode(rnd)
 		if n == nil {
 			continue
 		}
@@ -168,7 +170,7 @@ func (s *sim) send(name simBatchID, rnd *rand.Rand, applied *bool) bool {
 		s.fail("%w", err)
 		return true
 	}
-	n := s.members[rnd.IntN(len(s.members))].running()
+	n := s.randomNode(rnd)
 	within := 100*time.Millisecond + time.Duration(rnd.Int64N(int64(1900*time.Millisecond)))
 	lost := rnd.IntN(20) == 0
 	if n == nil {
@@ -214,14 +216,14 @@ func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 			from := simFirst + 10*rnd.Int64N(60)
 			d.Span = window.Span{From: from, To: from + 10 + 10*rnd.Int64N(30)}
 		}
-		n := s.members[rnd.IntN(len(s.members))].running()
+		n := s.randomNode(rnd)
 		if n == nil {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		if _, err := n.Delete(ctx, d); err == nil {
 			s.deletes.Add(1)
-		} else if !simMayFail(err) && !errors.Is(err, ErrIndeterminate) && !errors.Is(err, ErrOverloaded) && !errors.As(err, new(NotLeaderError)) && !errors.As(err, new(*FormatError)) {
+		} else if !simWriteMayFail(err) {
 			s.fail("delete at %s: %w", n.ID(), err)
 		}
 		cancel()
@@ -231,7 +233,7 @@ func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 // deleteAll deletes the whole of simDeleted. Retried batches must not bring it back.
 func (s *sim) deleteAll(deadline time.Time) {
 	for {
-		for _, m := range s.members {
+		for _, m := range s.members() {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			_, err := m.running().Delete(ctx, Delete{Metric: simDeleted})
 			cancel()
@@ -256,7 +258,7 @@ func (s *sim) repeatLast(settled []simBatchID, deadline time.Time) {
 	for _, name := range last {
 		b, err := name.batch()
 		for sent := false; err == nil && !sent && !s.failed(); {
-			for _, m := range s.members {
+			for _, m := range s.members() {
 				ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 				outs, err := m.running().Ingest(ctx, []storage.Batch{b})
 				cancel()
@@ -280,7 +282,7 @@ func (s *sim) repeatLast(settled []simBatchID, deadline time.Time) {
 // read repeatedly queries the counts of all nodes at random members, and checks the results.
 func (s *sim) read(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simReadGap, stop) {
-		n := s.members[rnd.IntN(len(s.members))].running()
+		n := s.randomNode(rnd)
 		level, within := window.Linearizable, 100*time.Millisecond+time.Duration(rnd.Int64N(int64(1900*time.Millisecond)))
 		if rnd.IntN(10) == 0 {
 			level = window.Stale
@@ -312,6 +314,12 @@ func simMayFail(err error) bool {
 		}
 	}
 	return false
+}
+
+// simWriteMayFail is simMayFail for commands and marks.
+func simWriteMayFail(err error) bool {
+	return simMayFail(err) || errors.Is(err, ErrIndeterminate) || errors.Is(err, ErrOverloaded) || errors.Is(err, ErrDiskFull) ||
+		errors.As(err, new(NotLeaderError)) || errors.As(err, new(*FormatError))
 }
 
 func simQueryCounts(n *Node, level window.Read, within time.Duration) (map[string]uint64, error) {

@@ -35,7 +35,7 @@ func (s *sim) mark(rnd *rand.Rand, stop <-chan struct{}) {
 		s.fail("%w", err)
 	}
 	for s.rest(rnd, simGap, stop) {
-		n := s.members[rnd.IntN(len(s.members))].running()
+		n := s.randomNode(rnd)
 		if n == nil {
 			continue
 		}
@@ -51,7 +51,7 @@ func (s *sim) mark(rnd *rand.Rand, stop <-chan struct{}) {
 		cancel()
 		switch {
 		case err != nil:
-			if !simMayFail(err) && !errors.Is(err, ErrIndeterminate) && !errors.Is(err, ErrOverloaded) && !errors.Is(err, ErrDiskFull) && !errors.As(err, new(NotLeaderError)) && !errors.As(err, new(*FormatError)) {
+			if !simWriteMayFail(err) {
 				s.fail("values with marks at %s: %w", n.ID(), err)
 			}
 		case outs[0].Status == storage.Applied:

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"hash/fnv"
 	"math/rand/v2"
+	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -18,6 +20,8 @@ type simNet struct {
 	calls  goroutineGroup // messages in flight
 	closed chan struct{}
 	trace  *simTrace
+	// onResponse, if not nil, observes every Raft request that a member has handled
+	onResponse func(receiver *Node, request, response any)
 
 	mu         sync.Mutex // guards the fields below
 	ends       map[string]*simTransport
@@ -25,6 +29,8 @@ type simNet struct {
 	links      map[[2]string]*simLink
 	handshakes map[[2]string]bool // pairs of incarnations that have passed the handshake
 	conditions simConditions
+	filter     func(simMessage) bool // see setFilter
+	pauses     *rand.Rand
 	sent       uint64
 	lost       uint64
 	doubled    uint64
@@ -34,10 +40,12 @@ type simNet struct {
 type simConditions struct {
 	loss, double, slow float64       // probabilities of a lost, duplicated or slow message
 	delay              time.Duration // maximum extra delay of a slow message
+	pause              float64       // probability that a goroutine is descheduled; see pauseIfCalledBy
 }
 
 var (
-	simCalm  = simConditions{loss: 0.005, double: 0.02, slow: 0.1, delay: 20 * time.Millisecond}
+	simCalm  = simConditions{loss: 0.005, double: 0.02, slow: 0.1, delay: 20 * time.Millisecond, pause: 0.005}
+	simBusy  = simConditions{loss: 0.005, double: 0.02, slow: 0.1, delay: 20 * time.Millisecond, pause: 0.3}
 	simStorm = simConditions{loss: 0.15, double: 0.1, slow: 0.8, delay: 125 * time.Millisecond}
 )
 
@@ -45,6 +53,8 @@ const (
 	simLatency        = 200 * time.Microsecond // minimum latency of a message; a normal one takes up to twice as long
 	simDuplicateDelay = 3 * time.Second        // maximum delay of a duplicate message
 	simRPC            = 500 * time.Millisecond
+	simMaxPause       = 150 * time.Millisecond
+	simHeavyLoss      = 0.07
 )
 
 // simLink is one direction between two members.
@@ -64,7 +74,8 @@ type simDelivery struct {
 func newSimNet(seed uint64) *simNet {
 	return &simNet{
 		seed: seed, rpc: simRPC, closed: make(chan struct{}), conditions: simCalm, trace: newSimTrace(),
-		ends: make(map[string]*simTransport), nodes: make(map[string]func() *Node),
+		pauses: rand.New(rand.NewPCG(seed, 2)),
+		ends:   make(map[string]*simTransport), nodes: make(map[string]func() *Node),
 		links: make(map[[2]string]*simLink), handshakes: make(map[[2]string]bool),
 	}
 }
@@ -116,6 +127,70 @@ func (n *simNet) nextDelivery(from, to string) simDelivery {
 		n.doubled++
 	}
 	return f
+}
+
+// pauseIfCalledBy sometimes deschedules a goroutine that is inside the named function. Code takes no
+// fake time, so without pauses no message could arrive between two of its statements. The function
+// must hold no mutex, because waiting for one stops fake time.
+func (n *simNet) pauseIfCalledBy(function string) {
+	n.mu.Lock()
+	pause, d := n.pauses.Float64() < n.conditions.pause, time.Duration(n.pauses.Int64N(int64(simMaxPause)))
+	n.mu.Unlock()
+	if !pause {
+		return
+	}
+	pcs := make([]uintptr, 16)
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs)])
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		if strings.HasSuffix(frame.Function, function) {
+			n.sleep(d)
+			return
+		}
+	}
+}
+
+// register makes a member reachable at addr. The function returns nil while the member is down.
+func (n *simNet) register(addr string, running func() *Node) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.nodes[addr] = running
+}
+
+// nodeAt returns the member that runs at addr, or nil.
+func (n *simNet) nodeAt(addr string) *Node {
+	n.mu.Lock()
+	running := n.nodes[addr]
+	n.mu.Unlock()
+	if running == nil {
+		return nil
+	}
+	if node := running(); node != nil && node.Address() == addr {
+		return node
+	}
+	return nil
+}
+
+// simMessage is a Raft request between the members with the given IDs.
+type simMessage struct {
+	from, to string
+	request  any
+}
+
+func (m simMessage) involves(member *simMember) bool { return m.from == member.id || m.to == member.id }
+
+// setFilter drops the Raft requests for which pass returns false, until heal. The function may block
+// to delay a request.
+func (n *simNet) setFilter(pass func(simMessage) bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.filter = pass
+}
+
+func (n *simNet) passesFilter(m simMessage) bool {
+	n.mu.Lock()
+	pass := n.filter
+	n.mu.Unlock()
+	return pass == nil || pass(m)
 }
 
 // carry delivers a message over a link. It returns false if the message is lost, by chance or
@@ -187,17 +262,19 @@ func (n *simNet) holdLinks(all []string, sel func(from, to string) bool) (releas
 }
 
 // heal ends all partitions and delays, and restores normal conditions.
-func (n *simNet) heal(all []string) {
+func (n *simNet) heal() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	released := make(map[chan struct{}]bool)
-	n.each(all, func(_, _ string, l *simLink) {
+	for _, l := range n.links {
 		l.cut = false
 		if l.hold != nil && !released[l.hold] {
 			released[l.hold] = true
 			close(l.hold)
 		}
 		l.hold = nil
-	})
-	n.setConditions(simCalm)
+	}
+	n.filter, n.conditions = nil, simCalm
 }
 
 func (n *simNet) setConditions(w simConditions) {
@@ -238,11 +315,8 @@ func simRoundTrip[T any](ctx context.Context, p simPeers, to string, call func(*
 		if !p.net.carry(p.from, to, there) {
 			return
 		}
-		p.net.mu.Lock()
-		node := p.net.nodes[to]
-		p.net.mu.Unlock()
 		r := result{err: errSimLost}
-		if n := node(); n != nil {
+		if n := p.net.nodeAt(to); n != nil {
 			r.answer, r.err = call(n)
 		}
 		if p.net.carry(to, p.from, back) {

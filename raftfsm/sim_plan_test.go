@@ -37,6 +37,7 @@ const (
 	simSplitAll simKind = "split all" // every member is isolated
 	simHold     simKind = "hold"      // the member's messages are delayed, as if it were paused
 	simStormy   simKind = "storm"     // 15 % of messages are lost, 10 % duplicated, most delayed
+	simOverload simKind = "overload"  // goroutines are often paused
 	simAway     simKind = "away"      // the member is partitioned until the entries that it lacks are truncated
 
 	// Member faults; one is active at a time, possibly together with a network fault.
@@ -50,11 +51,18 @@ const (
 	simSlowDisk  simKind = "slow disk"
 	simStallDisk simKind = "stalled disk"
 	simShortDisk simKind = "short disk"
+	simJoin      simKind = "join"
+	simRemove    simKind = "remove" // preceded by a join if the cluster is small
 )
 
 var (
-	simNetKinds = []simKind{simSplit, simSplit, simMute, simDeaf, simOneLink, simSplitAll, simHold, simHold, simStormy, simStormy, simAway, simAway}
-	simMemKinds = []simKind{simCrash, simCrash, simCrashAll, simFlushDie, simFlushDie, simSnapDie, simSnapshot, simTransfer, simTransfer, simStop, simSlowDisk, simStallDisk, simShortDisk, simShortDisk}
+	simNetKinds = []simKind{
+		simSplit, simSplit, simMute, simDeaf, simOneLink, simSplitAll, simHold, simHold, simStormy, simStormy, simOverload, simAway, simAway,
+	}
+	simMemKinds = []simKind{
+		simCrash, simCrash, simCrashAll, simFlushDie, simFlushDie, simSnapDie, simSnapshot, simTransfer, simTransfer, simStop,
+		simSlowDisk, simStallDisk, simShortDisk, simShortDisk, simJoin, simJoin, simRemove, simRemove,
+	}
 )
 
 // simPlan holds the cluster settings and the faults derived from a seed.
@@ -66,10 +74,12 @@ type simPlan struct {
 	flushEvery time.Duration // flush interval of the state
 	flushTakes time.Duration // maximum duration of a flush
 
+	conditions   simConditions // state of the network between its faults
 	net, members []simFault
 }
 
-const simDuration = 45 * time.Second
+// simDuration is the length of the phase of random faults.
+const simDuration = 35 * time.Second
 
 func newSimPlan(seed uint64) simPlan {
 	rnd := rand.New(rand.NewPCG(seed, 1))
@@ -79,6 +89,10 @@ func newSimPlan(seed uint64) simPlan {
 		snapshots:  20 + rnd.Uint64N(200),
 		flushEvery: 200*time.Millisecond + time.Duration(rnd.Int64N(int64(2*time.Second))),
 		flushTakes: time.Duration(rnd.Int64N(int64(200 * time.Millisecond))),
+	}
+	p.conditions = simCalm
+	if seed%4 == 0 {
+		p.conditions.loss = simHeavyLoss
 	}
 	p.net = simTrack(rnd, simNetKinds)
 	p.members = simTrack(rnd, simMemKinds)
@@ -90,7 +104,7 @@ func simTrack(rnd *rand.Rand, kinds []simKind) (track []simFault) {
 	for at := time.Second; ; {
 		f := simFault{
 			at: at, last: 100*time.Millisecond + time.Duration(rnd.Int64N(int64(3*time.Second))),
-			kind: kinds[rnd.IntN(len(kinds))], leader: rnd.IntN(2) == 0, pick: rnd.IntN(3),
+			kind: kinds[rnd.IntN(len(kinds))], leader: rnd.IntN(2) == 0, pick: rnd.IntN(12),
 		}
 		at = f.at + f.last + 100*time.Millisecond + time.Duration(rnd.Int64N(int64(1500*time.Millisecond)))
 		if f.at+f.last > simDuration {
@@ -102,8 +116,8 @@ func simTrack(rnd *rand.Rand, kinds []simKind) (track []simFault) {
 
 func (p simPlan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d: %d trailing logs, a snapshot every %d entries, a flush every %v that takes up to %v\n",
-		p.seed, p.trailing, p.snapshots, p.flushEvery.Round(time.Millisecond), p.flushTakes.Round(time.Millisecond))
+	fmt.Fprintf(&b, "seed %d: %d trailing logs, a snapshot every %d entries, a flush every %v that takes up to %v, %.1f %% loss\n",
+		p.seed, p.trailing, p.snapshots, p.flushEvery.Round(time.Millisecond), p.flushTakes.Round(time.Millisecond), 100*p.conditions.loss)
 	for _, track := range [][]simFault{p.net, p.members} {
 		for _, f := range track {
 			fmt.Fprintf(&b, "  %v\n", f)
@@ -131,19 +145,21 @@ func (s *sim) fault(f simFault) {
 	one := others[f.pick%len(others)]
 	switch f.kind {
 	case simSplit, simAway:
-		s.net.cut(s.addrs, func(from, to string) bool { return from == addr || to == addr })
+		s.net.cut(s.addrs(), func(from, to string) bool { return from == addr || to == addr })
 	case simMute:
-		s.net.cut(s.addrs, func(from, _ string) bool { return from == addr })
+		s.net.cut(s.addrs(), func(from, _ string) bool { return from == addr })
 	case simDeaf:
-		s.net.cut(s.addrs, func(_, to string) bool { return to == addr })
+		s.net.cut(s.addrs(), func(_, to string) bool { return to == addr })
 	case simOneLink:
-		s.net.cut(s.addrs, func(from, to string) bool { return from == addr && to == one.addr })
+		s.net.cut(s.addrs(), func(from, to string) bool { return from == addr && to == one.addr })
 	case simSplitAll:
-		s.net.cut(s.addrs, func(string, string) bool { return true })
+		s.net.cut(s.addrs(), func(string, string) bool { return true })
 	case simHold:
-		s.net.hold(s.addrs, addr)
+		s.net.hold(s.addrs(), addr)
 	case simStormy:
 		s.net.setConditions(simStorm)
+	case simOverload:
+		s.net.setConditions(simBusy)
 	default:
 		s.memberFault(f, m)
 		return
@@ -154,12 +170,26 @@ func (s *sim) fault(f simFault) {
 			s.snapshot(o)
 		}
 	}
-	s.net.heal(s.addrs)
+	s.net.heal()
+	s.net.setConditions(s.plan.conditions)
 }
 
 func (s *sim) memberFault(f simFault, m *simMember) {
 	dead := []*simMember{m}
 	switch f.kind {
+	case simJoin:
+		if len(s.members()) < simMaxMembers {
+			s.join()
+		}
+		return
+	case simRemove:
+		if len(s.members()) == simMinMembers {
+			s.join()
+		}
+		s.remove(m)
+		s.net.sleep(f.last)
+		s.retire(m)
+		return
 	case simSnapshot:
 		s.snapshot(m)
 		return
@@ -193,7 +223,7 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 			s.net.sleep(min(f.last, s.plan.flushTakes) / 2)
 		}
 	case simCrashAll:
-		dead = s.members
+		dead = s.members()
 	case simStop:
 		s.end(m, func(n *Node) error {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)

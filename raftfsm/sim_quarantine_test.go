@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -32,14 +31,14 @@ func (s *sim) quarantine(rnd *rand.Rand, stop <-chan struct{}) {
 		if rnd.IntN(4) == 0 {
 			q.Metric, q.Nodes = simDeleted, []string{fmt.Sprintf("node%d", rnd.IntN(5))}
 		}
-		n := s.members[rnd.IntN(len(s.members))].running()
+		n := s.randomNode(rnd)
 		if n == nil {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		if _, err := n.Quarantine(ctx, q); err == nil {
 			s.quarantines.Add(1)
-		} else if !simMayFail(err) && !errors.Is(err, ErrIndeterminate) && !errors.Is(err, ErrOverloaded) && !errors.As(err, new(NotLeaderError)) && !errors.As(err, new(*FormatError)) {
+		} else if !simWriteMayFail(err) {
 			s.fail("quarantine at %s: %w", n.ID(), err)
 		}
 		cancel()
@@ -49,7 +48,7 @@ func (s *sim) quarantine(rnd *rand.Rand, stop <-chan struct{}) {
 // releaseAll releases all quarantines of simQuarantined.
 func (s *sim) releaseAll(deadline time.Time) {
 	for !s.failed() {
-		for _, m := range s.members {
+		for _, m := range s.members() {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 			_, err := m.running().Quarantine(ctx, Quarantine{Delete: Delete{Metric: simQuarantined}, Release: true})
 			cancel()

@@ -39,9 +39,9 @@ func (s *sim) runReturn() {
 	}
 	// Keep a long log, because only entries in the log can be salvaged.
 	s.plan.trailing, s.plan.snapshots = 1000, 1<<20
-	s.restart(s.members...)
-	order := rnd.Perm(len(s.members))
-	old, missed, knows := s.members[order[0]], s.members[order[1]], s.members[order[2]]
+	s.restart(s.members()...)
+	order := rnd.Perm(len(s.members()))
+	old, missed, knows := s.members()[order[0]], s.members()[order[1]], s.members()[order[2]]
 	s.log.Info("return", "how", how, "old", old.id, "missed", missed.id, "knows", knows.id)
 	copied := filepath.Join(s.dir, "copy")
 	s.kill(old)
@@ -67,9 +67,6 @@ func (s *sim) runReturn() {
 		s.load(rnd, time.Second)
 	case simCopied:
 		twin := &simMember{id: old.id, addr: "twin:1", dir: copied}
-		s.net.mu.Lock()
-		s.net.nodes[twin.addr] = twin.running
-		s.net.mu.Unlock()
 		s.start(twin)
 		s.load(rnd, time.Second)
 		s.stopsWith(twin, new(RunningError))
@@ -151,8 +148,9 @@ func (s *sim) load(rnd *rand.Rand, last time.Duration) {
 		lane := rand.New(rand.NewPCG(rnd.Uint64(), 0))
 		load.Go(func() {
 			end := time.Now().Add(last)
-			for s.net.sleep(time.Duration(lane.ExpFloat64()*float64(simGap))) && time.Now().Before(end) && !s.failed() {
+			for time.Now().Before(end) && !s.failed() {
 				s.resolve(s.history.invoke(p), lane, end.Add(time.Minute))
+				s.sleepAbout(lane, simGap/2)
 			}
 		})
 	}
@@ -198,10 +196,11 @@ func (s *sim) stopsWith(m *simMember, want error) {
 
 // describeMembers returns one line for each running member.
 func (s *sim) describeMembers() (text string) {
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		if n := m.running(); n != nil {
 			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
-				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(), n.divergedPeers.alarmTexts(n.currentServers()), m.stopped.Load())
+				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(),
+				n.divergedPeers.alarmTexts(n.currentServers()), m.stopped.Load())
 		}
 	}
 	return text
@@ -262,7 +261,7 @@ func (s *sim) rejoin(members ...*simMember) {
 // tryMembers calls a function on each running member until it succeeds, and returns the last error.
 func (s *sim) tryMembers(call func(context.Context, *Node) error) error {
 	err := errors.New("no member runs")
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		n := m.running()
 		if n == nil {
 			continue
@@ -302,10 +301,7 @@ func (c simSalvage) HandIn(_ context.Context, b *storage.Batch) (map[int]string,
 // handshake checks whether two members may exchange Raft messages. It runs the handshake once per
 // pair of incarnations, as a connection of transport.Layer would.
 func (n *simNet) handshake(from, to string) bool {
-	n.mu.Lock()
-	dials, accepts := n.nodes[from], n.nodes[to]
-	n.mu.Unlock()
-	a, b := dials(), accepts()
+	a, b := n.nodeAt(from), n.nodeAt(to)
 	if a == nil || b == nil || a.divergedPeers.has(b.localID) || b.divergedPeers.has(a.localID) {
 		return false
 	}

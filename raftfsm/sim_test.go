@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"reflect"
 	"sync"
 	"sync/atomic"
@@ -45,15 +44,14 @@ func simSeedList() []uint64 {
 	return list
 }
 
-// sim runs three members with real files and production timeouts in fake time, on a network that
+// sim runs a cluster with real files and production timeouts in fake time, on a network that
 // loses, delays, duplicates and reorders messages. Writers and readers use the cluster while a plan
 // injects faults. sim_check_test.go checks their results.
 type sim struct {
 	plan    simPlan
 	net     *simNet
 	dir     string
-	members []*simMember
-	addrs   []string
+	safety  *simSafety
 	began   time.Time
 	history *simHistory
 	log     *slog.Logger
@@ -64,15 +62,21 @@ type sim struct {
 	terms                     sync.Map // set of terms from which entries were applied
 	hashes                    sync.Map // content hash, keyed by log index
 	marked                    sync.Map // counts that simMark was set to
+	reports                   sync.Map // set of acknowledged liveness reports
 
 	returning atomic.Bool // set in the final phase, in which members may stop themselves
 	hasFailed atomic.Bool
+
+	mu      sync.Mutex // guards the fields below, and changes of simMember.addr
+	current []*simMember
+	created int // number of members ever created
 }
 
 type simMember struct {
 	id, addr, dir string
-	disk          atomic.Int64 // latency of a log append in nanoseconds
+	disk          atomic.Int64 // extra latency of a log append in nanoseconds
 	short         atomic.Bool  // the member is low on disk space
+	mayBeRemoved  atomic.Bool  // it is joining, or its removal has been requested
 	stopped       atomic.Value // holds a simStopped once the member has stopped itself
 
 	db *storage.DB // state of the latest incarnation, for the state machine's goroutine
@@ -108,11 +112,12 @@ func runSim(t *testing.T, seed uint64) {
 		if *simSeed != 0 {
 			t.Log(s.plan)
 		}
-		for _, id := range []string{"a", "b", "c"} {
-			m := &simMember{id: id, addr: id + ":1", dir: filepath.Join(dir, id)}
-			s.members, s.addrs = append(s.members, m), append(s.addrs, m.addr)
-			s.net.nodes[m.addr] = m.running
-		}
+		s.safety = &simSafety{facts: make(map[string]string), fail: func(format string, args ...any) {
+			if !s.returning.Load() { // Raft promises nothing once members lose data
+				s.fail(format, args...)
+			}
+		}}
+		s.net.onResponse = s.safety.checkRPC
 		s.run()
 		t.Log(s.summary())
 	})
@@ -123,30 +128,35 @@ func runSim(t *testing.T, seed uint64) {
 
 func (s *sim) run() {
 	defer func() {
-		for _, m := range s.members {
-			s.end(m, func(n *Node) error { n.Kill(); return nil })
-		}
+		s.kill(s.members()...)
 		s.net.close()
+		time.Sleep(time.Minute) // Raft does not wait for a leadership transfer when it shuts down
 	}()
-	for _, m := range s.members {
-		s.start(m)
+	for range simMinMembers {
+		s.addMember()
 	}
-	if !s.ready() {
-		return
-	}
-	s.began = time.Now()
+	s.restart(s.members()...)
+	s.commitPoint(0)
 	var tracks, load sync.WaitGroup
 	stop := s.startLoad(&load)
-	tracks.Go(func() { s.runTrack(s.plan.net) })
+	s.runElections()
+	s.began = time.Now()
+	s.net.setConditions(s.plan.conditions)
+	tracks.Go(func() {
+		s.runTrack(s.plan.net)
+		s.net.setConditions(simCalm)
+	})
 	tracks.Go(func() { s.runTrack(s.plan.members) })
 	tracks.Wait()
-	s.net.heal(s.addrs)
-	for _, m := range s.members {
+	s.net.heal()
+	for _, m := range s.members() {
 		m.disk.Store(0)
 		s.start(m)
 	}
 	close(stop)
 	load.Wait()
+	s.shrink()
+	s.checkEveryMemberCanLead()
 	if !s.failed() && s.ready() {
 		s.returning.Store(true)
 		s.runReturn()
@@ -160,8 +170,8 @@ func (s *sim) run() {
 }
 
 // simMaxInstalls is the number of snapshot installs that indicates a loop. A plan usually causes
-// fewer than ten.
-const simMaxInstalls = 40
+// fewer than twenty.
+const simMaxInstalls = 80
 
 // summary returns the hash of the trace and the statistics of a finished simulation.
 func (s *sim) summary() string {
@@ -170,9 +180,9 @@ func (s *sim) summary() string {
 		terms++
 	}
 	acked, reads := s.history.size()
-	return fmt.Sprintf("trace %016x: %d batches, %d deletes, %d quarantines, %d reads, %d faults, %d installs, %d terms; "+
-		"%d messages, %d lost, %d twice", s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
-		s.faults.Load(), s.installs.Load(), terms, s.net.sent, s.net.lost, s.net.doubled)
+	return fmt.Sprintf("trace %016x: %d batches, %d deletes, %d quarantines, %d reads, %d faults, %d installs, %d terms, "+
+		"%d joins; %d messages, %d lost, %d twice", s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
+		s.faults.Load(), s.installs.Load(), terms, s.created-simMinMembers, s.net.sent, s.net.lost, s.net.doubled)
 }
 
 // fail reports the first failure, which ends the run early.
@@ -184,11 +194,29 @@ func (s *sim) fail(format string, args ...any) {
 
 func (s *sim) failed() bool { return s.hasFailed.Load() }
 
+// retry repeats an attempt until it succeeds, and reports whether it did. The simulation fails if
+// that takes a minute longer than the faults can last.
+func (s *sim) retry(goal string, attempt func(context.Context) error) bool {
+	deadline := time.Now().Add(simDuration + time.Minute)
+	for !s.failed() {
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		err := attempt(ctx)
+		cancel()
+		if err == nil {
+			return true
+		}
+		if time.Now().After(deadline) || !s.net.sleep(50*time.Millisecond) {
+			s.fail("cannot %s: %w%s", goal, err, s.describeMembers())
+		}
+	}
+	return false
+}
+
 // ready waits until every member is ready, and reports whether that succeeded.
 func (s *sim) ready() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		n := m.running()
 		if n == nil {
 			return false
@@ -205,8 +233,13 @@ func (s *sim) start(m *simMember) {
 	if m.running() != nil || s.failed() {
 		return
 	}
+	expect := 0
+	if len(s.members()) == simMinMembers {
+		expect = simMinMembers
+	}
+	s.net.register(m.addr, m.running)
 	n, err := Open(Options{
-		Dir: m.dir, ID: m.id, Address: m.addr, Join: s.addrs, BootstrapExpect: len(s.members),
+		Dir: m.dir, ID: m.id, Address: m.addr, Join: s.addrs(), BootstrapExpect: expect,
 		Peers: simPeers{s.net, m.addr}, MinFreeDisk: testMinFree, Logger: s.net.trace.logger("member " + m.id),
 		freeDiskBytes: func(string) int64 {
 			if m.short.Load() {
@@ -217,19 +250,19 @@ func (s *sim) start(m *simMember) {
 		Transport: func(Identity) (raft.Transport, error) { return s.net.listen(m.addr), nil },
 		OnFatal: func(err error) {
 			m.stopped.Store(simStopped{err})
-			if !s.returning.Load() {
+			if !s.returning.Load() && !(m.mayBeRemoved.Load() && errors.Is(err, ErrRemoved)) {
 				s.fail("member %s stops: %w\ndivergence reports: %q", m.id, err, s.divergenceReports())
 			}
 		},
 		TrailingLogs: s.plan.trailing, SnapshotEntries: s.plan.snapshots, SnapshotInterval: 500 * time.Millisecond,
-		HoldLog:  []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
-		Storage:  storage.Options{FlushEvery: s.plan.flushEvery},
-		onOpened: func(db *storage.DB) { s.slowDownFlushes(m, db) },
-		wrapFSM:  func(f raft.FSM) raft.FSM { return &simFSM{f.(raft.BatchingFSM), s, m} },
-		beforeAppend: func() {
-			if d := m.disk.Load(); d > 0 {
-				s.net.sleep(time.Duration(d))
-			}
+		HoldLog:      []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
+		Storage:      storage.Options{FlushEvery: s.plan.flushEvery},
+		onOpened:     func(db *storage.DB) { s.slowDownFlushes(m, db) },
+		wrapFSM:      func(f raft.FSM) raft.FSM { return &simFSM{f.(raft.BatchingFSM), s, m} },
+		beforeAppend: func() { s.net.sleep(simLatency + time.Duration(m.disk.Load())) },
+		Now: func() time.Time {
+			s.net.pauseIfCalledBy(".nextEntryClockMs") // between admitting a write and passing it to Raft
+			return time.Now()
 		},
 	})
 	if err != nil {
@@ -243,7 +276,7 @@ func (s *sim) start(m *simMember) {
 
 // divergenceReports returns the evidence of every member that has seen logs diverge.
 func (s *sim) divergenceReports() (reports []string) {
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		if n := m.running(); n != nil {
 			reports = append(reports, n.divergedPeers.alarmTexts(n.currentServers())...)
 		}
@@ -299,13 +332,13 @@ func (s *sim) compare(m *simMember) {
 func (s *sim) targetOf(f simFault) *simMember {
 	var leader *simMember
 	var term uint64
-	for _, m := range s.members {
+	for _, m := range s.members() {
 		if n := m.running(); n != nil && n.IsLeader() && n.raft.CurrentTerm() > term {
 			leader, term = m, n.raft.CurrentTerm()
 		}
 	}
 	if leader == nil {
-		return s.members[f.pick]
+		return s.members()[f.pick%simMinMembers]
 	}
 	if f.leader {
 		return leader
@@ -315,7 +348,7 @@ func (s *sim) targetOf(f simFault) *simMember {
 }
 
 func (s *sim) others(m *simMember) (list []*simMember) {
-	for _, o := range s.members {
+	for _, o := range s.members() {
 		if o != m {
 			list = append(list, o)
 		}
@@ -372,4 +405,16 @@ func TestSim_SeedDeterminesPlan(t *testing.T) {
 	if !reflect.DeepEqual(fates(7), fates(7)) || reflect.DeepEqual(fates(7), fates(8)) {
 		t.Error("the fate of messages is not a function of the seed")
 	}
+}
+
+// Storage does not export the limit that simRetryableBatches mirrors.
+func TestSim_RetryableBatchesMatchStorage(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		c.ingestMany(1, 1, simRetryableBatches+1, "n", 1)
+		for seq, want := range map[uint64]storage.Status{1: storage.TooOldToDeduplicate, 2: storage.Duplicate} {
+			if out, _ := c.send(testBatch(t, 1, seq, "n", 1)); out.Status != want {
+				t.Errorf("retry of batch %d of %d = %v, want %v", seq, simRetryableBatches+1, out.Status, want)
+			}
+		}
+	})
 }

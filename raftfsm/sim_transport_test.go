@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // simTransport is Raft's transport over a simNet. RPCs may be lost, delayed, duplicated and
@@ -20,7 +22,7 @@ type simTransport struct {
 	consumer chan raft.RPC
 	closed   chan struct{}
 	once     sync.Once
-	beats    goroutineGroup // heartbeats being handled
+	handlers goroutineGroup // heartbeat handlers and observers of responses
 
 	mu   sync.Mutex // guards beat
 	beat func(raft.RPC)
@@ -53,16 +55,25 @@ func (n *simNet) end(addr string) *simTransport {
 // Close ends the transport and waits for running heartbeat handlers, which Raft does not wait for.
 func (t *simTransport) Close() error {
 	t.once.Do(func() { close(t.closed) })
-	t.beats.close()
+	t.handlers.close()
 	return nil
 }
 
-func (t *simTransport) Consumer() <-chan raft.RPC     { return t.consumer }
-func (t *simTransport) LocalAddr() raft.ServerAddress { return raft.ServerAddress(t.addr) }
+func (t *simTransport) Consumer() <-chan raft.RPC              { return t.consumer }
+func (t *simTransport) LocalAddr() raft.ServerAddress          { return raft.ServerAddress(t.addr) }
+func (t *simTransport) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
+
+// EncodePeer may pause Raft's replication goroutine, which calls it between reading the last index
+// and reading the commit index and the entries.
 func (t *simTransport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte {
+	t.net.pauseIfCalledBy(".setupAppendEntries")
 	return []byte(a)
 }
-func (t *simTransport) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
+
+func isSimHeartbeat(request any) bool {
+	req, ok := request.(*raft.AppendEntriesRequest)
+	return ok && req.PrevLogEntry == 0 && req.PrevLogTerm == 0 && len(req.Entries) == 0 && req.LeaderCommitIndex == 0
+}
 
 func (t *simTransport) SetHeartbeatHandler(f func(raft.RPC)) {
 	t.mu.Lock()
@@ -76,9 +87,8 @@ func (t *simTransport) deliver(rpc raft.RPC) bool {
 	t.mu.Lock()
 	beat := t.beat
 	t.mu.Unlock()
-	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && beat != nil &&
-		req.PrevLogEntry == 0 && req.PrevLogTerm == 0 && len(req.Entries) == 0 && req.LeaderCommitIndex == 0 {
-		return t.beats.start(func() { beat(rpc) })
+	if beat != nil && isSimHeartbeat(rpc.Command) {
+		return t.handlers.start(func() { beat(rpc) })
 	}
 	select {
 	case t.consumer <- rpc:
@@ -90,6 +100,8 @@ func (t *simTransport) deliver(rpc raft.RPC) bool {
 
 // simCall is a request in flight. It holds copies, because Raft reuses its arguments.
 type simCall struct {
+	sender  string // member ID
+	target  raft.ServerID
 	command func() any
 	data    []byte // content of a snapshot
 	there   simDelivery
@@ -98,11 +110,12 @@ type simCall struct {
 
 // exchange delivers a request and returns the response, or false if either is lost.
 func (n *simNet) exchange(from, to string, c simCall) (raft.RPCResponse, bool) {
-	if !n.carry(from, to, c.there) || !n.handshake(from, to) {
+	target, _ := roster.Split(c.target)
+	if !n.carry(from, to, c.there) || !n.passesFilter(simMessage{c.sender, target, c.command()}) {
 		return raft.RPCResponse{}, false
 	}
-	end := n.end(to)
-	if end == nil {
+	end, receiver := n.end(to), n.nodeAt(to)
+	if end == nil || receiver == nil || receiver.localID != c.target || !n.handshake(from, to) {
 		return raft.RPCResponse{}, false
 	}
 	answer := make(chan raft.RPCResponse, 1)
@@ -115,6 +128,10 @@ func (n *simNet) exchange(from, to string, c simCall) (raft.RPCResponse, bool) {
 	}
 	select {
 	case r := <-answer:
+		if n.onResponse != nil && r.Error == nil {
+			// Close waits for the observer, which reads the receiver's log.
+			end.handlers.start(func() { n.onResponse(receiver, rpc.Command, r.Response) })
+		}
 		return r, n.carry(to, from, c.back)
 	case <-end.closed:
 	case <-n.closed:
@@ -137,9 +154,16 @@ func (s *simReader) Read(p []byte) (int, error) {
 }
 
 // call sends a request and waits for the response. The network may deliver a duplicate later.
-func (t *simTransport) call(to raft.ServerAddress, timeout time.Duration, data []byte, command func() any) (any, error) {
-	addr := string(to)
-	c := simCall{command: command, data: data, there: t.net.nextDelivery(t.addr, addr), back: t.net.nextDelivery(addr, t.addr)}
+func (t *simTransport) call(id raft.ServerID, to raft.ServerAddress, timeout time.Duration, data []byte, command func() any) (any, error) {
+	sender := t.net.nodeAt(t.addr)
+	if sender == nil {
+		return nil, errSimClosed
+	}
+	addr := string(transportAdapter{sender}.PeerAddress(id, to))
+	c := simCall{
+		sender: sender.ID(), target: id, command: command, data: data,
+		there: t.net.nextDelivery(t.addr, addr), back: t.net.nextDelivery(addr, t.addr),
+	}
 	answer := make(chan raft.RPCResponse, 1)
 	t.net.calls.start(func() {
 		if r, ok := t.net.exchange(t.addr, addr, c); ok {
@@ -187,36 +211,46 @@ func copyAppend(args *raft.AppendEntriesRequest) func() any {
 	}
 }
 
-func (t *simTransport) AppendEntries(_ raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	r, err := t.call(to, t.net.rpc, nil, copyAppend(args))
+func (t *simTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	r, err := t.call(id, to, t.net.rpc, nil, copyAppend(args))
 	return simInto(resp, r, err)
 }
 
-func (t *simTransport) RequestVote(_ raft.ServerID, to raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *simTransport) RequestVote(
+	id raft.ServerID, to raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	c := *args
-	r, err := t.call(to, t.net.rpc, nil, func() any { one := c; return &one })
+	r, err := t.call(id, to, t.net.rpc, nil, func() any { one := c; return &one })
 	return simInto(resp, r, err)
 }
 
-func (t *simTransport) RequestPreVote(_ raft.ServerID, to raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *simTransport) RequestPreVote(
+	id raft.ServerID, to raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	c := *args
-	r, err := t.call(to, t.net.rpc, nil, func() any { one := c; return &one })
+	r, err := t.call(id, to, t.net.rpc, nil, func() any { one := c; return &one })
 	return simInto(resp, r, err)
 }
 
-func (t *simTransport) TimeoutNow(_ raft.ServerID, to raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *simTransport) TimeoutNow(
+	id raft.ServerID, to raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	c := *args
-	r, err := t.call(to, t.net.rpc, nil, func() any { one := c; return &one })
+	r, err := t.call(id, to, t.net.rpc, nil, func() any { one := c; return &one })
 	return simInto(resp, r, err)
 }
 
-func (t *simTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *simTransport) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	all, err := io.ReadAll(data)
 	if err != nil {
 		return err
 	}
 	c := *args
-	r, err := t.call(to, 10*t.net.rpc, all, func() any { one := c; return &one })
+	r, err := t.call(id, to, 10*t.net.rpc, all, func() any { one := c; return &one })
 	return simInto(resp, r, err)
 }
 
