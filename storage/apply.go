@@ -30,6 +30,8 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if err := db.checkEntry(e); err != nil {
 		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)
 	}
+	db.catalogue.mu.Lock()
+	defer db.catalogue.mu.Unlock()
 	var outcomes []Outcome
 	db.appliedState.advanceClock(e.ClockMs)
 	db.evictExpiredProducers()
@@ -286,6 +288,13 @@ func (db *DB) Cluster() (Cluster, bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.cluster, db.cluster.ID != ""
+}
+
+// currentCatalogue returns the catalogue, which Replace may replace at any time.
+func (db *DB) currentCatalogue() *catalogue {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.catalogue
 }
 
 // indexWaiter is a pending WaitApplied call. appliedCh is closed once index is applied.

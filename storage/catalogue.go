@@ -12,7 +12,13 @@ import (
 // catalogue numbers metrics and nodes in order of their first appearance in the log. Numbers are
 // never reused. The slices are append-only, so a prefix of them is the catalogue at an earlier
 // index.
+//
+// Only the state machine changes the catalogue, and it holds both DB.mu and mu to do so. Either lock
+// therefore suffices for reading. The exception is the list of low-resolution metrics, which a flush
+// extends under mu alone. The methods in catalogue_read.go and catalogue_select.go take mu. All others
+// expect the catalogue to be locked, or not yet shared.
 type catalogue struct {
+	mu              sync.RWMutex // guards the fields below, and the metrics, families and totals that they point to
 	metrics         []*metric
 	nodes           index.NodeIDs
 	metricsByName   map[string]*metric
@@ -37,7 +43,8 @@ type catalogue struct {
 	appliedIndexAtOpen, lastChangeLogIndex uint64
 }
 
-// metric is the catalogue's in-memory record of one name and label set.
+// metric is the catalogue's in-memory record of one name and label set. catalogue.mu guards
+// containingTotals, and the fields from valueSpan to recentSeries.
 type metric struct {
 	name                   string
 	number                 uint32
@@ -47,51 +54,44 @@ type metric struct {
 	indexInFamily uint32
 
 	asTotal          *total   // non-nil if this metric is a total
-	containingTotals []*total // totals that include this metric; guarded by DB.mu
+	containingTotals []*total // totals that include this metric
 
 	unit string // unit of the values; see window.Metric.Unit
 
 	// valueSpan bounds the time in which the metric has values. It contains the start of every base
 	// bucket with values. It also contains every span whose time resolution a delete has reduced.
 	//
-	// valueSpan never shrinks while the file is open, so it may differ between members. DB.mu
-	// guards it.
+	// valueSpan never shrinks while the file is open, so it may differ between members.
 	valueSpan window.Span
 
-	// liveSpan covers the time in which any series of the metric was live. It only grows. DB.mu
-	// guards it.
+	// liveSpan covers the time in which any series of the metric was live. It only grows.
 	liveSpan window.Span
 
-	// gapSpans covers the spans of the metric's gap rows, in ascending order. It only grows. DB.mu
-	// guards it.
+	// gapSpans covers the spans of the metric's gap rows, in ascending order. It only grows.
 	gapSpans []window.Span
 
 	// hasLowResolutionSpans is true if a delete or quarantine has reduced the time resolution of
 	// some of the metric's fleet rows. The metric is then listed in family.lowResolutionMetrics.
-	// DB.mu guards it.
 	hasLowResolutionSpans bool
 
 	// lastChangeLogIndex is the index of the last entry that changed the metric's values since the
-	// file was opened; see ChangedAt. DB.mu guards it.
+	// file was opened; see ChangedAt.
 	lastChangeLogIndex uint64
 
 	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is
 	// set, the set may be incomplete, because rows were moved into the metric or a delete reset it.
-	// DB.mu guards both.
 	nodesWithValues   index.RunSet
 	nodeSetIncomplete bool
 
 	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read.
-	// DB.mu guards it.
 	hasCorruptSeries bool
 
 	// nodeGroupsWithOnlyLiveness lets readers find the liveness rows of inactive nodes that have no
 	// values. Neither nodesWithValues nor recentSeries lists those nodes. 64 nodes share a row, so
-	// the set holds node number / 64. DB.mu guards it.
+	// the set holds node number / 64.
 	nodeGroupsWithOnlyLiveness index.RunSet
 
 	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
-	// DB.mu guards it.
 	recentSeries metricRecentSeries
 
 	// mergeCacheMu guards the cached merges in all head buckets of the metric. No other lock is
@@ -127,7 +127,7 @@ func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
 	return n, true
 }
 
-// nodeNumber returns the number of a node, and whether it has one. DB.mu is held.
+// nodeNumber returns the number of a node, and whether it has one.
 func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
 	return c.nodeNumbersByID.Find(id, c.nodes.ID)
 }
@@ -169,7 +169,7 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 }
 
 // mayHaveAnyNode returns false only if the metric certainly has no values for any of the nodes, in
-// any snapshot. DB.mu is held.
+// any snapshot.
 func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
 	return m.nodeSetIncomplete || m.nodesWithValues.Intersects(nodes)
 }

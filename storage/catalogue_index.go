@@ -18,8 +18,8 @@ import (
 const maxAmbiguousLabels = 5
 
 // metricFamily holds the metrics that share a name. The quarantined values of a name form a
-// separate family. Its slices are append-only, so a copy taken under DB.mu can be read without the
-// lock.
+// separate family. Its slices are append-only, so a copy taken under the lock can be read without
+// it.
 type metricFamily struct {
 	name    string
 	metrics []*metric // sorted by metric number
@@ -105,7 +105,7 @@ func (c *catalogue) addToFamily(m *metric) {
 }
 
 // metricsNamed returns the metrics of a name, sorted by number. Prefix the name with
-// rows.ShadowMark to get the metrics that hold its quarantined values. DB.mu is held.
+// rows.ShadowMark to get the metrics that hold its quarantined values.
 func (c *catalogue) metricsNamed(name string) []*metric {
 	if f := c.familiesByName[name]; f != nil {
 		return slices.Clip(f.metrics)
@@ -115,7 +115,7 @@ func (c *catalogue) metricsNamed(name string) []*metric {
 
 // metricsWithAnyResourceLabels returns the metric that text names, and all its variants with
 // additional resource labels. The result is sorted by metric number. Pass rows.ShadowMark as prefix
-// to get their shadow metrics instead. DB.mu is held.
+// to get their shadow metrics instead.
 func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metric) []*metric {
 	f := c.familiesByName[prefix+text.Name()]
 	if f == nil {
@@ -153,7 +153,7 @@ func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metr
 }
 
 // metricsAndShadows returns a metric, its variants with additional resource labels, and the shadow
-// metrics of all of these. DB.mu is held.
+// metrics of all of these.
 func (c *catalogue) metricsAndShadows(text window.Metric) []*metric {
 	return append(c.metricsWithAnyResourceLabels("", text), c.metricsWithAnyResourceLabels(rows.ShadowMark, text)...)
 }
@@ -179,7 +179,7 @@ func parseSelector(text window.Metric) window.Selector {
 }
 
 // extendValueSpan widens the valueSpan of the metric, and of the totals that include it, to enclose
-// s. DB.mu is held.
+// s.
 func (m *metric) extendValueSpan(s window.Span) {
 	if s.Empty() || m.valueSpan.From <= s.From && s.To <= m.valueSpan.To {
 		return
@@ -187,14 +187,6 @@ func (m *metric) extendValueSpan(s window.Span) {
 	m.valueSpan = enclosingSpan(m.valueSpan, s)
 	for _, t := range m.containingTotals {
 		t.extendValueSpan(s)
-	}
-}
-
-// markLowResolution records that a delete or quarantine has reduced the time resolution of some of
-// the metric's fleet rows; see rows.LowResolutionSpan. DB.mu is held.
-func (m *metric) markLowResolution() {
-	if !m.hasLowResolutionSpans {
-		m.hasLowResolutionSpans, m.family.lowResolutionMetrics = true, append(m.family.lowResolutionMetrics, m)
 	}
 }
 
@@ -228,4 +220,17 @@ func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
 		}
 	}
 	return series
+}
+
+// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine applies to,
+// sorted by number. The text argument is the metric named in the request. Pass rows.ShadowMark as
+// prefix to get their shadow metrics instead.
+func (c *catalogue) metricsAffectedByRemoval(prefix, text string, format ClusterFormat) []*metric {
+	if format >= ClusterFormat2 {
+		return c.metricsWithAnyResourceLabels(prefix, window.Metric(text))
+	}
+	if m := c.metricsByName[prefix+text]; m != nil {
+		return []*metric{m}
+	}
+	return nil
 }

@@ -28,9 +28,9 @@ var (
 
 func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		db := &DB{catalogue: newCatalogue()}
+		c := newCatalogue()
 		for _, m := range rapid.SliceOfN(genLabelledMetric, minMetricsForLabelIndex, 150).Draw(t, "metrics") {
-			db.catalogue.ensureMetric(string(m))
+			c.ensureMetric(string(m))
 		}
 		var conditions []string
 		for range rapid.IntRange(0, 3).Draw(t, "conditions") {
@@ -42,13 +42,13 @@ func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v := &view{db: db, selection: &metricSelection{selector: sel, allowsExtraLabels: true}}
-		if v.selection.findCandidates(db.catalogue); v.selection.usesLabelIndex {
-			if v.selection.filters, err = buildLabelFilters(ctx, db, v.selection.family, v.selection.conditions()); err != nil {
+		v := &view{catalogue: c, selection: &metricSelection{selector: sel, allowsExtraLabels: true}}
+		if c.findCandidates(v.selection); v.selection.usesLabelIndex {
+			if v.selection.filters, err = c.buildLabelFilters(ctx, v.selection.family, v.selection.conditions()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		want := slices.DeleteFunc(slices.Clone(db.catalogue.metrics), func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
+		want := slices.DeleteFunc(slices.Clone(c.metrics), func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 		if got := v.matchingMetrics(); !slices.Equal(got, want) {
 			t.Fatalf("%s selects %d metrics, want %d", sel, len(got), len(want))
 		}

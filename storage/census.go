@@ -129,7 +129,7 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 	return name, metrics
 }
 
-// recentSeriesIndex is the index of recently written series. DB.mu guards it.
+// recentSeriesIndex is the index of recently written series.
 type recentSeriesIndex struct {
 	baseWidth                                                         window.Width
 	seriesLastActiveTimes, metricLastActiveTimes, nodeLastActiveTimes index.TimeMultiset
@@ -391,7 +391,6 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 }
 
 // evictInactiveSeries removes the series that were not written in the last hour, if a pass is due.
-// DB.mu is held.
 func (db *DB) evictInactiveSeries() {
 	x, now := &db.catalogue.recentSeries, db.appliedState.clockMs/60_000
 	if since := now - x.lastEvictionMinute; 0 <= since && since < evictionIntervalMinutes {
@@ -460,7 +459,6 @@ func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 }
 
 // openSeriesCounts counts the recently written series that have not ended, with or without values.
-// DB.mu guards it.
 type openSeriesCounts struct {
 	seriesCount, metricCount int
 	seriesCountByNode        map[uint32]int32 // zero counts are removed

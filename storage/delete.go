@@ -23,8 +23,9 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	if d.Whole() && db.appliedState.quarantineRules.countActive() > 0 {
 		db.setQuarantineRules(db.appliedState.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.appliedState.clockMs))
 	}
-	db.queueRemovals(db.metricsAffectedByRemoval(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.quarantinedResults)
-	metrics := db.metricsAffectedByRemoval("", d.Metric)
+	shadows := db.catalogue.metricsAffectedByRemoval(rows.ShadowMark, d.Metric, db.cluster.Format)
+	db.queueRemovals(shadows, d, index, result.Aligned, &result.quarantinedResults)
+	metrics := db.catalogue.metricsAffectedByRemoval("", d.Metric, db.cluster.Format)
 	for _, m := range metrics {
 		db.deleteLiveness(m, d)
 	}
@@ -37,19 +38,6 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 		}
 	}
 	return result
-}
-
-// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine applies to,
-// sorted by number. The text argument is the metric named in the request. Pass rows.ShadowMark as
-// prefix to get their shadow metrics instead. DB.mu is held.
-func (db *DB) metricsAffectedByRemoval(prefix, text string) []*metric {
-	if db.cluster.Format >= ClusterFormat2 {
-		return db.catalogue.metricsWithAnyResourceLabels(prefix, window.Metric(text))
-	}
-	if m := db.catalogue.metricsByName[prefix+text]; m != nil {
-		return []*metric{m}
-	}
-	return nil
 }
 
 // alignDeleteSpan widens the span of a delete to whole buckets, and returns a Removal that holds
@@ -206,11 +194,9 @@ func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool)
 // labels.
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
-	db.mu.RLock()
-	for _, m := range db.catalogue.metricsAndShadows(name) {
+	for _, m := range db.currentCatalogue().lookUpMetric(name) {
 		numbers = append(numbers, m.number)
 	}
-	db.mu.RUnlock()
 	return db.waitForRemovals(ctx, func(n uint32) bool { return slices.Contains(numbers, n) })
 }
 

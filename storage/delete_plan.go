@@ -148,12 +148,12 @@ type removalPlanner struct {
 }
 
 func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
-	t := &removalPlanner{flusher: f, removal: r, metric: f.db.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
+	t := &removalPlanner{flusher: f, removal: r, metric: f.catalogue.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
 	var err error
 	if t.metricRecord, err = f.metricRow(t.metric); err != nil || !r.isQuarantineOrRelease {
 		return t, err
 	}
-	t.destinationMetric = f.db.metricByNumber(r.destinationMetric)
+	t.destinationMetric = f.catalogue.metricByNumber(r.destinationMetric)
 	// loading the destination's catalogue record also makes the flush store it if it is new
 	t.destinationRecord, err = f.metricRow(t.destinationMetric)
 	return t, err
@@ -310,11 +310,9 @@ func (p *removalPlanner) addLowResolutionSpan(m *metric, row *rows.MetricRow, h 
 		*lost = append(*lost, LostResolution{span, p.tiers[h.Tier].Width})
 	}
 	row.LowResolutionSpans = addLowResolutionSpan(unexpiredLowResolutionSpans(row.LowResolutionSpans, p.removal.cutoffs.fleetRows), h)
-	p.db.mu.Lock()
 	// Flag the metric before the commit, so that every snapshot with the reduced resolution also
 	// sees the flag.
-	m.markLowResolution()
-	p.db.mu.Unlock()
+	p.catalogue.markLowResolution(m)
 }
 
 // countRemovedBuckets counts the base buckets that the removal empties. It records the count for

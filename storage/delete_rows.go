@@ -11,7 +11,7 @@ import (
 func (f *flusher) executeRemovals(budget int) error {
 	for len(f.fileState.pendingRemovals) > 0 {
 		r := &f.fileState.pendingRemovals[0]
-		m := f.db.metricByNumber(r.metric)
+		m := f.catalogue.metricByNumber(r.metric)
 		for r.currentTier < len(f.tiers) {
 			done, err := f.executeRemovalInTier(r, m, budget)
 			if err != nil {
@@ -96,7 +96,7 @@ func (f *flusher) applyRemovalsBeforeWrite(parts []bucketWrite) error {
 			if !isSource && !isTarget || r.hasRewrittenBucket(p.tier, p.start, f.tiers[p.tier].Width) {
 				continue
 			}
-			if err := f.applyRemovalToBucket(r, f.db.metricByNumber(r.metric), p.tier, p.start); err != nil {
+			if err := f.applyRemovalToBucket(r, f.catalogue.metricByNumber(r.metric), p.tier, p.start); err != nil {
 				return err
 			}
 			r.markBucketDone(p.tier, p.start)

@@ -94,6 +94,7 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 // buckets, packs finished fleet rows for faster range reads, and drops expired rows.
 type flusher struct {
 	db            *DB
+	catalogue     *catalogue
 	frozenHead    *head
 	isMaintenance bool // the head is empty: the transaction only maintains stored rows
 	tiers         window.Tiers
@@ -141,7 +142,8 @@ type seriesChange struct {
 
 func newFlusher(db *DB, h *head) *flusher {
 	return &flusher{
-		db: db, frozenHead: h, fileState: db.fileCache.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
+		db: db, catalogue: db.catalogue,
+		frozenHead: h, fileState: db.fileCache.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
 		changedTotalSets: make(map[uint32]*storedTotalSet),
 	}
 }

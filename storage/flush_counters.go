@@ -97,9 +97,7 @@ func (f *flusher) writeSeriesCounters(changes []seriesChange) (isNew bool, err e
 // writeNewCatalogueNames stores the head's new nodes, and its new metrics that have only liveness
 // reports. Metrics with values were stored with their counters.
 func (f *flusher) writeNewCatalogueNames() {
-	f.db.mu.RLock()
-	metrics, names := f.db.catalogue.metrics, f.db.catalogue.nodes
-	f.db.mu.RUnlock()
+	metrics, names := f.catalogue.names()
 	for n := f.db.fileCache.state.metricCount; n < f.frozenHead.stateAtFreeze.metricCount; n++ {
 		if m := metrics[n]; f.metricRows[m] == nil {
 			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.frozenHead.cluster.Tiers))}

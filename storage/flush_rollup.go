@@ -83,7 +83,7 @@ func (f *flusher) runRollupStep(tier int, target int64, budget int) error {
 		if number > progress.Metric {
 			*progress = rows.SeriesKey{Metric: number, Node: 0}
 		}
-		return f.rollUpMetric(tier, start, f.db.metricByNumber(number), budget)
+		return f.rollUpMetric(tier, start, f.catalogue.metricByNumber(number), budget)
 	}
 	next, ok, err := f.nextBucketStart(tier-1, end)
 	if err != nil {
@@ -136,7 +136,7 @@ func (f *flusher) nextMetricWithRows(tier int, start, end int64, from uint32) (l
 // rows is returned too, so that the rollup reports the error.
 func (f *flusher) nextTotalWithRows(tier int, start, end int64, from uint32) (uint32, bool) {
 	for n := max(from, rows.FirstTotal); f.frozenHead.stateAtFreeze.hasMetricRecord(n); n++ {
-		m := f.db.metricByNumber(n)
+		m := f.catalogue.metricByNumber(n)
 		_, changed := f.metricRows[m]
 		if f.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
 			return n, true

@@ -157,7 +157,7 @@ func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket
 	}
 	pending, all := make([]pendingBucket, 0, buckets), make([]delta, 0, deltas)
 	for _, number := range slices.Sorted(maps.Keys(metrics)) {
-		m := f.db.metricByNumber(number)
+		m := f.catalogue.metricByNumber(number)
 		for _, start := range slices.Sorted(maps.Keys(metrics[number])) {
 			b, first := metrics[number][start], len(all)
 			all = append(all, b.deltas...)
@@ -168,12 +168,6 @@ func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket
 		}
 	}
 	return pending
-}
-
-func (db *DB) metricByNumber(number uint32) *metric {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.catalogue.metricOrTotalByNumber(number)
 }
 
 // bucketWrite holds the pending data that is written to one bucket of one metric in one tier.
@@ -316,9 +310,8 @@ func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err er
 	w := f.tiers[tier].Width
 	id, table := window.AllNodes, rows.FleetTable(w)
 	if node != fleetRowNodeNumber {
-		f.db.mu.RLock()
-		id, table = f.db.catalogue.nodes.ID(node), rows.NodeTable(w)
-		f.db.mu.RUnlock()
+		_, ids := f.catalogue.names()
+		id, table = ids.ID(node), rows.NodeTable(w)
 	}
 	return newDamagedError(table, describeRow(m.name, id, window.Bucket{Start: start, Width: w}), err)
 }

@@ -30,11 +30,9 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 		return db.listMetrics(ctx, f, (*listingEvaluator).matchingMetrics)
 	}
 	return db.listMetrics(ctx, f, func(l *listingEvaluator) ([]*metric, error) {
-		db.mu.RLock()
-		metrics := l.catalogue.metricsWithAnyResourceLabels("", text)
-		db.mu.RUnlock()
+		metrics := l.catalogue.lookUpMetric(text)
 		slices.SortFunc(metrics, compareMetricTexts)
-		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.metricVisibility.includes(m) }), nil
+		return slices.DeleteFunc(metrics, func(m *metric) bool { return m.holdsQuarantinedValues || !l.metricVisibility.includes(m) }), nil
 	})
 }
 
@@ -42,40 +40,21 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 // number. It also returns the total number of metrics per name. It reads only the counters of the
 // returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
-	var metrics []*metric // metrics that have values
-	db.mu.RLock()
-	retained := db.appliedState.retainedSpan(true)
-	for _, m := range db.catalogue.metrics {
-		if (!m.nodesWithValues.Empty() || m.hasCorruptSeries) && !m.holdsQuarantinedValues && m.valueSpan.Overlaps(retained) {
-			metrics = append(metrics, m)
-		}
-	}
-	db.mu.RUnlock()
-	visible := metricVisibilityOf(ctx)
 	all = make(map[string]int)
-	var chosen []string // the alphabetically first metrics so far, sorted
-	for _, m := range metrics {
-		if !visible.includes(m) {
-			continue
-		}
-		name := m.name
-		all[window.Metric(name).Name()]++
-		if len(chosen) < most || name < chosen[most-1] {
-			at, _ := slices.BinarySearch(chosen, name)
-			chosen = slices.Insert(chosen, at, name)
-			chosen = chosen[:min(len(chosen), most)]
-		}
-	}
-	first, _, err = db.listMetrics(ctx, Filter{}, func(l *listingEvaluator) (metrics []*metric, _ error) {
-		db.mu.RLock()
-		defer db.mu.RUnlock()
-		for _, name := range chosen {
-			// the metric may be gone if a Raft snapshot was installed meanwhile
-			if m := l.catalogue.metricsByName[name]; m != nil {
-				metrics = append(metrics, m)
+	first, _, err = db.listMetrics(ctx, Filter{}, func(l *listingEvaluator) ([]*metric, error) {
+		var chosen []*metric // the alphabetically first metrics so far, sorted
+		for _, m := range l.catalogue.metricsWithSeries(l.snapshotState.retainedSpan(true)) {
+			if !l.metricVisibility.includes(m) {
+				continue
+			}
+			all[metricName(m)]++
+			if len(chosen) < most || m.name < chosen[most-1].name {
+				at, _ := slices.BinarySearchFunc(chosen, m, compareMetricTexts)
+				chosen = slices.Insert(chosen, at, m)
+				chosen = chosen[:min(len(chosen), most)]
 			}
 		}
-		return metrics, nil
+		return chosen, nil
 	})
 	return first, all, err
 }

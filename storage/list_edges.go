@@ -20,9 +20,8 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		allNodes := []string{window.AllNodes}
 		for _, m := range l.matchingInFamily() {
-			db.mu.RLock()
-			ids, active := allNodes, l.maySelectMetric(m) || m.liveSpan.Overlaps(f.Span)
-			db.mu.RUnlock()
+			values, live := l.catalogue.timeBounds(m)
+			ids, active := allNodes, l.timeFilter(true).acceptsSpan(values) || live.Overlaps(f.Span)
 			if active && f.Node != nil {
 				numbers, err := l.activeNodesOf(m)
 				if err != nil {

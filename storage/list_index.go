@@ -39,14 +39,6 @@ type Filter struct {
 	PendingSince int64
 }
 
-// LabelCondition is a condition on one label. window.Condition implements it, and
-// documents the methods.
-type LabelCondition interface {
-	Label() string
-	Equals() (value string, ok bool)
-	Match(value string) bool
-}
-
 // Series is a metric of one node.
 type Series struct {
 	Metric window.Metric
@@ -59,7 +51,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 	names := make(map[string][]string)
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		units := make(map[string]bool)
-		err := l.collectLabelNamesOrValues(l.valuePostings(window.UnitLabel), units)
+		err := l.collectLabelNamesOrValues(l.catalogue.valuePostings(l.familySnapshot, window.UnitLabel), units)
 		listed := len(units) > 0
 		if err == nil && !listed {
 			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
@@ -78,13 +70,13 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 // LabelNames returns the sorted names of the labels of the selected metrics. Resource
 // labels have their prefix.
 func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, (*familyLister).namePostings)
+	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.namePostings(l.familySnapshot) })
 }
 
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
+	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.valuePostings(l.familySnapshot, label) })
 }
 
 // NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
@@ -222,17 +214,11 @@ func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) e
 	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
 }
 
-// overlapsFilterSpan reports whether the buckets from first to last overlap the filter's span and
-// have not all expired. fleet chooses the retention of fleet rows instead of node rows.
-func (l *listingEvaluator) overlapsFilterSpan(first, last int64, fleet bool) bool {
-	span := l.filter.Span
-	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.snapshotState.oldestRetainedTime(fleet)
-}
-
-// maySelectMetric returns false only if the metric's valueSpan shows that it has no unexpired
-// values in the filter's span. DB.mu is held.
-func (l *listingEvaluator) maySelectMetric(m *metric) bool {
-	return !m.valueSpan.Empty() && l.overlapsFilterSpan(m.valueSpan.From, m.valueSpan.To-1, true)
+// timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.
+// fleet chooses the retention of fleet rows instead of node rows.
+func (l *listingEvaluator) timeFilter(fleet bool) timeFilter {
+	from := max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base()) + 1
+	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, l.snapshotState.oldestRetainedTime(fleet))}
 }
 
 // hasValuesMatchingFilter reports whether the counters of a metric show values in the filter's
@@ -248,12 +234,12 @@ func (l *listingEvaluator) hasValuesMatchingFilter(m *metric) (bool, error) {
 	}
 	c := row.Counters
 	// If the stored rows already match, skip the head: more data cannot undo a match.
-	if c.Count == 0 || !l.overlapsFilterSpan(c.First, c.Last, true) {
+	if c.Count == 0 || !l.timeFilter(true).accepts(c.First, c.Last) {
 		for _, bucket := range l.headBuckets(m.number) {
 			c.Add(1, bucket.start, true)
 		}
 	}
-	return c.Count > 0 && l.overlapsFilterSpan(c.First, c.Last, true), l.checkAbortedPeriodically()
+	return c.Count > 0 && l.timeFilter(true).accepts(c.First, c.Last), l.checkAbortedPeriodically()
 }
 
 // candidateNodes returns the nodes that may still be listed. Initially these are the nodes whose
@@ -263,14 +249,7 @@ func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
 	if l.candidateNodeSet != nil {
 		return l.candidateNodeSet
 	}
-	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
-	l.db.mu.RLock()
-	defer l.db.mu.RUnlock()
-	l.candidateNodeSet = l.catalogue.nodeTimeBounds.Select(l.nodes.Len(), func(first, last int64) bool {
-		// Start one widest bucket early. A quarantined row is dated at the start of its bucket,
-		// which may precede the node's first value.
-		return l.overlapsFilterSpan(first-int64(widest), last, false)
-	})
+	l.candidateNodeSet = l.catalogue.activeNodes(l.nodes.Len(), l.timeFilter(false), l.cluster.Tiers)
 	for group := range l.candidateNodeSet.Words() {
 		l.candidateNodeGroups.Add(group)
 	}
@@ -307,7 +286,7 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	counters, err := l.countersOf(m)
 	nodes := l.nodeBuf[:0]
 	for node, c := range counters {
-		if c.Count > 0 && l.overlapsFilterSpan(c.First, c.Last, false) {
+		if c.Count > 0 && l.timeFilter(false).accepts(c.First, c.Last) {
 			nodes = append(nodes, node)
 		}
 	}
@@ -317,17 +296,10 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 // countersOf returns the counters of a metric for the candidate nodes. It may omit nodes without
 // values in the filter's span.
 func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, error) {
-	candidates := l.candidateNodes()
-	var nodes []uint32
-	l.db.mu.RLock()
-	selectable, incomplete := l.maySelectMetric(m), m.nodeSetIncomplete
-	if selectable && !incomplete {
-		nodes = slices.AppendSeq(l.nodeBuf[:0], m.nodesWithValues.Intersection(candidates))
-		l.nodeBuf = nodes
-	}
-	l.db.mu.RUnlock()
+	nodes, incomplete := l.catalogue.appendNodesOf(l.nodeBuf[:0], m, l.timeFilter(true), l.candidateNodes())
+	l.nodeBuf = nodes
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.acceptsNode(n) })
-	if err := l.checkAbortedPeriodically(); err != nil || !selectable || !incomplete && len(nodes) == 0 {
+	if err := l.checkAbortedPeriodically(); err != nil || !incomplete && len(nodes) == 0 {
 		return nil, err
 	}
 	counters := make(map[uint32]rows.Counters, len(nodes))
@@ -373,9 +345,7 @@ func (l *listingEvaluator) matchingMetrics() ([]*metric, error) {
 // familyLister evaluates a listing for the metrics of one name.
 type familyLister struct {
 	*listingEvaluator
-	family        *metricFamily
-	metrics       []*metric // copy of family.metrics, which includes every metric of the snapshot
-	hasLabelIndex bool      // the family had a label index when metrics was copied
+	familySnapshot // includes every metric of the view
 
 	// matchingMetricBitmap has bit i set if metrics[i] meets the label conditions. It is nil if all
 	// metrics do.
@@ -388,24 +358,10 @@ type familyLister struct {
 
 // eachFamily calls fn, in no order, for each metric name that the filter selects.
 func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
-	var families []familyLister
-	add := func(f *metricFamily) {
-		if f != nil && !f.metrics[0].holdsQuarantinedValues {
-			families = append(families, familyLister{listingEvaluator: l, family: f, metrics: slices.Clip(f.metrics), hasLabelIndex: f.labelIndexes != nil})
-		}
-	}
-	names := slices.Compact(slices.Sorted(slices.Values(l.filter.Names)))
-	l.db.mu.RLock()
-	if l.filter.Names == nil {
-		for _, f := range l.catalogue.familiesByName {
-			add(f)
-		}
-	}
-	for _, name := range names {
-		add(l.catalogue.familiesByName[name])
-	}
-	l.db.mu.RUnlock()
-	for _, f := range families {
+	names := slices.Clone(l.filter.Names) // keeps nil and empty apart
+	slices.Sort(names)
+	for _, family := range l.catalogue.families(slices.Compact(names)) {
+		f := familyLister{listingEvaluator: l, familySnapshot: family}
 		if err := l.checkAbortedPeriodically(); err != nil {
 			return err
 		}
@@ -431,32 +387,27 @@ func (l *familyLister) computeLabelMatches() (some bool, err error) {
 	if len(conditions) == 0 {
 		return true, nil
 	}
-	pass := func(p int) bool {
+	pass := func(p int) {
 		if !some {
 			some, l.matchingMetricBitmap = true, make([]uint64, (len(l.metrics)+63)/64)
 		}
 		l.matchingMetricBitmap[p/64] |= 1 << (p % 64)
-		return true
 	}
 	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
-			labels := selectableLabels(m.nameWithLabels())
-			if !slices.ContainsFunc(conditions, func(c LabelCondition) bool {
-				return !c.Match(valueOrEmpty(labels, c.Label()))
-			}) {
+			if meetsAllConditions(m.nameWithLabels(), conditions) {
 				pass(p)
 			}
 		}
 		return some, nil
 	}
-	filters, err := buildLabelFilters(l.ctx, l.db, l.family, conditions)
+	filters, err := l.catalogue.buildLabelFilters(l.ctx, l.family, conditions)
 	if err != nil || len(filters) == 0 {
 		return true, err
 	}
-	l.db.mu.RLock()
-	positions := matchingMetricIndexes(filters, len(l.metrics))
-	l.db.mu.RUnlock()
-	positions(pass)
+	for p := range l.catalogue.matchingMetricIndexes(filters, len(l.metrics)) {
+		pass(p)
+	}
 	return some, nil
 }
 
@@ -466,7 +417,7 @@ func (l *familyLister) meetsLabelConditions(p int) bool {
 }
 
 // isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
-// visible. DB.mu is not held.
+// visible.
 func (l *familyLister) isSelectedAndVisible(p int) bool {
 	return l.meetsLabelConditions(p) && (l.metricVisibility.dependsOnlyOnMetricName || l.metricVisibility.includes(l.metrics[p]))
 }
@@ -484,53 +435,6 @@ func (l *familyLister) matchingInFamily() []*metric {
 		}
 	}
 	return metrics
-}
-
-// posting is an entry of an inverted index: a label name or value, and the metrics that have it.
-// The metrics are given as ascending indexes into metricFamily.metrics.
-type posting struct {
-	key           string
-	metricIndexes []uint32
-}
-
-// namePostings returns each stored label name with the metrics that have it. A name may appear more
-// than once.
-func (l *familyLister) namePostings() (postings []posting) {
-	if !l.hasLabelIndex {
-		for p, m := range l.metrics {
-			positions := []uint32{uint32(p)}
-			for _, label := range m.nameWithLabels().Labels() {
-				postings = append(postings, posting{label.Name, positions})
-			}
-		}
-		return postings
-	}
-	l.db.mu.RLock()
-	defer l.db.mu.RUnlock()
-	for name, positions := range l.family.metricIndexesByLabelName {
-		postings = append(postings, posting{name, positions})
-	}
-	return postings
-}
-
-// valuePostings returns each value of a label, with the metrics that have that value. A value may
-// appear more than once.
-func (l *familyLister) valuePostings(label string) (postings []posting) {
-	if !l.hasLabelIndex {
-		for p, m := range l.metrics {
-			if value, ok := labelValue(selectableLabels(m.nameWithLabels()), label); ok {
-				postings = append(postings, posting{value, []uint32{uint32(p)}})
-			}
-		}
-		return postings
-	}
-	l.db.mu.RLock()
-	defer l.db.mu.RUnlock()
-	postings = make([]posting, 0, len(l.family.labelIndexes[label].Values())+1)
-	for value, positions := range l.family.labelIndexes[label].All {
-		postings = append(postings, posting{value, positions})
-	}
-	return append(postings, posting{"", l.family.metricIndexesByEmptyLabel[label]})
 }
 
 // collectLabelNamesOrValues adds label names or values to the found set. It adds the key of each
@@ -554,20 +458,17 @@ func (l *familyLister) collectLabelNamesOrValues(postings []posting, found map[s
 // anyMetricSelected reports whether the filter selects any metric of a list. The list has n
 // elements, and position(i) gives element i as an index into l.metrics. These indexes must ascend.
 func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, error) {
-	mayBeLive := false
-	for i := n - 1; i >= 0; i-- {
-		l.db.mu.RLock()
-		for ; i >= 0; i-- {
-			p := position(i)
-			if !l.meetsLabelConditions(p) {
-				continue
-			}
-			if mayBeLive = mayBeLive || l.mayBeLive(l.metrics[p]); l.maySelectMetric(l.metrics[p]) {
-				break
-			}
+	metricAt := func(i int) *metric {
+		if p := position(i); l.meetsLabelConditions(p) {
+			return l.metrics[p]
 		}
-		l.db.mu.RUnlock()
-		if i < 0 || !l.isSelectedAndVisible(position(i)) {
+		return nil
+	}
+	mayBeLive := false
+	for i := n; i > 0; {
+		var live bool
+		i, live = l.catalogue.findLastMetric(i, metricAt, l.timeFilter(true), l.retainedLivenessSpan())
+		if mayBeLive = mayBeLive || live; i < 0 || !l.isSelectedAndVisible(position(i)) {
 			continue
 		}
 		p := position(i)

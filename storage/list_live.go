@@ -81,15 +81,7 @@ func (l *familyLister) applyNodeFilter() {
 	}
 	l.nodeFilterApplied = true
 	candidates := l.candidateNodes()
-	var groups []uint32
-	l.db.mu.RLock()
-	for group := range candidates.Words() {
-		if l.family.livenessNodeGroups.Has(group) {
-			groups = append(groups, group)
-		}
-	}
-	l.db.mu.RUnlock()
-	for _, group := range groups {
+	for _, group := range l.catalogue.livenessGroups(l.family, candidates) {
 		for slot := range rows.SetBits(candidates.Word(group)) {
 			l.acceptsNode(group*rows.GroupSize + uint32(slot))
 		}

@@ -26,18 +26,8 @@ func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, e
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		var metrics []*metric
-		for p, m := range l.metrics {
-			if l.isSelectedAndVisible(p) {
-				metrics = append(metrics, m)
-			}
-		}
-		db.mu.RLock()
-		defer db.mu.RUnlock()
-		for _, m := range metrics {
-			if !m.valueSpan.Empty() {
-				first = min(first, max(m.valueSpan.From, l.snapshotState.oldestRetainedTime(true)))
-			}
+		if values, _ := l.catalogue.timeBounds(l.matchingInFamily()...); !values.Empty() {
+			first = min(first, max(values.From, l.snapshotState.oldestRetainedTime(true)))
 		}
 		return nil
 	})

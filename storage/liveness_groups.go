@@ -129,10 +129,9 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 		// move from class c to class successor[c]. An entry less than the variable first is left
 		// over from an earlier value.
 		successor := make([]uint32, count)
-		l.db.mu.RLock()
-		for _, positions := range l.family.labelIndexes[label].All {
+		for _, posting := range l.catalogue.valuePostings(l.familySnapshot, label) {
 			first := count
-			for _, p := range positions {
+			for _, p := range posting.metricIndexes {
 				if !l.meetsLabelConditions(int(p)) {
 					continue
 				}
@@ -143,7 +142,6 @@ func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, cou
 				classes[p] = *next
 			}
 		}
-		l.db.mu.RUnlock()
 	}
 	return classes, count
 }

@@ -102,11 +102,7 @@ func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(
 		return err
 	}
 	if nodes != nil {
-		var metrics rows.NodeSet
-		v.db.mu.RLock()
-		indexed := v.catalogue.recentSeries.metricsByNode.AddMetrics(&metrics, group, nodes.Word(group))
-		v.db.mu.RUnlock()
-		if indexed {
+		if metrics, ok := v.catalogue.metricsOfNodes(group, nodes.Word(group)); ok {
 			return seekLivenessRows(cursor, group, metrics.AppendTo(nil), fn)
 		}
 	}

@@ -87,63 +87,14 @@ func (p *livenessScanPlan) add(group, metric uint32) {
 	}
 }
 
-// mayBeLive returns false only if the metric's liveSpan shows that none of its series was live in
-// the filter's span. DB.mu is held.
-func (l *listingEvaluator) mayBeLive(m *metric) bool {
-	return m.liveSpan.Overlaps(l.retainedLivenessSpan())
-}
-
 // planLivenessRows chooses the liveness rows to read for the given metrics. It includes each row
 // that may have a live series of a candidate node.
-func (l *listingEvaluator) planLivenessRows(metrics []*metric) livenessScanPlan {
-	var plan livenessScanPlan
+func (l *listingEvaluator) planLivenessRows(metrics []*metric) (plan livenessScanPlan) {
 	candidates := l.candidateNodes()
 	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
-		l.db.mu.RLock()
-		// Often no candidate node ever had values under this metric name. One test then replaces a
-		// test per metric.
-		withValues := len(chunk) == 1 || chunk[0].family.nodes.Intersects(candidates)
-		for _, m := range chunk {
-			if !l.mayBeLive(m) {
-				continue
-			}
-			if withValues {
-				l.planNodesWithValues(&plan, m)
-			}
-			l.planNodesWithoutValues(&plan, m)
-		}
-		l.db.mu.RUnlock()
+		l.catalogue.findLivenessRows(chunk, l.retainedLivenessSpan(), candidates, &l.candidateNodeGroups, plan.add)
 	}
 	return plan
-}
-
-// planNodesWithValues adds liveness rows of a metric to the plan: the rows of the candidate nodes
-// that had values in that metric. DB.mu is held.
-func (l *listingEvaluator) planNodesWithValues(plan *livenessScanPlan, m *metric) {
-	last := ^uint32(0)
-	for node := range m.nodesWithValues.Intersection(l.candidateNodeSet) {
-		if group := node / rows.GroupSize; group != last {
-			last = group
-			plan.add(group, m.number)
-		}
-	}
-}
-
-// planNodesWithoutValues adds a metric's liveness rows to the plan, for the candidate nodes that
-// have only reports, or whose values were quarantined or deleted. DB.mu is held.
-func (l *listingEvaluator) planNodesWithoutValues(plan *livenessScanPlan, m *metric) {
-	if m.recentSeries.numSeriesWithoutValues > 0 {
-		for group, g := range m.recentSeries.seriesByNodeGroup {
-			if g.nodeMask&l.candidateNodeSet.Word(group) != 0 {
-				plan.add(group, m.number)
-			}
-		}
-	}
-	for group := range m.nodeGroupsWithOnlyLiveness.Intersection(&l.candidateNodeGroups) {
-		if l.candidateNodeSet.Word(group) != 0 {
-			plan.add(group, m.number)
-		}
-	}
 }
 
 // planHeadEvents adds to a plan the unflushed liveness events that concern candidate nodes.

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"math"
 	"slices"
 	"strings"
 
@@ -22,26 +23,7 @@ import (
 // NodePatterns converts a list of node names and patterns into the syntax of window.CompileNodes,
 // by escaping the names.
 func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts []string) []string {
-	return syntax.Patterns(texts, func(id string) bool { return db.nodeExists(metricVisibilityOf(ctx), id) })
-}
-
-// nodeExists reports whether a node exists. If the caller may see only some metrics, the node must
-// have had values in one of them. Otherwise results would reveal the nodes of other metrics.
-func (db *DB) nodeExists(visible metricVisibility, id string) bool {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	n, ok := db.catalogue.nodeNumber(id)
-	if !ok || visible.isVisible == nil {
-		return ok
-	}
-	for _, f := range db.catalogue.familiesByName {
-		if f.nodes.Has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
-			return visible.includes(m) && (visible.dependsOnlyOnMetricName || m.nodesWithValues.Has(n))
-		}) {
-			return true
-		}
-	}
-	return false
+	return syntax.Patterns(texts, func(id string) bool { return db.currentCatalogue().nodeExists(metricVisibilityOf(ctx), id) })
 }
 
 // resolveNodePatterns returns q with the node names in Nodes and Exclude replaced by escaped
@@ -63,7 +45,8 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 	if err != nil {
 		return nil, err
 	}
-	known, resolved := db.nodesOfName(metricVisibilityOf(ctx), sel.Name()), db.resolveNodePatterns(ctx, q)
+	c := db.currentCatalogue()
+	known, resolved := nodesOfMetrics{c, c.nodesOfName(metricVisibilityOf(ctx), sel.Name())}, db.resolveNodePatterns(ctx, q)
 	texts := slices.Concat(q.Nodes, q.Exclude)
 	var unmatched []window.NodeMatch
 	for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
@@ -111,68 +94,22 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 	return db.nodesOfSelector(sel).matchPatterns(syntax, texts, patterns)
 }
 
-// nodesOfMetrics is a copy of the node sets of some metrics. It is read without DB.mu.
+// nodesOfMetrics is a copy of the node sets of some metrics.
 type nodesOfMetrics struct {
-	db        *DB
 	catalogue *catalogue
-	ids       index.NodeIDs
 	nodeSets  []index.RunSet // the sets may overlap
 }
 
-func (k *nodesOfMetrics) add(s *index.RunSet) {
-	k.nodeSets = append(k.nodeSets, s.Clone())
-}
-
-// nodesOfName returns the nodes of the visible metrics of a name, including nodes with only
-// quarantined values.
-func (db *DB) nodesOfName(visible metricVisibility, name string) *nodesOfMetrics {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	k := &nodesOfMetrics{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
-	for _, mark := range []string{"", rows.ShadowMark} {
-		switch f := db.catalogue.familiesByName[mark+name]; {
-		case f == nil:
-		case !visible.dependsOnlyOnMetricName:
-			for _, m := range f.metrics {
-				if visible.includes(m) {
-					k.add(&m.nodesWithValues)
-				}
-			}
-		case visible.includes(f.metrics[0]):
-			k.add(&f.nodes)
-		}
-	}
-	return k
-}
-
-// nodesOfSelector returns the nodes of the metrics that a delete or quarantine applies to,
-// including nodes with only quarantined values.
 func (db *DB) nodesOfSelector(sel window.Selector) *nodesOfMetrics {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	k := &nodesOfMetrics{db: db, catalogue: db.catalogue, ids: db.catalogue.nodes}
-	for _, mark := range []string{"", rows.ShadowMark} {
-		if text, closed := sel.Metric(); closed {
-			for _, m := range db.metricsAffectedByRemoval(mark, string(text)) {
-				k.add(&m.nodesWithValues)
-			}
-			continue
-		}
-		for _, m := range db.catalogue.metricsNamed(mark + sel.Name()) {
-			if sel.Match(window.Metric(strings.TrimPrefix(m.name, mark))) {
-				k.add(&m.nodesWithValues)
-			}
-		}
-	}
-	return k
+	cluster, _ := db.Cluster()
+	c := db.currentCatalogue()
+	return &nodesOfMetrics{c, c.nodesOfSelector(sel, cluster.Format)}
 }
 
 // has reports whether the snapshot contains a node.
 func (k *nodesOfMetrics) has(id string) bool {
-	k.db.mu.RLock()
-	n, ok := k.catalogue.nodeNumber(id)
-	k.db.mu.RUnlock()
-	return ok && slices.ContainsFunc(k.nodeSets, func(s index.RunSet) bool { return s.Has(n) })
+	found := k.catalogue.lookUpNodes(math.MaxUint32, id)
+	return len(found) > 0 && slices.ContainsFunc(k.nodeSets, func(s index.RunSet) bool { return s.Has(found[0]) })
 }
 
 // nodeNumbers yields the node numbers of each metric in turn, highest first. A node may repeat.
@@ -223,9 +160,10 @@ func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern st
 	}
 	// the literal prefix rules out most IDs faster than Match does
 	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)]
+	_, ids := k.catalogue.names()
 	var counted rows.NodeSet
 	for n := range k.nodeNumbers {
-		id := k.ids.ID(n)
+		id := ids.ID(n)
 		if !strings.HasPrefix(id, prefix) || !matcher.Match(id) || !counted.Add(n) {
 			continue
 		}

@@ -42,7 +42,8 @@ func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	if q.Release {
 		from, into = into, from
 	}
-	for _, r := range db.queueRemovals(db.metricsAffectedByRemoval(from, q.Metric), &q.Deletion, index, result.Aligned, &result.results) {
+	metrics := db.catalogue.metricsAffectedByRemoval(from, q.Metric, db.cluster.Format)
+	for _, r := range db.queueRemovals(metrics, &q.Deletion, index, result.Aligned, &result.results) {
 		source := db.catalogue.metrics[r.metric]
 		target, _ := db.catalogue.ensureMetric(into + string(source.nameWithLabels()))
 		r.isQuarantineOrRelease, r.removesWholeMetric, r.destinationMetric, target.lastChangeLogIndex = true, false, target.number, index

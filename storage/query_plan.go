@@ -143,7 +143,7 @@ func (p *planner) selectsAllNodes() bool {
 	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
 	// filter excludes.
 	span := p.newRowGrid(false, nil).alignOutward(p.query.Span)
-	if span.Empty() || span.From > p.query.Span.From || len(p.lowResolutionMetrics()) > 0 {
+	if span.Empty() || span.From > p.query.Span.From || len(p.catalogue.lowResolutionMetrics(p.selection.family)) > 0 {
 		return false
 	}
 	rejected := slices.DeleteFunc(p.nodesActiveIn(span).AppendTo(nil), p.nodeFilter.selects)
@@ -178,7 +178,7 @@ func (p *planner) resolveSpan(fleet bool) (grid *rowGrid, span window.Span, err 
 // resolution of any selected metric.
 func (p *planner) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err error) {
 	c := p.selection
-	for _, m := range p.lowResolutionMetrics() {
+	for _, m := range p.catalogue.lowResolutionMetrics(p.selection.family) {
 		if err := p.countRow(); err != nil {
 			return nil, err
 		}
@@ -499,7 +499,7 @@ type nodeFilter struct {
 func newNodeFilter(v *view, matcher window.NodeMatcher, conditions nodeConditions) *nodeFilter {
 	f := &nodeFilter{view: v, matcher: matcher, conditions: conditions}
 	if ids, ok := matcher.Exact(); ok {
-		f.listed = f.filter(v.lookUpNodes(ids))
+		f.listed = f.filter(v.catalogue.lookUpNodes(v.nodes.Len(), ids...))
 		f.listedSet = newNodeSet(f.listed)
 	}
 	return f

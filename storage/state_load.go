@@ -180,7 +180,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		}
 		m, isNew := c.ensureMetric(row.Name)
 		if len(row.LowResolutionSpans) > 0 {
-			m.markLowResolution()
+			c.markLowResolution(m)
 		}
 		if !isNew {
 			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))

@@ -114,7 +114,7 @@ type Row struct {
 // DB is one member's state. Its methods are safe for concurrent use, except that Apply and
 // SetConfiguration must be called in log order.
 //
-// Lock order: writeLock, then mu. metric.mergeCacheMu is a leaf lock.
+// Lock order: writeLock, mu, catalogue.mu. metric.mergeCacheMu is a leaf lock.
 type DB struct {
 	path                 string
 	log                  *slog.Logger

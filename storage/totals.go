@@ -51,7 +51,6 @@ type totalsPolicy struct {
 var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabelsPerName: 6}
 
 // totalSet is a set of totals that partitions the metrics of one name by the value of one label.
-// DB.mu guards it.
 type totalSet struct {
 	number      uint32
 	family      *metricFamily
@@ -67,7 +66,7 @@ type totalSet struct {
 }
 
 // total is a hidden metric that pre-aggregates the metrics of one name. It includes either all of
-// them, or those with one value of a label. DB.mu guards the fields after labelValue.
+// them, or those with one value of a label.
 type total struct {
 	metric
 	totalSet   *totalSet
@@ -82,7 +81,7 @@ type total struct {
 	scratchMetricCount int
 }
 
-// metricOrTotalByNumber returns the metric or total with a number, or nil. DB.mu is held.
+// metricOrTotalByNumber returns the metric or total with a number, or nil.
 func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
 	switch {
 	case int(number) < len(c.metrics):
@@ -212,7 +211,7 @@ func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 }
 
 // hasTotalsToPlan reports whether any metric name is waiting for planTotals to reconsider its
-// totals. DB.mu is held.
+// totals.
 func (db *DB) hasTotalsToPlan() bool {
 	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesAwaitingTotalsPlan) > 0
 }
@@ -224,6 +223,8 @@ func (db *DB) planTotals() (changed []*totalSet) {
 		return nil
 	}
 	c := db.catalogue
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, f := range c.familiesAwaitingTotalsPlan {
 		p := totalsPlanner{totalsPolicy: db.totalsPolicy, catalogue: c, family: f}
 		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalSets) > 0 {

@@ -128,9 +128,7 @@ func (b *totalsBuilder) nextTotalSet() *totalSet {
 	}
 	number := b.totalSetQueue[0]
 	b.totalSetQueue = b.totalSetQueue[1:]
-	b.db.mu.RLock()
-	defer b.db.mu.RUnlock()
-	return b.db.catalogue.totalSets[number]
+	return b.catalogue.totalSetByNumber(number)
 }
 
 func (b *totalsBuilder) run(file *boltfile.File) error {
@@ -142,9 +140,8 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	defer func() { _ = tx.Rollback() }()
 	b.writer = newRowWriter(tx)
 	defer b.beginRowWrites()()
-	b.db.mu.RLock()
-	b.view = &view{db: b.db, tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster, nodes: b.db.catalogue.nodes}
-	b.db.mu.RUnlock()
+	b.view = &view{tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster}
+	b.view.metrics, b.view.nodes = b.catalogue.names()
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
@@ -219,18 +216,16 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, error) {
 	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
-	var members [][]*metric
 	var used window.Span
-	b.db.mu.RLock()
-	for _, t := range b.currentTotalSet.totals {
-		if b.fileState.hasMetricRecord(t.number) {
-			totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, t.valueSpan)
-			members = append(members, slices.DeleteFunc(slices.Clone(t.sourceMetrics), func(m *metric) bool { return !m.valueSpan.Overlaps(wide) }))
+	all, sources := b.catalogue.totalsOf(b.currentTotalSet)
+	for i, t := range all {
+		if !b.fileState.hasMetricRecord(t.number) {
+			break // this total and the later ones are not flushed yet
 		}
-	}
-	b.db.mu.RUnlock()
-	for i := range totals {
-		row, err := b.metricRow(&totals[i].metric)
+		values, _ := b.catalogue.timeBounds(&t.metric)
+		totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, values)
+		members := b.catalogue.keepMetricsIn(slices.Clone(sources[i]), wide, nil)
+		row, err := b.metricRow(&t.metric)
 		if err != nil {
 			return nil, err
 		}
@@ -239,7 +234,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, e
 				used = enclosingSpan(used, window.Span{From: c.First, To: c.Last + 1})
 			}
 		}
-		for _, m := range members[i] {
+		for _, m := range members {
 			if b.sourceMetricSnapshots[m] == nil {
 				if b.sourceMetricSnapshots[m], err = b.view.newMetricSnapshot(m); err != nil {
 					return nil, err
@@ -247,7 +242,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, e
 			}
 			totals[i].sourceSnapshots = append(totals[i].sourceSnapshots, b.sourceMetricSnapshots[m])
 		}
-		b.rowsRead += 1 + len(members[i])
+		b.rowsRead += 1 + len(members)
 	}
 	// Trim the unbuilt span, but keep at least one second of it. A wide bucket that starts earlier
 	// may overlap that second, and must be rebuilt.

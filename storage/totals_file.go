@@ -131,7 +131,7 @@ func (f *flusher) prepareTotalRecords() error {
 		record.Retired, record.Unbuilt = g.isSwitchedOff, allTime
 	}
 	for n := f.fileState.numTotals; n < f.newState.numTotals; n++ {
-		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
+		if _, err := f.metricRow(f.catalogue.metricByNumber(rows.FirstTotal + n)); err != nil {
 			return err
 		}
 	}
@@ -144,18 +144,17 @@ func (f *flusher) prepareTotalRecords() error {
 // the metric now loses all its values, it no longer limits the resolution of queries. They then
 // need fine rows of the totals in those spans too.
 func (f *flusher) invalidateTotals(number uint32, r *removal) error {
-	m := f.db.metricByNumber(number)
+	m := f.catalogue.metricByNumber(number)
 	row, err := f.metricRow(m)
 	if err != nil {
 		return err
 	}
-	f.db.mu.RLock()
-	span, sets := r.span.Intersect(m.valueSpan), m.family.totalSets
-	f.db.mu.RUnlock()
+	values, _ := f.catalogue.timeBounds(m)
+	span := r.span.Intersect(values)
 	for _, c := range row.LowResolutionSpans {
 		span = enclosingSpan(span, c.Span)
 	}
-	for _, g := range sets {
+	for _, g := range f.catalogue.totalSetsOf(m.family) {
 		if record := f.totalSetRecord(g); !record.Retired {
 			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
 		}

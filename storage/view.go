@@ -137,12 +137,10 @@ func (v *view) beginTxAndDropFlushedHeads() error {
 	v.index = v.snapshotState.index
 	// Copy the catalogue's lists only now. The transaction may contain metrics and nodes that were
 	// added after the heads were captured.
-	v.db.mu.RLock()
-	v.metrics, v.nodes = slices.Clip(v.catalogue.metrics), v.catalogue.nodes
 	if v.selection != nil && v.snapshotState == &v.fileState {
-		v.selection.findCandidates(v.catalogue)
+		v.catalogue.findCandidates(v.selection)
 	}
-	v.db.mu.RUnlock()
+	v.metrics, v.nodes = v.catalogue.names()
 	// The file may have a pending delete that was not yet known when the heads were captured.
 	if anyRemovalAffects(v.fileState.pendingRemovals, v.metricFilter()) {
 		v.close()
@@ -161,7 +159,7 @@ func (v *view) captureHeads() error {
 		return ErrNotInitialised
 	}
 	if c != nil {
-		c.findCandidates(db.catalogue)
+		db.catalogue.findCandidates(c)
 	}
 	if db.hasPendingRemoval(v.metricFilter()) {
 		return errRemovalPending
