@@ -12,7 +12,7 @@ import (
 // before, in a file given relative to the module. storageTest, if set, must find the bug too.
 var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	{
-		name: "batches are not deduplicated", file: "storage/apply.go",
+		name: "batches are not deduplicated", file: "storage/machine.go",
 		before: "if status != dedup.Applied {",
 		bug:    "status, rejected = dedup.Applied, b.Refused",
 	},
@@ -22,7 +22,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		bug:    "ms = time.Now().UnixMilli()",
 	},
 	{
-		name: "deltas come in the order of a map", file: "storage/apply.go",
+		name: "deltas come in the order of a map", file: "storage/machine.go",
 		before: "var m *metric",
 		bug: `byNode := map[string]Delta{}
 			for _, d := range deltas { byNode[d.Node] = d }
@@ -43,7 +43,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	},
 	{
 		name: "an install merges into the head", file: "storage/storage.go",
-		before:      "db.producers = l.",
+		before:      "db.restore(l)",
 		bug:         "if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }",
 		storageTest: "TestModel_AnyInterleaving",
 	},

@@ -234,3 +234,22 @@ func (c *catalogue) metricsAffectedByRemoval(prefix, text string, format Cluster
 	}
 	return nil
 }
+
+// encodeMatchingNodes returns the encoded set of the nodes that match the patterns. A nil set
+// stands for all nodes. The boolean is false if no node matches.
+func (c *catalogue) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
+	nodes, err := window.CompileNodes(patterns)
+	if err != nil || nodes.All() { // checkEntry has already validated the patterns
+		return nil, err == nil
+	}
+	var chosen []uint32
+	for n := range c.nodes.Len() {
+		if nodes.Match(c.nodes.ID(n)) {
+			chosen = append(chosen, n)
+		}
+	}
+	if len(chosen) == 0 {
+		return nil, false
+	}
+	return rows.AppendNodeSet(nil, chosen), true
+}

@@ -391,14 +391,14 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 }
 
 // evictInactiveSeries removes the series that were not written in the last hour, if a pass is due.
-func (db *DB) evictInactiveSeries() {
-	x, now := &db.catalogue.recentSeries, db.appliedState.clockMs/60_000
+func (c *catalogue) evictInactiveSeries(clockMs int64) {
+	x, now := &c.recentSeries, clockMs/60_000
 	if since := now - x.lastEvictionMinute; 0 <= since && since < evictionIntervalMinutes {
 		return
 	}
 	x.lastEvictionMinute = now
 	for _, n := range x.metricsWithSeries.AppendTo(nil) {
-		m := db.catalogue.metrics[n]
+		m := c.metrics[n]
 		for number, g := range m.recentSeries.seriesByNodeGroup {
 			var old uint64
 			for slot := range rows.SetBits(g.nodeMask) {

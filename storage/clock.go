@@ -44,48 +44,26 @@ func (db *DB) CheckSetClock(ms int64) error {
 	if db.cluster.ID == "" {
 		return ErrNotInitialised
 	}
-	return db.checkSetClock(ms)
+	return db.appliedState.checkSetClock(ms)
 }
 
-func (db *DB) checkSetClock(ms int64) error {
-	if ms >= db.appliedState.clockMs {
+func (s *state) checkSetClock(ms int64) error {
+	if ms >= s.clockMs {
 		return errClockNotAhead
 	}
 	at := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
-	expiryMs := db.appliedState.expiryClockMs
-	if db.appliedState.peakClockMs != 0 {
-		expiryMs = max(expiryMs, db.appliedState.peakExpiryClockMs)
+	expiryMs := s.expiryClockMs
+	if s.peakClockMs != 0 {
+		expiryMs = max(expiryMs, s.peakExpiryClockMs)
 	}
 	if expiryMs-ms > maxClockRewind.Milliseconds() {
-		return fmt.Errorf("the expiry clock has reached %s, more than %v after the requested time: deduplication would mistake new producers for expired ones", at(expiryMs), maxClockRewind)
+		return fmt.Errorf("the expiry clock has reached %s, more than %v after the requested time: "+
+			"deduplication would mistake new producers for expired ones", at(expiryMs), maxClockRewind)
 	}
-	cutoffs := db.appliedState.cutoffs
-	if last := len(cutoffs.nodeRows) - 1; max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000 >= ms {
-		return fmt.Errorf("everything before %s has expired, so values written at the requested time would not be visible", at(max(cutoffs.nodeRows[last], cutoffs.fleetRows[last])*1000))
+	if cutoffMs := max(s.oldestRetainedTime(false), s.oldestRetainedTime(true)) * 1000; cutoffMs >= ms {
+		return fmt.Errorf("everything before %s has expired, so values written at the requested time would not be visible", at(cutoffMs))
 	}
 	return nil
-}
-
-// setClock rewinds the log clock, if checkSetClock allows it.
-func (db *DB) setClock(ms int64) {
-	if db.cluster.ID == "" || db.checkSetClock(ms) != nil {
-		return
-	}
-	s := &db.appliedState
-	// The rewind must not revive expired producers that are still in memory. Remove them now, and
-	// queue the change so that the flush removes them from the file too.
-	expiry := db.producers.DropExpired(s.expiryClockMs)
-	db.currentHead.producerChanges = append(db.currentHead.producerChanges, expiry)
-	db.dropExpiredMarks()
-	db.currentHead.needsFlush = true
-	if s.peakClockMs == 0 {
-		s.peakClockMs, s.peakExpiryClockMs = s.clockMs, s.expiryClockMs
-	}
-	s.peakClockMs, s.peakExpiryClockMs = max(s.peakClockMs, s.clockMs), max(s.peakExpiryClockMs, s.expiryClockMs)
-	s.clockMs, s.expiryClockMs, s.expirySuspendedAtMs = ms, ms, 0
-	db.lastProducerEvictionMs = ms
-	db.editMarks().LowerWatermark()
-	db.advanceRetentionCutoffs()
 }
 
 // forgetRewindIfCaughtUp forgets a clock rewind once both the log clock and the expiry clock have

@@ -11,118 +11,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// applyDelete applies a KindDelete entry. It aligns the span and splits the head, so that the flush
-// can separate the values applied before the delete from later ones.
-//
-// Matching quarantined values are deleted too. Deleting a whole metric ends its quarantine rules.
-func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
-	result := db.alignDeleteSpan(d, d.Whole())
-	if result.Refused || db.cluster.ID == "" {
-		return result
-	}
-	if d.Whole() && db.appliedState.quarantineRules.countActive() > 0 {
-		db.setQuarantineRules(db.appliedState.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.appliedState.clockMs))
-	}
-	shadows := db.catalogue.metricsAffectedByRemoval(rows.ShadowMark, d.Metric, db.cluster.Format)
-	db.queueRemovals(shadows, d, index, result.Aligned, &result.quarantinedResults)
-	metrics := db.catalogue.metricsAffectedByRemoval("", d.Metric, db.cluster.Format)
-	for _, m := range metrics {
-		db.deleteLiveness(m, d)
-	}
-	if len(db.queueRemovals(metrics, d, index, result.Aligned, &result.results)) > 0 {
-		db.recordDelete(*d, metrics)
-	}
-	if d.Whole() {
-		for _, m := range metrics {
-			db.catalogue.dropSeries(m)
-		}
-	}
-	return result
-}
-
-// alignDeleteSpan widens the span of a delete to whole buckets, and returns a Removal that holds
-// the result. It marks the Removal as Refused if the requested span splits a bucket or has expired.
-func (db *DB) alignDeleteSpan(d *Deletion, whole bool) *Removal {
-	result := &Removal{db: db}
-	if db.cluster.ID == "" {
-		return result
-	}
-	result.Aligned = db.deletableSpan(d.Metric, d.Span)
-	switch {
-	case whole:
-		result.Aligned = allTime
-	case result.Aligned.Empty(),
-		d.Span.From != window.MinTime && result.Aligned.From != d.Span.From,
-		d.Span.To != window.MaxTime && result.Aligned.To != d.Span.To:
-		result.Refused = true
-	}
-	return result
-}
-
-// queueRemovals adds a pending delete to the head for each metric, and returns these deletes. The
-// caller may then turn them into quarantines or releases.
-func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
-	if len(metrics) == 0 {
-		return nil
-	}
-	set, some := db.encodeMatchingNodes(d.Nodes)
-	if !some {
-		return nil
-	}
-	cutoffs, whole := db.appliedState.cutoffs, d.Whole()
-	list := make([]*removal, len(metrics))
-	for i, m := range metrics {
-		list[i] = &removal{logIndex: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodeRowCutoffs: cutoffs.nodeRows, removesWholeMetric: whole, result: results.add()}
-		m.lastChangeLogIndex, db.catalogue.lastChangeLogIndex = index, index
-		db.currentHead.splitAtRemoval(list[i])
-	}
-	db.currentHead.needsFlush = true
-	if db.flushInterval > 0 {
-		db.requestFlush()
-	}
-	return list
-}
-
-// encodeMatchingNodes returns the encoded set of the nodes that match the patterns. A nil set
-// stands for all nodes. The boolean is false if no node matches. DB.mu is held.
-func (db *DB) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
-	nodes, err := window.CompileNodes(patterns)
-	if err != nil || nodes.All() { // checkEntry has already validated the patterns
-		return nil, err == nil
-	}
-	var chosen []uint32
-	for n := range db.catalogue.nodes.Len() {
-		if nodes.Match(db.catalogue.nodes.ID(n)) {
-			chosen = append(chosen, n)
-		}
-	}
-	if len(chosen) == 0 {
-		return nil, false
-	}
-	return rows.AppendNodeSet(nil, chosen), true
-}
-
-// deletableSpan returns the smallest deletable span of a metric that contains s. An open end stays
-// open. DB.mu is held.
-func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
-	cutoffs := db.appliedState.cutoffs.nodeRows
-	if len(cutoffs) == 0 {
-		return s
-	}
-	resolution := finestTierFinder{tiers: db.cluster.Tiers, cutoffs: cutoffs, coarseSpans: db.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
-	from, to := s.From, s.To
-	if s = resolution.alignOutward(s); s.Empty() {
-		return s
-	}
-	if from == window.MinTime {
-		s.From = cutoffs[len(cutoffs)-1]
-	}
-	if to == window.MaxTime {
-		s.To = to
-	}
-	return s
-}
-
 // Deletable widens s to the smallest span in which individual nodes can be deleted now. Each end
 // moves to a bucket boundary of the finest tier that still has node rows there. The result is empty
 // if s has expired in all tiers.
@@ -227,9 +115,9 @@ type Removal struct {
 	// effect.
 	Full, Known bool
 
-	db                 *DB
-	results            removalResults // results for the values that were deleted, quarantined or released
-	quarantinedResults removalResults // results for quarantined values that a delete removed too
+	flush              func(context.Context) error // DB.Flush; set if there are results
+	results            removalResults              // results for the values that were deleted, quarantined or released
+	quarantinedResults removalResults              // results for quarantined values that a delete removed too
 }
 
 // removalResults collects the results of one delete, quarantine or release, one per affected
@@ -315,7 +203,7 @@ func (r *Removal) Wait(ctx context.Context) (Removed, error) {
 	if len(r.results.perMetric)+len(r.quarantinedResults.perMetric) == 0 {
 		return Removed{}, nil
 	}
-	if err := r.db.Flush(ctx); err != nil {
+	if err := r.flush(ctx); err != nil {
 		return Removed{}, err
 	}
 	removed, err := r.results.sum()

@@ -58,21 +58,6 @@ func readDeleteHistory(r *binread.Reader) (h deleteHistory) {
 	return h
 }
 
-// recordDelete adds a delete to the history. It leaves out the time before the deleted metrics began, and
-// the future. DB.mu is held.
-func (db *DB) recordDelete(d Deletion, metrics []*metric) {
-	s := &db.appliedState
-	var stored window.Span
-	for _, m := range metrics {
-		stored = enclosingSpan(stored, enclosingSpan(m.valueSpan, m.liveSpan))
-	}
-	d.Span = d.Span.Intersect(window.Span{From: stored.From, To: db.cluster.Tiers.Base().Bucket(s.clockMs / 1000).End()})
-	if db.cluster.Format >= ClusterFormat7 && !stored.Empty() && !d.Span.Empty() {
-		// Decoding copies the strings, which may point into a log entry.
-		s.pastDeletes = s.pastDeletes.withDelete(readDeletion(&binread.Reader{Rest: d.append(nil)}))
-	}
-}
-
 // Exclusions returns the active quarantines and releases of a metric name in log order, and then its
 // recorded deletes. A value was excluded on purpose if the last entry that selects it is no release.
 // The Metric of a delete may be a selector of the form name{*}. The caller must not modify Nodes.

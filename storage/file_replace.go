@@ -116,7 +116,7 @@ func (db *DB) Replace(path string) error {
 	db.mu.Lock()
 	old := db.file
 	db.installFile(file, l)
-	db.setAppliedIndex(l.state.index, l.state.term)
+	db.notifyApplied()
 	db.mu.Unlock()
 	old.Retire()
 	db.log.Info("state replaced", "path", db.path, "index", f.Index)

@@ -76,18 +76,15 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 	if err := db.checkUsable(); err != nil {
 		return nil, nil, err
 	}
-	changedSets := db.planTotals()
+	changedSets := db.planTotals(db.totalsPolicy)
 	if len(changedSets) == 0 && db.appliedState.index == db.fileCache.state.index && db.raftConfig.index == db.fileCache.raftConfigIndex && !db.fileCache.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
 		return nil, nil, nil
 	}
 	if !db.file.Acquire() {
 		return nil, nil, ErrClosed
 	}
-	h := db.currentHead
-	h.stateAtFreeze, h.cluster, h.raftConfig, h.changedTotalSets = db.appliedState, db.cluster, db.raftConfig, changedSets
-	db.currentHead, db.frozenHead, db.lastFlushIndex = newHead(), h, h.stateAtFreeze.index
-	db.currentHead.sequenceNumber = h.sequenceNumber + 1
-	return h, db.file, nil
+	db.frozenHead, db.lastFlushIndex = db.freeze(changedSets), db.appliedState.index
+	return db.frozenHead, db.file, nil
 }
 
 // flusher performs one write transaction. It writes a frozen head, which may be empty, rolls up due

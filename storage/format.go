@@ -60,20 +60,6 @@ func (f ClusterFormat) check() error {
 	return nil
 }
 
-// enableFormat applies an entry of KindFormat.
-func (db *DB) enableFormat(f ClusterFormat) {
-	if f > db.cluster.Format {
-		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
-			db.appliedState.livenessEnabledAt = max(1, db.appliedState.clockMs/1000)
-		}
-		// drop them now: from format 2 on, an expired mark in the file would become valid again
-		db.dropExpiredMarks()
-		db.cluster.Format = f
-		db.currentHead.needsFlush = true
-		db.requestFlush() // persist the format for a restart without a quorum
-	}
-}
-
 // tableLayout identifies the arrangement of the tables in a file of FormatVersion.
 type tableLayout uint8
 

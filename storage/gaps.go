@@ -26,18 +26,6 @@ import (
 // space sooner and makes flushes longer.
 const gapExpiryRowsPerFlush = 256
 
-// applyGap adds the gap row of a delta to the head. The delta was just added to m. DB.mu is held.
-func (db *DB) applyGap(m *metric, d *Delta) {
-	h, end := db.currentHead, db.cluster.Tiers.Base().Bucket(d.Start).End()
-	g := rows.Gap{
-		Metric: m.number, Node: db.addNode(d.Node), Span: window.Span{From: end - int64(d.GapSeconds), To: end},
-		Serial: db.appliedState.ingestedValueCount, Sketch: h.copyAsCompactSketch(d.Sketch),
-	}
-	h.gaps = append(h.gaps, g)
-	h.sizeBytes += deltaOverheadBytes + int64(len(g.Sketch))
-	m.addGapSpans(g.Span)
-}
-
 // addGapSpans records that the metric may have gap rows for the given spans. DB.mu is held.
 func (m *metric) addGapSpans(spans ...window.Span) {
 	for _, s := range spans {

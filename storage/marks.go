@@ -86,59 +86,6 @@ func MarkHash(value []byte) uint64 { return marks.Hash(value) }
 // IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
 func IsStreamKey(key MarkKey) bool { return marks.IsStreamKey(key) }
 
-// markExpiryClockMs returns the current time for the automatic expiry of marks. From ClusterFormat2
-// on, only log entries may remove marks. It then returns 0, a time at which no mark has expired.
-func (db *DB) markExpiryClockMs() int64 {
-	if db.cluster.Format >= ClusterFormat2 {
-		return 0
-	}
-	return db.appliedState.expiryClockMs
-}
-
-func (db *DB) applyWriteWithMarks(m *Marked, index uint64) Outcome {
-	if !db.preconditionsHold(m) {
-		return Outcome{Status: Moved, Index: index}
-	}
-	if !db.ingestDeltas(m.Deltas, index) {
-		return Outcome{Status: TotalOverflow, Index: index}
-	}
-	db.applyLivenessReports(m.Reports)
-	if s := m.Sender; s != nil {
-		db.editMarks().SetSender(s.Key, s.Value)
-	}
-	for _, mark := range m.Marks {
-		db.editMarks().Set(mark.Key, mark.Value, m.Forget)
-	}
-	return Outcome{Status: Applied, Index: index}
-}
-
-// preconditionsHold reports whether all compare-and-swap conditions of m hold.
-func (db *DB) preconditionsHold(m *Marked) bool {
-	for _, mark := range m.Marks {
-		if hash, _ := db.marks.Find(mark.Key, db.markExpiryClockMs()); hash != mark.Before {
-			return false
-		}
-	}
-	if s := m.Sender; s != nil {
-		if hash, _ := db.marks.Find(s.Key, db.markExpiryClockMs()); hash != s.Before && hash != marks.Hash(s.Value) {
-			return false
-		}
-	}
-	_, size := db.marks.Family(m.Family, 0)
-	return m.Family == 0 || size == int(m.FamilySize)
-}
-
-func (db *DB) editMarks() marks.Editor {
-	return db.marks.Edit(&db.currentHead.changedMarks, db.appliedState.clockMs)
-}
-
-// dropExpiredMarks deletes the marks that have expired. It does nothing from ClusterFormat2 on.
-func (db *DB) dropExpiredMarks() {
-	if clockMs := db.markExpiryClockMs(); clockMs != 0 {
-		db.editMarks().DropExpired(clockMs)
-	}
-}
-
 // writeMarks writes the marks that changed in the frozen head.
 func (f *flusher) writeMarks() {
 	f.frozenHead.changedMarks.Write(f.writer, f.newState.markCount, func(i int) { f.yielder.maybeYield(i, deltasPerYield) })

@@ -1,10 +1,6 @@
 package storage
 
-import (
-	"time"
-
-	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
-)
+import "github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 
 const (
 	// WindowSize is how many batches of one producer may be in flight: 64. A sequence number more than
@@ -34,18 +30,6 @@ type ProducerState struct {
 	// may not identify a batch: after a recovery, the cluster can assign it to a different request
 	// with an idempotency key.
 	Hashes []uint64
-}
-
-// producerEvictionInterval is how often, by the expiry clock, expired producers are removed from
-// memory.
-const producerEvictionInterval = time.Hour
-
-func (db *DB) evictExpiredProducers() {
-	if db.appliedState.expiryClockMs >= db.lastProducerEvictionMs+producerEvictionInterval.Milliseconds() {
-		db.producers.DropExpired(db.appliedState.expiryClockMs)
-		db.dropExpiredMarks()
-		db.lastProducerEvictionMs = db.appliedState.expiryClockMs
-	}
 }
 
 // writeProducers applies the frozen head's batches to the stored deduplication table, and writes

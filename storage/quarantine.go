@@ -3,58 +3,8 @@ package storage
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
-
-// A quarantine hides values from queries without losing them. Each affected metric gets a shadow: a
-// hidden metric with its own tiers and counters, which listings and selectors skip. A quarantine
-// moves the stored values from the metric to its shadow, and matching values that arrive later go
-// there directly. A release moves them back. The metric therefore gives the same results, byte for
-// byte, as if it had never received the quarantined values, and the shadow as if it had received
-// only those.
-//
-// For an arriving value, the last active rule that matches it decides.
-
-// setQuarantineRules replaces the quarantine rules and recompiles them. DB.mu is held.
-func (db *DB) setQuarantineRules(l quarantineRuleList) {
-	db.appliedState.quarantineRules, db.quarantineRuleIndex = l, l.compile()
-	db.currentHead.needsFlush = true
-}
-
-// applyQuarantine applies a log entry that starts or releases a quarantine. The next flush moves
-// the affected values to or from the shadow metric. The head keeps values that arrive after this
-// entry separate, so that the flush does not move them too.
-func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
-	result := db.alignDeleteSpan(&q.Deletion, false)
-	if result.Refused || db.cluster.ID == "" {
-		return result
-	}
-	next, known, err := db.appliedState.quarantineRules.withRule(q, db.newScopeResolver(), index, db.appliedState.clockMs)
-	if err != nil {
-		result.Refused, result.Full = true, true
-		return result
-	}
-	if result.Known = known; !known {
-		db.setQuarantineRules(next)
-	}
-	from, into := "", rows.ShadowMark
-	if q.Release {
-		from, into = into, from
-	}
-	metrics := db.catalogue.metricsAffectedByRemoval(from, q.Metric, db.cluster.Format)
-	for _, r := range db.queueRemovals(metrics, &q.Deletion, index, result.Aligned, &result.results) {
-		source := db.catalogue.metrics[r.metric]
-		target, _ := db.catalogue.ensureMetric(into + string(source.nameWithLabels()))
-		r.isQuarantineOrRelease, r.removesWholeMetric, r.destinationMetric, target.lastChangeLogIndex = true, false, target.number, index
-		target.nodeSetIncomplete = true
-		target.addGapSpans(source.gapSpans...)
-		if !source.valueSpan.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
-			target.extendValueSpan(source.valueSpan.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
-		}
-	}
-	return result
-}
 
 // Rulings returns the active and the recently ended quarantine rules, in log order, and the applied
 // index of the list.

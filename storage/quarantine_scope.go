@@ -30,15 +30,6 @@ type ruleScope struct {
 	ordinaryLabels, resourceLabels map[string]bool
 }
 
-// newScopeResolver returns a helper that compares quarantine rules by the metrics that they select.
-// It returns nil before ClusterFormat2. DB.mu is held.
-func (db *DB) newScopeResolver() *ruleScopeResolver {
-	if db.cluster.Format < ClusterFormat2 {
-		return nil
-	}
-	return &ruleScopeResolver{catalogue: db.catalogue, scopesByText: make(map[string]*ruleScope)}
-}
-
 func (s *ruleScopeResolver) resolve(text string) *ruleScope {
 	if sc := s.scopesByText[text]; sc != nil {
 		return sc
@@ -195,12 +186,6 @@ func (s *quarantineRuleIndex) rulesFor(metric string, format ClusterFormat) *met
 	}
 	s.cachedRulesByMetric[strings.Clone(metric)] = w // copy the metric string, which may point into a log entry
 	return w
-}
-
-// quarantineRulesFor returns the active rules that select a metric, or nil if there are none. DB.mu
-// is held for writing.
-func (db *DB) quarantineRulesFor(metric string) *metricQuarantineRules {
-	return db.quarantineRuleIndex.rulesFor(metric, db.cluster.Format)
 }
 
 // isQuarantined reports whether the rules quarantine a node's value in the bucket at start. It is

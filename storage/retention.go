@@ -32,36 +32,6 @@ func (s *state) advanceClock(ms int64) {
 	s.forgetRewindIfCaughtUp()
 }
 
-// acceptClockJump resumes expiry after a jump of the log clock.
-func (db *DB) acceptClockJump() {
-	db.appliedState.expirySuspendedAtMs, db.appliedState.expiryClockMs = 0, db.appliedState.clockMs
-	db.appliedState.forgetRewindIfCaughtUp()
-	db.evictExpiredProducers()
-	db.advanceRetentionCutoffs()
-}
-
-// changeRetention replaces the retention periods of the tiers.
-func (db *DB) changeRetention(tiers window.Tiers) {
-	if db.cluster.ID == "" || !db.cluster.Tiers.SameWidths(tiers) {
-		return
-	}
-	db.cluster.Tiers = slices.Clone(tiers)
-	db.currentHead.needsFlush = true
-	db.advanceRetentionCutoffs()
-}
-
-// advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move
-// back, because older rows may already be deleted.
-func (db *DB) advanceRetentionCutoffs() {
-	if db.cluster.ID == "" {
-		return
-	}
-	cutoffs, moved := db.appliedState.cutoffs, db.appliedState.cutoffsFor(db.cluster.Tiers)
-	if !slices.Equal(moved.nodeRows, cutoffs.nodeRows) || !slices.Equal(moved.fleetRows, cutoffs.fleetRows) {
-		db.appliedState.cutoffs = moved
-	}
-}
-
 // cutoffsFor returns the retention cutoffs that the given tiers would have at the current expiry
 // clock. No returned cutoff is earlier than the current one.
 func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {

@@ -32,7 +32,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
-	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -141,28 +140,20 @@ type DB struct {
 	writeLock chan struct{}    // semaphore of size 1, held to flush, replace or close the file
 	fileCache flushedFileCache // guarded by writeLock
 
-	mu                     sync.RWMutex // guards the fields below
-	file                   *boltfile.File
-	catalogue              *catalogue
-	appliedState           state
-	flushedState           state // state in the file after the last flush
-	cluster                Cluster
-	raftConfig             raftConfiguration
-	producers              *dedup.Table
-	marks                  *marks.Table
-	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
-	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
-	lastFlushIndex         uint64               // applied index at the last flush or file replacement
-	nextRollupAt           int64                // log clock, in seconds, at which the next rollup is due
-	currentHead            *head
-	frozenHead             *head         // the head that a flush is writing, or nil
-	maintenanceRunning     bool          // a rollup or totals transaction is running, so the next flush must wait
-	compacting             bool          // the file is being compacted, so flushes must wait
-	headHasCapacity        chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
-	indexWaiters           []indexWaiter
-	snapshotReaders        map[*snapshotReader]struct{}
-	closed                 bool
-	fatalErr               error
+	mu   sync.RWMutex // guards the fields below
+	file *boltfile.File
+	stateMachine
+	flushedState       state         // state in the file after the last flush
+	lastFlushIndex     uint64        // applied index at the last flush or file replacement
+	nextRollupAt       int64         // log clock, in seconds, at which the next rollup is due
+	frozenHead         *head         // the head that a flush is writing, or nil
+	maintenanceRunning bool          // a rollup or totals transaction is running, so the next flush must wait
+	compacting         bool          // the file is being compacted, so flushes must wait
+	headHasCapacity    chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
+	indexWaiters       []indexWaiter
+	snapshotReaders    map[*snapshotReader]struct{}
+	closed             bool
+	fatalErr           error
 
 	flushRequests        chan struct{} // signals the background goroutine to flush
 	stopped              chan struct{} // closed by Close, or when a write first fails
@@ -257,12 +248,8 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 // installFile makes a loaded file the current state. The caller holds writeLock and DB.mu, unless
 // db is not shared yet.
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
-	db.file, db.catalogue, db.appliedState, db.cluster, db.raftConfig = file, l.catalogue, l.state, l.cluster, l.raftConfig
-	db.catalogue.appliedIndexAtOpen, db.catalogue.lastChangeLogIndex = l.state.index, l.state.index
-	db.producers = l.storedProducers.CloneTable()
-	db.marks = l.marks
-	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
-	db.flushedState, db.quarantineRuleIndex = l.state, l.state.quarantineRules.compile()
+	db.restore(l)
+	db.file, db.flushedState, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = file, l.state, nil, l.state.index, 0
 	db.fileCache = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalSets: l.totalSets}
 	db.cacheCommittedTotalSets(nil)
 }

@@ -210,37 +210,6 @@ func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 	}
 }
 
-// hasTotalsToPlan reports whether any metric name is waiting for planTotals to reconsider its
-// totals.
-func (db *DB) hasTotalsToPlan() bool {
-	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesAwaitingTotalsPlan) > 0
-}
-
-// planTotals switches sets of totals on or off for the metric names that have grown, and returns
-// the changed sets. After a change, the caller must begin the next head before it releases DB.mu.
-func (db *DB) planTotals() (changed []*totalSet) {
-	if !db.hasTotalsToPlan() {
-		return nil
-	}
-	c := db.catalogue
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, f := range c.familiesAwaitingTotalsPlan {
-		p := totalsPlanner{totalsPolicy: db.totalsPolicy, catalogue: c, family: f}
-		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalSets) > 0 {
-			p.planWholeNameTotal()
-			p.planLabelTotals()
-		}
-		changed, f.needsTotalsPlan = append(changed, p.changedTotalSets...), false
-	}
-	for _, g := range changed {
-		g.firstHeadWithDeltas = db.currentHead.sequenceNumber + 1
-	}
-	c.familiesAwaitingTotalsPlan = nil
-	db.appliedState.numTotalSets, db.appliedState.numTotals = uint32(len(c.totalSets)), uint32(len(c.totals))
-	return changed
-}
-
 // totalsPlanner decides which totals one metric name should have.
 type totalsPlanner struct {
 	totalsPolicy

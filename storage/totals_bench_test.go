@@ -42,6 +42,6 @@ func BenchmarkTotals_Plan(b *testing.B) {
 				i%3, i%101, i%101%10, i%7, i%5, i%499, i%11))
 		}
 		b.StartTimer()
-		db.planTotals()
+		db.planTotals(db.totalsPolicy)
 	}
 }

@@ -1,0 +1,481 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// stateMachine is the in-memory state, with the rules by which log entries change it. It is
+// deterministic, and knows nothing of the file, of flushes or of readers. It is not safe for concurrent
+// use: its owner holds DB.mu.
+type stateMachine struct {
+	appliedState state
+	cluster      Cluster
+	raftConfig   raftConfiguration
+	catalogue    *catalogue
+	producers    *dedup.Table
+	marks        *marks.Table
+	currentHead  *head // changes since the last call of freeze
+
+	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
+	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
+}
+
+// restore replaces the state with that of a file.
+func (sm *stateMachine) restore(l *loadedFile) {
+	sm.appliedState, sm.cluster, sm.raftConfig = l.state, l.cluster, l.raftConfig
+	sm.catalogue, sm.producers, sm.marks = l.catalogue, l.storedProducers.CloneTable(), l.marks
+	sm.catalogue.appliedIndexAtOpen, sm.catalogue.lastChangeLogIndex = l.state.index, l.state.index
+	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile()
+}
+
+// freeze begins a new head. It returns the old one, together with the state as of its last entry and
+// the result of planTotals.
+func (sm *stateMachine) freeze(changedSets []*totalSet) *head {
+	h := sm.currentHead
+	h.stateAtFreeze, h.cluster, h.raftConfig, h.changedTotalSets = sm.appliedState, sm.cluster, sm.raftConfig, changedSets
+	sm.currentHead = newHead()
+	sm.currentHead.sequenceNumber = h.sequenceNumber + 1
+	return h
+}
+
+// hasTotalsToPlan reports whether any metric name is waiting for planTotals to reconsider its
+// totals.
+func (sm *stateMachine) hasTotalsToPlan() bool {
+	return sm.cluster.Format >= ClusterFormat4 && len(sm.catalogue.familiesAwaitingTotalsPlan) > 0
+}
+
+// planTotals switches sets of totals on or off for the metric names that have grown, and returns
+// the changed sets. After a change, the caller must begin the next head before the next entry.
+func (sm *stateMachine) planTotals(policy totalsPolicy) (changed []*totalSet) {
+	if !sm.hasTotalsToPlan() {
+		return nil
+	}
+	c := sm.catalogue
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, f := range c.familiesAwaitingTotalsPlan {
+		p := totalsPlanner{totalsPolicy: policy, catalogue: c, family: f}
+		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalSets) > 0 {
+			p.planWholeNameTotal()
+			p.planLabelTotals()
+		}
+		changed, f.needsTotalsPlan = append(changed, p.changedTotalSets...), false
+	}
+	for _, g := range changed {
+		g.firstHeadWithDeltas = sm.currentHead.sequenceNumber + 1
+	}
+	c.familiesAwaitingTotalsPlan = nil
+	sm.appliedState.numTotalSets, sm.appliedState.numTotals = uint32(len(c.totalSets)), uint32(len(c.totals))
+	return changed
+}
+
+// applyEntry applies the next log entry. After an error nothing has changed.
+func (sm *stateMachine) applyEntry(e *Entry) ([]Outcome, error) {
+	if err := sm.checkEntry(e); err != nil {
+		return nil, err
+	}
+	sm.catalogue.mu.Lock()
+	defer sm.catalogue.mu.Unlock()
+	var outcomes []Outcome
+	sm.appliedState.advanceClock(e.ClockMs)
+	sm.evictExpiredProducers()
+	sm.advanceRetentionCutoffs()
+	sm.catalogue.evictInactiveSeries(sm.appliedState.clockMs)
+	switch e.Kind {
+	case KindInit:
+		sm.applyInit(e.Cluster)
+	case KindFormat:
+		sm.enableFormat(e.Format)
+	case KindRetention:
+		sm.changeRetention(e.Tiers)
+	case KindAcceptClock:
+		sm.acceptClockJump()
+	case KindSetClock:
+		sm.setClock(e.SetMs)
+	case KindCoarse:
+		sm.appliedState.coarseSpans = sm.appliedState.coarseSpans.withSpans(e.Coarse, sm.cluster.Tiers, sm.appliedState.cutoffs)
+		sm.currentHead.needsFlush = true
+	case KindToken:
+		sm.appliedState.tokens = sm.appliedState.tokens.withToken(e.Token)
+		sm.currentHead.needsFlush = true
+	case KindDelete:
+		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: sm.applyDelete(e.Deletion, e.Index)}}
+		sm.catalogue.recordMetricChange(e.Deletion.Metric, e.Index)
+	case KindQuarantine:
+		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: sm.applyQuarantine(e.Quarantine, e.Index)}}
+		sm.catalogue.recordMetricChange(e.Quarantine.Metric, e.Index)
+	case KindBatches:
+		outcomes = make([]Outcome, len(e.Batches))
+		for i := range e.Batches {
+			outcomes[i] = sm.applyBatch(&e.Batches[i], e.Index)
+		}
+	case KindMarked:
+		outcomes = make([]Outcome, len(e.Marked))
+		for i := range e.Marked {
+			outcomes[i] = sm.applyWriteWithMarks(&e.Marked[i], e.Index)
+		}
+	}
+	sm.setAppliedIndex(e.Index, e.Term)
+	return outcomes, nil
+}
+
+// checkEntry returns an error for an entry that this member cannot apply. Skipping it instead would
+// make the members diverge.
+func (sm *stateMachine) checkEntry(e *Entry) error {
+	switch {
+	case e.Kind == KindTick, e.Kind == KindAcceptClock, e.Kind == KindVerify, e.Kind == KindSetClock:
+		return nil
+	case e.Kind == KindRetention:
+		return e.Tiers.Check()
+	case e.Kind == KindDelete && e.Deletion == nil:
+		return errors.New("delete entry has no payload")
+	case e.Kind == KindDelete:
+		return e.Deletion.Check()
+	case e.Kind == KindQuarantine && e.Quarantine == nil:
+		return errors.New("quarantine entry has no payload")
+	case e.Kind == KindQuarantine:
+		return e.Quarantine.Check()
+	case e.Kind == KindToken && e.Token == nil:
+		return errors.New("token entry has no payload")
+	case e.Kind == KindToken && sm.cluster.ID != "":
+		return e.Token.Check()
+	case e.Kind == KindInit && e.Cluster == nil:
+		return errors.New("init entry has no cluster settings")
+	case e.Kind == KindInit:
+		return e.Cluster.check()
+	case (e.Kind == KindBatches || e.Kind == KindCoarse || e.Kind == KindToken || e.Kind == KindMarked || e.Kind == KindFormat) && sm.cluster.ID == "":
+		return ErrNotInitialised
+	case e.Kind == KindFormat:
+		return e.Format.check()
+	case e.Kind == KindCoarse:
+		for i := range e.Coarse {
+			if err := e.Coarse[i].Check(); err != nil {
+				return err
+			}
+		}
+		return nil
+	case e.Kind == KindBatches, e.Kind == KindMarked:
+		return nil
+	}
+	return fmt.Errorf("entry kind %d is not known to this version: update this member", e.Kind)
+}
+
+// setAppliedIndex records the applied index, and the sizes of the tables at that index.
+func (sm *stateMachine) setAppliedIndex(index, term uint64) {
+	sm.appliedState.index, sm.appliedState.term = index, term
+	sm.appliedState.metricCount, sm.appliedState.nodeCount = uint32(len(sm.catalogue.metrics)), sm.catalogue.nodes.Len()
+	sm.appliedState.markCount = uint32(sm.marks.Len())
+	sm.appliedState.numTotals = uint32(len(sm.catalogue.totals))
+}
+
+// applyInit stores the cluster settings. It does nothing if an earlier KindInit entry has already
+// set them.
+func (sm *stateMachine) applyInit(c *Cluster) {
+	if sm.cluster.ID != "" {
+		return
+	}
+	sm.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
+	sm.appliedState.initTiers(len(c.Tiers))
+	sm.catalogue.recentSeries.baseWidth = c.Tiers.Base()
+	// Do not suspend expiry: a new cluster has no data that a clock jump could expire.
+	sm.appliedState.expirySuspendedAtMs, sm.appliedState.expiryClockMs = 0, sm.appliedState.clockMs
+	sm.currentHead.needsFlush = true
+	sm.advanceRetentionCutoffs()
+}
+
+// enableFormat applies an entry of KindFormat.
+func (sm *stateMachine) enableFormat(f ClusterFormat) {
+	if f > sm.cluster.Format {
+		if sm.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
+			sm.appliedState.livenessEnabledAt = max(1, sm.appliedState.clockMs/1000)
+		}
+		// drop them now: from format 2 on, an expired mark in the file would become valid again
+		sm.dropExpiredMarks()
+		sm.cluster.Format = f
+		sm.currentHead.needsFlush = true
+	}
+}
+
+// changeRetention replaces the retention periods of the tiers.
+func (sm *stateMachine) changeRetention(tiers window.Tiers) {
+	if sm.cluster.ID == "" || !sm.cluster.Tiers.SameWidths(tiers) {
+		return
+	}
+	sm.cluster.Tiers = slices.Clone(tiers)
+	sm.currentHead.needsFlush = true
+	sm.advanceRetentionCutoffs()
+}
+
+// advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move
+// back, because older rows may already be deleted.
+func (sm *stateMachine) advanceRetentionCutoffs() {
+	if sm.cluster.ID == "" {
+		return
+	}
+	cutoffs, moved := sm.appliedState.cutoffs, sm.appliedState.cutoffsFor(sm.cluster.Tiers)
+	if !slices.Equal(moved.nodeRows, cutoffs.nodeRows) || !slices.Equal(moved.fleetRows, cutoffs.fleetRows) {
+		sm.appliedState.cutoffs = moved
+	}
+}
+
+// acceptClockJump resumes expiry after a jump of the log clock.
+func (sm *stateMachine) acceptClockJump() {
+	sm.appliedState.expirySuspendedAtMs, sm.appliedState.expiryClockMs = 0, sm.appliedState.clockMs
+	sm.appliedState.forgetRewindIfCaughtUp()
+	sm.evictExpiredProducers()
+	sm.advanceRetentionCutoffs()
+}
+
+// setClock rewinds the log clock, if checkSetClock allows it.
+func (sm *stateMachine) setClock(ms int64) {
+	if sm.cluster.ID == "" || sm.appliedState.checkSetClock(ms) != nil {
+		return
+	}
+	s := &sm.appliedState
+	// The rewind must not revive expired producers that are still in memory. Remove them now, and
+	// queue the change so that the flush removes them from the file too.
+	expiry := sm.producers.DropExpired(s.expiryClockMs)
+	sm.currentHead.producerChanges = append(sm.currentHead.producerChanges, expiry)
+	sm.dropExpiredMarks()
+	sm.currentHead.needsFlush = true
+	if s.peakClockMs == 0 {
+		s.peakClockMs, s.peakExpiryClockMs = s.clockMs, s.expiryClockMs
+	}
+	s.peakClockMs, s.peakExpiryClockMs = max(s.peakClockMs, s.clockMs), max(s.peakExpiryClockMs, s.expiryClockMs)
+	s.clockMs, s.expiryClockMs, s.expirySuspendedAtMs = ms, ms, 0
+	sm.lastProducerEvictionMs = ms
+	sm.editMarks().LowerWatermark()
+	sm.advanceRetentionCutoffs()
+}
+
+// producerEvictionInterval is how often, by the expiry clock, expired producers are removed from
+// memory.
+const producerEvictionInterval = time.Hour
+
+func (sm *stateMachine) evictExpiredProducers() {
+	if sm.appliedState.expiryClockMs >= sm.lastProducerEvictionMs+producerEvictionInterval.Milliseconds() {
+		sm.producers.DropExpired(sm.appliedState.expiryClockMs)
+		sm.dropExpiredMarks()
+		sm.lastProducerEvictionMs = sm.appliedState.expiryClockMs
+	}
+}
+
+func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
+	status, rejected := sm.producers.Classify(b.header(), sm.appliedState.expiryClockMs, sm.appliedState.dedupCutoffMs())
+	if status != dedup.Applied {
+		return Outcome{Status: Status(status), Refused: rejected, Index: index}
+	}
+	if !sm.ingestDeltas(b.Deltas, index) {
+		return Outcome{Status: TotalOverflow, Index: index}
+	}
+	change := sm.producers.Record(b.header(), sm.appliedState.producerLastActiveMs(b), sm.appliedState.expiryClockMs)
+	sm.currentHead.producerChanges = appendDoubling(sm.currentHead.producerChanges, change)
+	sm.currentHead.sizeBytes += deltaOverheadBytes
+	for i := range b.Sums {
+		if sm.quarantineRulesFor(b.Sums[i].Metric) != nil {
+			continue // the leader's merge of the batch may include deltas that are now quarantined
+		}
+		m, _ := sm.catalogue.ensureMetric(b.Sums[i].Metric)
+		sm.currentHead.attachPremergedBatch(m, sm.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
+	}
+	return Outcome{Status: Applied, Refused: rejected, Index: index}
+}
+
+func (sm *stateMachine) applyWriteWithMarks(m *Marked, index uint64) Outcome {
+	if !sm.preconditionsHold(m) {
+		return Outcome{Status: Moved, Index: index}
+	}
+	if !sm.ingestDeltas(m.Deltas, index) {
+		return Outcome{Status: TotalOverflow, Index: index}
+	}
+	sm.applyLivenessReports(m.Reports)
+	if s := m.Sender; s != nil {
+		sm.editMarks().SetSender(s.Key, s.Value)
+	}
+	for _, mark := range m.Marks {
+		sm.editMarks().Set(mark.Key, mark.Value, m.Forget)
+	}
+	return Outcome{Status: Applied, Index: index}
+}
+
+// preconditionsHold reports whether all compare-and-swap conditions of m hold.
+func (sm *stateMachine) preconditionsHold(m *Marked) bool {
+	for _, mark := range m.Marks {
+		if hash, _ := sm.marks.Find(mark.Key, sm.markExpiryClockMs()); hash != mark.Before {
+			return false
+		}
+	}
+	if s := m.Sender; s != nil {
+		if hash, _ := sm.marks.Find(s.Key, sm.markExpiryClockMs()); hash != s.Before && hash != marks.Hash(s.Value) {
+			return false
+		}
+	}
+	_, size := sm.marks.Family(m.Family, 0)
+	return m.Family == 0 || size == int(m.FamilySize)
+}
+
+func (sm *stateMachine) editMarks() marks.Editor {
+	return sm.marks.Edit(&sm.currentHead.changedMarks, sm.appliedState.clockMs)
+}
+
+// markExpiryClockMs returns the current time for the automatic expiry of marks. From ClusterFormat2
+// on, only log entries may remove marks. It then returns 0, a time at which no mark has expired.
+func (sm *stateMachine) markExpiryClockMs() int64 {
+	if sm.cluster.Format >= ClusterFormat2 {
+		return 0
+	}
+	return sm.appliedState.expiryClockMs
+}
+
+// dropExpiredMarks deletes the marks that have expired. It does nothing from ClusterFormat2 on.
+func (sm *stateMachine) dropExpiredMarks() {
+	if clockMs := sm.markExpiryClockMs(); clockMs != 0 {
+		sm.editMarks().DropExpired(clockMs)
+	}
+}
+
+// ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
+// values would exceed MaxTotal.
+func (sm *stateMachine) ingestDeltas(deltas []Delta, index uint64) bool {
+	total := sm.appliedState.ingestedValueCount
+	for i := range deltas {
+		if deltas[i].Count > MaxTotal-total {
+			return false
+		}
+		total += deltas[i].Count
+	}
+	sm.currentHead.needsFlush = true
+	var m *metric
+	for i := range deltas {
+		m = sm.applyDelta(&deltas[i], m, index)
+		sm.appliedState.ingestedValueCount += deltas[i].Count
+	}
+	return true
+}
+
+// applyDelta appends one delta to the head and returns the delta's metric. m is the metric of the
+// previous delta, or nil; it usually saves a catalogue lookup.
+func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64) *metric {
+	if d.Count == 0 {
+		return m
+	}
+	start, name := sm.cluster.Tiers.Base().Floor(d.Start), d.Metric
+	if w := sm.quarantineRulesFor(name); w.isQuarantined(d.Node, start) {
+		name = w.quarantineMetricName
+	}
+	if m == nil || m.name != name {
+		m = sm.addMetric(name)
+	}
+	node := sm.addNode(d.Node)
+	m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
+	m.extendValueSpan(window.Span{From: start, To: start + 1})
+	sm.catalogue.addSeries(m, node)
+	sm.catalogue.nodeTimeBounds.Widen(node, start, start)
+	sm.applyLivenessSignal(m, node, start, rows.SignalValue)
+	sm.currentHead.add(m.number, start, node, d, start < sm.appliedState.cutoffs.fleetRows[0])
+	sm.currentHead.addToTotals(m.containingTotals, start)
+	if d.GapSeconds > 0 && sm.cluster.Format >= ClusterFormat7 {
+		sm.applyGap(m, d)
+	}
+	return m
+}
+
+// addMetric returns the metric with the given name and labels, adding it to the catalogue if
+// needed.
+func (sm *stateMachine) addMetric(name string) *metric {
+	m, isNew := sm.catalogue.ensureMetric(name)
+	if isNew {
+		sm.currentHead.sizeBytes += int64(len(name))
+	}
+	return m
+}
+
+// addNode returns the number of a node, which it adds to the catalogue if needed.
+func (sm *stateMachine) addNode(id string) uint32 {
+	node, isNew := sm.catalogue.ensureNode(id)
+	if isNew {
+		sm.currentHead.sizeBytes += int64(len(id))
+		sm.catalogue.recentSeries.metricsByNode.AddNode(node, sm.appliedState.clockMs/60_000)
+	}
+	return node
+}
+
+// applyGap adds the gap row of a delta to the head. The delta was just added to m.
+func (sm *stateMachine) applyGap(m *metric, d *Delta) {
+	h, end := sm.currentHead, sm.cluster.Tiers.Base().Bucket(d.Start).End()
+	g := rows.Gap{
+		Metric: m.number, Node: sm.addNode(d.Node), Span: window.Span{From: end - int64(d.GapSeconds), To: end},
+		Serial: sm.appliedState.ingestedValueCount, Sketch: h.copyAsCompactSketch(d.Sketch),
+	}
+	h.gaps = append(h.gaps, g)
+	h.sizeBytes += deltaOverheadBytes + int64(len(g.Sketch))
+	m.addGapSpans(g.Span)
+}
+
+// quarantineRulesFor returns the active rules that select a metric, or nil if there are none.
+func (sm *stateMachine) quarantineRulesFor(metric string) *metricQuarantineRules {
+	return sm.quarantineRuleIndex.rulesFor(metric, sm.cluster.Format)
+}
+
+// applyLivenessReports applies the liveness reports of a log entry.
+func (sm *stateMachine) applyLivenessReports(list []SeriesReport) {
+	if sm.cluster.Format < ClusterFormat2 {
+		return
+	}
+	for _, r := range list {
+		if sm.cluster.Format >= ClusterFormat6 && !r.Ended {
+			sm.addMetric(r.Metric)
+			sm.addNode(r.Node)
+		}
+		m := sm.catalogue.metricsByName[r.Metric]
+		node, ok := sm.catalogue.nodeNumber(r.Node)
+		if m == nil || !ok {
+			continue
+		}
+		sm.applyLivenessSignal(m, node, sm.cluster.Tiers.Base().Floor(r.At), r.signal())
+	}
+}
+
+// applyLivenessSignal records a value, report or end of a series in the base bucket that starts at
+// the given time.
+func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, signal rows.Signal) {
+	if m.holdsQuarantinedValues {
+		// A quarantined value counts as liveness of the original metric, not of the hidden metric
+		// that stores it.
+		if m = sm.catalogue.metricsByName[m.name[len(rows.ShadowMark):]]; m == nil {
+			return
+		}
+	}
+	if at < window.MinTime || at >= window.MaxTime {
+		return
+	}
+	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
+	sm.catalogue.extendLiveTimeBounds(m, node, span)
+	sm.catalogue.recentSeries.recordWrite(m, node, span, sm.appliedState.clockMs/60_000)
+	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
+	sm.appendLivenessEvent(livenessEvent{key: key, bucketStartOrNodeMask: at, nodeIndexInGroup: uint8(node % rows.GroupSize), signal: signal})
+}
+
+// appendLivenessEvent appends an event to the head.
+func (sm *stateMachine) appendLivenessEvent(e livenessEvent) {
+	if sm.cluster.Format < ClusterFormat2 {
+		return
+	}
+	h, clock := sm.currentHead, sm.appliedState.currentLivenessLogTime()
+	l := &h.liveness
+	if n := len(l.logTimes); n == 0 || l.logTimes[n-1] != clock {
+		l.logTimes = append(l.logTimes, clock)
+	}
+	e.logTimeIndex = uint32(len(l.logTimes) - 1)
+	l.events = appendDoubling(l.events, e)
+	h.sizeBytes += livenessEventBytes
+	h.needsFlush = true
+}
