@@ -30,15 +30,17 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 			for _, d := range byNode { deltas = append(deltas, d) }`,
 	},
 	{
-		name: "no producers in the file", file: "storage/producers.go",
-		before:      "t.Write(f.writer)",
-		bug:         "return",
+		name: "no producers in the file", file: "storage/flusher.go",
+		before:      "if !f.isMaintenance {\n\t\tf.flusher.producers",
+		bug:         "h.producerChanges = nil",
 		storageTest: "TestModel_AnyInterleaving",
 	},
 	{
-		name: "the producers of the live head in the file", file: "storage/producers.go",
-		before:      "t.Write(f.writer)",
-		bug:         "f.db.mu.Lock(); h := f.db.currentHead; t.Replay(h.producerChanges, 0); h.producerChanges = nil; f.db.mu.Unlock()",
+		name: "the producers of the live head in the file", file: "storage/flush.go",
+		before: "written, err := db.flusher.writeHead(",
+		bug: `db.mu.Lock()
+			h.producerChanges, db.currentHead.producerChanges = append(h.producerChanges, db.currentHead.producerChanges...), nil
+			db.mu.Unlock()`,
 		storageTest: "TestCrash_WhileTheNextHeadIsFilled",
 	},
 	{
@@ -48,15 +50,15 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		storageTest: "TestModel_AnyInterleaving",
 	},
 	{
-		name: "a delete removes later values", file: "storage/flush_rows.go",
-		before: "if err := f.planRemoval(c.removal); err != nil {",
-		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric); err != nil { return err }
+		name: "a delete removes later values", file: "storage/flusher.go",
+		before: "if err := remover.planRemoval(c.removal); err != nil {",
+		bug: `if err := f.writeRows(f.frozenHead.bucketsByMetric, remover.applyRemovalsBeforeWrite); err != nil { return err }
 			h := *f.frozenHead; h.bucketsByMetric = nil; f.frozenHead = &h`,
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
 	{
-		name: "late values meet a delete", file: "storage/delete_rows.go",
-		before:      "for i := range f.fileState.pendingRemovals {\n\t\tr := &f.fileState.pendingRemovals[i]\n\t\tfor j := range parts {",
+		name: "late values meet a delete", file: "storage/remover.go",
+		before:      "for i := range rm.fileState.pendingRemovals {\n\t\tr := &rm.fileState.pendingRemovals[i]\n\t\tfor j := range parts {",
 		bug:         "return nil",
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},

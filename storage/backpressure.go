@@ -14,7 +14,7 @@ const (
 // next flush cannot start. A running flush, compaction or maintenance transaction blocks the next
 // flush. DB.mu is held.
 func (db *DB) isHeadBackedUp(times int64) bool {
-	return (db.frozenHead != nil || db.compacting || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes
+	return (db.frozenHead != nil || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes
 }
 
 // Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice
@@ -43,22 +43,5 @@ func (db *DB) waitForHeadCapacity() {
 		case <-drained:
 		case <-db.stopped:
 		}
-	}
-}
-
-// wakeBlockedApply wakes an Apply that is blocked on a full head. DB.mu is held.
-func (db *DB) wakeBlockedApply() {
-	if db.headHasCapacity != nil {
-		close(db.headHasCapacity)
-		db.headHasCapacity = nil
-	}
-}
-
-// setCompacting records whether a compaction is blocking flushes.
-func (db *DB) setCompacting(on bool) {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.compacting = on; !on {
-		db.wakeBlockedApply()
 	}
 }

@@ -214,3 +214,11 @@ func (r *Removal) Wait(ctx context.Context) (Removed, error) {
 	removed.Aside = aside.Values
 	return removed, err
 }
+
+// Rulings returns the active and the recently ended quarantine rules, in log order, and the applied
+// index of the list.
+func (db *DB) Rulings() ([]Ruling, uint64) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return slices.Clone(db.appliedState.quarantineRules), db.appliedState.index
+}

@@ -329,16 +329,11 @@ func TestDelete_IsDeferredAfterALargeHead(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...)))
 	mustApply(t, db, deletion(3, 1000, "m", allTime, "a"))
-	h, file, err := db.freezeHead()
+	f, err := db.flusher.writeHead(db.file, db.freezeHead(), defaultRowsPerTx, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer file.Release()
-	f := newFlusher(db, h)
-	if err := f.run(file); err != nil {
-		t.Fatal(err)
-	}
-	if left := len(f.newState.pendingRemovals); left != 1 || f.rowsDropped > 1 {
+	if left := len(db.flusher.state.pendingRemovals); left != 1 || f.rowsDropped > 1 {
 		t.Errorf("%d deletes are left after the transaction of the head, which has deleted %d rows; want 1 and at most 1", left, f.rowsDropped)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 var (
@@ -66,3 +67,11 @@ func newDamagedError(table, key string, err error) *DamagedError {
 func damagedIn(table string) func(key string, err error) error {
 	return func(key string, err error) error { return newDamagedError(table, key, err) }
 }
+
+// describeRow describes a row for error messages.
+func describeRow(metric, node string, b window.Bucket) string {
+	return fmt.Sprintf("metric %q, node %q, bucket %v", metric, node, b)
+}
+
+// fleetRowNodeNumber is the node number that denotes a fleet row.
+const fleetRowNodeNumber = ^uint32(0)

@@ -44,18 +44,13 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 // meanwhile; flushes wait. ctx cancels only the wait for the write lock. The copy is synced before
 // it replaces the file.
 func (db *DB) Compact(ctx context.Context) error {
-	select {
-	case db.writeLock <- struct{}{}:
-		defer func() { <-db.writeLock }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if err := db.stoppedError(); err != nil {
+	if err := db.lockWriter(ctx); err != nil {
 		return err
 	}
-	db.setCompacting(true)
-	defer db.setCompacting(false)
-	old := db.file // db.file changes only under writeLock
+	defer db.unlockWriter()
+	db.beginMaintenance()
+	defer db.endWrite()
+	old := db.file
 	before, _ := old.SizeAndFree()
 	into, err := old.Compact(db.path, db.openFile)
 	switch {
@@ -86,11 +81,10 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return err
 	}
-	db.writeLock <- struct{}{}
-	defer func() { <-db.writeLock }()
-	if err := db.stoppedError(); err != nil {
+	if err := db.lockWriter(context.Background()); err != nil {
 		return err
 	}
+	defer db.unlockWriter()
 	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
 		return fmt.Errorf("%w: the file belongs to cluster %q (precision %d) and this member to %q (precision %d); ids, precisions and tier widths must match",
 			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
@@ -148,4 +142,33 @@ func (db *DB) CoveredBy(path string) error {
 		return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, ProducerID(id))
 	}
 	return nil
+}
+
+// FlushedState describes the state file alone, without the unflushed data in the head. A restart
+// would begin from this state. It returns false if nothing has been flushed yet.
+func (db *DB) FlushedState() (FlushedState, bool) {
+	db.mu.RLock()
+	file := db.file
+	ok := db.checkUsable() == nil && file.Acquire()
+	db.mu.RUnlock()
+	if !ok {
+		return FlushedState{}, false
+	}
+	defer file.Release()
+	var f FlushedState
+	err := fileops.Guard(func() error {
+		tx, err := file.Begin(false)
+		if err != nil {
+			return err
+		}
+		f, err = readFlushedState(tx)
+		// Rollback fails only if the transaction has already ended.
+		_ = tx.Rollback()
+		return err
+	})
+	if err != nil {
+		db.log.Error("cannot read the state record of the file", "path", db.path, "error", err)
+		return FlushedState{}, false
+	}
+	return f, f.Index > 0
 }

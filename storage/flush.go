@@ -3,16 +3,11 @@ package storage
 import (
 	"cmp"
 	"context"
-	"math"
 	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Flush writes everything applied before the call to the file, in one fsynced transaction. It then
@@ -23,46 +18,46 @@ func (db *DB) Flush(ctx context.Context) error {
 	if db.readOnly {
 		return ErrReadOnly
 	}
-	select {
-	case db.writeLock <- struct{}{}:
-		defer func() { <-db.writeLock }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	h, file, err := db.freezeHead()
-	if err != nil || h == nil {
+	if err := db.lockWriter(ctx); err != nil {
 		return err
 	}
-	defer file.Release()
+	defer db.unlockWriter()
+	h := db.freezeHead()
+	if h == nil {
+		return nil
+	}
 	if db.onFrozen != nil {
 		db.onFrozen()
 	}
 	began := time.Now()
-	f := newFlusher(db, h)
-	if err := fileops.Guard(func() error { return f.run(file) }); err != nil {
+	written, err := db.flusher.writeHead(db.file, h, db.maintenanceRowsPerTx, db.testHookBeforeCommit)
+	if err != nil {
 		return db.fail(err)
 	}
-	db.mu.Lock()
-	db.frozenHead, db.nextRollupAt, db.flushedState = nil, f.nextRollupAt, f.newState
-	db.wakeBlockedApply()
-	db.mu.Unlock()
-	f.reportPlannedRemovals()
-	info := FlushInfo{Took: time.Since(began), Bytes: h.totalBytes(), RowsWritten: f.rowsWritten, RowsRolledUp: f.rowsRolledUp, RowsDropped: f.rowsDropped}
-	if err := fileops.Guard(func() error { return db.runMaintenance(file, f, &info) }); err != nil {
-		return db.fail(err)
+	info := FlushInfo{time.Since(began), h.totalBytes(), written.rowsWritten, written.rowsRolledUp, written.rowsDropped}
+	db.endWrite()
+	for _, s := range h.segmentsBeforeRemovals {
+		s.removal.reportPlanned(db.log, db.catalogue.metricByNumber(s.removal.metric).name)
 	}
-	db.releaseMappedPages(file)
+	index := h.stateAtFreeze.index // the head's memory can be freed during maintenance
+	for db.flusher.canMaintain() && !db.isClosing() && !db.isHeadFillingUp() {
+		db.beginMaintenance()
+		step, err := db.flusher.maintain(db.file, db.maintenanceRowsPerTx)
+		if err != nil {
+			return db.fail(err)
+		}
+		db.endWrite()
+		info.RowsRolledUp += step.rowsRolledUp
+		info.RowsDropped += step.rowsDropped
+	}
 	db.flushCounters.recordFlush(info)
 	if db.onFlush != nil {
 		db.onFlush(info)
 	}
-	db.mu.Lock()
-	again := db.fileCache.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() || db.currentHead.totalBytes() > db.headLimitBytes
-	db.mu.Unlock()
-	if again {
+	if size, limit := db.HeadBytes(); size > limit || db.flusher.hasMaintenanceBacklog && db.flushInterval > 0 && !db.isHeadFillingUp() {
 		db.requestFlush()
 	}
-	db.log.Debug("flushed", "index", h.stateAtFreeze.index, "bytes", h.totalBytes(), "rows", f.rowsWritten, "rolled_up", info.RowsRolledUp,
+	db.log.Debug("flushed", "index", index, "bytes", info.Bytes, "rows", info.RowsWritten, "rolled_up", info.RowsRolledUp,
 		"dropped", info.RowsDropped, "took", info.Took)
 	return nil
 }
@@ -70,124 +65,70 @@ func (db *DB) Flush(ctx context.Context) error {
 // freezeHead moves the current head to DB.frozenHead, starts a new head, and records the state as
 // of the frozen head's last entry. It returns a nil head if there is nothing to write. writeLock is
 // held.
-func (db *DB) freezeHead() (*head, *boltfile.File, error) {
+func (db *DB) freezeHead() *head {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if err := db.checkUsable(); err != nil {
-		return nil, nil, err
-	}
 	changedSets := db.planTotals(db.totalsPolicy)
-	if len(changedSets) == 0 && db.appliedState.index == db.fileCache.state.index && db.raftConfig.index == db.fileCache.raftConfigIndex && !db.fileCache.hasMaintenanceBacklog && len(db.currentHead.segmentsBeforeRemovals) == 0 {
-		return nil, nil, nil
-	}
-	if !db.file.Acquire() {
-		return nil, nil, ErrClosed
+	if len(changedSets) == 0 && db.flusher.isUpToDate(db.appliedState.index, db.raftConfig.index) {
+		return nil
 	}
 	db.frozenHead, db.lastFlushIndex = db.freeze(changedSets), db.appliedState.index
-	return db.frozenHead, db.file, nil
+	return db.frozenHead
 }
 
-// flusher performs one write transaction. It writes a frozen head, which may be empty, rolls up due
-// buckets, packs finished fleet rows for faster range reads, and drops expired rows.
-type flusher struct {
-	db            *DB
-	catalogue     *catalogue
-	frozenHead    *head
-	isMaintenance bool // the head is empty: the transaction only maintains stored rows
-	tiers         window.Tiers
-	precision     int
-
-	acc    *sketch.Accumulator
-	writer *rows.Writer
-	// memory for values that bbolt references until the commit, and for sketches that the next tier
-	// reuses
-	slab    rows.Slab
-	yielder yielder
-
-	fileState     state // state of the file, including the rollup progress of this transaction
-	newState      state // state that this transaction stores
-	metricRows    map[*metric]*rows.MetricRow
-	seriesChanges []seriesChange
-	// records of the sets of totals that this transaction changed, keyed by totalSet.number
-	changedTotalSets map[uint32]*storedTotalSet
-
-	flushRowBudget int // rows that maintenance may process until the next flush
-	// number of rows that rollups, deletes and expiry may process in this transaction
-	txRowBudget                            int
-	rowsWritten, rowsRolledUp, rowsDropped int // row counts of this transaction; rowsRolledUp counts rows read
-	rowsPacked                             int // fleet rows moved from the recent table to the packed table
-	rowsScanned                            int // rows examined while executing deletes
-	plannedRemovals                        []plannedRemoval
-	quarantineMoveBuffer                   quarantineMoveBuffer
-	hasMaintenanceBacklog                  bool  // maintenance work remains after this transaction
-	nextRollupAt                           int64 // new value of DB.nextRollupAt
-
-	// Scratch buffers.
-	keyBuf, encodedNodeSet, rowBuf, fleetSketch, mergedSketch []byte
-	nodeSet                                                   rows.NodeSet
-	nodeNumberBuf                                             []uint32
-	sketchesToMerge                                           [][]byte
-}
-
-// seriesChange is a flush's increment to the counters of a series in one bucket.
-type seriesChange struct {
-	rows.SeriesKey
-	bucketStart      int64
-	valueCount       uint64
-	isExistingBucket bool // true if the series' count of buckets must not increase
-}
-
-func newFlusher(db *DB, h *head) *flusher {
-	return &flusher{
-		db: db, catalogue: db.catalogue,
-		frozenHead: h, fileState: db.fileCache.state, newState: h.stateAtFreeze, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
-		changedTotalSets: make(map[uint32]*storedTotalSet),
+// lockWriter takes writeLock, unless ctx ends or the DB has stopped.
+func (db *DB) lockWriter(ctx context.Context) error {
+	select {
+	case db.writeLock <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-}
-
-// run writes the head in one transaction. Everything it stores is as of the
-// head's last entry, although the next head is being filled meanwhile.
-func (f *flusher) run(file *boltfile.File) error {
-	tx, err := file.Begin(true)
+	err := db.stoppedError()
 	if err != nil {
-		return err
+		db.unlockWriter()
 	}
-	// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
-	defer func() { _ = tx.Rollback() }()
-	f.writer = newRowWriter(tx)
-	if err := f.write(); err != nil {
-		return err
-	}
-	if f.db.testHookBeforeCommit != nil && !f.isMaintenance {
-		f.db.testHookBeforeCommit()
-	}
-	if err := tx.Commit(); err != nil {
-		return err
-	}
-	d := &f.db.fileCache
-	d.state, d.raftConfigIndex, d.cluster, d.hasMaintenanceBacklog = f.newState, f.frozenHead.raftConfig.index, f.frozenHead.cluster, f.hasMaintenanceBacklog
-	f.db.cacheCommittedTotalSets(f.changedTotalSets)
-	return nil
+	return err
 }
 
-func (f *flusher) write() error {
-	if f.frozenHead.cluster.ID != "" {
-		if err := f.writeTiers(); err != nil {
-			return err
-		}
+func (db *DB) unlockWriter() { <-db.writeLock }
+
+// beginMaintenance tells backpressure that the next flush must wait until endWrite. writeLock is held.
+func (db *DB) beginMaintenance() {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.maintenanceRunning = true
+}
+
+// endWrite publishes the state of the file after a flush or maintenance, and wakes an Apply that is
+// blocked on a full head. writeLock is held.
+func (db *DB) endWrite() {
+	db.mu.Lock()
+	db.publishFlushedState()
+	if db.headHasCapacity != nil {
+		close(db.headHasCapacity)
+		db.headHasCapacity = nil
 	}
-	if err := f.writeLiveness(); err != nil {
-		return err
+	db.mu.Unlock()
+	if err := db.file.ReleaseMapped(); err != nil {
+		// harmless: the kernel reclaims the pages when it needs them
+		db.log.Debug("cannot release mapped pages of the state file", "error", err)
 	}
-	if err := f.writeGaps(); err != nil {
-		return err
+}
+
+// publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.
+func (db *DB) publishFlushedState() {
+	db.frozenHead, db.maintenanceRunning = nil, false
+	db.flushedState, db.nextRollupAt, db.unbuiltTotalSetCount = db.flusher.state, db.flusher.nextRollupAt, db.flusher.totalSets.countUnbuilt()
+}
+
+// isClosing reports whether Close is waiting for background work to end.
+func (db *DB) isClosing() bool {
+	select {
+	case <-db.stopFlushLoop:
+		return true
+	default:
+		return false
 	}
-	f.writeNewCatalogueNames()
-	f.writeTotalSets()
-	f.writeProducers()
-	f.writeMarks()
-	f.writeMeta()
-	return f.writer.Flush()
 }
 
 // flushLoop flushes periodically and on request, and builds totals in between.
@@ -304,4 +245,61 @@ func (db *DB) premergeLargeBuckets() {
 		_, _ = b.mergeAndCacheDeltas(deltas, maxUnmergedDeltas, acc, precision, &y)
 		m.mergeCacheMu.Unlock()
 	}
+}
+
+// isHeadFillingUp reports whether maintenance should yield to the next flush.
+func (db *DB) isHeadFillingUp() bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	switch {
+	case len(db.flushedState.pendingRemovals) > 0: // queries are waiting for these deletes
+		return false
+	case db.flushInterval <= 0 || db.currentHead.totalBytes() <= db.headLimitBytes/4 || len(db.flushedState.rolledUpUntil) < 2:
+		return false
+	case db.currentHead.totalBytes() > db.headLimitBytes:
+		return true
+	}
+	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())
+	return due-db.flushedState.rolledUpUntil[1] < maxRollupLagSeconds
+}
+
+// totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic
+// flushes. Each reads about DB.maintenanceRowsPerTx rows, in some 0.15 s. A larger value builds
+// faster, and leaves less CPU for other work.
+const totalsBuilderTxPerTick = 8
+
+// buildTotals computes missing rows of totals, in up to the given number of transactions. It stops
+// early when there is nothing to build or the head fills up. It checks the head only after the
+// first transaction, so that even a busy member makes progress.
+func (db *DB) buildTotals(transactions int) error {
+	for range transactions {
+		if more, err := db.runTotalsBuilderTx(); err != nil || !more {
+			return err
+		}
+		if db.isHeadFillingUp() || len(db.flushRequests) > 0 {
+			break
+		}
+	}
+	return nil
+}
+
+func (db *DB) runTotalsBuilderTx() (more bool, err error) {
+	if db.isClosing() {
+		return false, nil
+	}
+	if err := db.lockWriter(context.Background()); err != nil {
+		return false, err
+	}
+	defer db.unlockWriter()
+	b := db.flusher.newTotalsBuilder(db.maintenanceRowsPerTx)
+	if b == nil || db.isDiskLow() {
+		return false, nil
+	}
+	db.beginMaintenance()
+	defer db.endWrite()
+	db.totalsBuilderTxCount.Add(1)
+	if err := b.run(db.file); err != nil {
+		return false, db.fail(err)
+	}
+	return true, nil
 }

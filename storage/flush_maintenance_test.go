@@ -35,11 +35,11 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	f := func(description string, rolledUp bool) {
 		t.Helper()
 		mustFlush(t, db)
-		for db.fileCache.hasMaintenanceBacklog && !db.headFillingUpNow() {
+		for db.flusher.hasMaintenanceBacklog && !db.isHeadFillingUp() {
 			mustFlush(t, db)
 		}
-		if got := db.fileCache.state.rolledUpUntil[1] >= 60; got != rolledUp || db.fileCache.hasMaintenanceBacklog == rolledUp {
-			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", description, got, db.fileCache.hasMaintenanceBacklog, rolledUp)
+		if got := db.flusher.state.rolledUpUntil[1] >= 60; got != rolledUp || db.flusher.hasMaintenanceBacklog == rolledUp {
+			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", description, got, db.flusher.hasMaintenanceBacklog, rolledUp)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m3", Span: window.Span{From: 0, To: 60}}).Count(); got != 6*nodes {
 			t.Errorf("%s: %d values, want %d", description, got, 6*nodes)
@@ -62,13 +62,7 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	tick(t, db, 60+30+maxRollupLagSeconds+60)
 	index, _ = db.Applied()
 	mustFlush(t, db)
-	if got := db.fileCache.state.rolledUpUntil[1]; got < 120 {
+	if got := db.flusher.state.rolledUpUntil[1]; got < 120 {
 		t.Errorf("rolled up to %d after ten minutes, want 120", got)
 	}
-}
-
-func (db *DB) headFillingUpNow() bool {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.isHeadFillingUp()
 }

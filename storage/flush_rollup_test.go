@@ -99,7 +99,7 @@ func TestRollUp_InBoundedSteps(t *testing.T) {
 		if n := countOf(t, db); n != 300 {
 			t.Fatalf("%d values after %d flushes, want 300", n, steps)
 		}
-		ok = db.fileCache.hasMaintenanceBacklog
+		ok = db.flusher.hasMaintenanceBacklog
 	}
 	wantRows(t, db, map[string]int{"nodes/10s": 600, "fleet/10s": 600, "nodes/1m": 600, "fleet/1m": 600, "nodes/10m": 60, "fleet/10m": 60, "nodes/1h": 10, "fleet/1h": 10, "nodes/1d": 2, "fleet/1d": 2})
 	if steps < 20 {
@@ -178,12 +178,12 @@ func TestRollUp_PartialBucket(t *testing.T) {
 	half := func() rows.SeriesKey {
 		t.Helper()
 		for range 100 {
-			if p := db.fileCache.state.rollupProgress[1]; p.Node > 3 && p.Metric == db.catalogue.metricsByName["m"].number {
+			if p := db.flusher.state.rollupProgress[1]; p.Node > 3 && p.Metric == db.catalogue.metricsByName["m"].number {
 				return p
 			}
 			mustFlush(t, db)
 		}
-		t.Fatalf("never rolled up for some nodes of m: %+v", db.fileCache.state)
+		t.Fatalf("never rolled up for some nodes of m: %+v", db.flusher.state)
 		return rows.SeriesKey{}
 	}
 	tick(t, db, 90)
@@ -192,7 +192,7 @@ func TestRollUp_PartialBucket(t *testing.T) {
 	apply(newDelta("m", "node-1", 20, 100), newDelta("m", "node-2", 30, 100), newDelta("m", "node-39", 40, 100))
 	db.maintenanceRowsPerTx = 0
 	mustFlush(t, db)
-	if got := db.fileCache.state.rollupProgress[1]; got.Metric == p.Metric && got.Node < p.Node {
+	if got := db.flusher.state.rollupProgress[1]; got.Metric == p.Metric && got.Node < p.Node {
 		t.Errorf("from %+v back to %+v", p, got)
 	}
 	path := streamTo(t, db)
@@ -202,7 +202,7 @@ func TestRollUp_PartialBucket(t *testing.T) {
 	again := mustOpen(t, path, manualFlush(t))
 	finish := func(db *DB, values uint64, rows int) {
 		t.Helper()
-		for db.fileCache.hasMaintenanceBacklog {
+		for db.flusher.hasMaintenanceBacklog {
 			mustFlush(t, db)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m", Span: window.Span{From: 0, To: 60}}); got.Count() != values || got.BucketsMerged != 1 {

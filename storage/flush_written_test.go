@@ -34,7 +34,7 @@ func TestFlush_DoesNotWriteAPagePerLabelSet(t *testing.T) {
 		index, _ := db.Applied()
 		mustApply(t, db, batches(index+1, to*1000, Batch{Producer: producerID(0), Seq: index, Deltas: deltas}))
 	}
-	for scrape(0, history); db.hasDataToFlush() || db.fileCache.hasMaintenanceBacklog; {
+	for scrape(0, history); db.hasDataToFlush() || db.flusher.hasMaintenanceBacklog; {
 		mustFlush(t, db)
 	}
 	var pages int64
@@ -61,15 +61,15 @@ func TestFlush_WritesOnlyChangedProducers(t *testing.T) {
 	if pages := pagesWritten(t, db); pages > whole/4 {
 		t.Errorf("two producers cost %d pages, all of them %d", pages, whole)
 	}
-	rows := db.fileCache.producers.RowCount()
+	rows := db.flusher.producers.RowCount()
 	later := 1000 + producerTTL.Milliseconds()
 	mustApply(t, db, &Entry{Index: 4, Term: 1, ClockMs: later, Kind: KindAcceptClock})
 	mustFlush(t, db)
 	mustApply(t, db, batches(5, later, batch(many+1, 1, later)))
 	mustFlush(t, db)
-	if db = reopen(t, db); db.Census().Producers != 1 || db.fileCache.producers.RowCount() != rows {
+	if db = reopen(t, db); db.Census().Producers != 1 || db.flusher.producers.RowCount() != rows {
 		t.Errorf("%d producers in %d rows after the others expired, want 1 producer in the same %d rows",
-			db.Census().Producers, db.fileCache.producers.RowCount(), rows)
+			db.Census().Producers, db.flusher.producers.RowCount(), rows)
 	}
 }
 

@@ -99,59 +99,64 @@ func (l *loadedFile) readGaps(tx *bbolt.Tx) error {
 	return err
 }
 
-// writeGaps applies the head's gaps, deletes and quarantines to the gap rows in log order, and
+// gapWriter maintains the table of gap rows.
+type gapWriter struct {
+	nextExpiryKey []byte // gap row at which the search for expired rows continues
+}
+
+// write applies the head's gaps, deletes and quarantines to the gap rows in log order, and
 // removes some expired rows.
-func (f *flusher) writeGaps() error {
-	h, written := f.frozenHead, 0
-	if f.newState.gapRowCount = f.db.fileCache.state.gapRowCount; f.newState.gapRowCount == 0 && len(h.gaps) == 0 {
+func (w *gapWriter) write(tx *rowTx, h *head) error {
+	written := 0
+	if tx.newState.gapRowCount = tx.fileState.gapRowCount; tx.newState.gapRowCount == 0 && len(h.gaps) == 0 {
 		return nil
 	}
 	for _, segment := range h.segmentsBeforeRemovals {
-		f.putGaps(h.gaps[written:segment.gapCount])
+		w.putGaps(tx, h.gaps[written:segment.gapCount])
 		written = segment.gapCount
-		if err := f.removeGaps(segment.removal); err != nil {
+		if err := w.removeGaps(tx, segment.removal); err != nil {
 			return err
 		}
 	}
-	f.putGaps(h.gaps[written:])
-	if err := f.removeExpiredGaps(); err != nil {
+	w.putGaps(tx, h.gaps[written:])
+	if err := w.removeExpiredGaps(tx); err != nil {
 		return err
 	}
-	if f.newState.gapRowCount == 0 && f.writer.Err == nil {
-		return f.writer.Tx.DeleteBucket([]byte(rows.TableGaps))
+	if tx.newState.gapRowCount == 0 && tx.writer.Err == nil {
+		return tx.writer.Tx.DeleteBucket([]byte(rows.TableGaps))
 	}
-	return f.writer.Err
+	return tx.writer.Err
 }
 
-func (f *flusher) putGaps(gaps []rows.Gap) {
+func (w *gapWriter) putGaps(tx *rowTx, gaps []rows.Gap) {
 	// bbolt takes quadratic time to insert many keys in random order.
 	gaps = slices.SortedFunc(slices.Values(gaps), func(a, b rows.Gap) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Span.To, b.Span.To), cmp.Compare(a.Serial, b.Serial))
 	})
 	for i, g := range gaps {
-		f.yielder.maybeYield(i, deltasPerYield)
-		f.writer.Put(rows.TableGaps, g.Key(), g.Append(nil))
+		tx.yielder.maybeYield(i, deltasPerYield)
+		tx.writer.Put(rows.TableGaps, g.Key(), g.Append(nil))
 	}
-	f.newState.gapRowCount += uint64(len(gaps))
+	tx.newState.gapRowCount += uint64(len(gaps))
 }
 
-func (f *flusher) deleteGaps(gaps []rows.Gap) {
+func (w *gapWriter) deleteGaps(tx *rowTx, gaps []rows.Gap) {
 	for _, g := range slices.Backward(gaps) {
-		f.writer.Delete(rows.TableGaps, g.Key())
+		tx.writer.Delete(rows.TableGaps, g.Key())
 	}
-	f.newState.gapRowCount -= uint64(len(gaps))
+	tx.newState.gapRowCount -= uint64(len(gaps))
 }
 
 // removeGaps deletes or moves the gap rows whose values r deletes or moves.
-func (f *flusher) removeGaps(r *removal) error {
+func (w *gapWriter) removeGaps(tx *rowTx, r *removal) error {
 	var nodes rows.NodeSet
 	if len(r.nodeSet) > 0 {
-		if err := nodes.Union(r.nodeSet, f.newState.nodeCount); err != nil {
+		if err := nodes.Union(r.nodeSet, tx.newState.nodeCount); err != nil {
 			return err
 		}
 	}
 	var removed, moved []rows.Gap
-	err := scanGapsOfMetric(f.writer.Tx, &f.newState, r.metric, r.span, func(g rows.Gap) {
+	err := scanGapsOfMetric(tx.writer.Tx, &tx.newState, r.metric, r.span, func(g rows.Gap) {
 		if len(r.nodeSet) > 0 && !nodes.Has(g.Node) {
 			return
 		}
@@ -160,27 +165,27 @@ func (f *flusher) removeGaps(r *removal) error {
 			moved = append(moved, g)
 		}
 	})
-	f.deleteGaps(removed)
-	f.putGaps(moved)
+	w.deleteGaps(tx, removed)
+	w.putGaps(tx, moved)
 	return err
 }
 
 // removeExpiredGaps continues an endless pass over the gap rows. Results do not depend on its
 // progress, because readers skip expired rows.
-func (f *flusher) removeExpiredGaps() error {
+func (w *gapWriter) removeExpiredGaps(tx *rowTx) error {
 	var expired []rows.Gap
 	var next []byte
 	checked := 0
-	err := scanGaps(f.writer.Tx, &f.newState, f.db.fileCache.nextGapExpiryKey, func(g rows.Gap) bool {
+	err := scanGaps(tx.writer.Tx, &tx.newState, w.nextExpiryKey, func(g rows.Gap) bool {
 		if checked++; checked > gapExpiryRowsPerFlush {
 			next = g.Key()
-		} else if f.frozenHead.stateAtFreeze.hasGapExpired(g.Span, f.frozenHead.cluster.Tiers) {
+		} else if tx.newState.hasGapExpired(g.Span, tx.tiers) {
 			expired = append(expired, g)
 		}
 		return next == nil
 	})
-	f.deleteGaps(expired)
-	f.db.fileCache.nextGapExpiryKey = next
+	w.deleteGaps(tx, expired)
+	w.nextExpiryKey = next
 	return err
 }
 

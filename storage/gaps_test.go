@@ -65,8 +65,8 @@ func TestGaps_AreFoundUntilTheyExpire(t *testing.T) {
 	db.wait(7200)
 	db.wantGaps(10, 990, "200-900:1")
 	db.wait(14400)
-	if db.wantGaps(10, 990, ""); db.fileCache.state.gapRowCount != 0 {
-		t.Errorf("%d gap rows are left, want 0", db.fileCache.state.gapRowCount)
+	if db.wantGaps(10, 990, ""); db.flusher.state.gapRowCount != 0 {
+		t.Errorf("%d gap rows are left, want 0", db.flusher.state.gapRowCount)
 	}
 }
 

@@ -19,11 +19,12 @@ const livenessExpiryRowsPerFlush = 256
 // run. They take about as long as deltasPerYield sketch rows.
 const livenessRowsPerYield = 32
 
-// livenessExpiryProgress is the progress of removing expired spans from the file. Results do not
-// depend on it, because readers skip expired spans.
-type livenessExpiryProgress struct {
-	retentionCutoff int64  // retention cutoff when the latest pass over the liveness table began
+// livenessWriter maintains the liveness table. Results do not depend on its progress in removing expired
+// spans, because readers skip them.
+type livenessWriter struct {
+	retentionCutoff int64  // retention cutoff when the latest pass over the table began
 	nextKey         []byte // key to continue at; nil between passes
+	keyBuf, rowBuf  []byte
 }
 
 // loadRow decodes a stored liveness row into the updater. A nil value gives an empty row.
@@ -46,24 +47,24 @@ func livenessRowError(key []byte, err error) error {
 	return newDamagedError(rows.TableLiveness, "key "+rows.KeyText(key), err)
 }
 
-// writeLiveness applies the head's liveness events to the stored rows, and removes some expired
+// write applies the head's liveness events to the stored rows, and removes some expired
 // spans.
-func (f *flusher) writeLiveness() error {
-	f.newState.livenessRowCount = f.db.fileCache.state.livenessRowCount
-	logs := []livenessLog{f.frozenHead.liveness}
+func (w *livenessWriter) write(tx *rowTx, log livenessLog) error {
+	tx.newState.livenessRowCount = tx.fileState.livenessRowCount
+	logs := []livenessLog{log}
 	runs := splitEventsByRow(logs, nil)
-	if len(runs) == 0 && f.newState.livenessRowCount == 0 {
+	if len(runs) == 0 && tx.newState.livenessRowCount == 0 {
 		return nil
 	}
-	updater := &livenessRowUpdater{baseWidth: f.frozenHead.cluster.Tiers.Base()}
-	cutoff := f.frozenHead.stateAtFreeze.currentLivenessLogTime().retentionCutoff
+	updater := &livenessRowUpdater{baseWidth: tx.tiers.Base()}
+	cutoff := tx.newState.currentLivenessLogTime().retentionCutoff
 	for i := 0; len(runs) > 0; i++ {
-		f.yielder.maybeYield(i, livenessRowsPerYield)
+		tx.yielder.maybeYield(i, livenessRowsPerYield)
 		key := runs[0].key
-		f.keyBuf = key.Append(f.keyBuf[:0])
-		value, err := f.writer.Value(rows.TableLiveness, f.keyBuf)
+		w.keyBuf = key.Append(w.keyBuf[:0])
+		value, err := tx.writer.Value(rows.TableLiveness, w.keyBuf)
 		if err == nil {
-			err = updater.loadRow(f.keyBuf, value)
+			err = updater.loadRow(w.keyBuf, value)
 		}
 		if err != nil {
 			return err
@@ -72,59 +73,58 @@ func (f *flusher) writeLiveness() error {
 			updater.applyEvents(runs[0].eventsIn(logs))
 		}
 		updater.dropExpiredSpans(cutoff)
-		f.putLivenessRow(f.keyBuf, updater, value != nil)
+		w.putLivenessRow(tx, w.keyBuf, updater, value != nil)
 	}
-	if err := f.removeExpiredLiveSpans(updater, cutoff); err != nil {
+	if err := w.removeExpiredLiveSpans(tx, updater, cutoff); err != nil {
 		return err
 	}
-	if f.newState.livenessRowCount == 0 && f.writer.Err == nil {
-		return f.writer.Tx.DeleteBucket([]byte(rows.TableLiveness))
+	if tx.newState.livenessRowCount == 0 && tx.writer.Err == nil {
+		return tx.writer.Tx.DeleteBucket([]byte(rows.TableLiveness))
 	}
-	return f.writer.Err
+	return tx.writer.Err
 }
 
 // putLivenessRow stores a row, or deletes it if it is empty. stored is true if the row exists in
 // the file.
-func (f *flusher) putLivenessRow(key []byte, updater *livenessRowUpdater, stored bool) {
+func (w *livenessWriter) putLivenessRow(tx *rowTx, key []byte, updater *livenessRowUpdater, stored bool) {
 	switch {
 	case updater.Present != 0:
-		f.rowBuf = rows.AppendChecksum(rows.TableLiveness, key, updater.Append(f.rowBuf[:0]))
-		f.writer.PutSealed(rows.TableLiveness, key, f.slab.Copy(f.rowBuf))
+		w.rowBuf = rows.AppendChecksum(rows.TableLiveness, key, updater.Append(w.rowBuf[:0]))
+		tx.writer.PutSealed(rows.TableLiveness, key, tx.slab.Copy(w.rowBuf))
 		if !stored {
-			f.newState.livenessRowCount++
+			tx.newState.livenessRowCount++
 		}
 	case stored:
-		f.writer.Delete(rows.TableLiveness, key)
-		f.newState.livenessRowCount--
+		tx.writer.Delete(rows.TableLiveness, key)
+		tx.newState.livenessRowCount--
 	}
 }
 
 // removeExpiredLiveSpans continues the pass that removes expired spans. A new pass begins when the
 // retention cutoff has moved.
-func (f *flusher) removeExpiredLiveSpans(updater *livenessRowUpdater, cutoff int64) error {
-	sweep := &f.db.fileCache.livenessExpiry
-	if sweep.nextKey == nil {
-		if sweep.retentionCutoff == cutoff {
+func (w *livenessWriter) removeExpiredLiveSpans(tx *rowTx, updater *livenessRowUpdater, cutoff int64) error {
+	if w.nextKey == nil {
+		if w.retentionCutoff == cutoff {
 			return nil
 		}
-		*sweep = livenessExpiryProgress{retentionCutoff: cutoff, nextKey: rows.LivenessKey{}.Append(nil)}
+		w.retentionCutoff, w.nextKey = cutoff, rows.LivenessKey{}.Append(nil)
 	}
-	table := f.writer.Table(rows.TableLiveness)
+	table := tx.writer.Table(rows.TableLiveness)
 	if table == nil {
-		return f.writer.Err
+		return tx.writer.Err
 	}
 	for range livenessExpiryRowsPerFlush {
-		key, value := table.Cursor().Seek(sweep.nextKey) // use a new cursor, because a write invalidates the old one
+		key, value := table.Cursor().Seek(w.nextKey) // use a new cursor, because a write invalidates the old one
 		if key == nil {
-			sweep.nextKey = nil
+			w.nextKey = nil
 			break
 		}
 		if err := updater.loadRow(key, value); err != nil {
 			return err
 		}
-		sweep.nextKey = append(append(sweep.nextKey[:0], key...), 0)
+		w.nextKey = append(append(w.nextKey[:0], key...), 0)
 		if updater.dropExpiredSpans(cutoff) {
-			f.putLivenessRow(bytes.Clone(key), updater, true)
+			w.putLivenessRow(tx, bytes.Clone(key), updater, true)
 		}
 	}
 	return nil

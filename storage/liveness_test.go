@@ -134,7 +134,7 @@ func TestLiveness_ExpiresFromTheFile(t *testing.T) {
 		db.wait(700)
 		mustFlush(t, db.DB)
 	}
-	if n := db.fileCache.state.livenessRowCount; n != 0 {
+	if n := db.flusher.state.livenessRowCount; n != 0 {
 		t.Errorf("%d rows are left, want 0", n)
 	}
 	db.wantLive(Filter{}, "")
@@ -145,8 +145,8 @@ func TestLiveness_BeginsWithFormat2(t *testing.T) {
 	db.values("m", "a", 100, 500)
 	db.report("m", "a", false, 900)
 	db.wantLive(Filter{}, "a 100-510")
-	if db.fileCache.state.hasLivenessFields() {
-		t.Errorf("state at format 1 = %+v, want no liveness", db.fileCache.state)
+	if db.flusher.state.hasLivenessFields() {
+		t.Errorf("state at format 1 = %+v, want no liveness", db.flusher.state)
 	}
 	db.values("m", "b", 200, 990)
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat2})

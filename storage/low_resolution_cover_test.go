@@ -53,7 +53,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 	for range rapid.IntRange(1, 5).Draw(t, "deletes") {
 		c.now += rapid.Int64Range(0, 1500).Draw(t, "later")
 		cutoffs = cutoffs.forward(c.tiers, c.now)
-		for i := 1; i < len(c.tiers); i++ { // mirrors flusher.rollUpToCutoffs
+		for i := 1; i < len(c.tiers); i++ { // mirrors remover.rollUpToCutoffs
 			c.file.rolledUpUntil[i] = max(c.file.rolledUpUntil[i], cutoffs.nodeRows[i-1], cutoffs.fleetRows[i-1])
 		}
 		tier := rapid.IntRange(1, len(c.tiers)-1).Draw(t, "tier")

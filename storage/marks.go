@@ -86,12 +86,6 @@ func MarkHash(value []byte) uint64 { return marks.Hash(value) }
 // IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
 func IsStreamKey(key MarkKey) bool { return marks.IsStreamKey(key) }
 
-// writeMarks writes the marks that changed in the frozen head.
-func (f *flusher) writeMarks() {
-	f.frozenHead.changedMarks.Write(f.writer, f.newState.markCount, func(i int) { f.yielder.maybeYield(i, deltasPerYield) })
-	f.rowsWritten += f.frozenHead.changedMarks.Len()
-}
-
 // errMarkReplaced means that a concurrent flush overwrote a mark during a read.
 var errMarkReplaced = errors.New("a flush changed the mark while it was being read")
 

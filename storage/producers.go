@@ -32,17 +32,6 @@ type ProducerState struct {
 	Hashes []uint64
 }
 
-// writeProducers applies the frozen head's batches to the stored deduplication table, and writes
-// the changed rows.
-func (f *flusher) writeProducers() {
-	if f.isMaintenance {
-		return
-	}
-	t := f.db.fileCache.producers
-	t.Replay(f.frozenHead.producerChanges, f.frozenHead.stateAtFreeze.expiryClockMs)
-	t.Write(f.writer)
-}
-
 // KnowsProducer reports whether a producer is in the deduplication table.
 func (db *DB) KnowsProducer(id ProducerID) bool {
 	db.mu.RLock()

@@ -61,7 +61,7 @@ func dbWithMissingNodes(b *testing.B, nodes, missing int) *DB {
 	}
 	f.index++
 	mustApply(b, db, &Entry{Index: f.index, Term: 1, ClockMs: 2*3600_000 + 531_000, Kind: KindTick})
-	for mustFlush(b, db); db.fileCache.state.clockMs < db.ClockMs() || db.fileCache.hasMaintenanceBacklog; {
+	for mustFlush(b, db); db.flusher.state.clockMs < db.ClockMs() || db.flusher.hasMaintenanceBacklog; {
 		mustFlush(b, db)
 	}
 	return db

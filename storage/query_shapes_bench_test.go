@@ -107,7 +107,7 @@ func sparseDB(b *testing.B, nodes int, span window.Span, every int) *DB {
 		}
 	}
 	tick(until*1000 + 31_000)
-	for db.fileCache.state.clockMs < db.ClockMs() || db.fileCache.hasMaintenanceBacklog {
+	for db.flusher.state.clockMs < db.ClockMs() || db.flusher.hasMaintenanceBacklog {
 		mustFlush(b, db)
 	}
 	return db

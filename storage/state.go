@@ -415,3 +415,11 @@ func (c Cluster) sameIdentity(o Cluster) bool {
 func (c Cluster) equal(o Cluster) bool {
 	return c.Format == o.Format && string(c.append(nil)) == string(o.append(nil))
 }
+
+// lateDataCutoff returns the time before which a tier receives only late values.
+func (s *state) lateDataCutoff(tier int) int64 {
+	if tier > 0 {
+		return s.rolledUpUntil[tier]
+	}
+	return s.clockMs/1000 - int64(window.SealGrace.Seconds())
+}

@@ -2,8 +2,10 @@ package storage
 
 import (
 	"encoding/binary"
+	"log/slog"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -59,6 +61,22 @@ type removal struct {
 // chosen selects all metrics.
 func (r *removal) affectsMetric(chosen func(metric uint32) bool) bool {
 	return chosen == nil || chosen(r.metric) || r.isQuarantineOrRelease && chosen(r.destinationMetric)
+}
+
+// reportPlanned logs the result of a removal from the named metric, and publishes it to Removal.Wait.
+func (r *removal) reportPlanned(log *slog.Logger, metric string) {
+	metric, fromShadow := strings.CutPrefix(metric, rows.ShadowMark)
+	message := "quarantined"
+	if !r.isQuarantineOrRelease {
+		message = "deleted"
+	} else if fromShadow {
+		message = "released"
+	}
+	removed := &r.result.removed
+	log.Info(message, "metric", metric, "index", r.logIndex, "from", window.FormatTime(r.span.From), "to", window.FormatTime(r.span.To),
+		"whole", r.removesWholeMetric, "nodes", removed.Nodes, "values", removed.Values, "rows", removed.Rows,
+		"coarser_spans", len(removed.Lost))
+	close(r.result.done)
 }
 
 // tierBucket names a bucket of a tier.

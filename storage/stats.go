@@ -118,7 +118,7 @@ func (db *DB) Stats() Stats {
 	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.appliedState.clockMs, db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
 	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders)
 	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.StreamCount()
-	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), int(db.unbuiltTotalSetCount.Load())
+	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), db.unbuiltTotalSetCount
 	s.HeadBytes, s.Flushing = db.currentHead.totalBytes(), db.frozenHead != nil
 	for i := 1; i < len(db.flushedState.rolledUpUntil) && i < len(db.cluster.Tiers); i++ {
 		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.flushedState.rolledUpUntil[i]})

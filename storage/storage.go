@@ -31,7 +31,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
-	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -113,7 +112,8 @@ type Row struct {
 // DB is one member's state. Its methods are safe for concurrent use, except that Apply and
 // SetConfiguration must be called in log order.
 //
-// Lock order: writeLock, mu, catalogue.mu. metric.mergeCacheMu is a leaf lock.
+// Lock order: writeLock, mu, catalogue.mu. metric.mergeCacheMu is a leaf lock. The file and the
+// catalogue are replaced under both writeLock and mu.
 type DB struct {
 	path                 string
 	log                  *slog.Logger
@@ -131,29 +131,28 @@ type DB struct {
 	queryLimits          queryLimits
 
 	totalsPolicy         totalsPolicy
-	unbuiltTotalSetCount atomic.Int64
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
 	flushCounters flushCounters
 	openViews     openViews
 
-	writeLock chan struct{}    // semaphore of size 1, held to flush, replace or close the file
-	fileCache flushedFileCache // guarded by writeLock
+	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
+	flusher   *flusher      // guarded by writeLock
 
 	mu   sync.RWMutex // guards the fields below
 	file *boltfile.File
 	stateMachine
-	flushedState       state         // state in the file after the last flush
-	lastFlushIndex     uint64        // applied index at the last flush or file replacement
-	nextRollupAt       int64         // log clock, in seconds, at which the next rollup is due
-	frozenHead         *head         // the head that a flush is writing, or nil
-	maintenanceRunning bool          // a rollup or totals transaction is running, so the next flush must wait
-	compacting         bool          // the file is being compacted, so flushes must wait
-	headHasCapacity    chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
-	indexWaiters       []indexWaiter
-	snapshotReaders    map[*snapshotReader]struct{}
-	closed             bool
-	fatalErr           error
+	flushedState         state  // state in the file after the last flush
+	lastFlushIndex       uint64 // applied index at the last flush or file replacement
+	nextRollupAt         int64  // log clock, in seconds, at which the next rollup is due
+	unbuiltTotalSetCount int
+	frozenHead           *head         // the head that a flush is writing, or nil
+	maintenanceRunning   bool          // maintenance or compaction is running, so the next flush must wait
+	headHasCapacity      chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
+	indexWaiters         []indexWaiter
+	snapshotReaders      map[*snapshotReader]struct{}
+	closed               bool
+	fatalErr             error
 
 	flushRequests        chan struct{} // signals the background goroutine to flush
 	stopped              chan struct{} // closed by Close, or when a write first fails
@@ -170,24 +169,6 @@ type DB struct {
 	// after each of the two steps of opening a view, and a flush calls testHookBeforeCommit before
 	// it commits.
 	testHookOpenView, testHookBeforeCommit func()
-}
-
-// flushedFileCache keeps in memory those records of the state file that the next flush needs.
-type flushedFileCache struct {
-	state                 state
-	raftConfigIndex       uint64 // log index of the stored Raft configuration
-	cluster               Cluster
-	hasMaintenanceBacklog bool // the last flush left maintenance work, such as rollups or expiry
-	corruptionLogged      bool // true once a corrupt row has been logged, so that it is logged only once
-	// oldestFlushedRowByTier holds, per tier, the time of the oldest unpacked fleet row that the
-	// last flush wrote; see rows.Fleet.OldestRecent. More rows may arrive from that time on, so
-	// packing should stop before it.
-	oldestFlushedRowByTier []int64
-	producers              *dedup.Stored
-	livenessExpiry         livenessExpiryProgress
-	nextGapExpiryKey       []byte // gap row at which the search for expired rows continues
-	// stored record of each set of totals, indexed by totalSet.number
-	totalSets []storedTotalSet
 }
 
 // Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
@@ -249,9 +230,8 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 // db is not shared yet.
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.restore(l)
-	db.file, db.flushedState, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = file, l.state, nil, l.state.index, 0
-	db.fileCache = flushedFileCache{state: l.state, raftConfigIndex: l.raftConfig.index, cluster: l.cluster, producers: l.storedProducers, hasMaintenanceBacklog: len(l.state.pendingRemovals) > 0, totalSets: l.totalSets}
-	db.cacheCommittedTotalSets(nil)
+	db.file, db.flusher, db.lastFlushIndex = file, newFlusher(l, db.log.With("path", db.path)), l.state.index
+	db.publishFlushedState()
 }
 
 const (
@@ -284,7 +264,7 @@ func (db *DB) close(flush bool) error {
 		err = db.Flush(context.Background())
 	}
 	db.writeLock <- struct{}{} // blocks further flushes and file replacements
-	defer func() { <-db.writeLock }()
+	defer db.unlockWriter()
 	db.mu.Lock()
 	db.closed = true
 	if db.fatalErr == nil {

@@ -32,7 +32,7 @@ func tierDB(b *testing.B, nodes, buckets int, rolledUp bool) *DB {
 	mustFlush(b, db)
 	if rolledUp {
 		tick(int64(buckets)*10_000 + 31_000)
-		for db.fileCache.state.clockMs < db.ClockMs() || db.fileCache.hasMaintenanceBacklog {
+		for db.flusher.state.clockMs < db.ClockMs() || db.flusher.hasMaintenanceBacklog {
 			mustFlush(b, db)
 		}
 	}

@@ -1,8 +1,8 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 
@@ -20,72 +20,13 @@ import (
 // replaces rows instead of adding to them, so deltas that a row received meanwhile are not counted
 // twice. A crash loses only the current transaction.
 
-// totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic
-// flushes. Each reads about DB.maintenanceRowsPerTx rows, in some 0.15 s. A larger value builds
-// faster, and leaves less CPU for other work.
-const totalsBuilderTxPerTick = 8
-
-// buildTotals computes missing rows of totals, in up to the given number of transactions. It stops
-// early when there is nothing to build or the head fills up. It checks the head only after the
-// first transaction, so that even a busy member makes progress.
-func (db *DB) buildTotals(transactions int) error {
-	for range transactions {
-		if more, err := db.runTotalsBuilderTx(); err != nil || !more {
-			return err
-		}
-		db.mu.RLock()
-		crowded := db.isHeadFillingUp()
-		db.mu.RUnlock()
-		if crowded || len(db.flushRequests) > 0 {
-			break
-		}
-	}
-	return nil
-}
-
-func (db *DB) runTotalsBuilderTx() (more bool, err error) {
-	select {
-	case <-db.stopFlushLoop:
-		return false, nil
-	default:
-	}
-	db.writeLock <- struct{}{}
-	defer func() { <-db.writeLock }()
-	if err := db.stoppedError(); err != nil {
-		return false, err
-	}
-	// During a delete or a partial rollup, the source rows are not final.
-	s := &db.fileCache.state
-	busy := len(s.pendingRemovals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
-	b := &totalsBuilder{flusher: newFlusher(db, db.newMaintenanceHead()), sourceMetricSnapshots: make(map[*metric]*metricSnapshot)}
-	if busy || len(b.pendingTotalSets()) == 0 || db.isDiskLow() {
-		return false, nil
-	}
-	db.mu.Lock()
-	db.maintenanceRunning = true
-	db.mu.Unlock()
-	db.totalsBuilderTxCount.Add(1)
-	err = fileops.Guard(func() error { return b.run(db.file) }) // db.file changes only under writeLock
-	db.mu.Lock()
-	db.maintenanceRunning = false
-	db.wakeBlockedApply()
-	db.mu.Unlock()
-	db.releaseMappedPages(db.file)
-	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
-	switch {
-	// a corrupt row stopped the builder before the commit, so the DB can keep running
-	case damaged && b.currentTotalSet != nil:
-		db.fileCache.totalSets[b.currentTotalSet.number].blockedByCorruption = true
-		db.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "path", db.path, "error", err)
-	case err != nil:
-		return false, db.fail(err)
-	}
-	return true, nil
-}
-
 // totalsBuilder recomputes missing or stale rows of totals in one transaction.
 type totalsBuilder struct {
-	*flusher
+	*rowTx
+	totalSets *totalSetRecords
+	log       *slog.Logger
+	rowsPerTx int
+
 	view                  *view // reads rows with the query code, which detects missing rows
 	rowsRead              int
 	sourceMetricSnapshots map[*metric]*metricSnapshot
@@ -94,35 +35,11 @@ type totalsBuilder struct {
 	currentTotalSet *totalSet
 }
 
-// pendingTotalSets returns the sets of totals that have missing or stale rows, by number. The set
-// with the newest such rows comes first. Sets that are switched off are returned only if no active
-// set is pending, because their rows merely need deleting.
-func (b *totalsBuilder) pendingTotalSets() []uint32 {
-	record := func(n uint32) *storedTotalSet {
-		return cmp.Or(b.changedTotalSets[n], &b.db.fileCache.totalSets[n])
-	}
-	var active, retired []uint32
-	for n := range b.fileState.numTotalSets {
-		switch g := record(n); {
-		case g.blockedByCorruption || g.Unbuilt.Empty():
-		case g.Retired:
-			retired = append(retired, n)
-		default:
-			active = append(active, n)
-		}
-	}
-	if len(active) == 0 {
-		active = retired
-	}
-	slices.SortStableFunc(active, func(x, y uint32) int { return cmp.Compare(record(y).Unbuilt.To, record(x).Unbuilt.To) })
-	return active
-}
-
 // nextTotalSet returns the next set of totals to build, in round-robin order, or nil if all are
 // built.
 func (b *totalsBuilder) nextTotalSet() *totalSet {
 	if len(b.totalSetQueue) == 0 {
-		if b.totalSetQueue = b.pendingTotalSets(); len(b.totalSetQueue) == 0 {
+		if b.totalSetQueue = b.totalSets.pending(); len(b.totalSetQueue) == 0 {
 			return nil
 		}
 	}
@@ -131,38 +48,34 @@ func (b *totalsBuilder) nextTotalSet() *totalSet {
 	return b.catalogue.totalSetByNumber(number)
 }
 
+// run performs the transaction. A corrupt row is no error, because it stops the builder before the commit.
 func (b *totalsBuilder) run(file *boltfile.File) error {
-	tx, err := file.Begin(true)
-	if err != nil {
-		return err
+	err := b.update(file, b.build)
+	if err == nil {
+		b.totalSets.commit()
+	} else if b.currentTotalSet != nil && (errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)) {
+		b.totalSets.abandon(b.currentTotalSet)
+		b.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "error", err)
+		return nil
 	}
-	// Rollback does nothing after a commit.
-	defer func() { _ = tx.Rollback() }()
-	b.writer = newRowWriter(tx)
-	defer b.beginRowWrites()()
-	b.view = &view{tx: tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.frozenHead.cluster}
+	return err
+}
+
+func (b *totalsBuilder) build() error {
+	b.sourceMetricSnapshots = make(map[*metric]*metricSnapshot)
+	b.view = &view{tx: b.writer.Tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.cluster}
 	b.view.metrics, b.view.nodes = b.catalogue.names()
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
 		}
-		if b.rowsRead >= b.db.maintenanceRowsPerTx {
+		if b.rowsRead >= b.rowsPerTx {
 			break
 		}
 	}
 	b.currentTotalSet = nil
-	if err := b.writeCounters(); err != nil {
-		return err
-	}
-	b.writeTotalSets()
-	if err := b.writer.Flush(); err != nil {
-		return err
-	}
-	if err := tx.Commit(); err != nil {
-		return err
-	}
-	b.db.cacheCommittedTotalSets(b.changedTotalSets)
-	return nil
+	b.totalSets.write(b.writer)
+	return b.writeCounters()
 }
 
 // unbuiltTotal is a total that needs rebuilding, with snapshots of the metrics to rebuild it from.
@@ -175,12 +88,12 @@ type unbuiltTotal struct {
 // rebuildNewestStaleSpan rebuilds the newest missing or stale rows of the current set of totals. It
 // picks a span of time whose rows fit into one transaction.
 func (b *totalsBuilder) rebuildNewestStaleSpan() error {
-	record := b.totalSetRecord(b.currentTotalSet)
+	record := b.totalSets.edit(b.currentTotalSet)
 	totals, err := b.unbuiltTotals(record)
 	if err != nil {
 		return err
 	}
-	limit := b.db.maintenanceRowsPerTx
+	limit := b.rowsPerTx
 	for _, t := range totals {
 		// Allow more rows if there are many source metrics. Otherwise the transaction would spend
 		// most of its time seeking to each metric.

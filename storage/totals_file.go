@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -101,65 +102,75 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	return nil
 }
 
-// totalRow returns the stored record of a total as a MetricRow in which only Ends is set.
-func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
-	if !f.db.fileCache.state.hasMetricRecord(t.number) {
-		return &rows.MetricRow{Ends: make([]rows.Ends, len(f.tiers))}, nil
-	}
-	row, err := readMetricRow(f.writer.Tx, t.number)
-	return &row, err
+// totalSetRecords holds the records of all sets of totals, by totalSet.number.
+type totalSetRecords struct {
+	stored  []storedTotalSet
+	changed map[uint32]*storedTotalSet // changes of the current transaction
 }
 
-// totalSetRecord returns the record that this transaction will store for the set of totals g.
-func (f *flusher) totalSetRecord(g *totalSet) *storedTotalSet {
-	if f.changedTotalSets[g.number] == nil {
+// edit returns the record that this transaction will store for the set of totals g.
+func (r *totalSetRecords) edit(g *totalSet) *storedTotalSet {
+	if r.changed[g.number] == nil {
 		record := storedTotalSet{TotalSet: rows.TotalSet{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows}}
-		if stored := f.db.fileCache.totalSets; int(g.number) < len(stored) {
-			record = stored[g.number]
+		if int(g.number) < len(r.stored) {
+			record = r.stored[g.number]
 		}
-		f.changedTotalSets[g.number] = &record
+		r.changed[g.number] = &record
 	}
-	return f.changedTotalSets[g.number]
+	return r.changed[g.number]
 }
 
-// prepareTotalRecords prepares the catalogue records for totals that are new, or that were switched
-// on or off, in the frozen head.
-func (f *flusher) prepareTotalRecords() error {
-	for _, g := range f.frozenHead.changedTotalSets {
-		record := f.totalSetRecord(g)
-		// reading g.isSwitchedOff is safe without DB.mu, because only freezeHead changes it
-		record.Retired, record.Unbuilt = g.isSwitchedOff, allTime
+func (r *totalSetRecords) write(w *rows.Writer) {
+	for _, number := range slices.Sorted(maps.Keys(r.changed)) {
+		w.Put(rows.TableTotalSets, rows.NumberKey(nil, number), r.changed[number].Append(nil))
 	}
-	for n := f.fileState.numTotals; n < f.newState.numTotals; n++ {
-		if _, err := f.metricRow(f.catalogue.metricByNumber(rows.FirstTotal + n)); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
-// invalidateTotals schedules a rebuild of a metric's totals for the span of a delete or quarantine.
-//
-// The rebuild includes the spans in which earlier deletes reduced the metric's time resolution. If
-// the metric now loses all its values, it no longer limits the resolution of queries. They then
-// need fine rows of the totals in those spans too.
-func (f *flusher) invalidateTotals(number uint32, r *removal) error {
-	m := f.catalogue.metricByNumber(number)
-	row, err := f.metricRow(m)
-	if err != nil {
-		return err
+// commit keeps the changes of a transaction that has committed.
+func (r *totalSetRecords) commit() {
+	for number, record := range r.changed {
+		r.stored = append(r.stored, make([]storedTotalSet, max(0, int(number)+1-len(r.stored)))...)
+		r.stored[number] = *record
 	}
-	values, _ := f.catalogue.timeBounds(m)
-	span := r.span.Intersect(values)
-	for _, c := range row.LowResolutionSpans {
-		span = enclosingSpan(span, c.Span)
-	}
-	for _, g := range f.catalogue.totalSetsOf(m.family) {
-		if record := f.totalSetRecord(g); !record.Retired {
-			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
+	clear(r.changed)
+}
+
+// abandon discards the changes of a transaction that could not build g, and stops building g.
+func (r *totalSetRecords) abandon(g *totalSet) {
+	clear(r.changed)
+	r.stored[g.number].blockedByCorruption = true
+}
+
+// countUnbuilt returns the number of sets in use that have missing or stale rows.
+func (r *totalSetRecords) countUnbuilt() (n int) {
+	for _, g := range r.stored {
+		if !g.Retired && !g.Unbuilt.Empty() {
+			n++
 		}
 	}
-	return nil
+	return n
+}
+
+// pending returns the sets of totals that have missing or stale rows, by number. The set
+// with the newest such rows comes first. Sets that are switched off are returned only if no active
+// set is pending, because their rows merely need deleting.
+func (r *totalSetRecords) pending() []uint32 {
+	record := func(n uint32) *storedTotalSet { return cmp.Or(r.changed[n], &r.stored[n]) }
+	var active, retired []uint32
+	for n := range uint32(len(r.stored)) {
+		switch g := record(n); {
+		case g.blockedByCorruption || g.Unbuilt.Empty():
+		case g.Retired:
+			retired = append(retired, n)
+		default:
+			active = append(active, n)
+		}
+	}
+	if len(active) == 0 {
+		active = retired
+	}
+	slices.SortStableFunc(active, func(x, y uint32) int { return cmp.Compare(record(y).Unbuilt.To, record(x).Unbuilt.To) })
+	return active
 }
 
 // enclosingSpan returns the smallest span that contains a and b.
@@ -171,27 +182,4 @@ func enclosingSpan(a, b window.Span) window.Span {
 		return a
 	}
 	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
-}
-
-func (f *flusher) writeTotalSets() {
-	for _, number := range slices.Sorted(maps.Keys(f.changedTotalSets)) {
-		f.writer.Put(rows.TableTotalSets, rows.NumberKey(nil, number), f.changedTotalSets[number].Append(nil))
-	}
-}
-
-// cacheCommittedTotalSets copies the records of totals that a transaction has committed into
-// db.fileCache. writeLock is held.
-func (db *DB) cacheCommittedTotalSets(changed map[uint32]*storedTotalSet) {
-	d := &db.fileCache
-	d.totalSets = append(d.totalSets, make([]storedTotalSet, int(d.state.numTotalSets)-len(d.totalSets))...)
-	for number, record := range changed {
-		d.totalSets[number] = *record
-	}
-	unbuilt := 0
-	for i := range d.totalSets {
-		if g := &d.totalSets[i]; !g.Retired && !g.Unbuilt.Empty() {
-			unbuilt++
-		}
-	}
-	db.unbuiltTotalSetCount.Store(int64(unbuilt))
 }

@@ -49,7 +49,7 @@ func (f *rollingFleet) scrape(then time.Duration) {
 	f.apply(Entry{Kind: KindBatches, Batches: []Batch{batch(int(index), 2, f.now*1000, deltas...)}})
 	f.now += int64(then / time.Second)
 	f.apply(Entry{Kind: KindAcceptClock}) // otherwise a step of a day would suspend expiry
-	for mustFlush(f.t, f.db); f.db.fileCache.hasMaintenanceBacklog; {
+	for mustFlush(f.t, f.db); f.db.flusher.hasMaintenanceBacklog; {
 		mustFlush(f.t, f.db)
 	}
 	mustBuild(f.t, f.db)

@@ -6,48 +6,51 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// counterDecrement is the amount that a delete subtracts from the counters of a series.
-type counterDecrement struct{ valueCount, bucketCount uint64 }
+// remover carries out deletes, quarantines and releases in one transaction; see removal.
+type remover struct {
+	*rowTx
+	totalSets *totalSetRecords
+	moved     quarantineMoveBuffer
+}
 
 // planRemoval runs the first phase of a delete, quarantine or release. It updates the counters and
 // records any loss of time resolution. In the second phase, executeRemovals deletes the rows.
 //
 // The file must contain exactly the values that were applied before the removal. planRemoval reads
 // only rows that every member has, so its result does not depend on flush timing.
-func (f *flusher) planRemoval(r *removal) error {
-	if anyRemovalAffects(f.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.isQuarantineOrRelease && n == r.destinationMetric }) {
+func (rm *remover) planRemoval(r *removal) error {
+	if anyRemovalAffects(rm.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.isQuarantineOrRelease && n == r.destinationMetric }) {
 		// finish the earlier delete, or its rows would be subtracted twice
-		if err := f.executeRemovals(math.MaxInt); err != nil {
+		if err := rm.executeRemovals(math.MaxInt); err != nil {
 			return err
 		}
 	}
-	if err := f.rollUpToCutoffs(r.cutoffs); err != nil {
+	if err := rm.rollUpToCutoffs(r.cutoffs); err != nil {
 		return err
 	}
-	if err := f.undoPartialRollups(); err != nil {
+	if err := rm.undoPartialRollups(); err != nil {
 		return err
 	}
-	if err := f.writeCounters(); err != nil { // the counters must include the rows that were just moved
+	if err := rm.writeCounters(); err != nil { // the counters must include the rows that were just moved
 		return err
 	}
-	f.seriesChanges = f.seriesChanges[:0]
-	f.fileState.cutoffs = r.cutoffs
-	if err := f.invalidateTotals(r.metric, r); err != nil {
+	rm.seriesChanges = rm.seriesChanges[:0]
+	rm.fileState.cutoffs = r.cutoffs
+	if err := rm.invalidateTotals(r.metric, r); err != nil {
 		return err
 	}
 	if r.isQuarantineOrRelease {
-		if err := f.invalidateTotals(r.destinationMetric, r); err != nil {
+		if err := rm.invalidateTotals(r.destinationMetric, r); err != nil {
 			return err
 		}
 	}
-	t, err := f.newRemovalPlanner(r)
+	t, err := rm.newRemovalPlanner(r)
 	if err != nil {
 		return err
 	}
@@ -62,68 +65,61 @@ func (f *flusher) planRemoval(r *removal) error {
 	r.affectedRowsEnd = window.MinTime
 	for i, c := range t.metricRecord.Ends {
 		if c.Exists {
-			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(f.tiers[i].Width))
+			r.affectedRowsEnd = max(r.affectedRowsEnd, c.Last+int64(rm.tiers[i].Width))
 		}
 	}
 	r.currentTier, r.rewrittenUntil = 0, window.MinTime
-	if err := f.applyRemovalToEdgeBuckets(r, t.metric); err != nil {
+	if err := rm.applyRemovalToEdgeBuckets(r, t.metric); err != nil {
 		return err
 	}
-	f.fileState.pendingRemovals = append(f.fileState.pendingRemovals, *r)
-	f.plannedRemovals = append(f.plannedRemovals, plannedRemoval{t.metric, r})
+	rm.fileState.pendingRemovals = append(rm.fileState.pendingRemovals, *r)
 	return nil
 }
 
-// plannedRemoval is a delete, quarantine or release for which the current transaction has updated
-// the counters. Its rows are rewritten later.
-type plannedRemoval struct {
-	metric  *metric
-	removal *removal
-}
-
-// logMessage returns "deleted", "quarantined" or "released", for the log.
-func (t *plannedRemoval) logMessage() string {
-	switch {
-	case !t.removal.isQuarantineOrRelease:
-		return "deleted"
-	case t.metric.holdsQuarantinedValues:
-		return "released"
+// invalidateTotals schedules a rebuild of a metric's totals for the span of a delete or quarantine.
+//
+// The rebuild includes the spans in which earlier deletes reduced the metric's time resolution. If
+// the metric now loses all its values, it no longer limits the resolution of queries. They then
+// need fine rows of the totals in those spans too.
+func (rm *remover) invalidateTotals(number uint32, r *removal) error {
+	m := rm.catalogue.metricByNumber(number)
+	row, err := rm.metricRow(m)
+	if err != nil {
+		return err
 	}
-	return "quarantined"
-}
-
-// reportPlannedRemovals logs the deletes, quarantines and releases that this flush has started, and
-// wakes the callers of Removal.Wait.
-func (f *flusher) reportPlannedRemovals() {
-	for _, t := range f.plannedRemovals {
-		res := t.removal.result
-		f.db.log.Info(t.logMessage(), "metric", strings.TrimPrefix(t.metric.name, rows.ShadowMark), "index", t.removal.logIndex, "from", window.FormatTime(t.removal.span.From),
-			"to", window.FormatTime(t.removal.span.To), "whole", t.removal.removesWholeMetric, "nodes", res.removed.Nodes, "values", res.removed.Values,
-			"rows", res.removed.Rows, "coarser_spans", len(res.removed.Lost))
-		close(res.done)
+	values, _ := rm.catalogue.timeBounds(m)
+	span := r.span.Intersect(values)
+	for _, c := range row.LowResolutionSpans {
+		span = enclosingSpan(span, c.Span)
 	}
+	for _, g := range rm.catalogue.totalSetsOf(m.family) {
+		if record := rm.totalSets.edit(g); !record.Retired {
+			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
+		}
+	}
+	return nil
 }
 
 // rollUpToCutoffs makes sure that all expired rows have been rolled up into the next tier. There is
 // rarely anything to do, because rows are normally rolled up hours before they expire.
-func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
+func (rm *remover) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 	need := func(tier int) int64 { return max(cutoffs.nodeRows[tier-1], cutoffs.fleetRows[tier-1]) }
 	late := false
-	for tier := 1; tier < len(f.tiers); tier++ {
-		late = late || f.fileState.rolledUpUntil[tier] < need(tier)
+	for tier := 1; tier < len(rm.tiers); tier++ {
+		late = late || rm.fileState.rolledUpUntil[tier] < need(tier)
 	}
 	if !late {
 		return nil
 	}
 	// Rollups must not run while a delete or quarantine has rewritten only some of its rows.
-	if err := f.executeRemovals(math.MaxInt); err != nil {
+	if err := rm.executeRemovals(math.MaxInt); err != nil {
 		return err
 	}
-	for tier := 1; tier < len(f.tiers); tier++ {
+	for tier := 1; tier < len(rm.tiers); tier++ {
 		// Roll up to the retention cutoff. rollupTargetTime follows the log clock, which may be
 		// earlier than the cutoff after a rewind.
-		for f.fileState.rolledUpUntil[tier] < need(tier) {
-			if err := f.runRollupStep(tier, need(tier), math.MaxInt); err != nil {
+		for rm.fileState.rolledUpUntil[tier] < need(tier) {
+			if err := rm.runRollupStep(tier, need(tier), math.MaxInt); err != nil {
 				return err
 			}
 		}
@@ -134,7 +130,7 @@ func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
 // removalPlanner computes the effect of a delete, quarantine or release on a metric's counters and
 // time resolution.
 type removalPlanner struct {
-	*flusher
+	*rowTx
 	removal          *removal
 	metric           *metric
 	metricRecord     *rows.MetricRow // catalogue record of the metric
@@ -147,15 +143,18 @@ type removalPlanner struct {
 	destinationRecord *rows.MetricRow
 }
 
-func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
-	t := &removalPlanner{flusher: f, removal: r, metric: f.catalogue.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
+// counterDecrement is the amount that a delete subtracts from the counters of a series.
+type counterDecrement struct{ valueCount, bucketCount uint64 }
+
+func (rm *remover) newRemovalPlanner(r *removal) (*removalPlanner, error) {
+	t := &removalPlanner{rowTx: rm.rowTx, removal: r, metric: rm.catalogue.metricByNumber(r.metric), decrementsByNode: make(map[uint32]*counterDecrement)}
 	var err error
-	if t.metricRecord, err = f.metricRow(t.metric); err != nil || !r.isQuarantineOrRelease {
+	if t.metricRecord, err = rm.metricRow(t.metric); err != nil || !r.isQuarantineOrRelease {
 		return t, err
 	}
-	t.destinationMetric = f.catalogue.metricByNumber(r.destinationMetric)
+	t.destinationMetric = rm.catalogue.metricByNumber(r.destinationMetric)
 	// loading the destination's catalogue record also makes the flush store it if it is new
-	t.destinationRecord, err = f.metricRow(t.destinationMetric)
+	t.destinationRecord, err = rm.metricRow(t.destinationMetric)
 	return t, err
 }
 
@@ -174,14 +173,14 @@ func (p *removalPlanner) planWholeMetric() error {
 	}
 	p.markAllNodesAffected()
 	p.metricRecord.Counters, p.metricRecord.Nodes, p.metricRecord.LowResolutionSpans = rows.Counters{}, 0, nil
-	p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Drop(p.removal.metric)
+	p.writer.Series(p.newState.nodeCount).Drop(p.removal.metric)
 	return p.writer.Err
 }
 
 // markAllNodesAffected adds every node of the metric to the result. It ignores a corrupt series
 // record, so that deleting the metric can repair the file.
 func (p *removalPlanner) markAllNodesAffected() {
-	for s, err := range p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Of(p.removal.metric) {
+	for s, err := range p.writer.Series(p.newState.nodeCount).Of(p.removal.metric) {
 		if err == nil {
 			p.removal.result.entryResults.affectedNodes.Add(s.Node)
 		}
@@ -192,7 +191,7 @@ func (p *removalPlanner) markAllNodesAffected() {
 func (p *removalPlanner) planPartialRemoval() error {
 	if !p.removal.selectsAllNodes() {
 		var err error
-		if p.selectedNodes, err = rows.AppendNumbers(nil, p.removal.nodeSet, p.frozenHead.stateAtFreeze.nodeCount); err != nil {
+		if p.selectedNodes, err = rows.AppendNumbers(nil, p.removal.nodeSet, p.newState.nodeCount); err != nil {
 			return err
 		}
 	}
@@ -392,7 +391,7 @@ func (p *removalPlanner) seriesError(node uint32, err error) error {
 }
 
 func (p *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
-	c, err := p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Get(rows.SeriesKey{Metric: p.removal.metric, Node: node})
+	c, err := p.writer.Series(p.newState.nodeCount).Get(rows.SeriesKey{Metric: p.removal.metric, Node: node})
 	if c.Count == 0 {
 		return c, cmp.Or(err, rows.ErrMissing)
 	}
@@ -400,7 +399,7 @@ func (p *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
 }
 
 func (p *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
-	series, key := p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount), rows.SeriesKey{Metric: p.removal.metric, Node: node}
+	series, key := p.writer.Series(p.newState.nodeCount), rows.SeriesKey{Metric: p.removal.metric, Node: node}
 	if c.Count > 0 {
 		series.Put(key, *c)
 		return p.writer.Err
@@ -507,7 +506,7 @@ func (p *removalPlanner) updateMetricBounds() error {
 		return nil
 	}
 	first, last := window.MaxTime, window.MinTime
-	for s, err := range p.writer.Series(p.frozenHead.stateAtFreeze.nodeCount).Of(p.removal.metric) {
+	for s, err := range p.writer.Series(p.newState.nodeCount).Of(p.removal.metric) {
 		if err != nil {
 			return p.seriesError(s.Node, err)
 		}
@@ -515,4 +514,278 @@ func (p *removalPlanner) updateMetricBounds() error {
 	}
 	row.First, row.Last = first, last
 	return nil
+}
+
+// executeRemovals applies the pending deletes, quarantines and releases to the rows, in log order,
+// until budget rows have been examined. In each bucket, it deletes the rows of the selected nodes
+// and rebuilds the fleet row from the remaining node rows.
+func (rm *remover) executeRemovals(budget int) error {
+	for len(rm.fileState.pendingRemovals) > 0 {
+		r := &rm.fileState.pendingRemovals[0]
+		m := rm.catalogue.metricByNumber(r.metric)
+		for r.currentTier < len(rm.tiers) {
+			done, err := rm.executeRemovalInTier(r, m, budget)
+			if err != nil {
+				return err
+			}
+			if !done {
+				return rm.writeMovedRows()
+			}
+			r.advanceProgressTo(r.currentTier+1, window.MinTime)
+		}
+		if err := rm.writeMovedRows(); err != nil {
+			return err
+		}
+		rm.fileState.pendingRemovals = rm.fileState.pendingRemovals[1:]
+	}
+	return rm.writer.Err
+}
+
+// executeRemovalInTier continues a delete or quarantine in its current tier, and reports whether
+// that tier is finished.
+func (rm *remover) executeRemovalInTier(r *removal, m *metric, budget int) (done bool, err error) {
+	w := rm.tiers[r.currentTier].Width
+	record, err := rm.metricRow(m)
+	if err != nil {
+		return false, err
+	}
+	span := window.Span{From: max(r.rewrittenUntil, w.Floor(r.span.From)), To: min(r.affectedRowsEnd, r.span.To)}
+	for row, err := range rm.fleetTable(r.currentTier).Rows(r.metric, record.Ends[r.currentTier].Clip(span)) {
+		if err != nil {
+			return false, rm.rowError(r.currentTier, m, fleetRowNodeNumber, row.Start, err)
+		}
+		if !r.hasRewrittenBucket(r.currentTier, row.Start, w) {
+			if err := rm.applyRemovalToBucket(r, m, r.currentTier, row.Start); err != nil {
+				return false, err
+			}
+		}
+		r.advanceProgressTo(r.currentTier, row.Start+int64(w))
+		if rm.moved.rowCount >= moveBatchRows {
+			if err := rm.writeMovedRows(); err != nil {
+				return false, err
+			}
+		}
+		if rm.rowsScanned++; rm.rowsScanned >= budget {
+			return false, rm.writer.Err
+		}
+	}
+	return true, nil
+}
+
+// applyRemovalToEdgeBuckets rewrites the buckets that a delete or quarantine covers only partly. It
+// rebuilds their remaining values from finer rows, so it goes from the finest tier to the coarsest.
+// It must run in planRemoval, because the finer rows may expire afterwards.
+func (rm *remover) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
+	for tier := range rm.tiers {
+		w := rm.tiers[tier].Width
+		for _, edge := range []int64{r.span.From, r.span.To} {
+			start := w.Floor(edge)
+			if start == edge || r.hasRewrittenBucket(tier, start, w) {
+				continue
+			}
+			if err := rm.applyRemovalToBucket(r, m, tier, start); err != nil {
+				return err
+			}
+			r.markBucketDone(tier, start)
+		}
+	}
+	return nil
+}
+
+// applyRemovalsBeforeWrite applies pending deletes and quarantines to the buckets that are about to
+// be written. Otherwise they would remove the new values too.
+//
+// It also completes pending moves into the base buckets that are about to be written. Only the
+// first write to a bucket counts that bucket as new, so moved rows must arrive before late values.
+func (rm *remover) applyRemovalsBeforeWrite(parts []bucketWrite) error {
+	for i := range rm.fileState.pendingRemovals {
+		r := &rm.fileState.pendingRemovals[i]
+		for j := range parts {
+			p := &parts[j]
+			isSource, isTarget := p.metric.number == r.metric, r.isQuarantineOrRelease && p.metric.number == r.destinationMetric && p.tier == 0
+			if !isSource && !isTarget || r.hasRewrittenBucket(p.tier, p.start, rm.tiers[p.tier].Width) {
+				continue
+			}
+			if err := rm.applyRemovalToBucket(r, rm.catalogue.metricByNumber(r.metric), p.tier, p.start); err != nil {
+				return err
+			}
+			r.markBucketDone(p.tier, p.start)
+		}
+		if err := rm.writeMovedRows(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// applyRemovalToBucket applies a delete, quarantine or release to the rows of one bucket.
+func (rm *remover) applyRemovalToBucket(r *removal, m *metric, tier int, start int64) error {
+	w := rm.tiers[tier].Width
+	row, err := rm.fleetTable(tier).Get(m.number, start)
+	if err == nil && row.Sketch == nil {
+		return rm.writer.Err
+	}
+	var nodes []uint32
+	if err == nil {
+		nodes, err = rows.AppendNumbers(nil, row.Set, rm.newState.nodeCount)
+	}
+	if err != nil {
+		return rm.rowError(tier, m, fleetRowNodeNumber, start, err)
+	}
+	rm.rowsScanned += len(nodes)
+	inside := r.span.From <= start && start+int64(w) <= r.span.To
+	if start < r.nodeRowCutoffs[tier] {
+		stored, err := rm.metricRow(m)
+		if err == nil && (r.selectsAllNodes() && inside || finestTierAfterDeletes(stored.LowResolutionSpans, start) > tier) {
+			err = rm.deleteFleetRow(tier, m, start)
+		}
+		return err
+	}
+	left, changed, err := rm.deleteNodeRows(r, m, tier, start, inside, nodes)
+	switch {
+	case err != nil || !changed:
+		return err
+	case len(left) == 0:
+		return rm.deleteFleetRow(tier, m, start)
+	}
+	if err := rm.mergeNodeRows(m, tier, start, left); err != nil {
+		return err
+	}
+	rm.nodeSet.Reset()
+	for _, n := range left {
+		rm.nodeSet.Add(n)
+	}
+	return rm.putFleetRow(tier, m, start)
+}
+
+// deleteNodeRows deletes the rows of the selected nodes in one bucket, and returns the nodes that
+// still have rows. If the deleted span covers the bucket only partly, the rows are rebuilt from the
+// values outside that span.
+func (rm *remover) deleteNodeRows(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
+	for _, n := range nodes {
+		selected := r.selectsAllNodes()
+		if !selected {
+			if selected, err = rows.HasNumber(r.nodeSet, n); err != nil {
+				return nil, false, err
+			}
+		}
+		if !selected {
+			left = append(left, n)
+			continue
+		}
+		changed = true
+		key := rows.Key{Start: start, Metric: m.number, Node: n}
+		row, err := rm.nodeRow(tier, m, n, start)
+		if err != nil {
+			return nil, false, err
+		}
+		if err := rm.bufferMovedRow(r, tier, start, n, row); err != nil {
+			return nil, false, rm.rowError(tier, m, n, start, err)
+		}
+		var outside [][]byte
+		if !inside {
+			if outside, err = rm.remainingFinerRows(r, m, tier, start, n); err != nil {
+				return nil, false, err
+			}
+		}
+		if len(outside) == 0 {
+			rm.nodeRows(tier).Delete(key)
+			rm.rowsDropped++
+			continue
+		}
+		if err := rm.mergeForRollup(&rm.mergedSketch, outside); err != nil {
+			return nil, false, rm.rowError(tier, m, n, start, err)
+		}
+		rm.nodeRows(tier).Put(key, rm.mergedSketch)
+		left = append(left, n)
+	}
+	return left, changed, rm.writer.Err
+}
+
+// remainingFinerRows returns the sketches from which a node's row in a partly deleted bucket is
+// rebuilt. These are the node's rows in the next finer tier, except the rows entirely inside the
+// deleted span.
+func (rm *remover) remainingFinerRows(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
+	w, finer := rm.tiers[tier].Width, rm.tiers[tier-1].Width
+	span := window.Span{From: start, To: start + int64(w)}
+	err = rm.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {
+		if _, ok := seekInSortedSet(nodes, node); !ok {
+			return nil
+		}
+		value, err := rm.nodeRow(tier-1, m, node, row.Start)
+		// Skip finer buckets inside the span: their rows may not have been deleted yet.
+		if err == nil && (r.span.From > row.Start || row.Start+int64(finer) > r.span.To) {
+			sketches = append(sketches, value)
+		}
+		return err
+	})
+	return sketches, err
+}
+
+// mergeNodeRows sets rm.fleetSketch to the merge of the rows of some nodes in a bucket.
+func (rm *remover) mergeNodeRows(m *metric, tier int, start int64, nodes []uint32) error {
+	rm.acc.Reset(rm.cluster.Precision)
+	for _, n := range nodes {
+		value, err := rm.nodeRow(tier, m, n, start)
+		if err != nil {
+			return err
+		}
+		if err := rm.acc.MergeCompact(value); err != nil {
+			return rm.rowError(tier, m, n, start, err)
+		}
+	}
+	rm.fleetSketch = rm.acc.AppendCompact(rm.fleetSketch[:0])
+	return nil
+}
+
+// A quarantine moves values from a metric to its shadow metric, the destination. Only the node rows
+// of the finest retained tier are moved; coarser rows are just deleted. Each moved sketch is
+// written to the destination like a late delta, into every tier that is already rolled up.
+//
+// The move must give the same rows and counters on every member, so it follows these rules:
+//
+//   - It uses the retention cutoffs as of the quarantine's log entry.
+//   - Nothing is rolled up or dropped until it is done, and readers of both metrics wait.
+//   - Each base bucket of the destination receives the moved rows before any new values.
+
+// moveBatchRows is how many moved rows are buffered before they are merged into the destination
+// metric. A larger value rewrites coarse rows less often, and uses more memory.
+const moveBatchRows = 1 << 14
+
+// quarantineMoveBuffer buffers rows that were removed from one metric and are not merged into the
+// destination yet.
+type quarantineMoveBuffer struct {
+	*head
+	removal  *removal
+	rowCount int
+}
+
+// bufferMovedRow saves a node row before a quarantine or release deletes it, so that the row can be
+// added to the destination metric. It saves only rows of the finest retained tier, because coarser
+// rows repeat the same values.
+func (rm *remover) bufferMovedRow(r *removal, tier int, start int64, node uint32, row []byte) error {
+	if !r.isQuarantineOrRelease || rm.tiers.Finest(start, r.cutoffs.nodeRows) != tier {
+		return nil
+	}
+	count, err := sketch.CompactCount(row)
+	if err != nil {
+		return err
+	}
+	if rm.moved.head == nil {
+		rm.moved = quarantineMoveBuffer{head: newHead(), removal: r}
+	}
+	rm.moved.add(r.destinationMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleetRows[0])
+	rm.moved.rowCount++
+	return nil
+}
+
+// writeMovedRows merges the buffered rows into the destination metric.
+func (rm *remover) writeMovedRows() error {
+	if rm.moved.rowCount == 0 {
+		return nil
+	}
+	metrics, cutoffs := rm.moved.bucketsByMetric, rm.fileState.cutoffs
+	rm.fileState.cutoffs, rm.moved = rm.moved.removal.cutoffs, quarantineMoveBuffer{}
+	defer func() { rm.fileState.cutoffs = cutoffs }()
+	return rm.writeRows(metrics, rm.applyRemovalsBeforeWrite)
 }

@@ -5,95 +5,19 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// beginRowWrites prepares the flusher for writing rows, and returns a cleanup function.
-func (f *flusher) beginRowWrites() (done func()) {
-	f.tiers, f.precision = f.frozenHead.cluster.Tiers, f.frozenHead.cluster.Precision
-	f.acc = accpool.Get(f.precision)
-	return func() { accpool.Put(f.acc) }
-}
-
-// nodeRows returns the node rows of a tier.
-func (f *flusher) nodeRows(tier int) *rows.Table { return f.writer.Nodes(f.tiers[tier].Width) }
-
-// fleetTable returns the fleet rows of a tier.
-func (f *flusher) fleetTable(tier int) *rows.Fleet { return f.writer.Fleet(f.tiers[tier].Width) }
-
-// nodeRow returns a node row that must exist.
-func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
-	value, err := f.nodeRows(tier).GetRequired(rows.Key{Start: start, Metric: m.number, Node: node})
-	if err != nil {
-		return nil, f.rowError(tier, m, node, start, err)
-	}
-	return value, nil
-}
-
-// writeTiers writes the rows of all tiers: it merges the head's deltas into the stored rows, rolls
-// up due buckets, packs finished fleet rows, and drops expired rows.
-func (f *flusher) writeTiers() error {
-	defer f.beginRowWrites()()
-	if err := f.prepareTotalRecords(); err != nil {
-		return err
-	}
-	if len(f.fileState.rolledUpUntil) == 0 { // the file was not initialised
-		f.fileState.initTiers(len(f.tiers))
-		for _, t := range f.tiers {
-			f.writer.CreateTier(t.Width)
-		}
-	}
-	f.fileState.pendingRemovals = cloneRemovals(f.fileState.pendingRemovals)
-	f.fileState.rolledUpUntil, f.fileState.rollupProgress = slices.Clone(f.fileState.rolledUpUntil), slices.Clone(f.fileState.rollupProgress)
-	for _, c := range f.frozenHead.segmentsBeforeRemovals {
-		if err := f.writeRows(c.bucketsByMetric); err != nil {
-			return err
-		}
-		if err := f.planRemoval(c.removal); err != nil {
-			return err
-		}
-	}
-	if err := f.writeRows(f.frozenHead.bucketsByMetric); err != nil {
-		return err
-	}
-	if !f.isMaintenance {
-		f.flushRowBudget = f.db.maintenanceRowsPerTx + 2*f.rowsWritten
-		if f.rowsWritten <= smallHeadRows {
-			f.txRowBudget = min(f.flushRowBudget, smallHeadRows)
-		}
-	}
-	// After a large write, txRowBudget is 0, so deletes and expiry wait for a later transaction.
-	// They would be slow in this one: bbolt splits pages only at commit, and each delete from an
-	// oversized page shifts all later rows.
-	if err := f.executeRemovals(f.txRowBudget); err != nil {
-		return err
-	}
-	noRemovals := len(f.fileState.pendingRemovals) == 0
-	if noRemovals { // rollups and expiry wait until no delete or quarantine is pending
-		if err := f.rollUpDueBuckets(); err != nil {
-			return err
-		}
-	}
-	f.newState.rolledUpUntil, f.newState.rollupProgress, f.newState.pendingRemovals = f.fileState.rolledUpUntil, f.fileState.rollupProgress, f.fileState.pendingRemovals
-	if noRemovals {
-		f.packCompletedFleetRows()
-		f.dropExpiredRows()
-	}
-	return f.writeCounters()
-}
-
 // writeRows merges head buckets into the stored rows, tier by tier. Within a tier it writes fleet
-// rows and then node rows, each in key order.
-func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
-	pending := f.collectPendingBuckets(metrics)
+// rows and then node rows, each in key order. It first calls beforeWrite with the buckets of each tier.
+func (tx *rowTx) writeRows(metrics map[uint32]map[int64]*headBucket, beforeWrite func([]bucketWrite) error) error {
+	pending := tx.collectPendingBuckets(metrics)
 	parts := make([]bucketWrite, 0, len(pending))
-	for tier := range f.tiers {
+	for tier := range tx.tiers {
 		var err error
-		parts, err = f.planBucketWrites(parts[:0], tier, pending)
+		parts, err = tx.planBucketWrites(parts[:0], tier, pending)
 		if err == nil {
-			err = f.applyRemovalsBeforeWrite(parts)
+			err = beforeWrite(parts)
 		}
 		if err != nil {
 			return err
@@ -102,26 +26,26 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 			if parts[i].firstNodeNotRolledUp > 0 {
 				continue
 			}
-			if err := f.writeFleetRow(&parts[i]); err != nil {
+			if err := tx.writeFleetRow(&parts[i]); err != nil {
 				return err
 			}
 		}
 		if tier == 0 {
-			if err := f.updateCounters(pending, parts); err != nil {
+			if err := tx.updateCounters(pending, parts); err != nil {
 				return err
 			}
 		}
 		slices.SortFunc(parts, func(a, b bucketWrite) int {
 			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric.number, b.metric.number))
 		})
-		from := f.fileState.rowDropCutoffs(false)[tier]
+		from := tx.fileState.rowDropCutoffs(false)[tier]
 		for i := range parts {
 			p := &parts[i]
 			p.concatenatePendingDeltas()
 			if p.pendingBuckets[0].start < from || !p.metric.hasNodeRows() {
 				continue
 			}
-			if err := f.writeNodeRows(p); err != nil {
+			if err := tx.writeNodeRows(p); err != nil {
 				return err
 			}
 			if p.firstNodeNotRolledUp > 0 {
@@ -147,7 +71,7 @@ type pendingBucket struct {
 }
 
 // collectPendingBuckets returns a pendingBucket for each head bucket, sorted by metric and start.
-func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket) []pendingBucket {
+func (tx *rowTx) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket) []pendingBucket {
 	buckets, deltas := 0, 0
 	for _, m := range metrics {
 		buckets += len(m)
@@ -157,7 +81,7 @@ func (f *flusher) collectPendingBuckets(metrics map[uint32]map[int64]*headBucket
 	}
 	pending, all := make([]pendingBucket, 0, buckets), make([]delta, 0, deltas)
 	for _, number := range slices.Sorted(maps.Keys(metrics)) {
-		m := f.catalogue.metricByNumber(number)
+		m := tx.catalogue.metricByNumber(number)
 		for _, start := range slices.Sorted(maps.Keys(metrics[number])) {
 			b, first := metrics[number][start], len(all)
 			all = append(all, b.deltas...)
@@ -206,20 +130,20 @@ func (p *bucketWrite) concatenatePendingDeltas() {
 // planBucketWrites groups the pending data by the buckets of a tier. It skips buckets that have
 // expired and been dropped. It also skips buckets that are not rolled up yet, because the rollup
 // will bring in their data from the finer tier.
-func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
+func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
-	w := f.tiers[tier].Width
-	from := f.fileState.rowDropCutoffs(true)[tier]
+	w := tx.tiers[tier].Width
+	from := tx.fileState.rowDropCutoffs(true)[tier]
 	for i := range pending {
 		c := &pending[i]
 		start := w.Floor(c.start)
 		if i == 0 || pending[i-1].metric != c.metric {
 			var err error
-			if row, err = f.metricRow(c.metric); err != nil {
+			if row, err = tx.metricRow(c.metric); err != nil {
 				return nil, err
 			}
 		}
-		rolledUp, upTo := f.isRolledUp(tier, start, c.metric.number)
+		rolledUp, upTo := tx.isRolledUp(tier, start, c.metric.number)
 		if c.start < from || !rolledUp || finestTierAfterDeletes(row.LowResolutionSpans, start) > tier {
 			continue
 		}
@@ -238,8 +162,8 @@ func (f *flusher) planBucketWrites(parts []bucketWrite, tier int, pending []pend
 // isRolledUp reports whether a metric's bucket has been rolled up into a tier. For the base tier it
 // always returns true. If the rollup has done only some of the nodes, it returns true and the
 // number of the first node that is not done.
-func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upTo uint32) {
-	w, rolledUp, progress := f.tiers[tier].Width, f.fileState.rolledUpUntil[tier], f.fileState.rollupProgress[tier]
+func (tx *rowTx) isRolledUp(tier int, start int64, metric uint32) (ok bool, upTo uint32) {
+	w, rolledUp, progress := tx.tiers[tier].Width, tx.fileState.rolledUpUntil[tier], tx.fileState.rollupProgress[tier]
 	switch {
 	case tier == 0 || start+int64(w) <= rolledUp:
 		return true, 0
@@ -251,7 +175,7 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 
 // updateCounters adds the pending data to the metric and series counters. parts holds the writes of
 // the base tier.
-func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) error {
+func (tx *rowTx) updateCounters(pending []pendingBucket, parts []bucketWrite) error {
 	if n := slices.IndexFunc(pending, func(c pendingBucket) bool { return c.metric.asTotal != nil }); n >= 0 {
 		pending = pending[:n] // drop the totals, which sort after the metrics and have no counters
 	}
@@ -259,10 +183,10 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 	for i := range pending {
 		most += len(pending[i].deltas)
 	}
-	f.seriesChanges = slices.Grow(f.seriesChanges, most)
+	tx.seriesChanges = slices.Grow(tx.seriesChanges, most)
 	for i := range pending {
 		c := &pending[i]
-		row, err := f.metricRow(c.metric)
+		row, err := tx.metricRow(c.metric)
 		if err != nil {
 			return err
 		}
@@ -287,7 +211,7 @@ func (f *flusher) updateCounters(pending []pendingBucket, parts []bucketWrite) e
 			change.isExistingBucket = had || late || isLowResolution
 			inTime = inTime || !late
 			count += change.valueCount
-			f.seriesChanges = append(f.seriesChanges, change)
+			tx.seriesChanges = append(tx.seriesChanges, change)
 		}
 		row.Add(count, c.start, !isNew || !inTime)
 	}
@@ -303,15 +227,143 @@ func seekInSortedSet(set []uint32, n uint32) (rest []uint32, ok bool) {
 	return set, len(set) > 0 && set[0] == n
 }
 
-// fleetRowNodeNumber is the node number that denotes a fleet row.
-const fleetRowNodeNumber = ^uint32(0)
-
-func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err error) error {
-	w := f.tiers[tier].Width
-	id, table := window.AllNodes, rows.FleetTable(w)
-	if node != fleetRowNodeNumber {
-		_, ids := f.catalogue.names()
-		id, table = ids.ID(node), rows.NodeTable(w)
+// writeFleetRow merges p's pending data into the bucket's fleet row, and sets p.storedNodes and
+// p.isNewBucket.
+func (tx *rowTx) writeFleetRow(p *bucketWrite) error {
+	old, err := tx.fleetTable(p.tier).Get(p.metric.number, p.start)
+	if p.isNewBucket = old.Sketch == nil; !p.isNewBucket {
+		p.storedNodes, err = rows.AppendNumbers(nil, old.Set, tx.newState.nodeCount)
 	}
-	return newDamagedError(table, describeRow(m.name, id, window.Bucket{Start: start, Width: w}), err)
+	if err == nil {
+		err = tx.mergeIntoFleetSketch(p, old.Sketch)
+	}
+	if err != nil {
+		return tx.rowError(p.tier, p.metric, fleetRowNodeNumber, p.start, err)
+	}
+	tx.nodeSet.Reset()
+	for _, n := range p.storedNodes {
+		tx.nodeSet.Add(n)
+	}
+	for i := range p.pendingBuckets {
+		for _, d := range p.pendingBuckets[i].deltas {
+			tx.nodeSet.Add(d.nodeNumber)
+		}
+	}
+	return tx.putFleetRow(p.tier, p.metric, p.start)
+}
+
+// mergeIntoFleetSketch merges the new data in p with the stored sketch, into tx.fleetSketch. It also
+// keeps the merge of the new data alone in p.pendingBuckets[0], so that the next tier can reuse it.
+func (tx *rowTx) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
+	tx.sketchesToMerge = tx.sketchesToMerge[:0]
+	for i := range p.pendingBuckets {
+		fleet, err := tx.fleetSketchOf(&p.pendingBuckets[i])
+		if err != nil {
+			return err
+		}
+		tx.sketchesToMerge = append(tx.sketchesToMerge, fleet)
+	}
+	merged, row, err := tx.mergeWithStoredSketch(stored, tx.sketchesToMerge)
+	p.pendingBuckets[0].fleetSketch, tx.fleetSketch = merged, append(tx.fleetSketch[:0], row...)
+	return err
+}
+
+func (tx *rowTx) fleetSketchOf(c *pendingBucket) ([]byte, error) {
+	b := c.headBucket
+	switch {
+	case c.fleetSketch != nil:
+		return c.fleetSketch, nil
+	case len(b.deltas) == 1:
+		return b.deltas[0].sketch, nil
+	}
+	c.metric.mergeCacheMu.Lock()
+	defer c.metric.mergeCacheMu.Unlock()
+	merged, err := b.mergeAndCacheDeltas(b.deltas, 0, tx.acc, tx.cluster.Precision, &tx.yielder)
+	return merged.sketch, err
+}
+
+// mergeWithStoredSketch merges new sketches into a stored sketch. The first result is the merge of
+// the new sketches alone, for the next tier to reuse. The second result is the sketch to store, and
+// is valid until the next call. A lone sketch is returned without re-encoding, because it is
+// already canonical.
+func (tx *rowTx) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
+	if merged = sketches[0]; len(sketches) > 1 {
+		if err := tx.mergeSketches(&tx.mergedSketch, sketches...); err != nil {
+			return nil, nil, err
+		}
+		merged = tx.slab.Copy(tx.mergedSketch)
+	}
+	if stored == nil {
+		return merged, merged, nil
+	}
+	if err := tx.mergeSketches(&tx.mergedSketch, stored, merged); err != nil {
+		return nil, nil, err
+	}
+	return merged, tx.mergedSketch, nil
+}
+
+// writeNodeRows writes the node rows of one bucket. It replaces each node's deltas in p by their
+// merge, which the next tier reuses. If a new row has only one delta, that delta is stored without
+// re-encoding.
+func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
+	deltas := p.pendingBuckets[0].deltas
+	merged := deltas[:0]
+	stored := p.storedNodes
+	for i := 0; len(deltas) > 0; i++ {
+		tx.yielder.maybeYield(i, deltasPerYield)
+		node, n := deltas[0].nodeNumber, 1
+		if p.firstNodeNotRolledUp > 0 && node >= p.firstNodeNotRolledUp {
+			break // the rollup will read the remaining nodes from the finer tier
+		}
+		for n < len(deltas) && deltas[n].nodeNumber == node {
+			n++
+		}
+		var isStored bool
+		if stored, isStored = seekInSortedSet(stored, node); p.firstNodeNotRolledUp > 0 {
+			var err error
+			if isStored, err = tx.hasNodeRow(p, node); err != nil {
+				return err
+			}
+		}
+		d, err := tx.writeNodeRow(p, deltas[:n], isStored)
+		if err != nil {
+			return err
+		}
+		merged, deltas = append(merged, d), deltas[n:]
+	}
+	p.pendingBuckets[0].deltas = merged
+	return tx.writer.Err
+}
+
+// hasNodeRow reports whether a node row exists, for a bucket that has no fleet row yet.
+func (tx *rowTx) hasNodeRow(p *bucketWrite, node uint32) (bool, error) {
+	value, err := tx.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
+	if err != nil {
+		return false, tx.rowError(p.tier, p.metric, node, p.start, err)
+	}
+	return value != nil, nil
+}
+
+// writeNodeRow merges the deltas of one node into its row, and returns the merge of the deltas
+// alone.
+func (tx *rowTx) writeNodeRow(p *bucketWrite, deltas []delta, isStored bool) (merged delta, err error) {
+	merged = deltas[0]
+	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.nodeNumber}
+	var stored []byte
+	if isStored {
+		if stored, err = tx.nodeRow(p.tier, p.metric, k.Node, k.Start); err != nil {
+			return merged, err
+		}
+	}
+	tx.sketchesToMerge = tx.sketchesToMerge[:0]
+	for _, d := range deltas {
+		tx.sketchesToMerge = append(tx.sketchesToMerge, d.sketch)
+	}
+	var row []byte
+	if merged.sketch, row, err = tx.mergeWithStoredSketch(stored, tx.sketchesToMerge); err != nil {
+		return merged, tx.rowError(p.tier, p.metric, k.Node, k.Start, err)
+	}
+	tx.nodeRows(p.tier).Put(k, row)
+	tx.rowsWritten++
+	return merged, tx.writer.Err
 }

@@ -1,0 +1,315 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// rowTx is a write transaction on the sketch rows. It keeps the counters and catalogue records in step
+// with the rows. Flushes, deletes and the totals builder all write through it.
+type rowTx struct {
+	catalogue *catalogue
+	cluster   Cluster
+	tiers     window.Tiers
+	fileState state // state of the file, including the rollup progress of this transaction
+	newState  state // state that this transaction stores
+
+	writer *rows.Writer
+	acc    *sketch.Accumulator
+	// memory for values that bbolt references until the commit, and for sketches that the next tier
+	// reuses
+	slab    rows.Slab
+	yielder yielder
+
+	metricRows    map[*metric]*rows.MetricRow
+	seriesChanges []seriesChange
+	rowCounts
+
+	// Scratch buffers.
+	encodedNodeSet, fleetSketch, mergedSketch []byte
+	nodeSet                                   rows.NodeSet
+	nodeNumberBuf                             []uint32
+	sketchesToMerge                           [][]byte
+}
+
+// rowCounts is the work of one transaction.
+type rowCounts struct {
+	rowsWritten, rowsDropped int
+	rowsRolledUp             int // rows read by rollups
+	rowsPacked               int // fleet rows moved from the recent table to the packed table
+	rowsScanned              int // rows examined while executing deletes
+}
+
+func newRowTx(c *catalogue, cluster Cluster, fileState, newState state) *rowTx {
+	return &rowTx{
+		catalogue: c, cluster: cluster, tiers: cluster.Tiers, fileState: fileState, newState: newState,
+		metricRows: make(map[*metric]*rows.MetricRow),
+	}
+}
+
+// update begins the transaction, calls write, and commits unless there was an error.
+func (tx *rowTx) update(file *boltfile.File, write func() error) error {
+	if tx.cluster.ID != "" {
+		tx.acc = accpool.Get(tx.cluster.Precision)
+		defer accpool.Put(tx.acc)
+	}
+	return fileops.Guard(func() error {
+		bolt, err := file.Begin(true)
+		if err != nil {
+			return err
+		}
+		// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
+		defer func() { _ = bolt.Rollback() }()
+		tx.writer = newRowWriter(bolt)
+		if err := write(); err != nil {
+			return err
+		}
+		if err := tx.writer.Flush(); err != nil {
+			return err
+		}
+		return bolt.Commit()
+	})
+}
+
+// nodeRows returns the node rows of a tier.
+func (tx *rowTx) nodeRows(tier int) *rows.Table { return tx.writer.Nodes(tx.tiers[tier].Width) }
+
+// fleetTable returns the fleet rows of a tier.
+func (tx *rowTx) fleetTable(tier int) *rows.Fleet { return tx.writer.Fleet(tx.tiers[tier].Width) }
+
+// nodeRow returns a node row that must exist.
+func (tx *rowTx) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
+	value, err := tx.nodeRows(tier).GetRequired(rows.Key{Start: start, Metric: m.number, Node: node})
+	if err != nil {
+		return nil, tx.rowError(tier, m, node, start, err)
+	}
+	return value, nil
+}
+
+func (tx *rowTx) rowError(tier int, m *metric, node uint32, start int64, err error) error {
+	w := tx.tiers[tier].Width
+	id, table := window.AllNodes, rows.FleetTable(w)
+	if node != fleetRowNodeNumber {
+		_, ids := tx.catalogue.names()
+		id, table = ids.ID(node), rows.NodeTable(w)
+	}
+	return newDamagedError(table, describeRow(m.name, id, window.Bucket{Start: start, Width: w}), err)
+}
+
+// eachFleetRow calls fn for each fleet row of a tier that starts in span, oldest first, with the
+// row's nodes. fn may modify rows that it has already received.
+func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row rows.FleetRowAt, nodes []uint32) error) error {
+	record, err := tx.metricRow(m)
+	if err != nil {
+		return err
+	}
+	var numbers []uint32
+	ends, cursor := record.Ends[tier], tx.fleetTable(tier).Cursor(m.number)
+	for span = ends.Clip(span); !span.Empty(); {
+		row, err := cursor.Next(span)
+		if err == nil {
+			err = tx.checkNoRowSkipped(tier, ends, span, &row)
+		}
+		if err == nil && row.Sketch == nil {
+			break
+		}
+		if err == nil {
+			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, tx.newState.nodeCount)
+		}
+		if err != nil {
+			return tx.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
+		}
+		span.From = row.Start + 1
+		if err := fn(row, numbers); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkNoRowSkipped detects the loss of a metric's first or last fleet row, whose times the
+// catalogue records in ends. The row argument is the row that a scan has just returned. If the scan
+// skipped a lost row, checkNoRowSkipped returns rows.ErrMissing, and sets row.Start to the lost
+// row's start. Expired rows do not count as lost.
+func (tx *rowTx) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
+	span.From = max(span.From, tx.fileState.rowDropCutoff(tier, true))
+	if start, ok := ends.CheckNoneSkipped(span, *row); ok {
+		row.Start = start
+		return rows.ErrMissing
+	}
+	return nil
+}
+
+// putFleetRow stores the fleet row of the nodes in tx.nodeSet and the sketch in tx.fleetSketch.
+func (tx *rowTx) putFleetRow(tier int, m *metric, start int64) error {
+	record, err := tx.metricRow(m)
+	if err != nil {
+		return err
+	}
+	// Before appending a row, check that the metric's current last row exists. Its loss could not
+	// be detected afterwards; see rows.Ends.CheckNoneSkipped. Ignore a read error, because later
+	// reads will report it.
+	ends := &record.Ends[tier]
+	if ends.Exists && ends.Last < start && ends.Last >= tx.fileState.rowDropCutoff(tier, true) {
+		if last, err := tx.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
+			return tx.rowError(tier, m, fleetRowNodeNumber, ends.Last, rows.ErrMissing)
+		}
+	}
+	ends.Extend(start)
+	tx.nodeNumberBuf = tx.nodeSet.AppendTo(tx.nodeNumberBuf[:0])
+	tx.encodedNodeSet = rows.AppendNodeSet(tx.encodedNodeSet[:0], tx.nodeNumberBuf)
+	tx.fleetTable(tier).Put(m.number, start, rows.FleetRow{Set: tx.encodedNodeSet, Sketch: tx.fleetSketch})
+	tx.rowsWritten++
+	return tx.writer.Err
+}
+
+// deleteFleetRow deletes a fleet row. If it was the metric's first or last row, the catalogue
+// record is updated.
+func (tx *rowTx) deleteFleetRow(tier int, m *metric, start int64) error {
+	record, err := tx.metricRow(m)
+	if err != nil {
+		return err
+	}
+	fleet, ends := tx.fleetTable(tier), &record.Ends[tier]
+	fleet.Delete(m.number, start)
+	tx.rowsDropped++
+	end, rest := &ends.Last, fleet.RowsBackward(m.number, window.Span{From: ends.First, To: start})
+	switch start {
+	case ends.Last:
+	case ends.First:
+		end, rest = &ends.First, fleet.Rows(m.number, window.Span{From: start, To: ends.Last + 1})
+	default:
+		return tx.writer.Err
+	}
+	for row, err := range rest {
+		if err != nil {
+			return tx.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
+		}
+		*end = row.Start
+		return tx.writer.Err
+	}
+	*ends = rows.Ends{}
+	return tx.writer.Err
+}
+
+// mergeSketches merges sketches into dst[:0].
+func (tx *rowTx) mergeSketches(dst *[]byte, sketches ...[]byte) error {
+	tx.acc.Reset(tx.cluster.Precision)
+	for _, b := range sketches {
+		if err := tx.acc.MergeCompact(b); err != nil {
+			return err
+		}
+	}
+	*dst = tx.acc.AppendCompact((*dst)[:0])
+	return nil
+}
+
+// metricRow returns the catalogue record that this transaction will store for a metric. The first
+// call loads it from the file.
+func (tx *rowTx) metricRow(m *metric) (*rows.MetricRow, error) {
+	if row := tx.metricRows[m]; row != nil {
+		return row, nil
+	}
+	if m.asTotal != nil {
+		row, err := tx.totalRow(m.asTotal)
+		if err == nil {
+			tx.metricRows[m] = row
+		}
+		return row, err
+	}
+	row := &rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(tx.tiers))}
+	key := rows.NumberKey(nil, m.number)
+	b, err := tx.writer.Get(rows.TableMetrics, key)
+	if err == nil && b != nil {
+		*row, err = rows.ParseMetricRow(b)
+		if first := row.EndsOf(0); len(row.Ends) == 0 {
+			row.Ends = make([]rows.Ends, len(tx.tiers))
+			row.Ends[0] = first
+		}
+	}
+	if err != nil {
+		return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %q", m.name), err)
+	}
+	tx.metricRows[m] = row
+	return row, nil
+}
+
+// totalRow returns the stored record of a total as a MetricRow in which only Ends is set.
+func (tx *rowTx) totalRow(t *total) (*rows.MetricRow, error) {
+	if !tx.fileState.hasMetricRecord(t.number) {
+		return &rows.MetricRow{Ends: make([]rows.Ends, len(tx.tiers))}, nil
+	}
+	row, err := readMetricRow(tx.writer.Tx, t.number)
+	return &row, err
+}
+
+// seriesChange is a flush's increment to the counters of a series in one bucket.
+type seriesChange struct {
+	rows.SeriesKey
+	bucketStart      int64
+	valueCount       uint64
+	isExistingBucket bool // true if the series' count of buckets must not increase
+}
+
+// writeCounters stores the counters of all series and metrics that changed.
+func (tx *rowTx) writeCounters() error {
+	slices.SortFunc(tx.seriesChanges, func(a, b seriesChange) int {
+		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
+	})
+	metrics := make([]*metric, 0, len(tx.metricRows))
+	for m := range tx.metricRows {
+		metrics = append(metrics, m)
+	}
+	slices.SortFunc(metrics, func(a, b *metric) int { return cmp.Compare(a.number, b.number) })
+	rest := tx.seriesChanges
+	for _, m := range metrics {
+		row := tx.metricRows[m]
+		if t := m.asTotal; t != nil {
+			record := rows.TotalRow{TotalSet: t.totalSet.number, Value: t.labelValue, Ends: row.Ends}
+			tx.writer.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
+			continue
+		}
+		for i := 0; len(rest) > 0 && rest[0].Metric == m.number; i++ {
+			tx.yielder.maybeYield(i, deltasPerYield)
+			n := 1
+			for n < len(rest) && rest[n].SeriesKey == rest[0].SeriesKey {
+				n++
+			}
+			isNew, err := tx.writeSeriesCounters(rest[:n])
+			if err != nil {
+				return err
+			}
+			if isNew {
+				row.Nodes++
+			}
+			rest = rest[n:]
+		}
+		tx.writer.Put(rows.TableMetrics, rows.NumberKey(nil, m.number), row.Append(nil))
+	}
+	return tx.writer.Err
+}
+
+// writeSeriesCounters adds changes to the counters of one series, and reports whether the series is
+// new.
+func (tx *rowTx) writeSeriesCounters(changes []seriesChange) (isNew bool, err error) {
+	k := changes[0].SeriesKey
+	series := tx.writer.Series(tx.newState.nodeCount)
+	c, err := series.Get(k)
+	if err != nil {
+		return false, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %d, node %d", k.Metric, k.Node), err)
+	}
+	isNew = c.Count == 0
+	for _, change := range changes {
+		c.Add(change.valueCount, change.bucketStart, change.isExistingBucket)
+	}
+	series.Put(k, c)
+	return isNew, tx.writer.Err
+}
