@@ -16,7 +16,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	db.waitForHeadCapacity()
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if err := db.checkUsable(); err != nil {
+	if err := db.stoppedError(); err != nil {
 		return nil, err
 	}
 	if e.Index <= db.appliedState.index {
@@ -61,7 +61,7 @@ func (db *DB) notifyApplied() {
 func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if db.checkUsable() != nil {
+	if db.stoppedError() != nil {
 		return // the DB has stopped, and the next Apply returns the error
 	}
 	if index > db.raftConfig.index {
@@ -125,7 +125,7 @@ type indexWaiter struct {
 // WaitApplied returns once the entry at index is applied.
 func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	db.mu.Lock()
-	if err := db.checkUsable(); err != nil || db.appliedState.index >= index {
+	if err := db.stoppedError(); err != nil || db.appliedState.index >= index {
 		db.mu.Unlock()
 		return err
 	}

@@ -30,7 +30,7 @@ func (db *DB) Overloaded() bool {
 func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
-		if db.checkUsable() != nil || !db.isHeadBackedUp(blockingFactor) {
+		if db.stoppedError() != nil || !db.isHeadBackedUp(blockingFactor) {
 			db.mu.Unlock()
 			return
 		}

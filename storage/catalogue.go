@@ -139,7 +139,7 @@ func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
 func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if err := db.checkUsable(); err != nil {
+	if err := db.stoppedError(); err != nil {
 		return 0, err
 	}
 	if metric == "" {

@@ -22,7 +22,7 @@ func (db *DB) Deletable(s window.Span) (window.Span, error) { return db.Deletabl
 func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if err := db.checkUsable(); err != nil {
+	if err := db.stoppedError(); err != nil {
 		return window.Span{}, err
 	}
 	if db.cluster.ID == "" {
@@ -62,12 +62,17 @@ func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
 	return anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
 }
 
-// waitForRemovals flushes until the relevant metrics have no pending delete or quarantine, or until
-// ctx is done. The isRelevant callback selects these metrics; nil selects all.
-func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool) error {
+// Settled flushes until no delete or quarantine is pending for the metric, with any resource
+// labels.
+func (db *DB) Settled(ctx context.Context, name window.Metric) error {
+	var numbers []uint32
+	for _, m := range db.currentCatalogue().lookUpMetric(name) {
+		numbers = append(numbers, m.number)
+	}
+	isRelevant := func(n uint32) bool { return slices.Contains(numbers, n) }
 	for {
 		db.mu.RLock()
-		busy, err := db.hasPendingRemoval(isRelevant), db.checkUsable()
+		busy, err := db.hasPendingRemoval(isRelevant), db.stoppedError()
 		db.mu.RUnlock()
 		if err != nil || !busy {
 			return err
@@ -76,16 +81,6 @@ func (db *DB) waitForRemovals(ctx context.Context, isRelevant func(uint32) bool)
 			return fmt.Errorf("wait for a delete: %w", err)
 		}
 	}
-}
-
-// Settled flushes until no delete or quarantine is pending for the metric, with any resource
-// labels.
-func (db *DB) Settled(ctx context.Context, name window.Metric) error {
-	var numbers []uint32
-	for _, m := range db.currentCatalogue().lookUpMetric(name) {
-		numbers = append(numbers, m.number)
-	}
-	return db.waitForRemovals(ctx, func(n uint32) bool { return slices.Contains(numbers, n) })
 }
 
 // Older reports whether any node selected by d ever had a value before t.

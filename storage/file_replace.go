@@ -147,23 +147,14 @@ func (db *DB) CoveredBy(path string) error {
 // FlushedState describes the state file alone, without the unflushed data in the head. A restart
 // would begin from this state. It returns false if nothing has been flushed yet.
 func (db *DB) FlushedState() (FlushedState, bool) {
-	db.mu.RLock()
-	file := db.file
-	ok := db.checkUsable() == nil && file.Acquire()
-	db.mu.RUnlock()
-	if !ok {
+	file, err := db.acquireFile()
+	if err != nil {
 		return FlushedState{}, false
 	}
 	defer file.Release()
 	var f FlushedState
-	err := fileops.Guard(func() error {
-		tx, err := file.Begin(false)
-		if err != nil {
-			return err
-		}
+	err = file.Read(func(tx *bbolt.Tx) (err error) {
 		f, err = readFlushedState(tx)
-		// Rollback fails only if the transaction has already ended.
-		_ = tx.Rollback()
 		return err
 	})
 	if err != nil {

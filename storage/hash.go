@@ -27,17 +27,33 @@ func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
 
 // Pin is a snapshot of the content at one index, which stays valid while entries are applied and
 // flushed. It prevents the reuse of freed pages and keeps the head in memory, so close it promptly.
-type Pin struct{ view *view }
+type Pin struct {
+	view             *view
+	encodedProducers []byte
+	marks            []marks.Record
+}
 
 // Pin takes a snapshot at the applied index. If it is called between two Apply calls on the same
 // goroutine, that is exactly the last entry's index. It costs as much as starting a query, plus
 // encoding the producers. Any pending delete is executed first.
 func (db *DB) Pin(ctx context.Context) (*Pin, error) {
-	v, err := db.openViewWithProducers(ctx)
-	if err != nil {
-		return nil, err
+	p := new(Pin)
+	for {
+		v, err := db.openViewAndCapture(ctx, nil, func() {
+			p.encodedProducers = db.producers.Append(nil, db.appliedState.expiryClockMs)
+			p.marks = db.marks.Unexpired(db.markExpiryClockMs())
+		})
+		if err != nil {
+			return nil, err
+		}
+		if p.view, err = v, v.checkAborted(ctx); err == nil && v.fileState.index <= v.appliedState.index {
+			return p, nil
+		}
+		if v.close(); err != nil {
+			return nil, err
+		}
+		// A flush of later entries committed in between, so the producers and marks are outdated.
 	}
-	return &Pin{v}, nil
 }
 
 // Index returns the index of the last log entry in the snapshot.
@@ -77,7 +93,7 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for n := range v.appliedState.nodeCount {
 		d.writeBytes([]byte(v.nodes.ID(n)))
 	}
-	d.writeBytes(v.encodedProducers)
+	d.writeBytes(p.encodedProducers)
 	for i := range v.appliedState.quarantineRules {
 		d.writeBytes(v.appliedState.quarantineRules[i].append(nil))
 	}
@@ -87,8 +103,8 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for i := range v.appliedState.tokens {
 		d.writeBytes(v.appliedState.tokens[i].AppendBinary(nil))
 	}
-	slices.SortFunc(v.marks, func(a, b marks.Record) int { return bytes.Compare(a.Key[:], b.Key[:]) })
-	for _, m := range v.marks {
+	slices.SortFunc(p.marks, func(a, b marks.Record) int { return bytes.Compare(a.Key[:], b.Key[:]) })
+	for _, m := range p.marks {
 		d.writeBytes(m.Key[:])
 		d.writeNumber(m.Hash)
 		d.writeNumber(uint64(m.LastChangeMs))

@@ -9,7 +9,6 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -122,7 +121,8 @@ func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) 
 func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]marks.Read, 0, len(keys))
 	db.mu.RLock()
-	err, file, index := db.checkUsable(), db.file, db.appliedState.index
+	file, err := db.acquireFileLocked()
+	index := db.appliedState.index
 	for i, key := range keys {
 		hash, checksum := db.marks.Find(key, db.markExpiryClockMs())
 		m := &list[i]
@@ -136,31 +136,24 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 			stored = append(stored, marks.Read{Key: key, Checksum: checksum, Into: &m.Value})
 		}
 	}
-	if err == nil && !file.Acquire() {
-		err = ErrClosed
-	}
 	db.mu.RUnlock()
 	if err != nil {
 		return nil, err
 	}
 	defer file.Release()
-	if db.testHookOpenView != nil {
-		db.testHookOpenView()
-	}
+	db.callViewHook()
 	if len(stored) == 0 {
 		return list, nil
 	}
-	return list, fileops.Guard(func() error {
-		return file.View(func(tx *bbolt.Tx) error {
-			err := marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
-			if err == nil {
-				return nil
-			}
-			if s, err := readState(tx); err != nil || s.index > index {
-				return cmp.Or(err, errMarkReplaced)
-			}
-			return err
-		})
+	return list, file.Read(func(tx *bbolt.Tx) error {
+		err := marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
+		if err == nil {
+			return nil
+		}
+		if s, err := readState(tx); err != nil || s.index > index {
+			return cmp.Or(err, errMarkReplaced)
+		}
+		return err
 	})
 }
 

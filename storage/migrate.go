@@ -124,12 +124,10 @@ func removeMigrationCopies(path string) error {
 // hasOldLayout reports whether a file needs migration. It is false if the format cannot be read;
 // loading the file then reports the error.
 func hasOldLayout(g *boltfile.File) (old bool) {
-	err := fileops.Guard(func() error {
-		return g.View(func(tx *bbolt.Tx) error {
-			f, err := readFormat(tx)
-			old = f.layout == layoutUnpacked
-			return err
-		})
+	err := g.Read(func(tx *bbolt.Tx) error {
+		f, err := readFormat(tx)
+		old = f.layout == layoutUnpacked
+		return err
 	})
 	return err == nil && old
 }

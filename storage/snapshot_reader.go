@@ -1,11 +1,11 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
-	"maps"
-	"slices"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -41,25 +41,44 @@ type readerWithoutWriteTo struct{ io.Reader }
 // in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's
 // error after ctx is done, and ErrSlow after 30 s without progress or when BoundStreams aborts it.
 func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int64, error) {
-	s := &snapshotReader{db: db}
-	db.mu.Lock()
-	err := db.checkUsable()
-	if err == nil {
-		s.file = db.file
-		s.file.Acquire() // cannot fail, because the current file is never retired
-		db.snapshotReaders[s] = struct{}{}
-	}
-	db.mu.Unlock()
+	file, err := db.acquireFile()
 	if err != nil {
 		return nil, FlushedState{}, 0, err
 	}
-	var f FlushedState
+	s := &snapshotReader{file: file, log: db.log, openReaders: &db.snapshotReaders}
+	f, err := s.begin(ctx)
+	// A concurrent Close either finds the reader registered, or has already stopped the DB.
+	if err = cmp.Or(err, db.stoppedError()); err != nil {
+		return nil, FlushedState{}, 0, errors.Join(err, s.Close())
+	}
+	return s, f, s.sizeBytes, nil
+}
+
+// snapshotReader reads the pages of one transaction. It holds no lock between reads, so it can be
+// aborted at any time.
+type snapshotReader struct {
+	file             *boltfile.File
+	log              *slog.Logger
+	openReaders      *readerSet[*snapshotReader]
+	stopContextWatch func() bool
+	stallTimer       *time.Timer
+
+	mu                sync.Mutex // guards the fields below
+	tx                *bbolt.Tx
+	released          bool // true once tx and file have been released
+	metaPages         []byte
+	sizeBytes         int64
+	offset            int64
+	lastCheckedOffset int64 // value of offset at the last call of checkProgress
+	err               error
+}
+
+// begin registers the reader and opens its transaction. The caller must call Close even after an error.
+func (s *snapshotReader) begin(ctx context.Context) (f FlushedState, err error) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.openReaders.add(s)
 	err = fileops.Guard(func() error {
-		if s.err != nil {
-			return s.err // the reader was already aborted
-		}
-		var err error
 		if s.tx, err = s.file.Begin(false); err != nil {
 			return err
 		}
@@ -72,30 +91,7 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	})
 	s.stallTimer = time.AfterFunc(snapshotStallTimeout, s.checkProgress)
 	s.stopContextWatch = context.AfterFunc(ctx, func() { s.abort(ctx.Err()) })
-	s.mu.Unlock()
-	if err != nil {
-		s.abort(err)
-		return nil, FlushedState{}, 0, errors.Join(err, s.Close())
-	}
-	return s, f, s.sizeBytes, nil
-}
-
-// snapshotReader reads the pages of one transaction. It holds no lock between reads, so it can be
-// aborted at any time.
-type snapshotReader struct {
-	db               *DB
-	stopContextWatch func() bool
-	stallTimer       *time.Timer
-
-	mu                sync.Mutex // guards the fields below
-	file              *boltfile.File
-	tx                *bbolt.Tx
-	released          bool // true once tx and file have been released
-	metaPages         []byte
-	sizeBytes         int64
-	offset            int64
-	lastCheckedOffset int64 // value of offset at the last call of checkProgress
-	err               error
+	return f, err
 }
 
 // Read reads the next bytes of the file.
@@ -128,9 +124,7 @@ func (s *snapshotReader) Close() error {
 	s.abort(ErrClosed)
 	s.stopContextWatch()
 	s.stallTimer.Stop()
-	s.db.mu.Lock()
-	delete(s.db.snapshotReaders, s)
-	s.db.mu.Unlock()
+	s.openReaders.remove(s)
 	return nil
 }
 
@@ -164,7 +158,7 @@ func (s *snapshotReader) checkProgress() {
 	switch {
 	case ended:
 	case stuck:
-		s.db.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.sizeBytes)
+		s.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.sizeBytes)
 		s.abort(ErrSlow)
 	default:
 		s.stallTimer.Reset(snapshotStallTimeout)
@@ -174,22 +168,26 @@ func (s *snapshotReader) checkProgress() {
 // BoundStreams aborts the snapshot readers that pin more than most bytes of disk space, either as
 // freed pages or as a replaced file.
 func (db *DB) BoundStreams(most int64) {
-	pages := db.measureOpenFile(func(g *boltfile.File) int64 {
-		return int64(g.Stats().PendingPageN) * int64(g.Info().PageSize)
-	})
-	db.mu.RLock()
-	file, streams := db.file, slices.Collect(maps.Keys(db.snapshotReaders))
-	db.mu.RUnlock()
-	for _, s := range streams {
-		s.mu.Lock()
-		held, ended := pages, s.released
-		if s.file != file {
-			held = s.sizeBytes
-		}
-		s.mu.Unlock()
-		if held > most && !ended {
-			db.log.Warn("snapshot stream aborted: it pins too much disk space", "held_bytes", held, "most", most)
-			s.abort(ErrSlow)
-		}
+	file, err := db.acquireFile()
+	if err != nil {
+		return
+	}
+	defer file.Release()
+	for _, s := range db.snapshotReaders.list() {
+		s.abortIfHolding(most, file)
+	}
+}
+
+// abortIfHolding aborts the reader if it pins more than most bytes. current is the DB's file.
+func (s *snapshotReader) abortIfHolding(most int64, current *boltfile.File) {
+	s.mu.Lock()
+	held, ended := s.sizeBytes, s.released
+	s.mu.Unlock()
+	if s.file == current {
+		held = int64(current.Stats().PendingPageN) * int64(current.Info().PageSize)
+	}
+	if held > most && !ended {
+		s.log.Warn("snapshot stream aborted: it pins too much disk space", "held_bytes", held, "most", most)
+		s.abort(ErrSlow)
 	}
 }

@@ -145,8 +145,8 @@ func TestStream_AbortsWhenStalledOrCancelled(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if db.file.Readers() != 0 || len(db.snapshotReaders) != 0 {
-		t.Errorf("%d references and %d streams are left", db.file.Readers(), len(db.snapshotReaders))
+	if db.file.Readers() != 0 || len(db.snapshotReaders.list()) != 0 {
+		t.Errorf("%d references and %d streams are left", db.file.Readers(), len(db.snapshotReaders.list()))
 	}
 }
 
@@ -271,9 +271,7 @@ func TestOpenStream_FailureUnregistersTheReader(t *testing.T) {
 	if _, _, _, err := db.OpenStream(ctx); !errors.As(err, &damaged) {
 		t.Errorf("OpenStream = %v, want a DamagedError", err)
 	}
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if len(db.snapshotReaders) != 0 {
-		t.Errorf("%d streams are left", len(db.snapshotReaders))
+	if len(db.snapshotReaders.list()) != 0 {
+		t.Errorf("%d streams are left", len(db.snapshotReaders.list()))
 	}
 }

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -73,36 +72,6 @@ func (t *flushCounters) recordFlush(i FlushInfo) {
 	t.rowsDropped.Add(uint64(i.RowsDropped))
 }
 
-// openViews tracks the open read transactions of queries.
-type openViews struct {
-	mu       sync.Mutex
-	openedAt map[*view]time.Time
-}
-
-func (o *openViews) add(v *view) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.openedAt == nil {
-		o.openedAt = make(map[*view]time.Time)
-	}
-	o.openedAt[v] = time.Now()
-}
-
-func (o *openViews) remove(v *view) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	delete(o.openedAt, v)
-}
-
-func (o *openViews) stats() (n int, oldest time.Duration) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for _, since := range o.openedAt {
-		oldest = max(oldest, time.Since(since))
-	}
-	return len(o.openedAt), oldest
-}
-
 // Stats returns the current metrics. It does not wait for a flush.
 func (db *DB) Stats() Stats {
 	s := Stats{
@@ -116,7 +85,7 @@ func (db *DB) Stats() Stats {
 	defer db.mu.RUnlock()
 	s.Index, s.FlushedIndex = db.appliedState.index, db.flushedState.index
 	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.appliedState.clockMs, db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
-	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders)
+	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders.list())
 	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.StreamCount()
 	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), db.unbuiltTotalSetCount
 	s.HeadBytes, s.Flushing = db.currentHead.totalBytes(), db.frozenHead != nil

@@ -19,6 +19,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,8 +134,9 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
-	flushCounters flushCounters
-	openViews     openViews
+	flushCounters   flushCounters
+	openViews       readerSet[*view]
+	snapshotReaders readerSet[*snapshotReader]
 
 	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
 	flusher   *flusher      // guarded by writeLock
@@ -150,12 +152,9 @@ type DB struct {
 	maintenanceRunning   bool          // maintenance or compaction is running, so the next flush must wait
 	headHasCapacity      chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
 	indexWaiters         []indexWaiter
-	snapshotReaders      map[*snapshotReader]struct{}
-	closed               bool
-	fatalErr             error
 
+	stopSignal
 	flushRequests        chan struct{} // signals the background goroutine to flush
-	stopped              chan struct{} // closed by Close, or when a write first fails
 	stopFlushLoop        chan struct{} // closed to stop the background goroutine
 	backgroundGoroutines sync.WaitGroup
 	closeOnce            sync.Once
@@ -202,20 +201,14 @@ func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, er
 // newDBWithoutFile returns a DB with its options set and no file.
 func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
-		path: path, log: o.Logger, headLimitBytes: o.HeadLimit, flushInterval: o.FlushEvery, firstFlushDelay: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, openFile: open, maintenanceRowsPerTx: defaultRowsPerTx, queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
-		totalsPolicy: defaultTotalsPolicy,
-		writeLock:    make(chan struct{}, 1), snapshotReaders: make(map[*snapshotReader]struct{}),
-		flushRequests: make(chan struct{}, 1), stopped: make(chan struct{}), stopFlushLoop: make(chan struct{}),
-	}
-	if db.log == nil {
-		db.log = slog.New(slog.DiscardHandler)
-	}
-	if db.headLimitBytes <= 0 {
-		db.headLimitBytes = defaultHeadLimitBytes
-	}
-	if db.flushInterval == 0 {
-		db.flushInterval = defaultFlushInterval
+		path: path, log: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), openFile: open,
+		headLimitBytes: cmp.Or(max(0, o.HeadLimit), defaultHeadLimitBytes),
+		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
+		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
+		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
+		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
+		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
 	}
 	if db.isDiskLow == nil {
 		db.isDiskLow = func() bool { return false }
@@ -265,89 +258,68 @@ func (db *DB) close(flush bool) error {
 	}
 	db.writeLock <- struct{}{} // blocks further flushes and file replacements
 	defer db.unlockWriter()
-	db.mu.Lock()
-	db.closed = true
-	if db.fatalErr == nil {
-		close(db.stopped)
-	}
-	file, readers := db.file, db.snapshotReaders
-	db.snapshotReaders = nil
-	db.mu.Unlock()
-	for s := range readers {
+	db.stop(ErrClosed)
+	for _, s := range db.snapshotReaders.list() {
 		s.abort(ErrClosed)
+		db.snapshotReaders.remove(s)
 	}
-	file.Retire()
+	db.file.Retire()
 	select {
-	case <-file.Closed:
-		return errors.Join(err, file.CloseErr, removeMigratedCopy(db.migratedCopyPath))
+	case <-db.file.Closed:
+		return errors.Join(err, db.file.CloseErr, removeMigratedCopy(db.migratedCopyPath))
 	case <-time.After(closeTimeout):
 		db.log.Warn("state file is still open after close: a reader has not finished", "path", db.path)
 		return err
 	}
 }
 
-// checkUsable returns an error if the DB has failed or is closed. DB.mu is held.
-func (db *DB) checkUsable() error {
-	switch {
-	case db.fatalErr != nil:
-		return fmt.Errorf("%w: %w", ErrFailed, db.fatalErr)
-	case db.closed:
-		return ErrClosed
-	}
-	return nil
-}
-
-// stoppedError returns an error if the DB has failed or is closed. It locks DB.mu.
-func (db *DB) stoppedError() error {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.checkUsable()
-}
-
 // fail stops the DB after a failed write. The content of the disk is then unknown, and a later sync
 // may report success although data was lost.
 func (db *DB) fail(err error) error {
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if db.fatalErr == nil {
-		db.fatalErr = err
-		if !db.closed {
-			close(db.stopped)
-		}
+	if db.stop(fmt.Errorf("%w: %w", ErrFailed, err)) {
 		db.log.Error("stopped after a failed write", "path", db.path, "error", err)
 		// Use a new goroutine so that the callback can close this DB.
 		go db.onFatal(err)
 	}
-	return db.checkUsable()
+	return db.stoppedError()
+}
+
+// acquireFile returns the state file, which stays open until the caller releases it.
+func (db *DB) acquireFile() (*boltfile.File, error) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.acquireFileLocked()
+}
+
+func (db *DB) acquireFileLocked() (*boltfile.File, error) {
+	// Only Close retires the current file, and it stops the DB first.
+	if db.stoppedError() != nil || !db.file.Acquire() {
+		return nil, db.stoppedError()
+	}
+	return db.file, nil
 }
 
 // SizeBytes returns the size of the file.
 func (db *DB) SizeBytes() int64 {
-	return db.measureOpenFile(func(g *boltfile.File) int64 {
-		info, err := g.Disk.Stat()
-		if err != nil {
-			return 0 // the file is being closed
-		}
-		return info.Size()
-	})
+	file, err := db.acquireFile()
+	if err != nil {
+		return 0
+	}
+	defer file.Release()
+	info, err := file.Disk.Stat()
+	if err != nil {
+		return 0 // the file is being closed
+	}
+	return info.Size()
 }
 
 // FreeBytes returns the size of the file's free pages, which bbolt will reuse.
 func (db *DB) FreeBytes() int64 {
-	return db.measureOpenFile(func(g *boltfile.File) int64 {
-		s := g.Stats()
-		return int64(s.FreePageN+s.PendingPageN) * int64(g.Info().PageSize)
-	})
-}
-
-func (db *DB) measureOpenFile(read func(*boltfile.File) int64) int64 {
-	db.mu.RLock()
-	file := db.file
-	ok := db.checkUsable() == nil && file.Acquire()
-	db.mu.RUnlock()
-	if !ok {
+	file, err := db.acquireFile()
+	if err != nil {
 		return 0
 	}
 	defer file.Release()
-	return read(file)
+	s := file.Stats()
+	return int64(s.FreePageN+s.PendingPageN) * int64(file.Info().PageSize)
 }

@@ -141,7 +141,7 @@ func (db *DB) used(b *testing.B) int64 {
 	if err != nil {
 		b.Fatal(err)
 	}
-	for s := range db.snapshotReaders {
+	for _, s := range db.snapshotReaders.list() {
 		_ = s.Close()
 		break
 	}

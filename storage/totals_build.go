@@ -63,7 +63,10 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 
 func (b *totalsBuilder) build() error {
 	b.sourceMetricSnapshots = make(map[*metric]*metricSnapshot)
-	b.view = &view{tx: b.writer.Tx, rowReader: &b.writer.Reader, fileState: b.fileState, snapshotState: &b.fileState, cluster: b.cluster}
+	b.view = &view{
+		stopSignal: new(stopSignal), tx: b.writer.Tx, rowReader: &b.writer.Reader,
+		fileState: b.fileState, snapshotState: &b.fileState, cluster: b.cluster,
+	}
 	b.view.metrics, b.view.nodes = b.catalogue.names()
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {

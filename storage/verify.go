@@ -57,7 +57,7 @@ func CheckFile(ctx context.Context, path string, progress func(records uint64)) 
 }
 
 func checkFile(ctx context.Context, path string, progress func(uint64)) (Report, error) {
-	v := verifier{ctx: ctx, onProgress: progress, shouldCheckFreePages: true}
+	v := verifier{ctx: ctx, stopSignal: new(stopSignal), onProgress: progress, shouldCheckFreePages: true}
 	converted, err := v.migrateOldLayoutToCopy(path)
 	if err != nil || len(v.Damaged) > 0 {
 		return v.Report, err
@@ -113,19 +113,13 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 	if err := db.Flush(ctx); err != nil {
 		return Report{}, err
 	}
-	db.mu.RLock()
-	file, err := db.file, db.checkUsable()
-	if err == nil && !file.Acquire() {
-		err = ErrClosed
-	}
-	db.mu.RUnlock()
+	file, err := db.acquireFile()
 	if err != nil {
 		return Report{}, err
 	}
 	defer file.Release()
-	v := verifier{ctx: ctx, db: db, onProgress: progress}
-	check := func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }
-	if err := fileops.Guard(func() error { return file.View(check) }); err != nil {
+	v := verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}
+	if err := file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }); err != nil {
 		return Report{}, err
 	}
 	return v.Report, nil
@@ -137,7 +131,7 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 type verifier struct {
 	Report
 	ctx                  context.Context
-	db                   *DB // nil when checking a closed file
+	stopSignal           *stopSignal
 	onProgress           func(uint64)
 	shouldCheckFreePages bool // true if the file has no writer, so its free list is stable
 	abortErr             error
@@ -192,13 +186,7 @@ func (v *verifier) countRecord() error {
 // checkAborted returns an error if the context is done or the DB has stopped, and stores it in
 // abortErr.
 func (v *verifier) checkAborted() error {
-	if v.abortErr = v.ctx.Err(); v.abortErr == nil && v.db != nil {
-		select {
-		case <-v.db.stopped:
-			v.abortErr = v.db.stoppedError()
-		default:
-		}
-	}
+	v.abortErr = v.stopSignal.checkAborted(v.ctx)
 	return v.abortErr
 }
 

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
-	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -20,7 +20,10 @@ import (
 // view is a consistent snapshot of the state at one log index: a read transaction, plus the lengths
 // of both heads. It keeps the file open until it is closed.
 type view struct {
-	db            *DB
+	*stopSignal
+	openViews *readerSet[*view]
+	headLock  sync.Locker // excludes Apply, which appends to the current head
+
 	file          *boltfile.File
 	tx            *bbolt.Tx
 	fileState     state  // state stored in the read transaction
@@ -32,11 +35,6 @@ type view struct {
 	selection     *metricSelection // metrics for which the snapshot was opened; nil means all metrics
 	metrics       []*metric        // includes every metric of the snapshot, and maybe later ones
 	nodes         index.NodeIDs    // includes every node of the snapshot, and maybe later ones
-
-	// encodedProducers is the encoded deduplication table when the heads were captured. Only
-	// openViewWithProducers sets it.
-	encodedProducers []byte
-	marks            []marks.Record // set only by openViewWithProducers
 
 	heads [2]headView // the frozen head, then the current head
 
@@ -59,22 +57,26 @@ type headView struct {
 //
 // Three steps make the snapshot consistent without holding a lock throughout:
 //
-// 1. Capture the heads. 2. Begin the read transaction. 3. Drop each head that a flush has committed
-// in between, because the transaction has its data.
+//  1. Capture the heads.
+//  2. Begin the read transaction.
+//  3. Drop each head that a flush has committed in between, because the transaction has its data.
 func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
+	return db.openViewAndCapture(ctx, c, func() {})
+}
+
+// openViewAndCapture is openView, and calls capture with DB.mu held whenever it captures the heads.
+func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, capture func()) (*view, error) {
 	for {
-		v := &view{db: db, selection: c}
-		db.mu.RLock()
-		err := v.captureHeads()
-		db.mu.RUnlock()
+		v := &view{stopSignal: &db.stopSignal, openViews: &db.openViews, headLock: db.mu.RLocker(), selection: c}
+		err := db.captureHeads(v, capture)
 		if err == nil {
-			v.callViewHook()
-			err = v.beginTxAndDropFlushedHeads()
+			db.callViewHook()
+			err = v.beginTxAndDropFlushedHeads(db.callViewHook)
 		}
-		switch {
-		case err == nil:
+		if err == nil {
 			return v, nil
-		case !errors.Is(err, errRemovalPending):
+		}
+		if v.close(); !errors.Is(err, errRemovalPending) {
 			return nil, err
 		}
 		if err := db.Flush(ctx); err != nil {
@@ -83,46 +85,42 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 	}
 }
 
-// openViewWithProducers opens a snapshot for all metrics. It also captures the deduplication table
-// and the marks at the snapshot's index.
-func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
-	for {
-		v := &view{db: db}
-		db.mu.RLock()
-		err := v.captureHeads()
-		if err == nil {
-			v.encodedProducers, v.marks = db.producers.Append(nil, db.appliedState.expiryClockMs), db.marks.Unexpired(db.markExpiryClockMs())
-		}
-		db.mu.RUnlock()
-		if err == nil {
-			v.callViewHook()
-			err = v.beginTxAndDropFlushedHeads()
-		}
-		if err == nil {
-			err = v.checkAborted(ctx)
-		}
-		if err != nil {
-			v.close()
-			if errors.Is(err, errRemovalPending) {
-				err = db.waitForRemovals(ctx, nil)
-			}
-			if err != nil {
-				return nil, err
-			}
-			continue
-		}
-		if v.fileState.index <= v.appliedState.index {
-			return v, nil
-		}
-		v.close() // a flush of later entries committed in between; retry
+// captureHeads acquires the file for a view, and records the current length of both heads.
+func (db *DB) captureHeads(v *view, capture func()) (err error) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if v.file, err = db.acquireFileLocked(); err != nil {
+		return err
+	}
+	if db.cluster.ID == "" {
+		return ErrNotInitialised
+	}
+	if v.selection != nil {
+		db.catalogue.findCandidates(v.selection)
+	}
+	if db.hasPendingRemoval(v.metricFilter()) {
+		return errRemovalPending
+	}
+	v.cluster, v.catalogue, v.appliedState = db.cluster, db.catalogue, db.appliedState
+	if h := db.frozenHead; h != nil {
+		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
+	}
+	h := db.currentHead
+	v.heads[1] = headView{h, db.appliedState.index, h.deltaCount, h.liveness, h.gaps}
+	capture()
+	return nil
+}
+
+func (db *DB) callViewHook() {
+	if db.testHookOpenView != nil {
+		db.testHookOpenView()
 	}
 }
 
 // beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already
 // contains.
-func (v *view) beginTxAndDropFlushedHeads() error {
-	if err := fileops.Guard(v.beginTx); err != nil {
-		v.close()
+func (v *view) beginTxAndDropFlushedHeads(testHook func()) error {
+	if err := fileops.Guard(func() error { return v.beginTx(testHook) }); err != nil {
 		return err
 	}
 	for i := range v.heads {
@@ -143,46 +141,19 @@ func (v *view) beginTxAndDropFlushedHeads() error {
 	v.metrics, v.nodes = v.catalogue.names()
 	// The file may have a pending delete that was not yet known when the heads were captured.
 	if anyRemovalAffects(v.fileState.pendingRemovals, v.metricFilter()) {
-		v.close()
 		return errRemovalPending
 	}
 	return nil
 }
 
-// captureHeads records the current length of both heads and acquires the file. DB.mu is held.
-func (v *view) captureHeads() error {
-	db, c := v.db, v.selection
-	if err := db.checkUsable(); err != nil {
-		return err
-	}
-	if db.cluster.ID == "" {
-		return ErrNotInitialised
-	}
-	if c != nil {
-		db.catalogue.findCandidates(c)
-	}
-	if db.hasPendingRemoval(v.metricFilter()) {
-		return errRemovalPending
-	}
-	if !db.file.Acquire() {
-		return ErrClosed
-	}
-	v.file, v.cluster, v.catalogue, v.appliedState, v.index = db.file, db.cluster, db.catalogue, db.appliedState, db.appliedState.index
-	if h := db.frozenHead; h != nil {
-		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
-	}
-	v.heads[1] = headView{db.currentHead, db.appliedState.index, db.currentHead.deltaCount, db.currentHead.liveness, db.currentHead.gaps}
-	return nil
-}
-
-func (v *view) beginTx() error {
+func (v *view) beginTx(testHook func()) error {
 	var err error
 	if v.tx, err = v.file.Begin(false); err != nil {
 		return err
 	}
 	v.rowReader = &rows.Reader{Tx: v.tx}
-	v.db.openViews.add(v)
-	v.callViewHook()
+	v.openViews.add(v)
+	testHook()
 	v.fileState, err = readState(v.tx)
 	return err
 }
@@ -195,34 +166,16 @@ func (v *view) metricFilter() func(uint32) bool {
 	return v.selection.dependsOnMetric
 }
 
-func (v *view) callViewHook() {
-	if v.db.testHookOpenView != nil {
-		v.db.testHookOpenView()
-	}
-}
-
 func (v *view) close() {
 	if v.tx != nil {
 		// Rollback fails only if the transaction has already ended.
 		_ = v.tx.Rollback()
 		v.tx = nil
-		v.db.openViews.remove(v)
+		v.openViews.remove(v)
 	}
 	if v.file != nil {
 		v.file.Release()
 		v.file = nil
-	}
-}
-
-// checkAborted returns an error if ctx is done or the DB has stopped.
-func (v *view) checkAborted(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-v.db.stopped:
-		return v.db.stoppedError()
-	default:
-		return nil
 	}
 }
 
@@ -233,13 +186,13 @@ func (v *view) headBuckets(number uint32) []bucketView {
 		return nil
 	}
 	var headBuckets []bucketView
-	v.db.mu.RLock()
+	v.headLock.Lock()
 	for _, h := range v.heads {
 		if h.deltaCount > 0 {
 			headBuckets = h.head.appendBucketViews(headBuckets, number, h.deltaCount)
 		}
 	}
-	v.db.mu.RUnlock()
+	v.headLock.Unlock()
 	slices.SortStableFunc(headBuckets, func(a, b bucketView) int { return cmp.Compare(a.start, b.start) })
 	return headBuckets
 }

@@ -140,6 +140,11 @@ func (f *File) Check() error {
 	return nil
 }
 
+// Read calls fn with a read transaction, under fileops.Guard.
+func (f *File) Read(fn func(*bbolt.Tx) error) error {
+	return fileops.Guard(func() error { return f.View(fn) })
+}
+
 // Acquire keeps the file open until Release. It returns false if the file is retired.
 func (f *File) Acquire() bool {
 	f.mu.Lock()

@@ -52,17 +52,15 @@ func View(path string, fn func(*bbolt.Tx, *os.File) error) error {
 	if err != nil {
 		return err
 	}
-	err = fileops.Guard(func() error { // close the file after a panic too
-		return f.View(func(tx *bbolt.Tx) error {
-			info, err := f.Disk.Stat()
-			if err != nil {
-				return err
-			}
-			if info.Size() < tx.Size() {
-				return fmt.Errorf("file is truncated: it has %d bytes, want %d", info.Size(), tx.Size())
-			}
-			return fn(tx, f.Disk)
-		})
+	err = f.Read(func(tx *bbolt.Tx) error {
+		info, err := f.Disk.Stat()
+		if err != nil {
+			return err
+		}
+		if info.Size() < tx.Size() {
+			return fmt.Errorf("file is truncated: it has %d bytes, want %d", info.Size(), tx.Size())
+		}
+		return fn(tx, f.Disk)
 	})
 	return errors.Join(err, f.Close())
 }
