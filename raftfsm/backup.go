@@ -26,3 +26,7 @@ func (n *Node) Backup(ctx context.Context, read window.Read) (io.ReadCloser, sto
 	}
 	return n.db.OpenStream(ctx)
 }
+
+// Snapshot flushes the state and truncates the log immediately. It keeps no extra entries for
+// lagging members.
+func (n *Node) Snapshot(ctx context.Context) error { return n.truncator.snapshotKeepingLogFrom(ctx, 0) }

@@ -55,14 +55,6 @@ func (c *quorumClock) hasCaughtUpWithQuorum(logMs int64) bool {
 	return c.firstMedianMs != 0 && logMs >= c.firstMedianMs
 }
 
-// ClockSettled reports, on the leader, whether the log clock has caught up with the wall clocks of
-// a quorum. Right after an outage, the log clock may still show the time at which the outage began.
-// Current values would then appear to be from the future.
-func (n *Node) ClockSettled() bool {
-	_, term := n.db.Applied()
-	return term == n.raft.CurrentTerm() && n.clock.hasCaughtUpWithQuorum(n.db.ClockMs())
-}
-
 // addSample records the wall clock of another member, from an RPC that was sent at sentAt and has
 // just returned.
 func (c *quorumClock) addSample(id string, wallMs int64, sentAt time.Time) {
@@ -117,4 +109,42 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	ms = max(ms, logMs)
 	c.lastLogClockMs, c.lastLogClockAt = ms, now
 	return ms
+}
+
+// skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID
+// of the voter with the median clock ("" for this member). ok is false without samples from a
+// quorum.
+func (c *quorumClock) skewFromMedian(others []string) (own time.Duration, closest string, ok bool) {
+	ownMs := c.now().UnixMilli()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	median, ok := c.medianWallClock(ownMs, others)
+	if !ok {
+		return 0, "", false
+	}
+	return time.Duration(ownMs-median.unixMs) * time.Millisecond, median.id, true
+}
+
+// skewMsOf returns the offset of a member's wall clock from the median of a quorum, and whether it is
+// known. An empty id stands for this member.
+func (c *quorumClock) skewMsOf(id string, others []string) (ms int64, known bool) {
+	own, _, quorum := c.skewFromMedian(others)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case id == "" && quorum:
+		return own.Milliseconds(), true
+	case id == "":
+		return c.reportedSkewMs, time.Since(c.skewReportedAt) < maxHealthSampleAge
+	}
+	sample := c.samplesByMember[id]
+	since := time.Since(sample.sampledAt)
+	median := c.now().Add(-own).UnixMilli()
+	return sample.wallMs + since.Milliseconds() - median, quorum && since < maxHealthSampleAge
+}
+
+func (c *quorumClock) recordReportedSkew(ms int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reportedSkewMs, c.skewReportedAt = ms, time.Now()
 }

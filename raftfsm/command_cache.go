@@ -66,6 +66,8 @@ const (
 
 // commandCache holds the admin commands that this member applied most recently, with their results.
 type commandCache struct {
+	clockMs func() int64 // returns the log clock
+
 	mu                 sync.Mutex // guards the fields below
 	commands           []appliedCommand
 	recordingStartedAt time.Time // commands applied before this time may be missing from the cache
@@ -117,26 +119,26 @@ func (c *commandCache) recordRemovedMembers(before, after []raft.Server, index u
 	}
 }
 
-// earlierAttemptsOfCommand looks up the earlier attempts of a retried command in the cache. It
+// earlierAttempts looks up the earlier attempts of a retried command in the cache. It
 // considers only log entries before the given index. The result incomplete is true if the cache may
 // lack some attempts. If ctx is not marked as a retry, it returns nil.
-func (n *Node) earlierAttemptsOfCommand(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
+func (c *commandCache) earlierAttempts(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
 	since, ok := ctx.Value(retryAgeContextKey{}).(time.Duration)
 	if !ok {
 		return nil, false
 	}
-	from := n.db.ClockMs() - (since + retrySearchMargin).Milliseconds()
-	n.commandCache.mu.Lock()
-	defer n.commandCache.mu.Unlock()
-	done = slices.DeleteFunc(slices.Clone(n.commandCache.commands), func(o appliedCommand) bool {
+	from := c.clockMs() - (since + retrySearchMargin).Milliseconds()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	done = slices.DeleteFunc(slices.Clone(c.commands), func(o appliedCommand) bool {
 		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(n.commandCache.recordingStartedAt) <= since
+	return done, time.Since(c.recordingStartedAt) <= since
 }
 
 // isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is
 // in the cache.
-func (n *Node) isRetryOfAppliedCommand(ctx context.Context, key string) bool {
-	done, _ := n.earlierAttemptsOfCommand(ctx, key, math.MaxUint64)
+func (c *commandCache) isRetryOfAppliedCommand(ctx context.Context, key string) bool {
+	done, _ := c.earlierAttempts(ctx, key, math.MaxUint64)
 	return len(done) > 0
 }

@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"time"
 
@@ -81,7 +82,7 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		return clockErrorf("%s is more than %v from the members' clocks, whose median is %s: correct the members' clocks first", at(toMs), maxClockSetOffset, at(c.QuorumMs))
 	}
 	if err := n.db.CheckSetClock(toMs); err != nil {
-		if n.isRetryOfAppliedCommand(ctx, setClockCacheKey(toMs)) {
+		if n.commandCache.isRetryOfAppliedCommand(ctx, setClockCacheKey(toMs)) {
 			return nil
 		}
 		return clockErrorf("the log clock is at %s and cannot be set back to %s: %v", at(c.LogMs), at(toMs), err)
@@ -140,4 +141,42 @@ func (n *Node) SetToken(ctx context.Context, t *storage.Token) error {
 		return err
 	}
 	return n.commitCommand(ctx, codec.KindToken, func(clockMs int64) []byte { return codec.EncodeToken(clockMs, t) })
+}
+
+// Verify starts a verification on all members and returns its ID and log index. If a verification
+// is already running, Verify returns that verification's ID and index instead. Followers return a
+// NotLeaderError.
+func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
+	select {
+	case n.verifyStartSem <- struct{}{}:
+		defer func() { <-n.verifyStartSem }()
+	case <-ctx.Done():
+		return VerificationID{}, 0, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
+	}
+	if id, found, ok := n.verifier.latestResult(); ok && found.Phase.isRunning() && n.isActiveLeader() {
+		return id, found.Index, nil
+	}
+	var id VerificationID
+	_, _ = rand.Read(id[:]) // crypto/rand.Read never returns an error
+	err := n.commitCommand(ctx, codec.KindVerify, func(clockMs int64) []byte { return codec.EncodeVerify(clockMs, id) })
+	if err != nil {
+		return id, 0, err
+	}
+	got, found, ok := n.verifier.latestResult()
+	if !ok || got != id {
+		return id, 0, fmt.Errorf("%w: a later verification has replaced the requested one", ErrUnknownVerification)
+	}
+	return id, found.Index, nil
+}
+
+// HandleVerification responds to a peer that requests this member's result of a verification. If
+// the ID is unknown, the response has PhaseWaiting and this member's applied index.
+func (n *Node) HandleVerification(id VerificationID) MemberVerification {
+	return n.verifier.localResult(id)
+}
+
+// Verification collects the results of the verification id from all members and compares them. It
+// works on any member, also while the verification is running.
+func (n *Node) Verification(ctx context.Context, id VerificationID) (Verification, error) {
+	return n.verifier.collectResults(ctx, id)
 }

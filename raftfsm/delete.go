@@ -151,7 +151,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		}
 		done := Deleted{Span: res.Aligned, Index: index, Known: res.Known, Matches: o.nodeMatches}
 		removals := []*storage.Removal{res}
-		earlier, incomplete := n.earlierAttemptsOfCommand(ctx, o.cacheKey, index)
+		earlier, incomplete := n.commandCache.earlierAttempts(ctx, o.cacheKey, index)
 		for _, before := range earlier {
 			removals = append(removals, before.deleteOrQuarantineResult)
 		}

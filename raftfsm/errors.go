@@ -183,3 +183,11 @@ func describeEpoch(h string) string {
 	}
 	return "history " + h
 }
+
+// noLeaderUnlessClosed wraps the error that ended a wait in ErrNoLeader. It keeps ErrClosed as it is.
+func noLeaderUnlessClosed(err error) error {
+	if errors.Is(err, ErrClosed) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrNoLeader, err)
+}

@@ -153,6 +153,7 @@ func (f *fsm) install(path string, index, term uint64) error {
 	if err := f.logStore.ReconcileWithSnapshot(index, term); err != nil {
 		return err
 	}
+	f.commandCache.markEarlierCommandsUnknown()
 	f.onSnapshotInstalled()
 	f.onApplied(true)
 	return nil

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"sync"
 
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -18,6 +19,9 @@ const maxMissingProducers = 1 << 16
 
 // missingBatchTable tracks the producers whose acknowledged batches are missing on the leader.
 type missingBatchTable struct {
+	db  *storage.DB
+	log *slog.Logger
+
 	mu                 sync.Mutex // guards the fields below
 	ackedSeqByProducer map[storage.ProducerID]acknowledgedSeqReport
 	alarmRaised        bool // the alarm is active and has been logged
@@ -28,18 +32,12 @@ type acknowledgedSeqReport struct {
 	reportedAtMs    int64 // log clock when the producer reported highestAckedSeq
 }
 
-// Acknowledged detects lost batches. A producer has received acknowledgements for all its batches
-// up to the sequence number upTo, so the state must contain them. If any are missing, an alarm is
-// raised until they arrive.
-//
-// Producers send upTo with each batch. Call Acknowledged on the leader, after that batch has been
-// applied. The state then includes every write that was acknowledged earlier.
-func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
-	missing := n.db.Unsettled(id, upTo)
+// checkProducer records a producer if the state lacks any of its batches up to upTo.
+func (f *missingBatchTable) checkProducer(id storage.ProducerID, upTo uint64) {
+	missing := f.db.Unsettled(id, upTo)
 	if missing == 0 {
-		return // describeMissingBatches removes any outdated record of this producer
+		return // alarmText removes any outdated record of this producer
 	}
-	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.ackedSeqByProducer == nil {
@@ -48,26 +46,25 @@ func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
 	if _, ok := f.ackedSeqByProducer[id]; !ok && len(f.ackedSeqByProducer) >= maxMissingProducers {
 		return
 	}
-	f.ackedSeqByProducer[id] = acknowledgedSeqReport{upTo, n.db.ClockMs()}
+	f.ackedSeqByProducer[id] = acknowledgedSeqReport{upTo, f.db.ClockMs()}
 	if !f.alarmRaised {
 		f.alarmRaised = true
-		n.log.Error("acknowledged batches are missing: members have lost data", "producer", id, "missing", missing, "acknowledged", upTo)
+		f.log.Error("acknowledged batches are missing: members have lost data", "producer", id, "missing", missing, "acknowledged", upTo)
 	}
 }
 
-// describeMissingBatches returns the text of the alarm about missing batches, or "" if no batch is
+// alarmText returns the text of the alarm about missing batches, or "" if no batch is
 // missing. It first forgets the producers whose batches have arrived.
-func (n *Node) describeMissingBatches() string {
-	f := &n.missingBatches
+func (f *missingBatchTable) alarmText() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	// Forget producers whose last report is older than this cutoff. The deduplication table drops
 	// idle producers, so all their batches would seem to be missing.
-	old := n.db.ClockMs() - storage.SeenHorizon.Milliseconds()
+	old := f.db.ClockMs() - storage.SeenHorizon.Milliseconds()
 	var all, most uint64
 	var worst storage.ProducerID
 	for id, a := range f.ackedSeqByProducer {
-		missing := n.db.Unsettled(id, a.highestAckedSeq)
+		missing := f.db.Unsettled(id, a.highestAckedSeq)
 		if missing == 0 || a.reportedAtMs < old {
 			delete(f.ackedSeqByProducer, id)
 			continue
@@ -80,7 +77,7 @@ func (n *Node) describeMissingBatches() string {
 	if len(f.ackedSeqByProducer) == 0 {
 		if f.alarmRaised {
 			f.alarmRaised = false
-			n.log.Info("no acknowledged batches are missing any more")
+			f.log.Info("no acknowledged batches are missing any more")
 		}
 		return ""
 	}

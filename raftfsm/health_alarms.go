@@ -69,13 +69,13 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 			raise("clock_skew", fmt.Sprintf("%s at %s has a wall clock that is %v off the median of the members: correct it", m.ID, m.Address, skew.Round(time.Second)))
 		}
 	}
-	for _, text := range n.divergedPeers.alarmTexts(n.currentServers()) {
+	for _, text := range n.divergence.alarmTexts(n.currentServers()) {
 		raise(alarmDiffer, text)
 	}
-	for _, name := range n.verifications.activeAlarms(n.raft.State() == raft.Leader) {
+	for _, name := range n.verifier.activeAlarms(n.raft.State() == raft.Leader) {
 		raise(name, `"dmt verify" names the members and their faults`)
 	}
-	if text := n.describeMissingBatches(); text != "" && n.raft.State() == raft.Leader {
+	if text := n.missingBatches.alarmText(); text != "" && n.raft.State() == raft.Leader {
 		raise(alarmMissing, text)
 	}
 	if n.hasMemberOnOlderVersion() {

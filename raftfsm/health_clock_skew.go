@@ -13,49 +13,6 @@ import (
 // the age of values. The log clock itself is unaffected by skew.
 const maxLeaderClockSkew = time.Minute
 
-// skewFromMedian returns the offset of the local wall clock from the median of a quorum, and the ID
-// of the voter with the median clock ("" for this member). ok is false without samples from a
-// quorum.
-func (c *quorumClock) skewFromMedian(others []string) (own time.Duration, closest string, ok bool) {
-	ownMs := c.now().UnixMilli()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	median, ok := c.medianWallClock(ownMs, others)
-	if !ok {
-		return 0, "", false
-	}
-	return time.Duration(ownMs-median.unixMs) * time.Millisecond, median.id, true
-}
-
-// otherVoterIDs returns the server IDs of the other voters, whose clocks count towards the median.
-func (n *Node) otherVoterIDs() []string {
-	var others []string
-	for _, s := range n.currentServers() {
-		if s.Suffrage == raft.Voter && s.ID != n.localID {
-			others = append(others, string(s.ID))
-		}
-	}
-	return others
-}
-
-// clockSkewMsOf returns the offset in milliseconds of a member's wall clock from the median of a
-// quorum, and whether it is known.
-func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
-	own, _, quorum := n.clock.skewFromMedian(n.otherVoterIDs())
-	n.clock.mu.Lock()
-	defer n.clock.mu.Unlock()
-	if server == n.localID {
-		if quorum {
-			return own.Milliseconds(), true
-		}
-		return n.clock.reportedSkewMs, time.Since(n.clock.skewReportedAt) < maxHealthSampleAge
-	}
-	sample := n.clock.samplesByMember[string(server)]
-	since := time.Since(sample.sampledAt)
-	median := n.clock.now().Add(-own).UnixMilli()
-	return sample.wallMs + since.Milliseconds() - median, quorum && since < maxHealthSampleAge
-}
-
 // ClockSkewAt returns the clock skew of the member at address, and whether it is known. The leader
 // sends the result to that member; see HearClockSkew.
 func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
@@ -70,11 +27,7 @@ func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 // HearClockSkew records how far this member's wall clock is from the median of a quorum, as
 // measured by the leader. The leader sends an offset rather than a time, because an offset stays
 // correct if the message is delayed.
-func (n *Node) HearClockSkew(ms int64) {
-	n.clock.mu.Lock()
-	defer n.clock.mu.Unlock()
-	n.clock.reportedSkewMs, n.clock.skewReportedAt = ms, time.Now()
-}
+func (n *Node) HearClockSkew(ms int64) { n.clock.recordReportedSkew(ms) }
 
 // checkClockSkew runs on the leader. If the leader's wall clock is more than maxLeaderClockSkew off the
 // median, the leader rejects writes and transfers leadership to the voter with the median clock.
@@ -106,4 +59,12 @@ func (t *memberHealthTable) setClockSkewed(skewed bool) (changed bool) {
 	changed = t.clockSkewed != skewed
 	t.clockSkewed = skewed
 	return changed
+}
+
+// ClockSettled reports, on the leader, whether the log clock has caught up with the wall clocks of
+// a quorum. Right after an outage, the log clock may still show the time at which the outage began.
+// Current values would then appear to be from the future.
+func (n *Node) ClockSettled() bool {
+	_, term := n.db.Applied()
+	return term == n.raft.CurrentTerm() && n.clock.hasCaughtUpWithQuorum(n.db.ClockMs())
 }

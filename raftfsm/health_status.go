@@ -63,7 +63,7 @@ func (n *Node) Status() Status {
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
-		LogBytes:    bytes, LogEntries: entries, LogHolds: n.laggingPeers.listLogHolds(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		LogBytes:    bytes, LogEntries: entries, LogHolds: n.truncator.listLogHolds(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
 		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format
@@ -111,11 +111,6 @@ func (n *Node) Leader() (id, address string) {
 // Changed returns a channel that is closed at the next change of the leader, the membership or this
 // member's role. The channel may also be closed without such a change.
 func (n *Node) Changed() <-chan struct{} { return n.stateChanged.wait() }
-
-func (n *Node) hasLeader() bool {
-	addr, _ := n.raft.LeaderWithID()
-	return addr != ""
-}
 
 // IsLeader reports whether this member considers itself the leader and its disk is not stalled.
 func (n *Node) IsLeader() bool { return n.isActiveLeader() }

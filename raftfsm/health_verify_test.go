@@ -317,7 +317,7 @@ func TestVerify_MemberAboutToBeginIsNotSkipped(t *testing.T) {
 		n.fsm.lock()
 		n.fsm.onVerifyEntry = func(id VerificationID, index uint64) {
 			time.Sleep(time.Second)
-			n.beginVerification(id, index)
+			n.verifier.beginVerification(id, index)
 		}
 		n.fsm.unlock()
 		if v := c.runVerify(); v.Verdict != VerdictVerified {

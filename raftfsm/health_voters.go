@@ -69,7 +69,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 			alarms = append(alarms, h.Alarms...)
 		}
 		id := roster.MemberID(server.ID)
-		useful := responding && !n.divergedPeers.has(server.ID)
+		useful := responding && !n.divergence.has(server.ID)
 		raise := func(name, why string) {
 			useful = false
 			alarms = append(alarms, Alarm{name, fmt.Sprintf("%s at %s %s", id, server.Address, why)})

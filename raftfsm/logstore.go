@@ -1,6 +1,11 @@
 package raftfsm
 
-import "github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+import (
+	"fmt"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+)
 
 // logOwner implements logstore.Member without adding to the API of Node.
 type logOwner struct{ *Node }
@@ -31,4 +36,22 @@ func (n logOwner) BeforeDelete(lo, hi uint64) error {
 		return n.memberFile.AllowShortLog(state.Index, state)
 	}
 	return nil
+}
+
+// rejectCommittedOverwrite marks the leader as diverged because it tried to overwrite
+// committed entries from index lo on. The returned error prevents their deletion.
+func (n *Node) rejectCommittedOverwrite(lo uint64) error {
+	_, leader := n.raft.LeaderWithID()
+	id := roster.MemberID(leader)
+	err := fmt.Errorf("%w: the leader %s has different entries from index %d on", ErrForgotten, id, lo)
+	n.divergence.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.id, lo, id))
+	return err
+}
+
+// onLeaderSnapshotLacksBatches marks the leader as diverged because its snapshot lacks batches that
+// the local state has.
+func (n *Node) onLeaderSnapshotLacksBatches(err error) {
+	_, leader := n.raft.LeaderWithID()
+	id := roster.MemberID(leader)
+	n.divergence.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.id, err))
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -36,69 +35,6 @@ const (
 	roundsToConfirmAddress = 4
 )
 
-// addressBook holds peer addresses that are not yet in the Raft configuration.
-type addressBook struct {
-	mu             sync.Mutex               // guards the maps
-	advertisedByID map[raft.ServerID]string // addresses that peers have advertised in Hello messages
-	// addresses to dial instead of the addresses in the Raft configuration
-	overrideByID map[raft.ServerID]raft.ServerAddress
-}
-
-func (b *addressBook) recordAdvertisedAddress(id raft.ServerID, address string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.advertisedByID == nil {
-		b.advertisedByID = make(map[raft.ServerID]string)
-	}
-	b.advertisedByID[id] = address
-}
-
-func (b *addressBook) advertisedAddresses() []string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.Collect(maps.Values(b.advertisedByID))
-}
-
-func (b *addressBook) overrideAddress(id raft.ServerID, address raft.ServerAddress) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.overrideByID == nil {
-		b.overrideByID = make(map[raft.ServerID]raft.ServerAddress)
-	}
-	b.overrideByID[id] = address
-}
-
-// resolve returns the address at which to dial a member.
-func (b *addressBook) resolve(id raft.ServerID, stored raft.ServerAddress) raft.ServerAddress {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if address, ok := b.overrideByID[id]; ok {
-		return address
-	}
-	return stored
-}
-
-func (b *addressBook) dropAddressOverride(id raft.ServerID) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	delete(b.overrideByID, id)
-}
-
-func (b *addressBook) reset() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.advertisedByID, b.overrideByID = nil, nil
-}
-
-// currentAddress returns the address at which to reach a server of the Raft configuration. It
-// differs from the configured address if the server has moved.
-func (n *Node) currentAddress(s raft.Server) raft.ServerAddress {
-	if s.ID == n.localID {
-		return raft.ServerAddress(n.o.Address)
-	}
-	return n.addresses.resolve(s.ID, s.Address)
-}
-
 // knownAddresses returns all addresses at which a member may be, with duplicates.
 func (n *Node) knownAddresses() []string {
 	list := append(n.addresses.advertisedAddresses(), n.o.Join...)
@@ -106,15 +42,6 @@ func (n *Node) knownAddresses() []string {
 		list = append(list, string(s.Address), string(n.currentAddress(s)))
 	}
 	return list
-}
-
-// recordPeerAddress records the address in a peer's Hello. Two members thus find each other even if
-// only one has the other in its join list.
-func (n *Node) recordPeerAddress(h Hello) {
-	id := roster.ServerID(h.ID, h.UUID)
-	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
-		n.addresses.recordAdvertisedAddress(id, h.Address)
-	}
 }
 
 // discoveredPeerAddress is an address at which a peer has responded. The field incarnation is the

@@ -155,7 +155,7 @@ func TestAddresses_AmbiguousRepliesAreIgnored(t *testing.T) {
 	if err != nil || file.BindToCluster("c", "2") != nil {
 		t.Fatal("cannot create member.json:", err)
 	}
-	n := &Node{localID: "a@1", incarnation: "x", memberFile: file}
+	n := &Node{clusterView: clusterView{localID: "a@1"}, incarnation: "x", memberFile: file}
 	moved := Hello{ID: "b", UUID: "2", Address: "new:1", Life: "y", History: "2"}
 	f := func(name string, other Hello, want int) {
 		t.Helper()

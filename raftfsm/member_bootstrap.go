@@ -43,11 +43,7 @@ func (n *Node) bootstrapOrJoin() {
 			logged = waiting
 			n.log.Info("waiting to become a member", "for", waiting)
 		}
-		timer := time.NewTimer(joinRetryInterval)
-		select {
-		case <-timer.C:
-		case <-n.ctx.Done():
-			timer.Stop()
+		if n.pause(n.ctx, joinRetryInterval, nil) != nil {
 			return
 		}
 	}
@@ -60,10 +56,7 @@ func (n *Node) attemptJoin(startedEmpty bool) string {
 	if n.raft.LastIndex() == 0 {
 		return n.attemptJoinWithEmptyDir()
 	}
-	for _, s := range n.storedServers() {
-		if s.ID != n.localID {
-			continue
-		}
+	if s, ok := n.storedServer(n.localID); ok {
 		if string(s.Address) == n.o.Address || n.otherVoterCount() == 0 {
 			// Nothing is left to do. The configured address is correct, or this member is the only
 			// voter and will correct the address as leader.

@@ -326,7 +326,7 @@ func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
 				t.Errorf("CheckHandshake with tail %v = %v, want %v", theirs, err, want)
 			}
 		}
-		ours := m.fingerprintAt(index)
+		ours := m.divergence.fingerprintAt(index)
 		f(ours, nil)
 		f(EntryMark{index, ours.Term + 1, ours.Sum + 1}, nil)
 		f(EntryMark{index, ours.Term, ours.Sum + 1}, ErrForgotten)

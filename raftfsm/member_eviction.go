@@ -47,7 +47,7 @@ func (n *Node) stopWhenEvicted() {
 		addrs := n.knownAddresses()
 		if suspects := n.possiblyDivergedLeader.Swap(nil); suspects != nil {
 			addrs = append(addrs, *suspects)
-		} else if !silent && len(n.divergedPeers.alarmTexts(n.currentServers())) == 0 {
+		} else if !silent && len(n.divergence.alarmTexts(n.currentServers())) == 0 {
 			continue
 		}
 		if n.raft.State() == raft.Leader {
@@ -90,7 +90,7 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		case leader.History > ours:
 			return &HistoryError{Ours: leader.History, Theirs: ours}
 		case leader.History < ours:
-		case leader.Differs || n.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
+		case leader.Differs || n.divergence.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
 				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
 				ErrForgotten, leader.ID, index.Index, n.id, applied, shell.Quote(n.o.Dir))
@@ -115,9 +115,6 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 	}
 	return nil
 }
-
-// isMember reports whether the latest configuration includes this member.
-func (n *Node) isMember() bool { return roster.Contains(n.currentServers(), n.localID) }
 
 // isFormerMember reports whether this member was removed: an earlier configuration in the log
 // includes it, but the last one does not. It reads the log instead of asking Raft, because Raft

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -114,7 +113,7 @@ func (f supportedFormats) clusterFormat() storage.ClusterFormat {
 
 // supportedFormatsByMember holds the formats that each member has last reported. A published map is
 // never modified; an update replaces it.
-type supportedFormatsByMember map[raft.ServerID]supportedFormats
+type supportedFormatsByMember = map[raft.ServerID]supportedFormats
 
 func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, known bool) {
 	if server == n.localID {
@@ -238,10 +237,7 @@ func (n *Node) upgradeFormatLoop() {
 				n.log.Info("cluster format not enabled, will retry", "error", err)
 			}
 		}
-		select {
-		case <-changed:
-		case <-time.After(formatPollInterval):
-		case <-n.ctx.Done():
+		if n.pause(n.ctx, formatPollInterval, changed) != nil {
 			return
 		}
 	}
@@ -280,41 +276,22 @@ func (n *Node) raiseClusterFormat() error {
 func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat {
 	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
-	var wg sync.WaitGroup
-	var mu sync.Mutex // guards the variables reports and common
-	reports, common := make(supportedFormatsByMember), n.highestSupportedClusterFormat()
-	for _, s := range n.currentServers() {
-		if s.ID == n.localID {
-			continue
+	servers := n.currentServers()
+	reports := pollOthers(&n.clusterView, servers, func(s raft.Server) (supportedFormats, bool) {
+		if h, err := n.fetchHeartbeat(ctx, s); err == nil {
+			return supportedFormats{h.Formats, h.Version}, true
 		}
-		wg.Go(func() {
-			r, known := n.fetchSupportedFormats(ctx, s)
-			if !known {
-				// The member did not respond, and may be down for a downgrade. So reuse its
-				// previous response only if that response cannot raise the cluster format.
-				r, known = n.supportedFormatsOf(s.ID)
-				known = known && r.clusterFormat() <= enabled
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			if known {
-				reports[s.ID] = r
-			}
+		// The member did not respond, and may be down for a downgrade. So reuse its previous response
+		// only if that response cannot raise the cluster format.
+		r, known := n.supportedFormatsOf(s.ID)
+		return r, known && r.clusterFormat() <= enabled
+	})
+	common := n.highestSupportedClusterFormat()
+	for _, s := range servers {
+		if s.ID != n.localID {
 			common = min(common, reports[s.ID].clusterFormat())
-		})
+		}
 	}
-	wg.Wait()
 	n.peerFormats.Store(&reports)
 	return common
-}
-
-// fetchSupportedFormats fetches a member's formats. It returns false if that member does not respond at
-// its address.
-func (n *Node) fetchSupportedFormats(ctx context.Context, s raft.Server) (supportedFormats, bool) {
-	if n.o.Peers == nil {
-		return supportedFormats{}, false
-	}
-	h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
-	id, uuid := roster.Split(s.ID)
-	return supportedFormats{h.Formats, h.Version}, err == nil && h.ID == id && (h.UUID == uuid || h.UUID == "")
 }

@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"sync"
 	"time"
@@ -100,16 +99,16 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
-	r, known := n.fetchSupportedFormats(ctx, s)
+	h, err := n.fetchHeartbeat(ctx, s)
 	switch {
-	case !known:
+	case err != nil:
 		return false
-	case n.canInstallOurSnapshots(r.maxVersionByFormatName):
+	case n.canInstallOurSnapshots(h.Formats):
 		n.peersTooOldForSnapshot.remove(s.ID)
 		return true
 	case n.peersTooOldForSnapshot.add(s.ID, term):
 		id := roster.MemberID(s.ID)
-		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", r.programVersion)
+		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", h.Version)
 	}
 	return false
 }
@@ -128,12 +127,8 @@ func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error 
 			r, _ := n.supportedFormatsOf(server)
 			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.programVersion}
 		}
-		select {
-		case <-time.After(joinRetryInterval):
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
-		case <-n.ctx.Done():
-			return ErrClosed
+		if err := n.pause(ctx, joinRetryInterval, nil); err != nil {
+			return noLeaderUnlessClosed(err)
 		}
 	}
 	return nil
@@ -154,10 +149,9 @@ func (t snapshotGate) InstallSnapshot(
 	n := t.node
 	receives := func() bool {
 		s := raft.Server{ID: id, Address: to}
-		for _, current := range n.currentServers() { // use the current address: the member may have restarted elsewhere
-			if current.ID == id {
-				s = current
-			}
+		// use the current address: the member may have restarted elsewhere
+		if current, ok := n.storedServer(id); ok {
+			s.Address = n.currentAddress(current)
 		}
 		return n.checkSnapshotReceiver(s, req.Term)
 	}
@@ -167,12 +161,7 @@ func (t snapshotGate) InstallSnapshot(
 	if stream, ok := data.(io.Closer); ok {
 		_ = stream.Close() // closing ends the read transaction and cannot fail; Raft closes the reader again later
 	}
-	for t.MayBlockReplication(id, req.Term) {
-		select {
-		case <-time.After(formatPollInterval):
-		case <-n.ctx.Done():
-			return errSnapshotWithheld
-		}
+	for t.MayBlockReplication(id, req.Term) && n.pause(n.ctx, formatPollInterval, nil) == nil {
 		if receives() {
 			return errSnapshotOutdated
 		}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -50,10 +48,6 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 		return JoinReply{}, err
 	}
 	return JoinReply{ClusterID: cluster.ID, Precision: cluster.Precision, Members: n.Members(), History: n.Identity().History}, nil
-}
-
-func validAddress(address string) bool {
-	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
 // errInvitationPending means that "dmt join" cannot add a server yet. The server must first store
@@ -109,11 +103,10 @@ func (n *Node) admitMember(ctx context.Context, j Join) error {
 	}
 	defer unlock()
 	server, address := roster.ServerID(j.ID, j.UUID), raft.ServerAddress(j.Address)
-	servers := n.storedServers()
-	if i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server }); i >= 0 {
-		return n.handleJoinOfExistingMember(ctx, j, servers[i])
+	if stored, ok := n.storedServer(server); ok {
+		return n.handleJoinOfExistingMember(ctx, j, stored)
 	}
-	for _, s := range servers {
+	for _, s := range n.storedServers() {
 		switch id, uuid := roster.Split(s.ID); {
 		case id == j.ID:
 			return &MemberConflictError{ID: id, UUID: uuid, Address: string(s.Address), Field: "id"}
@@ -214,7 +207,7 @@ func (n *Node) checkJoinerDataAndFormats(ctx context.Context, j Join) error {
 		return err
 	}
 	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // version 0.1.0 does not report HoldsData
-	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.fingerprintAt(h.Committed.Index)
+	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.divergence.fingerprintAt(h.Committed.Index)
 	// Accept a server with data if its entries match the local log. This happens if an earlier
 	// leader began to add the server, but failed before the change was committed.
 	if h.HoldsData && !same {

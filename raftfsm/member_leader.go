@@ -2,8 +2,9 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -85,13 +86,7 @@ func (n *Node) monitorMembers() {
 		if now.hasNoLeader {
 			n.pollMembers(n.currentServers()) // lets Status explain why there is no leader
 		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-changed:
-			timer.Stop()
-		case <-n.ctx.Done():
-			timer.Stop()
+		if n.pause(n.ctx, wait, changed) != nil {
 			return
 		}
 	}
@@ -167,48 +162,53 @@ func (n *Node) tryLeadershipTransfer(id string) {
 // pollMembers sends a health check to all other members concurrently. It records the responses in
 // n.memberHealth and also returns them.
 func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
-	responses := make(map[raft.ServerID]Heartbeat)
 	if n.o.Peers == nil {
-		return responses
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
-	var wg sync.WaitGroup
-	var mu sync.Mutex // guards responses
-	for _, s := range servers {
-		if s.ID == n.localID {
-			continue
+	return pollOthers(&n.clusterView, servers, func(s raft.Server) (Heartbeat, bool) {
+		sentAt := time.Now()
+		h, err := n.fetchHeartbeat(ctx, s)
+		switch {
+		case errors.Is(err, errWrongDataDir):
+			n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDataDir: true})
+			return h, false
+		case err != nil:
+			n.log.Debug("heartbeat request failed", "id", roster.MemberID(s.ID), "answered", h.ID, "error", err)
+			n.memberHealth.recordMissedHealthCheck(s.ID)
+			return h, false
 		}
-		wg.Go(func() {
-			sentAt := time.Now()
-			h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
-			id, uuid := roster.Split(s.ID)
-			if err != nil || h.ID != id {
-				n.log.Debug("heartbeat request failed", "id", id, "answered", h.ID, "error", err)
-				n.memberHealth.recordMissedHealthCheck(s.ID)
-				return
+		roundTrip := time.Since(sentAt)
+		n.memberHealth.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(roundTrip / 2), roundTrip: roundTrip})
+		n.clock.addSample(string(s.ID), h.WallMs, sentAt)
+		if n.raft.State() == raft.Leader && h.History == n.Identity().History &&
+			(n.divergence.checkPeerDiverged(s.ID, h.Committed) || n.checkPeerAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
+			// The member's log has diverged. Send it a Hello, which makes it compare its log
+			// with the leader's and stop.
+			me := n.newHello()
+			me.Committed = n.divergence.fingerprintAt(h.Committed.Index)
+			if _, err := n.o.Peers.Hello(ctx, string(s.Address), me); err != nil {
+				// The next health check sends the Hello again.
+				n.log.Debug("hello request failed", "address", string(s.Address), "error", err)
 			}
-			if h.UUID != "" && h.UUID != uuid {
-				n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDataDir: true})
-				return
-			}
-			n.memberHealth.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
-			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
-			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkPeerDiverged(s.ID, h.Committed) || n.checkPeerAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
-				// The member's log has diverged. Send it a Hello, which makes it compare its log
-				// with the leader's and stop.
-				me := n.newHello()
-				me.Committed = n.fingerprintAt(h.Committed.Index)
-				if _, err := n.o.Peers.Hello(ctx, string(s.Address), me); err != nil {
-					// The next health check sends the Hello again.
-					n.log.Debug("hello request failed", "address", string(s.Address), "error", err)
-				}
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			responses[s.ID] = h
-		})
+		}
+		return h, true
+	})
+}
+
+// checkPeerAheadOfLeader reports whether a peer has applied more entries than this leader has in
+// its log. Such a peer is marked as diverged. Before that, the leader confirms that it still leads,
+// because it is normal for a deposed leader to lack entries.
+func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID, applied uint64) bool {
+	term, last := n.raft.CurrentTerm(), n.raft.LastIndex()
+	if applied <= last {
+		return false
 	}
-	wg.Wait()
-	return responses
+	if r, err := n.ReadIndex(ctx); err != nil || r.Term != term {
+		return false
+	}
+	id := roster.MemberID(server)
+	n.divergence.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.id, last))
+	return true
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
 // Peers sends RPCs to other members, outside Raft. The server implements it over its API, and tests
@@ -123,3 +124,13 @@ type JoinReply struct {
 // Member describes a member of the cluster: its ID, UUID, address and role, and the results of its
 // last health check. See [roster.Member] for the fields.
 type Member = roster.Member
+
+// EntryMark is the fingerprint of a log entry: it distinguishes the entry from a different one at
+// the same index. The zero value stands for an unknown entry.
+type EntryMark struct {
+	Index, Term uint64
+	Sum         uint32 // CRC-32C of the data
+}
+
+// String formats the fingerprint as it appears in the HTTP headers that open a Raft connection.
+func (m EntryMark) String() string { return transport.Fingerprint(m).String() }

@@ -104,38 +104,6 @@ func (n *Node) isUnreachable(s raft.Server) bool {
 	return h.isUnreachable()
 }
 
-// currentServers returns the members of the latest Raft configuration, each with its current address,
-// which may not be committed yet.
-func (n *Node) currentServers() []raft.Server {
-	servers := n.storedServers()
-	for i, s := range servers {
-		servers[i].Address = n.currentAddress(s)
-	}
-	return servers
-}
-
-// storedServers returns a copy of the latest configuration, committed or not.
-func (n *Node) storedServers() []raft.Server {
-	f := n.raft.GetConfiguration()
-	if err := f.Error(); err != nil {
-		return nil // cannot happen: the future is already resolved
-	}
-	return slices.Clone(f.Configuration().Servers)
-}
-
-func (n *Node) otherVoters() []raft.Server {
-	return slices.DeleteFunc(n.currentServers(), func(s raft.Server) bool { return s.Suffrage != raft.Voter || s.ID == n.localID })
-}
-
-func (n *Node) otherVoterCount() int { return len(n.otherVoters()) }
-
-// isVoter reports whether this member has a vote.
-func (n *Node) isVoter() bool {
-	return slices.ContainsFunc(n.currentServers(), func(s raft.Server) bool {
-		return s.ID == n.localID && s.Suffrage == raft.Voter
-	})
-}
-
 // hasEmptyDataDir reports whether the directory has no log and is not bound to a cluster.
 func (n *Node) hasEmptyDataDir() bool {
 	return n.raft.LastIndex() == 0 && n.ClusterID() == ""
@@ -159,8 +127,8 @@ func (n *Node) HandleHello(h Hello) Hello {
 		n.possiblyDivergedLeader.Store(&h.Address)
 	}
 	if h.History == me.History && h.Committed.Index > 0 {
-		me.Differs = n.checkPeerDiverged(roster.ServerID(h.ID, h.UUID), h.Committed)
-		me.Committed = n.fingerprintAt(h.Committed.Index)
+		me.Differs = n.divergence.checkPeerDiverged(roster.ServerID(h.ID, h.UUID), h.Committed)
+		me.Committed = n.divergence.fingerprintAt(h.Committed.Index)
 	}
 	return me
 }
@@ -170,7 +138,7 @@ func (n *Node) newHello() Hello {
 	addr, _ := n.raft.LeaderWithID()
 	applied, _ := n.db.Applied()
 	return Hello{
-		History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
+		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
 		ID: n.id, UUID: n.uuid, Address: n.o.Address,
 		ClusterID: n.ClusterID(), Empty: n.hasEmptyDataDir(), LeaderAddress: string(addr),
 		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
@@ -184,7 +152,7 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 		ID: n.id, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
 		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.IsAppendStalled(), Formats: n.reportedFormats(),
 		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: n.logStore.AppendLatency(),
-		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
+		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
 	}
 }
 
@@ -260,17 +228,13 @@ func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 		case n.raft.State() != raft.Leader:
 			return n.notLeaderError()
 		case roster.Index(roster.Decode(n.db.Configuration()), id) >= 0:
-		case n.isRetryOfAppliedCommand(ctx, removeMemberCacheKey(id)):
+		case n.commandCache.isRetryOfAppliedCommand(ctx, removeMemberCacheKey(id)):
 			return nil
 		default:
 			return fmt.Errorf("%w: %q", ErrUnknownMember, id)
 		}
-		select {
-		case <-changed:
-		case <-n.ctx.Done():
-			return ErrClosed
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
+		if err := n.pause(ctx, noTimeout, changed); err != nil {
+			return noLeaderUnlessClosed(err)
 		}
 	}
 }

@@ -72,7 +72,7 @@ func (n *Node) transferLeadershipTo(ctx context.Context, target raft.Server) err
 		if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 			return err
 		}
-		if err := n.waitForTransferPoll(ctx); err != nil {
+		if err := n.pause(ctx, transferPollInterval, nil); err != nil {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 			// Raft retries a failed request only with the next entry, or after one to two seconds.
 			n.proposer.RequestTick()
 		}
-		if err := n.waitForTransferPoll(ctx); err != nil {
+		if err := n.pause(ctx, transferPollInterval, nil); err != nil {
 			return err
 		}
 	}
@@ -107,18 +107,6 @@ func (n *Node) waitUntilReplicated(ctx context.Context, follower raft.ServerID) 
 // transferPollInterval is the time between two checks during a leadership transfer. A larger value
 // prolongs the time in which writes are rejected.
 const transferPollInterval = 2 * time.Millisecond
-
-// waitForTransferPoll sleeps for transferPollInterval. It fails if ctx ends or the member stops.
-func (n *Node) waitForTransferPoll(ctx context.Context) error {
-	select {
-	case <-time.After(transferPollInterval):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-n.ctx.Done():
-		return ErrClosed
-	}
-}
 
 // nextLeaderTimeout limits the wait for the first contact from the next leader after a leadership
 // transfer. The contact takes milliseconds, unless the next leader is being stopped too.

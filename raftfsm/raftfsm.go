@@ -54,10 +54,10 @@ import (
 //
 //   - membershipChangeSem, held across a change of membership or cluster format. The holder
 //     waits for the state machine, so the state machine must never acquire it. The same
-//     applies to verifications.startSem.
+//     applies to verifyStartSem.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
-//     storage, commandCache.mu, verifications.mu and goroutinesUsingRaft.mu.
-//   - the lock that logStore holds during a deletion, before divergedPeers.mu and the locks of
+//     storage, commandCache.mu, verifier.mu and goroutinesUsingRaft.mu.
+//   - the lock that logStore holds during a deletion, before divergence.mu and the locks of
 //     memberFile and storage.
 //   - readIndexBatcher.mu and the lock of shim, each before goroutinesUsingRaft.mu.
 //   - missingBatches.mu, before the locks of storage.
@@ -77,21 +77,22 @@ type Node struct {
 	shim             *raftshim.Transport
 	stopShim         func()
 	streamLayer      *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
-	raft             *raft.Raft
 	clock            *quorumClock
 	proposer         *proposer.Proposer
 	readIndexBatcher readIndexBatcher
-	laggingPeers     laggingPeerTracker
+	truncator        *truncator
 
 	// These IDs are constant after Open.
 	id, uuid    string
-	localID     raft.ServerID
 	incarnation string // random ID of this run of the process
 
+	clusterView
 	membership
 	lifecycle
+	tasks
 
-	verifications  verificationTracker
+	verifier       verifier
+	verifyStartSem chan struct{} // held while Verify starts a verification
 	commandCache   commandCache
 	missingBatches missingBatchTable
 	counters       eventCounters
@@ -113,8 +114,7 @@ type membership struct {
 	memberHealth           memberHealthTable
 	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
-	addresses              addressBook
-	divergedPeers          divergedPeers
+	divergence             divergenceDetector
 	peersTooOldForSnapshot outdatedPeerSet
 	// migrationDiskRequirement is nil unless this member lacked the disk space to convert the
 	// leader's last snapshot to the current file layout; see migrateSnapshot.
@@ -140,11 +140,6 @@ type lifecycle struct {
 	ready       chan struct{}
 	readyOnce   sync.Once
 
-	ctx                 context.Context // cancelled to stop the background loops
-	cancel              context.CancelFunc
-	backgroundLoops     sync.WaitGroup
-	goroutinesUsingRaft goroutineGroup // goroutines that must end before Raft is shut down
-
 	closing              atomic.Bool
 	killed               atomic.Bool
 	stopOnce             sync.Once
@@ -162,11 +157,11 @@ func Open(o Options) (*Node, error) {
 	}
 	n := &Node{
 		o: o, dir: datadir.GroupDir(o.Dir),
-		clock:       newQuorumClock(o.Now),
+		clock: newQuorumClock(o.Now), clusterView: clusterView{localAddress: o.Address, peers: o.Peers},
 		incarnation: roster.RandomHex(8), lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.membershipChangeSem = make(chan struct{}, 1)
-	n.verifications.startSem = make(chan struct{}, 1)
+	n.verifyStartSem = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.open(); err != nil {
 		n.cancel()
@@ -220,20 +215,33 @@ func (n *Node) open() error {
 	}
 	n.logStore.AdvanceCommitted(state.Index)
 	n.logStore.Attach(logOwner{n})
-	n.commandCache.markEarlierCommandsUnknown()
+	if err := n.buildParts(); err != nil {
+		return err
+	}
+	return n.openRaft()
+}
+
+// buildParts creates the parts that Raft may call as soon as it starts.
+func (n *Node) buildParts() (err error) {
+	n.verifier = verifier{tasks: &n.tasks, log: n.log, db: n.db, logStore: n.logStore, view: &n.clusterView, self: n.Identity()}
+	n.divergence = divergenceDetector{
+		id: n.id, log: n.log, db: n.db, logStore: n.logStore, disconnect: n.disconnect, alarmTextByMember: make(map[raft.ServerID]string),
+	}
+	n.missingBatches = missingBatchTable{db: n.db, log: n.log}
+	n.readIndexBatcher = readIndexBatcher{goroutines: &n.goroutinesUsingRaft, confirm: n.confirmReadIndex}
+	n.commandCache = commandCache{clockMs: n.db.ClockMs, recordingStartedAt: time.Now()}
 	n.fsm = &fsm{
-		db: n.db, logStore: n.logStore, onFatal: n.stopProcess, onApplied: n.onApplied, commandCache: &n.commandCache, onVerifyEntry: n.beginVerification,
-		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1); n.commandCache.markEarlierCommandsUnknown() }, memberFile: n.memberFile, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches, applySem: make(chan struct{}, 1),
+		db: n.db, logStore: n.logStore, memberFile: n.memberFile, commandCache: &n.commandCache, applySem: make(chan struct{}, 1),
+		onFatal: n.stopProcess, onApplied: n.onApplied, onVerifyEntry: n.verifier.beginVerification,
+		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1) }, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches,
 	}
 	n.proposer = proposer.New(proposer.Config{
 		NextClockMs: n.nextEntryClockMs, NewClusterSettings: n.newClusterSettings, OnApplied: n.recordAppliedEntry,
 		Log: n.log, Stopping: n.ctx.Done(), TickInterval: tickInterval, SharedEntryBytes: n.o.sharedEntryBytes,
 	})
 	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick}
-	if n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks); err != nil {
-		return err
-	}
-	return n.openRaft()
+	n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks)
+	return err
 }
 
 // storageOptions returns Options.Storage with this member's callbacks and defaults.
@@ -337,14 +345,19 @@ func (n *Node) raftConfig() *raft.Config {
 
 // start launches the background loops.
 func (n *Node) start() {
+	n.truncator = &truncator{
+		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
+		view: &n.clusterView, memberHealth: &n.memberHealth,
+		canInstallOurSnapshots: n.canInstallOurSnapshots, onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
+	}
 	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
 	n.backgroundLoops.Go(n.observeRaft)
 	n.backgroundLoops.Go(n.monitorMembers)
 	n.backgroundLoops.Go(n.upgradeFormatLoop)
-	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.watchVerifications) })
+	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.verifier.watchVerifications) })
 	n.backgroundLoops.Go(n.bootstrapOrJoin)
 	n.backgroundLoops.Go(n.discoverAddresses)
-	n.backgroundLoops.Go(n.truncateLoop)
+	n.backgroundLoops.Go(n.truncator.run)
 	n.backgroundLoops.Go(n.stopWhenEvicted)
 }
 
@@ -378,3 +391,10 @@ func (n *Node) Now() time.Time { return n.o.Now() }
 
 // ClockMs returns the log clock of the local state in Unix milliseconds.
 func (n *Node) ClockMs() int64 { return n.db.ClockMs() }
+
+func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
+	if server == n.localID {
+		server = ""
+	}
+	return n.clock.skewMsOf(string(server), n.otherVoterIDs())
+}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -24,73 +23,13 @@ import (
 //  3. The member that serves the read waits until it has applied that index
 //     (readBarrier), and queries its local state.
 
-// readIndexBatcher lets concurrent readers share one check that this member is still the leader.
-// Each such check is a round. A reader always joins the next round, because a check that began
-// before its request could be outdated.
-type readIndexBatcher struct {
-	mu              sync.Mutex      // guards the fields below
-	nextRound       *readIndexRound // round that new readers join; not started yet
-	roundInProgress bool
-}
-
-type readIndexRound struct {
-	done  chan struct{}
-	index ReadIndex
-	err   error
-}
-
 // ReadIndex returns the log index for a linearizable read. A member that has applied this index
 // sees every write acknowledged before the call. Followers return a NotLeaderError.
 //
 // A new leader first waits until it has applied an entry of its own term. Until then its commit
 // index may be too low, or may point to a no-op entry that is never applied.
 func (n *Node) ReadIndex(ctx context.Context) (ReadIndex, error) {
-	round, err := n.joinReadIndexRound()
-	if err != nil {
-		return ReadIndex{}, err
-	}
-	select {
-	case <-round.done:
-		return round.index, round.err
-	case <-ctx.Done():
-		return ReadIndex{}, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
-	}
-}
-
-func (n *Node) joinReadIndexRound() (*readIndexRound, error) {
-	r := &n.readIndexBatcher
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.nextRound == nil {
-		r.nextRound = &readIndexRound{done: make(chan struct{})}
-	}
-	round := r.nextRound
-	if !r.roundInProgress {
-		if !n.goroutinesUsingRaft.start(n.runReadIndexRounds) {
-			return nil, ErrClosed
-		}
-		r.roundInProgress = true
-	}
-	return round, nil
-}
-
-// runReadIndexRounds confirms leadership for one group of waiting readers after another, until no
-// reader is waiting.
-func (n *Node) runReadIndexRounds() {
-	r := &n.readIndexBatcher
-	for {
-		r.mu.Lock()
-		round := r.nextRound
-		r.nextRound = nil
-		if round == nil {
-			r.roundInProgress = false
-			r.mu.Unlock()
-			return
-		}
-		r.mu.Unlock()
-		round.index, round.err = n.confirmReadIndex()
-		close(round.done)
-	}
+	return n.readIndexBatcher.readIndex(ctx)
 }
 
 // confirmReadIndex reads the commit index, then confirms with a quorum that this member is still
@@ -125,12 +64,8 @@ func (n *Node) waitFirstEntryOfTerm(ctx context.Context, term uint64) error {
 		case applied == term:
 			return nil
 		}
-		select {
-		case <-changed:
-		case <-n.ctx.Done():
-			return ErrClosed
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
+		if err := n.pause(ctx, noTimeout, changed); err != nil {
+			return noLeaderUnlessClosed(err)
 		}
 	}
 }
@@ -185,18 +120,12 @@ func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, er
 		}
 		// A change of leader triggers a retry at once. The timer covers a leader that was briefly
 		// unreachable.
-		retry := time.NewTimer(50 * time.Millisecond)
-		select {
-		case <-changed:
-		case <-retry.C:
-		case <-ctx.Done():
-			retry.Stop()
+		if ended := n.pause(ctx, 50*time.Millisecond, changed); ended != nil {
+			if errors.Is(ended, ErrClosed) {
+				return 0, ended
+			}
 			return 0, fmt.Errorf("%w: no leader responded before the deadline: %w", ErrNoLeader, err)
-		case <-n.ctx.Done():
-			retry.Stop()
-			return 0, ErrClosed
 		}
-		retry.Stop()
 	}
 }
 

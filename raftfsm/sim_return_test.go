@@ -200,7 +200,7 @@ func (s *sim) describeMembers() (text string) {
 		if n := m.running(); n != nil {
 			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
 				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logStore.Committed(),
-				n.divergedPeers.alarmTexts(n.currentServers()), m.stopped.Load())
+				n.divergence.alarmTexts(n.currentServers()), m.stopped.Load())
 		}
 	}
 	return text
@@ -302,7 +302,7 @@ func (c simSalvage) HandIn(_ context.Context, b *storage.Batch) (map[int]string,
 // pair of incarnations, as a connection of transport.Layer would.
 func (n *simNet) handshake(from, to string) bool {
 	a, b := n.nodeAt(from), n.nodeAt(to)
-	if a == nil || b == nil || a.divergedPeers.has(b.localID) || b.divergedPeers.has(a.localID) {
+	if a == nil || b == nil || a.divergence.has(b.localID) || b.divergence.has(a.localID) {
 		return false
 	}
 	key := [2]string{a.incarnation, b.incarnation}

@@ -278,7 +278,7 @@ func (s *sim) start(m *simMember) {
 func (s *sim) divergenceReports() (reports []string) {
 	for _, m := range s.members() {
 		if n := m.running(); n != nil {
-			reports = append(reports, n.divergedPeers.alarmTexts(n.currentServers())...)
+			reports = append(reports, n.divergence.alarmTexts(n.currentServers())...)
 		}
 	}
 	return reports

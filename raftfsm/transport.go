@@ -58,14 +58,14 @@ func (transportAdapter) ValidID(server raft.ServerID) bool {
 }
 
 func (m transportAdapter) Handshake(upTo uint64) transport.Handshake {
-	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.fingerprintAt(upTo)), Tail: m.unappliedEntryFingerprints()}
+	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.divergence.fingerprintAt(upTo)), Tail: m.divergence.unappliedEntryFingerprints()}
 }
 
 func (m transportAdapter) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {
 	if ours := m.Identity().History; h.Epoch != ours {
 		return &HistoryError{Ours: ours, Theirs: h.Epoch}
 	}
-	if m.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.checkLogTailDiverged(peer, h.Tail) {
+	if m.divergence.checkPeerDiverged(peer, EntryMark(h.Committed)) || m.divergence.checkLogTailDiverged(peer, h.Tail) {
 		return fmt.Errorf("%w: see the alarms of both members", ErrForgotten)
 	}
 	return nil
@@ -91,5 +91,11 @@ func (m transportAdapter) CheckSend(to raft.ServerID, hasData bool) error {
 func (m transportAdapter) HasPeer(id raft.ServerID) bool {
 	return roster.Contains(m.storedServers(), id)
 }
-func (m transportAdapter) HasDiverged(id raft.ServerID) bool { return m.divergedPeers.has(id) }
+func (m transportAdapter) HasDiverged(id raft.ServerID) bool { return m.divergence.has(id) }
 func (m transportAdapter) Go(f func()) bool                  { return m.goroutinesUsingRaft.start(f) }
+
+func (n *Node) disconnect(server raft.ServerID) {
+	if n.streamLayer != nil {
+		n.streamLayer.Disconnect(server)
+	}
+}

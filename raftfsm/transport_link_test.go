@@ -137,7 +137,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			t.Errorf("%d entries are left of the log for a member that gets its snapshot", entries)
 		}
 		free.Store(0)
-		if limit := leader.maxRetainedLogBytesPerPeer(true); limit != 0 {
+		if limit := leader.truncator.maxRetainedLogBytesPerPeer(true); limit != 0 {
 			t.Errorf("%d bytes of the log are kept on a disk that is full", limit)
 		}
 		free.Store(1 << 40)

@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -58,13 +59,42 @@ func (g *goroutineGroup) close() {
 	g.wg.Wait()
 }
 
+// tasks tracks the goroutines of a member, and ends their waits when it stops.
+type tasks struct {
+	ctx                 context.Context // cancelled to stop the background loops
+	cancel              context.CancelFunc
+	backgroundLoops     sync.WaitGroup
+	goroutinesUsingRaft goroutineGroup // goroutines that must end before Raft is shut down
+}
+
+// noTimeout is the duration of a pause that waits only for its channel.
+const noTimeout = time.Duration(math.MaxInt64)
+
+// pause waits until d has passed or wake, which may be nil, is closed. It returns ErrClosed if the
+// member stops first, and ctx.Err() if ctx ends first.
+func (t *tasks) pause(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
+	var expired <-chan time.Time
+	if d != noTimeout {
+		expired = time.After(d)
+	}
+	select {
+	case <-expired:
+	case <-wake:
+	case <-t.ctx.Done():
+		return ErrClosed
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return nil
+}
+
 // runEvery calls f at intervals of d until the member stops.
-func (n *Node) runEvery(d time.Duration, f func()) {
+func (t *tasks) runEvery(d time.Duration, f func()) {
 	ticker := time.NewTicker(d)
 	defer ticker.Stop()
 	for {
 		select {
-		case <-n.ctx.Done():
+		case <-t.ctx.Done():
 			return
 		case <-ticker.C:
 			f()
@@ -74,9 +104,9 @@ func (n *Node) runEvery(d time.Duration, f func()) {
 
 // awaitFuture calls start and waits for the Raft future or the end of ctx. If ctx ends first, a
 // goroutine keeps waiting for the future; shutdown waits for that goroutine before it stops Raft.
-func (n *Node) awaitFuture(ctx context.Context, start func() raft.Future) error {
+func (t *tasks) awaitFuture(ctx context.Context, start func() raft.Future) error {
 	done := make(chan error, 1)
-	if !n.goroutinesUsingRaft.start(func() { done <- start().Error() }) {
+	if !t.goroutinesUsingRaft.start(func() { done <- start().Error() }) {
 		return ErrClosed
 	}
 	select {

@@ -182,3 +182,13 @@ func (n *Node) recordAppliedEntry(batches, bytes int, took time.Duration) {
 		n.o.OnEntry(EntryInfo{Batches: batches, Bytes: bytes, Took: took})
 	}
 }
+
+// Acknowledged detects lost batches. A producer has received acknowledgements for all its batches
+// up to the sequence number upTo, so the state must contain them. If any are missing, an alarm is
+// raised until they arrive.
+//
+// Producers send upTo with each batch. Call Acknowledged on the leader, after that batch has been
+// applied. The state then includes every write that was acknowledged earlier.
+func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
+	n.missingBatches.checkProducer(id, upTo)
+}
