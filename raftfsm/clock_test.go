@@ -61,3 +61,29 @@ func TestQuorumClock_HalfTheRoundTrip(t *testing.T) {
 		}
 	})
 }
+
+func TestQuorumClock_Skew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		off := time.Duration(0)
+		c := newQuorumClock(func() time.Time { return time.Now().Add(off) })
+		others := []string{"b", "c"}
+		hear := func(id string, skew time.Duration) { c.addSample(id, time.Now().Add(skew).UnixMilli(), time.Now()) }
+		f := func(desc string, wantOff time.Duration, wantID string, wantOK bool) {
+			t.Helper()
+			if own, id, ok := c.skewFromMedian(others); own != wantOff || id != wantID || ok != wantOK {
+				t.Errorf("%s: %v, %q, %v, want %v, %q, %v", desc, own, id, ok, wantOff, wantID, wantOK)
+			}
+		}
+		f("alone of three", 0, "", false)
+		hear("b", 5*time.Second)
+		f("the lower of two is the median", 0, "", true)
+		off = time.Hour
+		f("the higher of two is off", time.Hour-5*time.Second, "b", true)
+		hear("c", 9*time.Second)
+		f("ahead of two", time.Hour-9*time.Second, "c", true)
+		off = -time.Hour
+		f("behind two", -time.Hour-5*time.Second, "b", true)
+		time.Sleep(maxHealthSampleAge)
+		f("old samples do not count", 0, "", false)
+	})
+}

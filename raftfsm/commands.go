@@ -3,7 +3,9 @@ package raftfsm
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
@@ -179,4 +181,54 @@ func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 // works on any member, also while the verification is running.
 func (n *Node) Verification(ctx context.Context, id VerificationID) (Verification, error) {
 	return n.verifier.collectResults(ctx, id)
+}
+
+// Backup returns a reader for the state file of this member, with its metadata and size in bytes.
+// The file contains every write acknowledged before the call, or with window.Stale every write
+// applied locally. See storage.DB.OpenStream for when the reader is aborted.
+func (n *Node) Backup(ctx context.Context, read window.Read) (io.ReadCloser, storage.FlushedState, int64, error) {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
+		return nil, storage.FlushedState{}, 0, err
+	}
+	if !n.isInitialised() {
+		return nil, storage.FlushedState{}, 0, storage.ErrNotInitialised
+	}
+	// Flush until no delete is pending, because a file with an unfinished delete cannot be queried.
+	for first := true; first || n.db.Removing() > 0; first = false {
+		if err := n.db.Flush(ctx); err != nil {
+			return nil, storage.FlushedState{}, 0, err
+		}
+	}
+	return n.db.OpenStream(ctx)
+}
+
+// Snapshot flushes the state and truncates the log immediately. It keeps no extra entries for
+// lagging members.
+func (n *Node) Snapshot(ctx context.Context) error { return n.truncator.snapshotKeepingLogFrom(ctx, 0) }
+
+// ErrNoSpace means that a file was not compacted because its copy would leave too little free disk
+// space.
+var ErrNoSpace = errors.New("raftfsm: not enough free disk to compact")
+
+// Compact rewrites the state file of this member without its free pages. It returns ErrNoSpace if
+// the copy would leave less than Options.MinFreeDisk free.
+//
+// Queries and writes continue meanwhile, but flushes wait. If the head grows to more than twice its
+// size limit, a leader rejects writes with ErrOverloaded.
+//
+// Cancelling ctx ends the wait for a running flush, but does not stop the copy.
+func (n *Node) Compact(ctx context.Context) (Compaction, error) {
+	if n.closing.Load() {
+		return Compaction{}, ErrClosed
+	}
+	before := n.db.SizeBytes()
+	need := before - n.db.FreeBytes() + max(0, n.o.MinFreeDisk)
+	if free := n.o.freeDiskBytes(n.dir); free >= 0 && free < need {
+		return Compaction{}, fmt.Errorf("%w: %d bytes are free, %d are needed", ErrNoSpace, free, need)
+	}
+	began := time.Now()
+	if err := n.db.Compact(ctx); err != nil {
+		return Compaction{}, fmt.Errorf("raftfsm: compact: %w", err)
+	}
+	return Compaction{Before: before, After: n.db.SizeBytes(), Took: time.Since(began)}, nil
 }

@@ -191,3 +191,14 @@ func noLeaderUnlessClosed(err error) error {
 	}
 	return fmt.Errorf("%w: %w", ErrNoLeader, err)
 }
+
+// RefusedError reports that another member rejected a Raft connection.
+type RefusedError struct {
+	Address string
+	Status  int
+	Reason  string
+}
+
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("raftfsm: %s refused a raft stream: %d %s", e.Address, e.Status, e.Reason)
+}

@@ -68,22 +68,3 @@ func (c *eventCounters) observe(data any) {
 		}
 	}
 }
-
-// Stats returns the current statistics. It does not block.
-func (n *Node) Stats() Stats {
-	t := &n.counters
-	s := Stats{
-		SinceLeader: -1,
-		Elections:   t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
-		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
-		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.SentCount(),
-		Storage: n.db.Stats(),
-	}
-	s.EntriesFlying, s.BytesQueued = n.proposer.Backlog()
-	if n.raft.State() == raft.Leader {
-		s.SinceLeader = 0
-	} else if last := n.raft.LastContact(); !last.IsZero() {
-		s.SinceLeader = max(0, time.Since(last))
-	}
-	return s
-}

@@ -1,11 +1,13 @@
 package raftfsm
 
 import (
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -101,58 +103,184 @@ func raftStateName(s raft.RaftState) string {
 	}
 }
 
-// Leader returns the ID and address of the leader, or empty strings if it is unknown.
-func (n *Node) Leader() (id, address string) {
-	addr, server := n.raft.LeaderWithID()
-	id = roster.MemberID(server)
-	return id, string(addr)
+// Stats returns the current statistics. It does not block.
+func (n *Node) Stats() Stats {
+	t := &n.counters
+	s := Stats{
+		SinceLeader: -1,
+		Elections:   t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
+		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
+		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.SentCount(),
+		Storage: n.db.Stats(),
+	}
+	s.EntriesFlying, s.BytesQueued = n.proposer.Backlog()
+	if n.raft.State() == raft.Leader {
+		s.SinceLeader = 0
+	} else if last := n.raft.LastContact(); !last.IsZero() {
+		s.SinceLeader = max(0, time.Since(last))
+	}
+	return s
 }
 
-// Changed returns a channel that is closed at the next change of the leader, the membership or this
-// member's role. The channel may also be closed without such a change.
-func (n *Node) Changed() <-chan struct{} { return n.stateChanged.wait() }
-
-// IsLeader reports whether this member considers itself the leader and its disk is not stalled.
-func (n *Node) IsLeader() bool { return n.isActiveLeader() }
-
-// notLeaderError returns the error for an operation that needs the leader: a NotLeaderError, or
-// ErrClosed during shutdown.
-func (n *Node) notLeaderError() error {
-	if n.closing.Load() {
-		return ErrClosed
+// AlarmNames returns the names of all alarms:
+//
+//   - disk_full: a voter is low on disk space and receives no entries, or writes are
+//     rejected because no quorum has enough space;
+//   - disk_stalled: a member's log append is hanging, so it cannot lead;
+//   - clock_skew: a member's clock is more than a minute off;
+//   - clock_held: the log clock has jumped, and expiry is suspended until the jump is
+//     accepted;
+//   - members_differ: members have diverging logs, or a verification found different
+//     content;
+//   - damaged_records: a verification found corrupt records;
+//   - acknowledged_missing: acknowledged batches are missing;
+//   - old_member: a member does not support the format of this version;
+//   - needs_upgrade: a member needs a snapshot that it is too old to read, and stores
+//     nothing until it is upgraded;
+//   - no_leader: no leader is known;
+//   - removed: this member was removed from the cluster;
+//   - unreachable: a voter does not respond;
+//   - wrong_directory: a voter runs on a different data directory than it joined with,
+//     for example after losing its disk;
+//   - round_trip: the round-trip time to a voter exceeds the configured maximum;
+//   - behind: a voter has not applied entries that were committed 30 s ago.
+//
+// Package server raises the remaining alarms:
+//
+//   - certificate: a member's certificate expires soon, or it accepts connections
+//     without TLS;
+//   - limit: the cluster is close to one of its capacity limits;
+//   - expiry: a token or certificate expires soon or has expired.
+func AlarmNames() []string {
+	return []string{
+		"disk_full", "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader", "removed",
+		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
 	}
-	addr, server := n.raft.LeaderWithID()
-	if server == n.localID {
-		addr = "" // this member is not ready to lead, or is stepping down
-	}
-	return NotLeaderError{Leader: string(addr)}
 }
 
-// ID returns the member ID.
-func (n *Node) ID() string { return n.id }
+// clockSkewAlarmThreshold is how far a member's wall clock may be from the median of a quorum
+// before the alarm clock_skew is raised.
+const clockSkewAlarmThreshold = time.Minute
 
-// UUID returns the ID of the member's data directory.
-func (n *Node) UUID() string { return n.uuid }
-
-// Address returns the address that the member advertises.
-func (n *Node) Address() string { return n.o.Address }
-
-// Identity identifies a member by its ID, the UUID of its data directory, its Address, its ClusterID
-// and its epoch (History).
-type Identity = datadir.Identity
-
-// Identity returns the member's ID, UUID, address, cluster ID and epoch.
-func (n *Node) Identity() Identity {
-	identity := n.memberFile.Identity()
-	identity.Address = n.o.Address
-	return identity
+// alarmsExceptVoterHealth returns this member's alarms, without the per-voter alarms of
+// checkVoterHealth. An alarm name may appear several times with different texts.
+func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
+	var alarms []Alarm
+	raise := func(name, text string) { alarms = append(alarms, Alarm{name, text}) }
+	if n.memberHealth.diskFullError() != nil {
+		raise("disk_full", "writes are rejected: no quorum of voters has enough free disk space")
+	}
+	if n.memberHealth.isClockSkewed() {
+		raise("clock_skew", "")
+	}
+	for _, m := range s.Members {
+		if skew := time.Duration(m.ClockSkewMs) * time.Millisecond; skew.Abs() > clockSkewAlarmThreshold {
+			raise("clock_skew", fmt.Sprintf("%s at %s has a wall clock that is %v off the median of the members: correct it", m.ID, m.Address, skew.Round(time.Second)))
+		}
+	}
+	for _, text := range n.divergence.alarmTexts(n.currentServers()) {
+		raise(alarmDiffer, text)
+	}
+	for _, name := range n.verifier.activeAlarms(n.raft.State() == raft.Leader) {
+		raise(name, `"dmt verify" names the members and their faults`)
+	}
+	if text := n.missingBatches.alarmText(); text != "" && n.raft.State() == raft.Leader {
+		raise(alarmMissing, text)
+	}
+	if n.hasMemberOnOlderVersion() {
+		raise("old_member", "")
+	}
+	if _, held := n.db.ClockHeld(); held {
+		raise("clock_held", `compare "dmt clock" with a clock you trust, then "dmt clock accept" or "dmt clock set"`)
+	}
+	if s.LeaderID == "" {
+		raise("no_leader", n.explainNoLeader(s))
+	}
+	if n.removed.Load() {
+		raise("removed", "")
+	}
+	return alarms
 }
 
-// ClusterID returns the ID of the cluster that this member belongs to or has begun to join, or ""
-// before that.
-func (n *Node) ClusterID() string {
-	if c, ok := n.db.Cluster(); ok {
-		return c.ID
+// explainNoLeader returns the text of the no_leader alarm: the likely cause, as seen by this
+// member.
+func (n *Node) explainNoLeader(s Status) string {
+	voters, reached := 0, 0
+	for _, m := range s.Members {
+		if m.Voter {
+			voters++
+			if m.Reachable {
+				reached++
+			}
+		}
 	}
-	return n.Identity().ClusterID
+	switch quorum := voters/2 + 1; {
+	case voters == 0:
+		return fmt.Sprintf("%s at %s belongs to no cluster yet: %s", s.ID, s.Address, s.WaitingFor)
+	case reached < quorum:
+		return fmt.Sprintf("no quorum: %s reaches %d of %d voters, itself included, and %d are needed; start the others, or if they are lost for good, see \"dmt recover --help\"", s.ID, reached, voters, quorum)
+	default:
+		return fmt.Sprintf("%s reaches %d of %d voters, which is a quorum: an election is in progress", s.ID, reached, voters)
+	}
+}
+
+// checkVoterHealth returns alarms for voters that are unhealthy or too far away. It includes the
+// alarms that members report about themselves.
+//
+// The second result is the number of further voters that may fail without loss of quorum, or -1 if
+// unknown. Only the leader knows that number, once it has found each voter either reachable or
+// unreachable.
+func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
+	polls := s.State == "leader" || s.LeaderID == "" // a follower with a leader does not poll its peers
+	voters, healthy, known := 0, 0, s.State == "leader"
+	due := n.memberHealth.minHealthyAppliedIndex()
+	for _, server := range n.currentServers() {
+		h, responding := n.memberHealth.healthOf(server.ID)
+		if server.ID == n.localID {
+			h.DiskStalled, h.AppliedIndex, responding = n.logStore.IsAppendStalled(), s.AppliedIndex, true
+		} else if !polls {
+			continue
+		}
+		if responding {
+			alarms = append(alarms, h.Alarms...)
+		}
+		id := roster.MemberID(server.ID)
+		useful := responding && !n.divergence.has(server.ID)
+		raise := func(name, why string) {
+			useful = false
+			alarms = append(alarms, Alarm{name, fmt.Sprintf("%s at %s %s", id, server.Address, why)})
+		}
+		voter := server.Suffrage == raft.Voter
+		switch {
+		case responding && n.needsUpgrade(server.ID):
+			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
+		case responding && h.DiskStalled:
+			raise("disk_stalled", "waits for its disk: an append to its log hangs")
+		case responding && n.memberHealth.lowDiskMessage(server.ID) != "":
+			raise("disk_full", n.memberHealth.lowDiskMessage(server.ID)+": "+lowDiskAdvice)
+		case !voter:
+		case h.hasWrongDataDir && h.missedCheckCount <= maxMissedChecks:
+			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
+		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:
+			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
+		case responding && h.AppliedIndex < due:
+			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it is catching up, or its disk or network is too slow", due-h.AppliedIndex, maxApplyLag))
+		}
+		if most := n.o.maxRoundTrip(); voter && responding && h.roundTrip > most {
+			need := min((h.roundTrip*6/5).Truncate(50*time.Millisecond)+50*time.Millisecond, MaxRoundTrip)
+			alarms = append(alarms, Alarm{"round_trip", fmt.Sprintf("%s at %s answers after %v, and leadership is unstable above %v: start all members with --max-round-trip %v",
+				id, server.Address, h.roundTrip.Round(time.Millisecond), most, need)})
+		}
+		if voter {
+			voters++
+			known = known && (responding || h.hasWrongDataDir || h.isUnreachable())
+		}
+		if voter && useful {
+			healthy++
+		}
+	}
+	if !known {
+		return alarms, -1
+	}
+	return alarms, max(0, healthy-(voters/2+1))
 }

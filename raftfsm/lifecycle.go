@@ -1,45 +1,288 @@
 package raftfsm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"syscall"
+	"hash/crc32"
+	"os"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// stopProcess logs the first fatal error and passes it to Options.OnFatal.
-func (n *Node) stopProcess(err error) {
-	if n.killed.Load() {
-		return // Kill has closed the state file, so errors are expected
+// Open starts the member stored in o.Dir, or a new member if the directory is empty. It returns
+// once the files are open and Raft is running; bootstrapping or joining continues in the background
+// (see Ready). On error nothing is left open.
+func Open(o Options) (*Node, error) {
+	o, err := o.validateAndSetDefaults()
+	if err != nil {
+		return nil, err
 	}
-	err = n.addOperatorAdvice(err)
-	n.reportFatalErrorOnce.Do(func() {
-		n.o.Logger.Error("member stops", "member", n.id, "error", err)
-		n.o.OnFatal(err)
-	})
+	n := &Node{
+		o: o, dir: datadir.GroupDir(o.Dir),
+		clock: newQuorumClock(o.Now), clusterView: clusterView{localAddress: o.Address, peers: o.Peers},
+		incarnation: roster.RandomHex(8), lifecycle: lifecycle{ready: make(chan struct{})},
+	}
+	n.membershipChangeSem = make(chan struct{}, 1)
+	n.verifyStartSem = make(chan struct{}, 1)
+	n.ctx, n.cancel = context.WithCancel(context.Background())
+	if err := n.open(); err != nil {
+		n.cancel()
+		return nil, errors.Join(n.addOperatorAdvice(err), n.closeFiles(false))
+	}
+	n.start()
+	return n, nil
 }
 
-// addOperatorAdvice appends the operator's next step to an error about a full disk or a corrupt data
-// directory.
-func (n *Node) addOperatorAdvice(err error) error {
-	switch {
-	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("%w; no acknowledged write is lost: free disk space for %s, then start this member again", err, n.o.Dir)
-	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
-		return fmt.Errorf("%w; this member cannot continue: run \"dmt remove %s\", delete its directory, and start it again with --join, "+
-			"to copy the data from the other members; if there are none, \"dmt restore %s --dir NEW\" starts a new cluster from its state file",
-			err, shell.Quote(cmp.Or(n.id, n.o.ID, "ID")), shell.Quote(datadir.StatePath(n.o.Dir)))
+// open opens the member's files. The state file comes first, because its lock keeps a second
+// process out of the directory.
+func (n *Node) open() error {
+	if err := datadir.ResumeRestore(n.o.Dir); err != nil {
+		return err
 	}
+	if err := os.MkdirAll(n.dir, 0o700); err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
+	if err := datadir.Migrate(n.ctx, n.o.Dir, n.o.ID, n.o.Logger); err != nil {
+		return err
+	}
+	var err error
+	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), n.storageOptions()); err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
+	if n.o.onOpened != nil {
+		n.o.onOpened(n.db)
+	}
+	state, _ := n.db.FlushedState()
+	if n.memberFile, err = datadir.OpenMemberFile(n.o.Dir, n.o.ID, state); err != nil {
+		return err
+	}
+	identity := n.Identity()
+	n.id, n.uuid, n.localID = identity.ID, identity.UUID, identity.ServerID()
+	n.log = n.o.Logger.With("member", n.id)
+	if n.logStore, err = logstore.Open(n.dir, n.stopProcess, n.o.beforeAppend); err != nil {
+		return err
+	}
+	// Make the group directory durable in case it was just created. logstore.Open has synced the files
+	// inside it.
+	if err := fileops.SyncDir(n.o.Dir); err != nil {
+		return err
+	}
+	if err := n.memberFile.CheckAndRepairLog(n.logStore.Store, n.logStore, state); err != nil {
+		return err
+	}
+	if state.Index > 0 {
+		if err := n.logStore.ReconcileWithSnapshot(state.Index, state.Term); err != nil {
+			return fmt.Errorf("raftfsm: %w", err)
+		}
+	}
+	n.logStore.AdvanceCommitted(state.Index)
+	n.logStore.Attach(logOwner{n})
+	if err := n.buildParts(); err != nil {
+		return err
+	}
+	return n.openRaft()
+}
+
+// buildParts creates the parts that Raft may call as soon as it starts.
+func (n *Node) buildParts() (err error) {
+	n.verifier = verifier{tasks: &n.tasks, log: n.log, db: n.db, logStore: n.logStore, view: &n.clusterView, self: n.Identity()}
+	n.divergence = divergenceDetector{
+		id: n.id, log: n.log, db: n.db, logStore: n.logStore, disconnect: n.disconnect, alarmTextByMember: make(map[raft.ServerID]string),
+	}
+	n.missingBatches = missingBatchTable{db: n.db, log: n.log}
+	n.readIndexBatcher = readIndexBatcher{goroutines: &n.goroutinesUsingRaft, confirm: n.confirmReadIndex}
+	n.commandCache = commandCache{clockMs: n.db.ClockMs, recordingStartedAt: time.Now()}
+	n.fsm = &fsm{
+		db: n.db, logStore: n.logStore, memberFile: n.memberFile, commandCache: &n.commandCache, applySem: make(chan struct{}, 1),
+		onFatal: n.stopProcess, onApplied: n.onApplied, onVerifyEntry: n.verifier.beginVerification,
+		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1) }, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches,
+	}
+	n.proposer = proposer.New(proposer.Config{
+		NextClockMs: n.nextEntryClockMs, NewClusterSettings: n.newClusterSettings, OnApplied: n.recordAppliedEntry,
+		Log: n.log, Stopping: n.ctx.Done(), TickInterval: tickInterval, SharedEntryBytes: n.o.sharedEntryBytes,
+	})
+	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick}
+	n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks)
 	return err
+}
+
+// storageOptions returns Options.Storage with this member's callbacks and defaults.
+func (n *Node) storageOptions() storage.Options {
+	so := n.o.Storage
+	so.DiskLow = n.isDiskTooFullToBuildTotals
+	so.OnFatal = n.stopProcess
+	if so.Logger == nil {
+		so.Logger = n.o.Logger
+	}
+	if so.Stagger == 0 && so.FlushEvery >= 0 {
+		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
+		every := so.FlushEvery
+		setDefault(&every, 5*time.Second)
+		so.Stagger = time.Duration(crc32.ChecksumIEEE([]byte(n.o.Address))) % every
+	}
+	return so
+}
+
+// isDiskTooFullToBuildTotals reports whether the free disk space is below twice
+// Options.MinFreeDisk. Storage then stops building totals (pre-aggregated metrics), so that they
+// never push the free space below MinFreeDisk.
+func (n *Node) isDiskTooFullToBuildTotals() bool {
+	free := n.o.freeDiskBytes(n.dir)
+	return free >= 0 && free/2 < n.o.MinFreeDisk
+}
+
+func (n *Node) openRaft() error {
+	trans, err := n.newTransport()
+	if err != nil {
+		return err
+	}
+	network, ok := trans.(raftshim.Network)
+	if !ok {
+		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), transport.Close(trans))
+	}
+	machine := raft.FSM(n.fsm)
+	if n.o.wrapFSM != nil {
+		machine = n.o.wrapFSM(machine)
+	}
+	config := n.raftConfig()
+	stable := &raftshim.StableStore{StableStore: n.logStore}
+	n.shim = raftshim.NewTransport(network, raftshim.Config{
+		Member: transportAdapter{n}, Log: n.logStore, State: n.db, Stable: stable, Stopping: n.ctx.Done(),
+		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
+	})
+	if err := n.replayCommittedLog(machine); err != nil {
+		return errors.Join(err, n.shim.Close())
+	}
+	n.raft, err = raft.NewRaft(config, machine, n.logStore, stable, n.snapshots, snapshotGate{n.shim, n})
+	if err != nil {
+		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), n.shim.Close())
+	}
+	n.raftStarted.Store(true)
+	n.logStore.SetRaftRunning()
+	n.stopShim = n.shim.Start(n.raft)
+	return nil
+}
+
+// replayCommittedLog applies the log entries that are known to be committed, before Raft starts. A
+// new Raft connection compares the applied entries of both members, so this lets even the first
+// connection detect a peer that has lost data. Raft later passes the same entries to the state
+// machine again, which skips them.
+func (n *Node) replayCommittedLog(machine raft.FSM) error {
+	applied, _ := n.db.Applied()
+	for i := applied + 1; i <= n.logStore.Committed(); i++ {
+		var entry raft.Log
+		if err := n.logStore.GetLog(i, &entry); err != nil {
+			return fmt.Errorf("raftfsm: replay entry %d: %w", i, err)
+		}
+		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
+			machine.(raft.BatchingFSM).ApplyBatch([]*raft.Log{&entry})
+		}
+		if n.fsm.fatalErr != nil {
+			return n.fsm.fatalErr
+		}
+	}
+	return nil
+}
+
+func (n *Node) raftConfig() *raft.Config {
+	c := raft.DefaultConfig()
+	c.LocalID = n.localID
+	c.Logger = hclogslog.New(n.log, "raft")
+	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
+	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
+	c.ElectionTimeout = scale(c.ElectionTimeout)
+	// Reads do not rely on the leader lease (see ConfirmLeader), so it may be as long as Raft
+	// allows.
+	c.LeaderLeaseTimeout = c.HeartbeatTimeout
+	// Raft need not send the commit index to idle followers often, because raftshim.Transport
+	// sends it when it changes.
+	c.CommitTimeout = time.Second
+	c.BatchApplyCh = true
+	// Raft need not restore a snapshot at startup, because the state file is the snapshot and is
+	// already open.
+	c.NoSnapshotRestoreOnStart = true
+	// Disable Raft's snapshot trigger, which only counts entries. truncate.go triggers snapshots by
+	// size and decides how much of the log to keep.
+	c.SnapshotThreshold = 1 << 62
+	c.SnapshotInterval = time.Hour
+	c.TrailingLogs = n.o.TrailingLogs
+	// A removed leader becomes a non-voting follower, so that it can still respond to requests and
+	// report its removal.
+	c.ShutdownOnRemove = false
+	c.NoLegacyTelemetry = true
+	return c
+}
+
+// start launches the background loops.
+func (n *Node) start() {
+	n.truncator = &truncator{
+		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
+		view: &n.clusterView, memberHealth: &n.memberHealth,
+		canInstallOurSnapshots: n.canInstallOurSnapshots, onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
+	}
+	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
+	n.backgroundLoops.Go(n.observeRaft)
+	n.backgroundLoops.Go(n.monitorMembers)
+	n.backgroundLoops.Go(n.upgradeFormatLoop)
+	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.verifier.watchVerifications) })
+	n.backgroundLoops.Go(n.bootstrapOrJoin)
+	n.backgroundLoops.Go(n.discoverAddresses)
+	n.backgroundLoops.Go(n.truncator.run)
+	n.backgroundLoops.Go(n.stopWhenEvicted)
+}
+
+// observeRaft turns Raft's observations of role, leader and peers into notifications on n.stateChanged.
+func (n *Node) observeRaft() {
+	seen := make(chan raft.Observation, 64)
+	observer := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
+		n.counters.observe(o.Data)
+		switch o.Data.(type) {
+		case raft.RaftState, raft.LeaderObservation, raft.PeerObservation:
+			return true
+		}
+		return false
+	})
+	n.raft.RegisterObserver(observer)
+	defer n.raft.DeregisterObserver(observer)
+	for {
+		changed := n.stateChanged.wait()
+		n.signalIfReady()
+		select {
+		case o := <-seen:
+			if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
+				n.log.Info("leader", "id", roster.MemberID(l.LeaderID), "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
+			}
+			n.proposer.NotifyLeadershipChange()
+			n.stateChanged.fire()
+		case <-changed:
+		case <-n.ctx.Done():
+			return
+		}
+	}
+}
+
+// onApplied is called by the state machine after it has applied entries.
+func (n *Node) onApplied(configuration bool) {
+	n.shim.PushCommitIndex()
+	_, term := n.db.Applied()
+	initialised := n.isInitialised()
+	if term != n.lastSeenAppliedTerm || initialised != n.wasClusterInitialised || configuration {
+		n.lastSeenAppliedTerm, n.wasClusterInitialised = term, initialised
+		n.stateChanged.fire()
+	}
 }
 
 // Shutdown rejects new work, transfers leadership to another voter, waits for writes in flight,

@@ -1,9 +1,6 @@
 package raftfsm
 
 import (
-	"context"
-	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -34,15 +31,6 @@ const (
 	// member that is still running. A larger value prolongs the outage after a move.
 	roundsToConfirmAddress = 4
 )
-
-// knownAddresses returns all addresses at which a member may be, with duplicates.
-func (n *Node) knownAddresses() []string {
-	list := append(n.addresses.advertisedAddresses(), n.o.Join...)
-	for _, s := range n.storedServers() {
-		list = append(list, string(s.Address), string(n.currentAddress(s)))
-	}
-	return list
-}
 
 // discoveredPeerAddress is an address at which a peer has responded. The field incarnation is the
 // random ID of the peer's current process.
@@ -80,21 +68,6 @@ func (n *Node) discoverAddresses() {
 			}
 		}
 	})
-}
-
-// sendHelloToPeers sends a Hello to all known addresses, and returns the replies from members of this
-// cluster, keyed by dialed address.
-func (n *Node) sendHelloToPeers() map[string]Hello {
-	me := n.newHello()
-	// Hide the leader's address. A server with an empty directory would otherwise take this Hello
-	// as an invitation to join.
-	me.LeaderAddress = ""
-	replies := n.sendHellos(n.knownAddresses(), me)
-	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
-	for _, r := range replies {
-		n.recordPeerAddress(r)
-	}
-	return replies
 }
 
 // peersWithConfirmedAddress returns the peers that replied at their own advertised address. It
@@ -156,60 +129,4 @@ func (n *Node) stopDialingUnresponsiveMembers(seen []discoveredPeerAddress) {
 // member and cannot be dialed.
 func placeholderAddress(member raft.ServerID) raft.ServerAddress {
 	return raft.ServerAddress(roster.MemberID(member) + ".invalid:0")
-}
-
-// commitAddresses commits the new addresses of members that have moved, including the leader
-// itself, to the Raft configuration.
-func (n *Node) commitAddresses() error {
-	moved := func(s raft.Server) bool { return s.Address != n.currentAddress(s) }
-	if !slices.ContainsFunc(n.storedServers(), moved) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
-	defer cancel()
-	unlock, err := n.lockMembershipChanges(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	for _, s := range n.storedServers() {
-		if moved(s) {
-			if err := n.commitMemberAddress(ctx, s.ID, n.currentAddress(s)); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// commitMemberAddress commits a member's new address. The caller has called lockMembershipChanges.
-//
-// Raft rejects a configuration in which two members have the same address. If another member is
-// still configured with this address, that member first gets a placeholder address. It keeps the
-// placeholder until its own new address is committed.
-func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
-	store := func(server raft.ServerID, to raft.ServerAddress) error {
-		// For an existing member, AddNonvoter changes only the address: a voter keeps its vote.
-		return n.changeMembership(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
-	}
-	for _, s := range n.storedServers() {
-		if s.ID == member {
-			continue
-		}
-		if n.currentAddress(s) == address {
-			n.addresses.dropAddressOverride(s.ID)
-		}
-		if s.Address == address {
-			id := roster.MemberID(s.ID)
-			if err := store(s.ID, placeholderAddress(s.ID)); err != nil {
-				return fmt.Errorf("replace the old address of member %q with a placeholder: %w", id, err)
-			}
-		}
-	}
-	if err := store(member, address); err != nil {
-		return err
-	}
-	n.addresses.dropAddressOverride(member)
-	n.log.Info("member address changed", "id", roster.MemberID(member), "address", string(address))
-	return nil
 }

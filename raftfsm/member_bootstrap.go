@@ -5,19 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
-
-// joinRetryInterval is the time between attempts to bootstrap or join.
-const joinRetryInterval = 200 * time.Millisecond
 
 // bootstrapOrJoin runs until a cluster's configuration lists this member with its current address.
 // The steps depend on the member's situation:
@@ -106,45 +101,6 @@ func (n *Node) attemptJoinWithEmptyDir() string {
 		return missing
 	}
 	return n.bootstrapCluster()
-}
-
-// sendHelloToOthers sends a Hello to each address and returns the replies of other servers.
-func (n *Node) sendHelloToOthers(addrs []string) []Hello {
-	return n.repliesFromOthers(n.sendHellos(addrs, n.newHello()))
-}
-
-// repliesFromOthers returns the replies sorted by advertised address. It omits this member's own
-// replies, since it may have been dialed under another name.
-func (n *Node) repliesFromOthers(replies map[string]Hello) []Hello {
-	list := slices.SortedFunc(maps.Values(replies), func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
-	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.uuid })
-}
-
-// sendHellos sends the Hello me to all addresses concurrently, and returns the replies keyed by
-// dialed address.
-func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
-	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
-	defer cancel()
-	var wg sync.WaitGroup
-	var mu sync.Mutex // guards replies
-	replies := make(map[string]Hello)
-	for _, addr := range normaliseJoinAddresses(addrs) {
-		if addr == n.o.Address {
-			continue
-		}
-		wg.Go(func() {
-			r, err := n.o.Peers.Hello(ctx, addr, me)
-			if err != nil {
-				n.log.Debug("hello request failed", "address", addr, "error", err)
-				return // the caller sends another Hello on its next attempt
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			replies[addr] = r
-		})
-	}
-	wg.Wait()
-	return replies
 }
 
 // reasonNotToBootstrap returns "" if this member may bootstrap the cluster now. Otherwise it
@@ -342,4 +298,44 @@ func (n *Node) signalIfReady() {
 		return
 	}
 	n.readyOnce.Do(func() { close(n.ready) })
+}
+
+// Ready returns a channel that is closed once the member is a voter in an initialised cluster with
+// a leader.
+func (n *Node) Ready() <-chan struct{} { return n.ready }
+
+// WaitReady blocks until the member is ready. If ctx ends first, the error names the condition that
+// is still unmet.
+func (n *Node) WaitReady(ctx context.Context) error {
+	select {
+	case <-n.ready:
+		return nil
+	case <-n.ctx.Done():
+		return ErrClosed
+	case <-ctx.Done():
+		return fmt.Errorf("%w: %s: %w", ErrNoLeader, n.notReadyReason(), ctx.Err())
+	}
+}
+
+// isFormerMember reports whether this member was removed: an earlier configuration in the log
+// includes it, but the last one does not. It reads the log instead of asking Raft, because Raft
+// adopts a new configuration only after its entry is synced.
+func (n *Node) isFormerMember() bool {
+	first, last, err := raftlog.Bounds(n.logStore)
+	if err != nil || first == 0 {
+		return false // the next eviction check retries; logStore stops the process if the log is unreadable
+	}
+	lacks := false
+	for i := last; i >= first; i-- {
+		var entry raft.Log
+		if n.logStore.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
+			continue
+		}
+		if roster.Contains(roster.Decode(entry.Data), n.localID) {
+			return lacks
+		}
+		lacks = true
+	}
+	state, ok := n.db.FlushedState()
+	return lacks && ok && roster.Contains(roster.Decode(state.Configuration), n.localID)
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/shell"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
@@ -114,27 +113,4 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		}
 	}
 	return nil
-}
-
-// isFormerMember reports whether this member was removed: an earlier configuration in the log
-// includes it, but the last one does not. It reads the log instead of asking Raft, because Raft
-// adopts a new configuration only after its entry is synced.
-func (n *Node) isFormerMember() bool {
-	first, last, err := raftlog.Bounds(n.logStore)
-	if err != nil || first == 0 {
-		return false // the next eviction check retries; logStore stops the process if the log is unreadable
-	}
-	lacks := false
-	for i := last; i >= first; i-- {
-		var entry raft.Log
-		if n.logStore.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
-			continue
-		}
-		if roster.Contains(roster.Decode(entry.Data), n.localID) {
-			return lacks
-		}
-		lacks = true
-	}
-	state, ok := n.db.FlushedState()
-	return lacks && ok && roster.Contains(roster.Decode(state.Configuration), n.localID)
 }

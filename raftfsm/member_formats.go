@@ -1,18 +1,19 @@
 package raftfsm
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // A member stops if it cannot read a log entry. So a new kind of entry may be written only after
@@ -25,7 +26,7 @@ import (
 //  - No server joins while a format is being enabled.
 //  - An enabled format may be used even while members are unreachable.
 //
-// member_formats_legacy.go handles clusters of format 0. DESIGN.md explains how to add a format.
+// member_upgrade.go enables formats. DESIGN.md explains how to add a format.
 
 // formatGatedEntryKind is a kind of entry that requires a minimum cluster format.
 type formatGatedEntryKind struct {
@@ -42,16 +43,6 @@ var gatedKinds = map[byte]formatGatedEntryKind{
 
 	codec.KindStreams: {"streams", storage.ClusterFormat2},
 }
-
-// Keys of Heartbeat.Formats.
-const (
-	clusterFormatKey = "cluster_format"
-	stateFileKey     = "state_file"
-)
-
-// formatPollInterval is the interval at which members poll each other during an upgrade.
-// A longer one delays the new format; a shorter one costs more requests.
-const formatPollInterval = 500 * time.Millisecond
 
 // FormatError reports that a member is too old for an entry, or that its version is unknown.
 // Nothing was written.
@@ -100,20 +91,6 @@ func (n *Node) reportedFormats() map[string]uint32 {
 func (n *Node) highestSupportedClusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(n.reportedFormats()[clusterFormatKey])
 }
-
-// supportedFormats lists the formats that a member supports, and its program version.
-type supportedFormats struct {
-	maxVersionByFormatName map[string]uint32
-	programVersion         string
-}
-
-func (f supportedFormats) clusterFormat() storage.ClusterFormat {
-	return storage.ClusterFormat(f.maxVersionByFormatName[clusterFormatKey])
-}
-
-// supportedFormatsByMember holds the formats that each member has last reported. A published map is
-// never modified; an update replaces it.
-type supportedFormatsByMember = map[raft.ServerID]supportedFormats
 
 func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, known bool) {
 	if server == n.localID {
@@ -226,72 +203,192 @@ func (n *Node) hasMemberOnOlderVersion() bool {
 	return slices.ContainsFunc(n.membersBlockingEntryKind(n.formatUpgradeEntryKind()), isMemberTooOld)
 }
 
-// upgradeFormatLoop polls the members for the cluster formats that they support. On the leader, it
-// enables the highest format that all members support. It returns once the format of this program
-// version is enabled.
-func (n *Node) upgradeFormatLoop() {
-	for !n.FormatEnabled(storage.LatestClusterFormat()) {
-		changed := n.stateChanged.wait()
-		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.isActiveLeader() {
-			if err := n.raiseClusterFormat(); err != nil && n.ctx.Err() == nil {
-				n.log.Info("cluster format not enabled, will retry", "error", err)
-			}
-		}
-		if n.pause(n.ctx, formatPollInterval, changed) != nil {
-			return
-		}
+// A metric that exceeds these limits on labels and length needs storage.ClusterFormat2.
+const (
+	format1MetricBytes = 1024
+	format1Labels      = 16
+)
+
+// extendedMetric requires cluster format 2 for log entries with certain metrics: those with many
+// labels, a long name or a resource label.
+var extendedMetric = formatGatedEntryKind{"extended_metric", storage.ClusterFormat2}
+
+// metricNeedsClusterFormat2 reports whether a metric is too long, has too many labels, or has a
+// resource label. Members older than storage.ClusterFormat2 would reject or misread such a metric.
+// The result is false for an invalid metric.
+func metricNeedsClusterFormat2(text string) bool {
+	m, err := window.ParseMetric(text)
+	if err != nil {
+		return false
 	}
+	labels := m.Labels()
+	return len(m) > format1MetricBytes || len(labels) > format1Labels || slices.ContainsFunc(labels, window.Label.IsResource)
 }
 
-// raiseClusterFormat enables the highest cluster format that all members support. It polls the
-// members under the membership lock, so that no older server can join meanwhile.
-func (n *Node) raiseClusterFormat() error {
-	term := n.raft.CurrentTerm()
-	unlock, err := n.lockMembershipChanges(n.ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	c, _ := n.db.Cluster()
-	format := n.pollFormats(c.Format)
-	if format <= c.Format {
+// CheckMetric returns a *FormatError if a metric may not enter the log until all members
+// are upgraded, because it has more than 16 labels, more than 1,024 bytes or a resource
+// label. It does not validate the metric. It works on followers too, and parses nothing
+// once the upgrade is complete.
+func (n *Node) CheckMetric(metric string) error {
+	if n.FormatEnabled(extendedMetric.minFormat) || !metricNeedsClusterFormat2(metric) {
 		return nil
 	}
-	// if the term has changed, another leader may have added a member that was not polled
-	if n.raft.CurrentTerm() != term {
-		return n.notLeaderError()
+	return n.checkMembersSupportEntryKind(extendedMetric)
+}
+
+// checkBatchMetricFormats returns a *FormatError if a metric in the batches may not enter the log
+// until all members are upgraded; see CheckMetric.
+func (n *Node) checkBatchMetricFormats(batches []storage.Batch) error {
+	if n.FormatEnabled(extendedMetric.minFormat) {
+		return nil
 	}
-	// The commit has no deadline, because the membership lock must be held until the entry is
-	// applied or the term is over.
-	if err := n.commitCommand(n.ctx, codec.KindFormat, func(clockMs int64) []byte { return codec.EncodeFormat(clockMs, format) }); err != nil {
-		return err
+	for i := range batches {
+		for j := range batches[i].Deltas {
+			if err := n.CheckMetric(batches[i].Deltas[j].Metric); err != nil {
+				return err
+			}
+		}
 	}
-	n.log.Info("cluster format enabled: older versions can no longer run as members", "format", format)
 	return nil
 }
 
-// pollFormats requests the supported formats from all members, stores the responses, and returns
-// the highest cluster format that all members support. The result exceeds the enabled format only
-// if every member has responded.
-func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat {
-	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
-	defer cancel()
-	servers := n.currentServers()
-	reports := pollOthers(&n.clusterView, servers, func(s raft.Server) (supportedFormats, bool) {
-		if h, err := n.fetchHeartbeat(ctx, s); err == nil {
-			return supportedFormats{h.Formats, h.Version}, true
+// layeredSketch requires cluster format 3 for log entries that contain a layered sketch. Some
+// stream checkpoints have the same requirement; see stream.NeedsFormat3.
+var layeredSketch = formatGatedEntryKind{"layered_sketch", storage.ClusterFormat3}
+
+// CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
+// members are upgraded, because it is layered. It does not validate the sketch. It works
+// on followers too, and reads nothing once the upgrade is complete.
+func (n *Node) CheckSketch(encoded []byte) error {
+	if n.FormatEnabled(layeredSketch.minFormat) || !isLayeredSketch(encoded) {
+		return nil
+	}
+	return n.checkMembersSupportEntryKind(layeredSketch)
+}
+
+// CheckCheckpoint checks that an encoded stream checkpoint may enter the log. It returns a
+// *FormatError if the checkpoint needs a cluster format that is not enabled yet. It works
+// on followers too.
+func (n *Node) CheckCheckpoint(checkpoint []byte) error {
+	if stream.NeedsFormat7(checkpoint) {
+		return n.checkMembersSupportEntryKind(formatGatedEntryKind{clusterFormatKey, storage.ClusterFormat7})
+	}
+	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {
+		return nil
+	}
+	return n.checkMembersSupportEntryKind(layeredSketch)
+}
+
+// checkBatchSketchFormats returns a *FormatError if a delta is a layered sketch and some member is
+// too old to read it. Batch.Sums needs no check, because its sketches are merged from the same
+// deltas.
+func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
+	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayeredSketch(b.Deltas) }) {
+		return nil
+	}
+	return n.checkMembersSupportEntryKind(layeredSketch)
+}
+
+// checkStreamSketchFormats returns a *FormatError if a delta or checkpoint in list needs cluster
+// format 3 and not all members are upgraded yet.
+func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
+	needsLayers := func(m storage.Marked) bool {
+		return hasLayeredSketch(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.NeedsFormat3(c.Value) })
+	}
+	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(list, needsLayers) {
+		return nil
+	}
+	return n.checkMembersSupportEntryKind(layeredSketch)
+}
+
+func hasLayeredSketch(deltas []storage.Delta) bool {
+	return slices.ContainsFunc(deltas, func(d storage.Delta) bool { return isLayeredSketch(d.Sketch) })
+}
+
+// isLayeredSketch reports whether encoded is a layered sketch. It is false for invalid input.
+func isLayeredSketch(encoded []byte) bool {
+	h, err := sketch.ReadHeader(encoded)
+	return err == nil && h.Layered
+}
+
+// snapshotFormat is the cluster format that a member must support to read this program's snapshots.
+const snapshotFormat = storage.ClusterFormat5
+
+// needsUpgrade reports whether a member needs a snapshot from this leader but is too old to read
+// it.
+func (n *Node) needsUpgrade(id raft.ServerID) bool {
+	return n.peersTooOldForSnapshot.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
+}
+
+// The rest of this file supports upgrades from versions 0.1.0 and 0.2.0, which predate cluster
+// formats. A cluster stays at format 0 while it has a member of either version.
+//
+// Version 0.2.0 added four features: coarse values, tokens, stream checkpoints, and idempotency
+// keys that are valid on all members. These features must keep working at format 0. So each is
+// allowed as soon as all members report that they support it. New features do not belong here.
+
+// legacyFormatKeys are the feature names that versions 0.1.0 and 0.2.0 use as keys of
+// Heartbeat.Formats. Members of these versions expect the keys from newer peers too.
+var legacyFormatKeys = []string{
+	"verify", "delete", "quarantine", "set_clock", "sums",
+	"coarse", "token", "marked", sharedRequestIDsKey,
+}
+
+// sharedRequestIDsKey is the key in Heartbeat.Formats for replicated idempotency keys. With this
+// feature, any member recognises the retry of a request; see storage.PlaceRequest.
+const sharedRequestIDsKey = "requests"
+
+// SharesRequests reports whether idempotency keys may be replicated, so that any member recognises
+// the retry of a request; see storage.PlaceRequest. It returns false while a member is known to be
+// too old for that feature. If such a member became the leader, it would ingest a retried request
+// twice.
+func (n *Node) SharesRequests() bool {
+	return n.FormatEnabled(storage.ClusterFormat1) || !slices.ContainsFunc(n.membersLackingFormat(sharedRequestIDsKey, sharedRequestIDsKey, 1), isMemberTooOld)
+}
+
+// membersLackingLegacyFeature returns an error for each member that may lack the named feature of
+// version 0.2.0. If the state already needs version 0.2.0, unreachable members are assumed to have
+// the feature.
+func (n *Node) membersLackingLegacyFeature(name string) []*FormatError {
+	list := n.membersLackingFormat(name, name, 1)
+	if len(list) > 0 && n.stateNeedsVersion0_2() {
+		return slices.DeleteFunc(list, func(e *FormatError) bool { return e.Silent })
+	}
+	return list
+}
+
+// checkLeaderSupportsCoarseValues returns a *FormatError if it is unsafe to send coarse values to
+// the leader. The risk is a leader of version 0.2.0. While a member is unreachable, such a leader
+// ingests coarse values but silently fails to record their time span. There is no risk once the
+// state has recorded any such span.
+func (n *Node) checkLeaderSupportsCoarseValues() error {
+	if n.FormatEnabled(storage.ClusterFormat1) || len(n.db.Coarse()) > 0 {
+		return nil
+	}
+	// Check every member, not only the leader: another member may be the leader by the time the
+	// request arrives.
+	if silent := n.membersLackingFormat("coarse", "coarse", 1); len(silent) > 0 && n.hasMemberOnOlderVersion() {
+		return silent[0]
+	}
+	return nil
+}
+
+// stateNeedsVersion0_2 reports whether the state contains data that needs version 0.2.0 or later.
+func (n *Node) stateNeedsVersion0_2() bool {
+	return n.db.MarkCount() > 0 || len(n.db.Tokens()) > 0 || len(n.db.Coarse()) > 0
+}
+
+// entryKindUnreadableByJoiner checks whether a joining server with the formats r can read the log.
+// It returns "" if so, and otherwise the name of a kind of entry that the server does not support.
+func (n *Node) entryKindUnreadableByJoiner(r supportedFormats) string {
+	for _, kind := range slices.Sorted(maps.Keys(gatedKinds)) {
+		g := gatedKinds[kind]
+		if !slices.Contains(legacyFormatKeys, g.name) || r.maxVersionByFormatName[g.name] > 0 {
+			continue
 		}
-		// The member did not respond, and may be down for a downgrade. So reuse its previous response
-		// only if that response cannot raise the cluster format.
-		r, known := n.supportedFormatsOf(s.ID)
-		return r, known && r.clusterFormat() <= enabled
-	})
-	common := n.highestSupportedClusterFormat()
-	for _, s := range servers {
-		if s.ID != n.localID {
-			common = min(common, reports[s.ID].clusterFormat())
+		if n.stateNeedsVersion0_2() || !slices.ContainsFunc(n.membersBlockingEntryKind(g), isMemberTooOld) {
+			return g.name
 		}
 	}
-	n.peerFormats.Store(&reports)
-	return common
+	return ""
 }

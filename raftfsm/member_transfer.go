@@ -162,3 +162,24 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 	})
 	return targets, nil
 }
+
+func (n *Node) membershipError(ctx context.Context, err error) error {
+	switch {
+	case err == nil, errors.Is(err, ErrClosed):
+		return err
+	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
+		return n.notLeaderError()
+	case errors.Is(err, raft.ErrLeadershipLost), errors.Is(err, raft.ErrEnqueueTimeout), ctx.Err() != nil:
+		return fmt.Errorf("%w: change of membership: %w", ErrNoLeader, err)
+	default:
+		return fmt.Errorf("raftfsm: change of membership: %w", err)
+	}
+}
+
+// tryLeadershipTransfer transfers leadership away from a leader with a bad disk or clock. It only
+// logs a failure, because the next round of health checks retries.
+func (n *Node) tryLeadershipTransfer(id string) {
+	if err := n.Transfer(n.ctx, id); err != nil && n.ctx.Err() == nil {
+		n.log.Warn("leadership transfer failed, will retry", "to", id, "error", err)
+	}
+}

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
@@ -64,6 +66,7 @@ const (
 	tickInterval         = 5 * time.Second
 	healthCheckInterval  = 2 * time.Second        // interval of the leader's health checks of clocks, disks and lag
 	catchUpCheckInterval = 100 * time.Millisecond // interval of the health checks while a member is catching up
+	joinRetryInterval    = 200 * time.Millisecond // time between attempts to bootstrap or join
 	peerTimeout          = time.Second            // timeout of one RPC to another member
 	// timeout for changes of membership or leader, and the default timeout for reads
 	readDeadline = 5 * time.Second
@@ -257,4 +260,25 @@ func normaliseJoinAddresses(addrs []string) []string {
 		}
 	}
 	return list
+}
+
+// minFreeDiskDivisor caps the default of Options.MinFreeDisk at a quarter of the volume. With a
+// larger divisor, more space is left for data, but a burst of writes may fill the disk before the
+// leader notices. On a volume of 1 GiB, a quarter still has room for the log and three full heads.
+const minFreeDiskDivisor = 4
+
+// defaultMinFreeDisk returns the default of MinFreeDisk for a volume of volumeBytes. A volumeBytes
+// of 0 or less means that the size is unknown.
+func (o Options) defaultMinFreeDisk(volumeBytes int64) int64 {
+	reserve := max(DefaultMinFreeDisk, 3*cmp.Or(o.Storage.HeadLimit, 64<<20)+o.SnapshotBytes)
+	if volumeBytes > 0 {
+		return min(reserve, volumeBytes/minFreeDiskDivisor)
+	}
+	return reserve
+}
+
+// freeDiskBytes returns the bytes available to this process on the volume of path, or -1.
+func freeDiskBytes(path string) int64 {
+	free, _ := fileops.DiskSpace(path)
+	return free
 }

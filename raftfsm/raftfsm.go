@@ -24,23 +24,24 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
@@ -134,7 +135,7 @@ type membership struct {
 	bootstrapped atomic.Bool // set if this process bootstrapped the cluster
 }
 
-// lifecycle tracks startup, background goroutines and shutdown.
+// lifecycle tracks startup and shutdown.
 type lifecycle struct {
 	raftStarted atomic.Bool // set once Node.raft is assigned; the transport may call the Node before that
 	ready       chan struct{}
@@ -145,237 +146,6 @@ type lifecycle struct {
 	stopOnce             sync.Once
 	stopErr              error
 	reportFatalErrorOnce sync.Once
-}
-
-// Open starts the member stored in o.Dir, or a new member if the directory is empty. It returns
-// once the files are open and Raft is running; bootstrapping or joining continues in the background
-// (see Ready). On error nothing is left open.
-func Open(o Options) (*Node, error) {
-	o, err := o.validateAndSetDefaults()
-	if err != nil {
-		return nil, err
-	}
-	n := &Node{
-		o: o, dir: datadir.GroupDir(o.Dir),
-		clock: newQuorumClock(o.Now), clusterView: clusterView{localAddress: o.Address, peers: o.Peers},
-		incarnation: roster.RandomHex(8), lifecycle: lifecycle{ready: make(chan struct{})},
-	}
-	n.membershipChangeSem = make(chan struct{}, 1)
-	n.verifyStartSem = make(chan struct{}, 1)
-	n.ctx, n.cancel = context.WithCancel(context.Background())
-	if err := n.open(); err != nil {
-		n.cancel()
-		return nil, errors.Join(n.addOperatorAdvice(err), n.closeFiles(false))
-	}
-	n.start()
-	return n, nil
-}
-
-// open opens the member's files. The state file comes first, because its lock keeps a second
-// process out of the directory.
-func (n *Node) open() error {
-	if err := datadir.ResumeRestore(n.o.Dir); err != nil {
-		return err
-	}
-	if err := os.MkdirAll(n.dir, 0o700); err != nil {
-		return fmt.Errorf("raftfsm: %w", err)
-	}
-	if err := datadir.Migrate(n.ctx, n.o.Dir, n.o.ID, n.o.Logger); err != nil {
-		return err
-	}
-	var err error
-	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), n.storageOptions()); err != nil {
-		return fmt.Errorf("raftfsm: %w", err)
-	}
-	if n.o.onOpened != nil {
-		n.o.onOpened(n.db)
-	}
-	state, _ := n.db.FlushedState()
-	if n.memberFile, err = datadir.OpenMemberFile(n.o.Dir, n.o.ID, state); err != nil {
-		return err
-	}
-	identity := n.Identity()
-	n.id, n.uuid, n.localID = identity.ID, identity.UUID, identity.ServerID()
-	n.log = n.o.Logger.With("member", n.id)
-	if n.logStore, err = logstore.Open(n.dir, n.stopProcess, n.o.beforeAppend); err != nil {
-		return err
-	}
-	// Make the group directory durable in case it was just created. logstore.Open has synced the files
-	// inside it.
-	if err := fileops.SyncDir(n.o.Dir); err != nil {
-		return err
-	}
-	if err := n.memberFile.CheckAndRepairLog(n.logStore.Store, n.logStore, state); err != nil {
-		return err
-	}
-	if state.Index > 0 {
-		if err := n.logStore.ReconcileWithSnapshot(state.Index, state.Term); err != nil {
-			return fmt.Errorf("raftfsm: %w", err)
-		}
-	}
-	n.logStore.AdvanceCommitted(state.Index)
-	n.logStore.Attach(logOwner{n})
-	if err := n.buildParts(); err != nil {
-		return err
-	}
-	return n.openRaft()
-}
-
-// buildParts creates the parts that Raft may call as soon as it starts.
-func (n *Node) buildParts() (err error) {
-	n.verifier = verifier{tasks: &n.tasks, log: n.log, db: n.db, logStore: n.logStore, view: &n.clusterView, self: n.Identity()}
-	n.divergence = divergenceDetector{
-		id: n.id, log: n.log, db: n.db, logStore: n.logStore, disconnect: n.disconnect, alarmTextByMember: make(map[raft.ServerID]string),
-	}
-	n.missingBatches = missingBatchTable{db: n.db, log: n.log}
-	n.readIndexBatcher = readIndexBatcher{goroutines: &n.goroutinesUsingRaft, confirm: n.confirmReadIndex}
-	n.commandCache = commandCache{clockMs: n.db.ClockMs, recordingStartedAt: time.Now()}
-	n.fsm = &fsm{
-		db: n.db, logStore: n.logStore, memberFile: n.memberFile, commandCache: &n.commandCache, applySem: make(chan struct{}, 1),
-		onFatal: n.stopProcess, onApplied: n.onApplied, onVerifyEntry: n.verifier.beginVerification,
-		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1) }, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches,
-	}
-	n.proposer = proposer.New(proposer.Config{
-		NextClockMs: n.nextEntryClockMs, NewClusterSettings: n.newClusterSettings, OnApplied: n.recordAppliedEntry,
-		Log: n.log, Stopping: n.ctx.Done(), TickInterval: tickInterval, SharedEntryBytes: n.o.sharedEntryBytes,
-	})
-	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick}
-	n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks)
-	return err
-}
-
-// storageOptions returns Options.Storage with this member's callbacks and defaults.
-func (n *Node) storageOptions() storage.Options {
-	so := n.o.Storage
-	so.DiskLow = n.isDiskTooFullToBuildTotals
-	so.OnFatal = n.stopProcess
-	if so.Logger == nil {
-		so.Logger = n.o.Logger
-	}
-	if so.Stagger == 0 && so.FlushEvery >= 0 {
-		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
-		every := so.FlushEvery
-		setDefault(&every, 5*time.Second)
-		so.Stagger = time.Duration(crc32.ChecksumIEEE([]byte(n.o.Address))) % every
-	}
-	return so
-}
-
-func (n *Node) openRaft() error {
-	trans, err := n.newTransport()
-	if err != nil {
-		return err
-	}
-	network, ok := trans.(raftshim.Network)
-	if !ok {
-		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), transport.Close(trans))
-	}
-	machine := raft.FSM(n.fsm)
-	if n.o.wrapFSM != nil {
-		machine = n.o.wrapFSM(machine)
-	}
-	config := n.raftConfig()
-	stable := &raftshim.StableStore{StableStore: n.logStore}
-	n.shim = raftshim.NewTransport(network, raftshim.Config{
-		Member: transportAdapter{n}, Log: n.logStore, State: n.db, Stable: stable, Stopping: n.ctx.Done(),
-		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
-	})
-	if err := n.replayCommittedLog(machine); err != nil {
-		return errors.Join(err, n.shim.Close())
-	}
-	n.raft, err = raft.NewRaft(config, machine, n.logStore, stable, n.snapshots, snapshotGate{n.shim, n})
-	if err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), n.shim.Close())
-	}
-	n.raftStarted.Store(true)
-	n.logStore.SetRaftRunning()
-	n.stopShim = n.shim.Start(n.raft)
-	return nil
-}
-
-// replayCommittedLog applies the log entries that are known to be committed, before Raft starts. A
-// new Raft connection compares the applied entries of both members, so this lets even the first
-// connection detect a peer that has lost data. Raft later passes the same entries to the state
-// machine again, which skips them.
-func (n *Node) replayCommittedLog(machine raft.FSM) error {
-	applied, _ := n.db.Applied()
-	for i := applied + 1; i <= n.logStore.Committed(); i++ {
-		var entry raft.Log
-		if err := n.logStore.GetLog(i, &entry); err != nil {
-			return fmt.Errorf("raftfsm: replay entry %d: %w", i, err)
-		}
-		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
-			machine.(raft.BatchingFSM).ApplyBatch([]*raft.Log{&entry})
-		}
-		if n.fsm.fatalErr != nil {
-			return n.fsm.fatalErr
-		}
-	}
-	return nil
-}
-
-func (n *Node) raftConfig() *raft.Config {
-	c := raft.DefaultConfig()
-	c.LocalID = n.localID
-	c.Logger = hclogslog.New(n.log, "raft")
-	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
-	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
-	c.ElectionTimeout = scale(c.ElectionTimeout)
-	// Reads do not rely on the leader lease (see ConfirmLeader), so it may be as long as Raft
-	// allows.
-	c.LeaderLeaseTimeout = c.HeartbeatTimeout
-	// Raft need not send the commit index to idle followers often, because raftshim.Transport
-	// sends it when it changes.
-	c.CommitTimeout = time.Second
-	c.BatchApplyCh = true
-	// Raft need not restore a snapshot at startup, because the state file is the snapshot and is
-	// already open.
-	c.NoSnapshotRestoreOnStart = true
-	// Disable Raft's snapshot trigger, which only counts entries. truncate.go triggers snapshots by
-	// size and decides how much of the log to keep.
-	c.SnapshotThreshold = 1 << 62
-	c.SnapshotInterval = time.Hour
-	c.TrailingLogs = n.o.TrailingLogs
-	// A removed leader becomes a non-voting follower, so that it can still respond to requests and
-	// report its removal.
-	c.ShutdownOnRemove = false
-	c.NoLegacyTelemetry = true
-	return c
-}
-
-// start launches the background loops.
-func (n *Node) start() {
-	n.truncator = &truncator{
-		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
-		view: &n.clusterView, memberHealth: &n.memberHealth,
-		canInstallOurSnapshots: n.canInstallOurSnapshots, onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
-	}
-	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
-	n.backgroundLoops.Go(n.observeRaft)
-	n.backgroundLoops.Go(n.monitorMembers)
-	n.backgroundLoops.Go(n.upgradeFormatLoop)
-	n.backgroundLoops.Go(func() { n.runEvery(healthCheckInterval, n.verifier.watchVerifications) })
-	n.backgroundLoops.Go(n.bootstrapOrJoin)
-	n.backgroundLoops.Go(n.discoverAddresses)
-	n.backgroundLoops.Go(n.truncator.run)
-	n.backgroundLoops.Go(n.stopWhenEvicted)
-}
-
-// Ready returns a channel that is closed once the member is a voter in an initialised cluster with
-// a leader.
-func (n *Node) Ready() <-chan struct{} { return n.ready }
-
-// WaitReady blocks until the member is ready. If ctx ends first, the error names the condition that
-// is still unmet.
-func (n *Node) WaitReady(ctx context.Context) error {
-	select {
-	case <-n.ready:
-		return nil
-	case <-n.ctx.Done():
-		return ErrClosed
-	case <-ctx.Done():
-		return fmt.Errorf("%w: %s: %w", ErrNoLeader, n.notReadyReason(), ctx.Err())
-	}
 }
 
 func (n *Node) isInitialised() bool {
@@ -397,4 +167,101 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 		server = ""
 	}
 	return n.clock.skewMsOf(string(server), n.otherVoterIDs())
+}
+
+// Leader returns the ID and address of the leader, or empty strings if it is unknown.
+func (n *Node) Leader() (id, address string) {
+	addr, server := n.raft.LeaderWithID()
+	id = roster.MemberID(server)
+	return id, string(addr)
+}
+
+// Changed returns a channel that is closed at the next change of the leader, the membership or this
+// member's role. The channel may also be closed without such a change.
+func (n *Node) Changed() <-chan struct{} { return n.stateChanged.wait() }
+
+// IsLeader reports whether this member considers itself the leader and its disk is not stalled.
+func (n *Node) IsLeader() bool { return n.isActiveLeader() }
+
+// isActiveLeader reports whether this member is the leader and its disk is not stalled.
+func (n *Node) isActiveLeader() bool {
+	return n.raft.State() == raft.Leader && !n.logStore.IsAppendStalled()
+}
+
+// notLeaderError returns the error for an operation that needs the leader: a NotLeaderError, or
+// ErrClosed during shutdown.
+func (n *Node) notLeaderError() error {
+	if n.closing.Load() {
+		return ErrClosed
+	}
+	addr, server := n.raft.LeaderWithID()
+	if server == n.localID {
+		addr = "" // this member is not ready to lead, or is stepping down
+	}
+	return NotLeaderError{Leader: string(addr)}
+}
+
+// ID returns the member ID.
+func (n *Node) ID() string { return n.id }
+
+// UUID returns the ID of the member's data directory.
+func (n *Node) UUID() string { return n.uuid }
+
+// Address returns the address that the member advertises.
+func (n *Node) Address() string { return n.o.Address }
+
+// Identity returns the member's ID, UUID, address, cluster ID and epoch.
+func (n *Node) Identity() Identity {
+	identity := n.memberFile.Identity()
+	identity.Address = n.o.Address
+	return identity
+}
+
+// ClusterID returns the ID of the cluster that this member belongs to or has begun to join, or ""
+// before that.
+func (n *Node) ClusterID() string {
+	if c, ok := n.db.Cluster(); ok {
+		return c.ID
+	}
+	return n.Identity().ClusterID
+}
+
+// isLowOnDisk reports whether this member has less than Options.MinFreeDisk free.
+func (n *Node) isLowOnDisk() bool {
+	free := n.o.freeDiskBytes(n.dir)
+	return free >= 0 && free < n.o.MinFreeDisk
+}
+
+// stopProcess logs the first fatal error and passes it to Options.OnFatal.
+func (n *Node) stopProcess(err error) {
+	if n.killed.Load() {
+		return // Kill has closed the state file, so errors are expected
+	}
+	err = n.addOperatorAdvice(err)
+	n.reportFatalErrorOnce.Do(func() {
+		n.o.Logger.Error("member stops", "member", n.id, "error", err)
+		n.o.OnFatal(err)
+	})
+}
+
+// addOperatorAdvice appends the operator's next step to an error about a full disk or a corrupt data
+// directory.
+func (n *Node) addOperatorAdvice(err error) error {
+	switch {
+	case errors.Is(err, syscall.ENOSPC):
+		return fmt.Errorf("%w; no acknowledged write is lost: free disk space for %s, then start this member again", err, n.o.Dir)
+	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
+		return fmt.Errorf("%w; this member cannot continue: run \"dmt remove %s\", delete its directory, and start it again with --join, "+
+			"to copy the data from the other members; if there are none, \"dmt restore %s --dir NEW\" starts a new cluster from its state file",
+			err, shell.Quote(cmp.Or(n.id, n.o.ID, "ID")), shell.Quote(datadir.StatePath(n.o.Dir)))
+	}
+	return err
+}
+
+// migrationDiskRequirement is the free disk space that this member needs to convert a leader's
+// snapshot to the current file layout. It is recorded after a conversion has failed for lack of
+// space.
+type migrationDiskRequirement struct {
+	leaderTerm  uint64 // term of the leader that sent the snapshot
+	neededBytes int64
 }

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -266,6 +267,88 @@ func TestReadIndex_WithASilentFollower(t *testing.T) {
 		wg.Wait()
 		if r, d := reads.Load(), dials.Load(); r < 100 || d > 50 {
 			t.Errorf("%d reads dialled the silent member %d times, want many and a few", r, d)
+		}
+	})
+}
+
+// heartbeatOnlyTransport delivers only heartbeats to one member, as during a snapshot transfer or a
+// disk stall.
+type heartbeatOnlyTransport struct {
+	*raft.InmemTransport
+	member *atomic.Pointer[raft.ServerAddress]
+}
+
+func (s heartbeatOnlyTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	heartbeat := len(req.Entries) == 0 && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0
+	if m := s.member.Load(); m != nil && *m == to && !heartbeat {
+		return io.ErrClosedPipe
+	}
+	return s.InmemTransport.AppendEntries(id, to, req, resp)
+}
+
+func (s heartbeatOnlyTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+	return nil, raft.ErrPipelineReplicationNotSupported
+}
+
+func TestCheckAge_HeartbeatsAloneDoNotMakeFresh(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var member atomic.Pointer[raft.ServerAddress]
+		c := startInmemCluster(t, 3, func(o *Options) {
+			inner := o.Transport
+			o.Transport = func(i Identity) (raft.Transport, error) {
+				tr, err := inner(i)
+				if err != nil {
+					return nil, err
+				}
+				return heartbeatOnlyTransport{tr.(*raft.InmemTransport), &member}, nil
+			}
+		})
+		c.ingest(testBatch(t, 1, 1, "n", 7))
+		f := c.followers()[0]
+		eventually(t, 10*time.Second, func() string {
+			if err := f.running().CheckAge(time.Second); err != nil {
+				return err.Error()
+			}
+			return ""
+		})
+		addr := raft.ServerAddress(f.addr)
+		member.Store(&addr)
+		c.ingest(testBatch(t, 1, 2, "n", 5))
+		eventually(t, 15*time.Second, func() string {
+			if err := f.running().CheckAge(time.Second); err == nil {
+				return "CheckAge succeeds although the member lacks an acknowledged write"
+			}
+			return ""
+		})
+	})
+}
+
+// A read on a follower waits for messages, never for a timer. One follower has a slower link, so
+// that it learns of a commit before it has the entry.
+func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		followers := c.followers()
+		c.links.setRate(followers[0].addr, 100<<10)
+		time.Sleep(time.Second)
+		for _, writers := range []byte{1, 3} {
+			var wg sync.WaitGroup
+			for w := range writers {
+				wg.Go(func() {
+					for seq := uint64(1); seq <= 20; seq++ {
+						if _, err := c.send(testBatch(t, 10*writers+w, seq, "n", 1)); err != nil {
+							t.Error(err)
+							return
+						}
+						m, began := followers[seq%2], time.Now()
+						got, err := queryCount(t, m.running(), window.Linearizable, time.Second)
+						if took := time.Since(began); err != nil || got < seq || took > 30*time.Millisecond {
+							t.Errorf("%d writers: read at %s = %d, %v after %v; want at least %d within 30ms", writers, m.id, got, err, took, seq)
+						}
+					}
+				})
+			}
+			wg.Wait()
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -11,6 +12,31 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// The leader adds, promotes, moves and removes members, one change at a time.
+
+// lockMembershipChanges takes the lock for joins, promotions, removals, address changes and changes
+// of the cluster format. It fails on a follower. On a new leader, it waits until the entries of
+// earlier terms are applied, because they may have raised the cluster format.
+func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err error) {
+	select {
+	case n.membershipChangeSem <- struct{}{}:
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
+	}
+	if err := n.WaitLeading(ctx); err != nil {
+		<-n.membershipChangeSem
+		return nil, err
+	}
+	return func() { <-n.membershipChangeSem }, nil
+}
+
+// changeMembership commits one change of membership.
+func (n *Node) changeMembership(ctx context.Context, start func() raft.Future) error {
+	err := n.awaitFuture(ctx, start)
+	n.stateChanged.fire()
+	return n.membershipError(ctx, err)
+}
 
 // HandleJoin adds the sender as a non-voter; the leader promotes it once it has caught up (see
 // runLeaderChecks). The request is idempotent, and an existing member repeats it to report a new
@@ -75,22 +101,6 @@ func (n *Node) admitMemberWithRetries(ctx context.Context, j Join) error {
 			return ErrClosed
 		}
 	}
-}
-
-// lockMembershipChanges takes the lock for joins, promotions, removals, address changes and changes
-// of the cluster format. It fails on a follower. On a new leader, it waits until the entries of
-// earlier terms are applied, because they may have raised the cluster format.
-func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err error) {
-	select {
-	case n.membershipChangeSem <- struct{}{}:
-	case <-ctx.Done():
-		return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
-	}
-	if err := n.WaitLeading(ctx); err != nil {
-		<-n.membershipChangeSem
-		return nil, err
-	}
-	return func() { <-n.membershipChangeSem }, nil
 }
 
 // admitMember adds the joining server to the configuration, or updates its address. A new server
@@ -235,4 +245,183 @@ func (n *Node) checkNotAddedAfter(index uint64, j Join) error {
 		}
 	}
 	return nil
+}
+
+// tooOldJoinPause delays the rejection of a joining server that needs an upgrade. Without the
+// pause, the server's immediate retries would flood the audit log. A longer pause would exceed the
+// request's deadline.
+const tooOldJoinPause = readDeadline * 3 / 4
+
+// rejectJoinIfTooOldForSnapshot returns a *FormatError if the joining member needs a snapshot and
+// its version cannot read that snapshot. It waits for tooOldJoinPause before it rejects the member.
+func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error {
+	server := roster.ServerID(j.ID, j.UUID)
+	for began := time.Now(); n.needsUpgrade(server); {
+		if time.Since(began) >= tooOldJoinPause {
+			r, _ := n.supportedFormatsOf(server)
+			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.programVersion}
+		}
+		if err := n.pause(ctx, joinRetryInterval, nil); err != nil {
+			return noLeaderUnlessClosed(err)
+		}
+	}
+	return nil
+}
+
+// maxPromotionLag is how many log entries a non-voter may lag behind the commit index and still be
+// promoted to voter. A smaller lag might never be reached under load.
+const maxPromotionLag = 64
+
+// promoteNonvoter promotes a non-voter that has caught up with the given commit index, if there is
+// one.
+//
+// A member votes only for the voters of the last configuration in its own log. A non-voter must
+// therefore have applied the latest configuration. Otherwise the next election could need the vote
+// of a member that knows none of the candidates, and that only a leader could bring up to date.
+func (n *Node) promoteNonvoter(commit uint64) error {
+	isCaughtUp := func(s raft.Server) bool {
+		h, responding := n.memberHealth.healthOf(s.ID)
+		return n.isAwaitingPromotion(s) && responding &&
+			h.AppliedIndex >= n.db.ConfigurationIndex() && h.AppliedIndex+maxPromotionLag >= commit
+	}
+	if !slices.ContainsFunc(n.currentServers(), isCaughtUp) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
+	defer cancel()
+	// Choose the member under the lock, because AddVoter would undo a concurrent removal.
+	unlock, err := n.lockMembershipChanges(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	servers := n.currentServers()
+	i := slices.IndexFunc(servers, isCaughtUp)
+	if i < 0 {
+		return nil
+	}
+	return n.changeMembership(ctx, func() raft.Future { return n.raft.AddVoter(servers[i].ID, servers[i].Address, 0, peerTimeout) })
+}
+
+func (n *Node) isAwaitingPromotion(s raft.Server) bool {
+	return s.Suffrage == raft.Nonvoter && !n.needsUpgrade(s.ID)
+}
+
+// commitAddresses commits the new addresses of members that have moved, including the leader
+// itself, to the Raft configuration.
+func (n *Node) commitAddresses() error {
+	moved := func(s raft.Server) bool { return s.Address != n.currentAddress(s) }
+	if !slices.ContainsFunc(n.storedServers(), moved) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
+	defer cancel()
+	unlock, err := n.lockMembershipChanges(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	for _, s := range n.storedServers() {
+		if moved(s) {
+			if err := n.commitMemberAddress(ctx, s.ID, n.currentAddress(s)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// commitMemberAddress commits a member's new address. The caller has called lockMembershipChanges.
+//
+// Raft rejects a configuration in which two members have the same address. If another member is
+// still configured with this address, that member first gets a placeholder address. It keeps the
+// placeholder until its own new address is committed.
+func (n *Node) commitMemberAddress(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
+	store := func(server raft.ServerID, to raft.ServerAddress) error {
+		// For an existing member, AddNonvoter changes only the address: a voter keeps its vote.
+		return n.changeMembership(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
+	}
+	for _, s := range n.storedServers() {
+		if s.ID == member {
+			continue
+		}
+		if n.currentAddress(s) == address {
+			n.addresses.dropAddressOverride(s.ID)
+		}
+		if s.Address == address {
+			id := roster.MemberID(s.ID)
+			if err := store(s.ID, placeholderAddress(s.ID)); err != nil {
+				return fmt.Errorf("replace the old address of member %q with a placeholder: %w", id, err)
+			}
+		}
+	}
+	if err := store(member, address); err != nil {
+		return err
+	}
+	n.addresses.dropAddressOverride(member)
+	n.log.Info("member address changed", "id", roster.MemberID(member), "address", string(address))
+	return nil
+}
+
+// Remove removes a member from the cluster. It returns ErrQuorum if too few of the remaining voters
+// are reachable. Followers return a NotLeaderError. A leader that removes itself stays leader until
+// the change is committed.
+func (n *Node) Remove(ctx context.Context, id string) error {
+	if n.raft.State() != raft.Leader {
+		return n.notLeaderError()
+	}
+	var target raft.ServerID
+	voters, reachable := 0, 0
+	servers := n.currentServers()
+	responded := n.pollMembers(servers)
+	for _, s := range servers {
+		if roster.MemberID(s.ID) == id {
+			target = s.ID
+			continue
+		}
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		if _, ok := responded[s.ID]; ok && !n.needsUpgrade(s.ID) || s.ID == n.localID {
+			reachable++
+		}
+	}
+	switch {
+	case target == "":
+		return n.checkAlreadyRemoved(ctx, id)
+	case reachable < voters/2+1 || voters == 0:
+		return fmt.Errorf("%w: %d of the %d remaining voters respond and can store log entries", ErrQuorum, reachable, voters)
+	case target == n.localID:
+		defer n.prepareStepDown(ctx)()
+	}
+	// Take the lock, or a concurrent change of the member's address could undo the removal.
+	unlock, err := n.lockMembershipChanges(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	n.log.Info("removing member", "id", id)
+	return n.changeMembership(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) })
+}
+
+// checkAlreadyRemoved handles a request to remove a member that is not in the configuration. It
+// returns nil if an earlier attempt of the same request removed the member. Otherwise it returns
+// ErrUnknownMember. Before deciding, it waits until any pending removal of the member is applied.
+func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
+	for {
+		changed := n.stateChanged.wait()
+		switch {
+		case n.raft.State() != raft.Leader:
+			return n.notLeaderError()
+		case roster.Index(roster.Decode(n.db.Configuration()), id) >= 0:
+		case n.commandCache.isRetryOfAppliedCommand(ctx, removeMemberCacheKey(id)):
+			return nil
+		default:
+			return fmt.Errorf("%w: %q", ErrUnknownMember, id)
+		}
+		if err := n.pause(ctx, noTimeout, changed); err != nil {
+			return noLeaderUnlessClosed(err)
+		}
+	}
 }

@@ -2,7 +2,9 @@ package raftfsm
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"slices"
 	"sync"
 	"testing"
@@ -336,4 +338,19 @@ func TestReplication_OverTCP(t *testing.T) {
 	if n.Stats().Installs == 0 {
 		t.Error("the new member installed no snapshot")
 	}
+}
+
+func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
+	t.Helper()
+	p, err := codec.BatchPayload(batches)
+	if err != nil {
+		t.Fatalf("BatchPayload = %v", err)
+	}
+	return codec.EncodePayloads(clockMs, &p)
+}
+
+// rawEntry returns an entry of any kind with a valid header and checksum.
+func rawEntry(kind byte, body []byte) []byte {
+	b := append([]byte{1, kind, 0, 0}, body...)
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }

@@ -4,8 +4,12 @@ import (
 	"context"
 	"time"
 
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // Peers sends RPCs to other members, outside Raft. The server implements it over its API, and tests
@@ -134,3 +138,33 @@ type EntryMark struct {
 
 // String formats the fingerprint as it appears in the HTTP headers that open a Raft connection.
 func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
+
+// Keys of Heartbeat.Formats.
+const (
+	clusterFormatKey = "cluster_format"
+	stateFileKey     = "state_file"
+)
+
+// supportedFormats lists the formats that a member supports, and its program version.
+type supportedFormats struct {
+	maxVersionByFormatName map[string]uint32
+	programVersion         string
+}
+
+func (f supportedFormats) clusterFormat() storage.ClusterFormat {
+	return storage.ClusterFormat(f.maxVersionByFormatName[clusterFormatKey])
+}
+
+// supportedFormatsByMember holds the formats that each member has last reported. A published map is
+// never modified; an update replaces it.
+type supportedFormatsByMember = map[raft.ServerID]supportedFormats
+
+// Alarm is a condition that needs an operator's attention.
+type Alarm struct {
+	Name string // one of AlarmNames
+	Text string // details for the operator; may be empty
+}
+
+// Identity identifies a member by its ID, the UUID of its data directory, its Address, its ClusterID
+// and its epoch (History).
+type Identity = datadir.Identity

@@ -3,16 +3,91 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
+
+// formatPollInterval is the interval at which members poll each other during an upgrade.
+// A longer one delays the new format; a shorter one costs more requests.
+const formatPollInterval = 500 * time.Millisecond
+
+// upgradeFormatLoop polls the members for the cluster formats that they support. On the leader, it
+// enables the highest format that all members support. It returns once the format of this program
+// version is enabled.
+func (n *Node) upgradeFormatLoop() {
+	for !n.FormatEnabled(storage.LatestClusterFormat()) {
+		changed := n.stateChanged.wait()
+		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.isActiveLeader() {
+			if err := n.raiseClusterFormat(); err != nil && n.ctx.Err() == nil {
+				n.log.Info("cluster format not enabled, will retry", "error", err)
+			}
+		}
+		if n.pause(n.ctx, formatPollInterval, changed) != nil {
+			return
+		}
+	}
+}
+
+// raiseClusterFormat enables the highest cluster format that all members support. It polls the
+// members under the membership lock, so that no older server can join meanwhile.
+func (n *Node) raiseClusterFormat() error {
+	term := n.raft.CurrentTerm()
+	unlock, err := n.lockMembershipChanges(n.ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	c, _ := n.db.Cluster()
+	format := n.pollFormats(c.Format)
+	if format <= c.Format {
+		return nil
+	}
+	// if the term has changed, another leader may have added a member that was not polled
+	if n.raft.CurrentTerm() != term {
+		return n.notLeaderError()
+	}
+	// The commit has no deadline, because the membership lock must be held until the entry is
+	// applied or the term is over.
+	if err := n.commitCommand(n.ctx, codec.KindFormat, func(clockMs int64) []byte { return codec.EncodeFormat(clockMs, format) }); err != nil {
+		return err
+	}
+	n.log.Info("cluster format enabled: older versions can no longer run as members", "format", format)
+	return nil
+}
+
+// pollFormats requests the supported formats from all members, stores the responses, and returns
+// the highest cluster format that all members support. The result exceeds the enabled format only
+// if every member has responded.
+func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat {
+	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
+	defer cancel()
+	servers := n.currentServers()
+	reports := pollOthers(&n.clusterView, servers, func(s raft.Server) (supportedFormats, bool) {
+		if h, err := n.fetchHeartbeat(ctx, s); err == nil {
+			return supportedFormats{h.Formats, h.Version}, true
+		}
+		// The member did not respond, and may be down for a downgrade. So reuse its previous response
+		// only if that response cannot raise the cluster format.
+		r, known := n.supportedFormatsOf(s.ID)
+		return r, known && r.clusterFormat() <= enabled
+	})
+	common := n.highestSupportedClusterFormat()
+	for _, s := range servers {
+		if s.ID != n.localID {
+			common = min(common, reports[s.ID].clusterFormat())
+		}
+	}
+	n.peerFormats.Store(&reports)
+	return common
+}
 
 // During an upgrade, an old member may be unable to read a new leader's snapshot. The snapshot is
 // the leader's state file, which was converted to the new file layout at startup. The old member
@@ -28,55 +103,12 @@ import (
 // attempt flushes the state. So the transport blocks Raft's replication goroutine until the member
 // can read a snapshot. Raft then opens a new snapshot.
 
-// snapshotFormat is the cluster format that a member must support to read this program's snapshots.
-const snapshotFormat = storage.ClusterFormat5
-
 const alarmNeedsUpgrade = "needs_upgrade"
 
 var (
 	errSnapshotWithheld = errors.New("raftfsm: snapshot withheld: the member has not reported support for its format")
 	errSnapshotOutdated = errors.New("raftfsm: snapshot is outdated after waiting for the member's upgrade; retrying with a new snapshot")
 )
-
-// outdatedPeerSet records the members that need a snapshot and are too old to read it.
-type outdatedPeerSet struct {
-	mu           sync.Mutex               // guards termByMember
-	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
-}
-
-// add records that a member was found too old in the given term, and reports whether the record is
-// new.
-func (w *outdatedPeerSet) add(id raft.ServerID, term uint64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.termByMember[id] >= term {
-		return false
-	}
-	if w.termByMember == nil {
-		w.termByMember = make(map[raft.ServerID]uint64)
-	}
-	w.termByMember[id] = term
-	return true
-}
-
-func (w *outdatedPeerSet) remove(id raft.ServerID) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	delete(w.termByMember, id)
-}
-
-func (w *outdatedPeerSet) has(id raft.ServerID, term uint64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	found, ok := w.termByMember[id]
-	return ok && found == term
-}
-
-// needsUpgrade reports whether a member needs a snapshot from this leader but is too old to read
-// it.
-func (n *Node) needsUpgrade(id raft.ServerID) bool {
-	return n.peersTooOldForSnapshot.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
-}
 
 // canInstallOurSnapshots reports whether a member with the given formats can install this member's
 // snapshots.
@@ -113,27 +145,6 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	return false
 }
 
-// tooOldJoinPause delays the rejection of a joining server that needs an upgrade. Without the
-// pause, the server's immediate retries would flood the audit log. A longer pause would exceed the
-// request's deadline.
-const tooOldJoinPause = readDeadline * 3 / 4
-
-// rejectJoinIfTooOldForSnapshot returns a *FormatError if the joining member needs a snapshot and
-// its version cannot read that snapshot. It waits for tooOldJoinPause before it rejects the member.
-func (n *Node) rejectJoinIfTooOldForSnapshot(ctx context.Context, j Join) error {
-	server := roster.ServerID(j.ID, j.UUID)
-	for began := time.Now(); n.needsUpgrade(server); {
-		if time.Since(began) >= tooOldJoinPause {
-			r, _ := n.supportedFormatsOf(server)
-			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.programVersion}
-		}
-		if err := n.pause(ctx, joinRetryInterval, nil); err != nil {
-			return noLeaderUnlessClosed(err)
-		}
-	}
-	return nil
-}
-
 // snapshotGate is the transport that Raft calls. It withholds snapshots from old members.
 type snapshotGate struct {
 	*raftshim.Transport
@@ -167,4 +178,27 @@ func (t snapshotGate) InstallSnapshot(
 		}
 	}
 	return errSnapshotWithheld
+}
+
+// migrateSnapshot converts a received snapshot if it has the file layout of an earlier release.
+//
+// The conversion needs disk space for a second copy. If the space is lacking, the leader would
+// resend the snapshot for ever. To prevent that, this member reports a larger MinFreeDisk for the
+// rest of the term. The leader then suspends replication until the member has room for that amount
+// and the snapshot.
+func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
+	need := storage.MigrationBytes(path)
+	if free := n.o.freeDiskBytes(n.dir); need > 0 && free >= 0 && free < need {
+		if n.raftStarted.Load() {
+			// Require at least sizeBytes more than the conversion needs. Removing the rejected
+			// snapshot frees that much, which alone must not make the leader resume replication.
+			n.migrationDiskRequirement.Store(&migrationDiskRequirement{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
+		}
+		return fmt.Errorf("%w: migrating the received snapshot needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
+	}
+	n.migrationDiskRequirement.Store(nil)
+	if need == 0 {
+		return nil
+	}
+	return storage.Migrate(n.ctx, path, n.log)
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
@@ -289,6 +290,105 @@ func TestStall_SlowDiskKeepsLeadership(t *testing.T) {
 		}
 		if a := n.Status().Alarms; len(a) != 0 || !n.IsLeader() {
 			t.Errorf("on a slow disk: leader %v, alarms %v", n.IsLeader(), a)
+		}
+	})
+}
+
+// A leader with a skewed clock raises the alarm, rejects writes and transfers leadership. The log
+// clock is unaffected.
+func TestSkew_LeaderTransfersLeadership(t *testing.T) {
+	t.Parallel()
+	for _, skew := range []time.Duration{2 * time.Minute, -2 * time.Minute, 10 * 365 * 24 * time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			var mu sync.Mutex // guards off
+			off := make(map[string]time.Duration)
+			c := startInmemCluster(t, 3, func(o *Options) {
+				id := o.ID
+				o.Now = func() time.Time {
+					mu.Lock()
+					defer mu.Unlock()
+					return time.Now().Add(off[id])
+				}
+			})
+			c.ingest(testBatch(t, 1, 1, "n", 1))
+			old := c.leader()
+			time.Sleep(2 * healthCheckInterval)
+			mu.Lock()
+			off[old.id] = skew
+			mu.Unlock()
+			eventually(t, 10*time.Second, func() string {
+				if old.running().IsLeader() {
+					return "the member with the skewed clock is still the leader"
+				}
+				return ""
+			})
+			next := c.leader()
+			c.ingest(testBatch(t, 1, 2, "n", 1))
+			time.Sleep(time.Minute)
+			if c.leader() != next {
+				t.Errorf("skew %v: leadership moved again", skew)
+			}
+			if a := next.running().Status().Alarms; !slices.Contains(a, "clock_skew") {
+				t.Errorf("skew %v: alarms at the next leader are %v", skew, a)
+			}
+			if d := time.Now().UnixMilli() - next.running().ClockMs(); d < 0 || d > 2*tickInterval.Milliseconds() {
+				t.Errorf("skew %v: the log clock is %d ms behind", skew, d)
+			}
+			c.awaitCounts(map[string]uint64{"n": 2})
+		})
+	}
+}
+
+func TestSkew_RejectsWrites(t *testing.T) {
+	bubble(t, func(t *testing.T) { // fake time keeps the next health check from clearing the flag
+		c := startInmemCluster(t, 1, nil)
+		n := c.members[0].running()
+		synctest.Wait()
+		n.memberHealth.setClockSkewed(true)
+		_, err := n.Ingest(t.Context(), []storage.Batch{testBatch(t, 1, 1, "n", 1)})
+		if !errors.Is(err, ErrClockSkew) || !errors.Is(err, ErrNoLeader) {
+			t.Errorf("Ingest at a leader with a wrong clock = %v, want ErrClockSkew", err)
+		}
+		if a := n.Status().Alarms; !slices.Contains(a, "clock_skew") {
+			t.Errorf("alarms = %v, want clock_skew", a)
+		}
+	})
+}
+
+// A follower with a stalled disk causes no change of leader, and the leader raises an alarm for it.
+func TestStall_FollowerRaisesAlarm(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var disk stuckDisk
+		c := startInmemCluster(t, 3, func(o *Options) {
+			id := o.ID
+			o.beforeAppend = func() { disk.beforeAppend(id) }
+		})
+		leader := c.leader()
+		release := disk.stall(c.followers()[0].id)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		time.Sleep(logstore.StallThreshold + 2*healthCheckInterval)
+		if a := leader.running().Status().Alarms; !slices.Contains(a, "disk_stalled") || !leader.running().IsLeader() {
+			t.Errorf("alarms of the leader: %v, want disk_stalled", a)
+		}
+		release()
+		time.Sleep(2 * healthCheckInterval)
+		if a := leader.running().Status().Alarms; len(a) > 0 {
+			t.Errorf("alarms with the disk back: %v", a)
+		}
+		c.awaitCounts(map[string]uint64{"n": 1})
+	})
+}
+
+// The fatal error for a corrupt record names the operator's next step.
+func TestFatal_DamagedRecordNamesTheNextStep(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var fatal atomic.Value
+		c := startInmemCluster(t, 1, func(o *Options) { o.OnFatal = func(err error) { fatal.Store(err) } })
+		n := c.members[0].running()
+		n.stopProcess(&storage.DamagedError{Table: "nodes/10s", Key: "x", Err: errors.New("checksum")})
+		err, _ := fatal.Load().(error)
+		if err == nil || !errors.As(err, new(*storage.DamagedError)) || !strings.Contains(err.Error(), `"dmt remove a"`) {
+			t.Errorf("OnFatal got %v, want a DamagedError with the next step", err)
 		}
 	})
 }

@@ -1,0 +1,216 @@
+package raftfsm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+)
+
+// monitorMembers runs the periodic health checks. The leader polls the members' clocks, disks and
+// lag, and acts on the results; see runLeaderChecks. A member that has no leader polls too, but
+// only to report the results in its status.
+func (n *Node) monitorMembers() {
+	type raftRole struct {
+		isLeader, hasNoLeader bool
+		term                  uint64 // current term if this member is the leader, otherwise 0
+	}
+	var last raftRole
+	for {
+		changed := n.stateChanged.wait()
+		// Check readiness here too, because Raft sends no observation when it adopts the
+		// configuration of an installed snapshot.
+		n.signalIfReady()
+		wait := healthCheckInterval
+		now := raftRole{hasNoLeader: !n.hasLeader()}
+		if n.raft.State() == raft.Leader {
+			now = raftRole{isLeader: true, term: n.raft.CurrentTerm()}
+		}
+		if now != last {
+			n.memberHealth.reset() // responses from before the role change are stale
+			last = now
+		}
+		if now.isLeader && n.runLeaderChecks() {
+			wait = catchUpCheckInterval
+		}
+		if now.hasNoLeader {
+			n.pollMembers(n.currentServers()) // lets Status explain why there is no leader
+		}
+		if n.pause(n.ctx, wait, changed) != nil {
+			return
+		}
+	}
+}
+
+// runLeaderChecks polls the members, checks disks and clocks, and promotes non-voters that have caught
+// up. It reports whether a member is still catching up.
+func (n *Node) runLeaderChecks() (catchingUp bool) {
+	if err := n.commitAddresses(); err != nil && n.ctx.Err() == nil {
+		n.log.Info("new addresses not stored, will retry", "error", err)
+	}
+	servers := n.currentServers()
+	commit := n.raft.CommitIndex()
+	n.memberHealth.recordCommitIndex(commit)
+	n.pollMembers(servers)
+	if !n.ClockSettled() {
+		// commit an entry, so that the log clock follows the wall clocks that the members have just
+		// reported
+		n.proposer.RequestTick()
+	}
+	n.checkDiskSpace(servers)
+	n.checkDiskLatency(servers)
+	n.checkClockSkew()
+	if err := n.promoteNonvoter(commit); err != nil && n.ctx.Err() == nil {
+		n.log.Debug("promotion failed, will retry", "error", err)
+	}
+	return slices.ContainsFunc(servers, n.isAwaitingPromotion)
+}
+
+// Raft does not notice a bad disk, so the leader checks for three faults:
+//
+//   - Full: replication to a voter that is low on space is suspended (checkDiskSpace).
+//   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
+//   - Stalled: a leader whose append hangs stops sending heartbeats, so that another member
+//     is elected (transportAdapter.CheckSend).
+
+// lowDiskAdvice is the next step given in messages about low disk space.
+const lowDiskAdvice = "free disk space there, or start the member with a lower --min-free-disk"
+
+// checkDiskSpace suspends replication to each voter that has less than Options.MinFreeDisk free.
+// The voter needs its remaining space to store its term and vote, and to flush its head.
+//
+// If too few voters have enough space to form a quorum, replication continues and the leader
+// rejects new values instead. Commands that free disk space must still pass through the log.
+func (n *Node) checkDiskSpace(servers []raft.Server) {
+	first, err := n.logStore.FirstIndex()
+	if err != nil {
+		return // logStore stops the process when it cannot read the log
+	}
+	short := make(map[raft.ServerID]string)
+	var shortages []string
+	voters, withSpace := 0, 0
+	for _, s := range servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		h, responding := n.memberHealth.healthOf(s.ID)
+		if s.ID == n.localID {
+			h.Heartbeat, responding = n.HandleHeartbeat(), true
+		}
+		needs := cmp.Or(h.MinFreeDisk, n.o.MinFreeDisk)
+		if n.memberHealth.isReplicationSuspended(s.ID) && h.AppliedIndex < first {
+			// the voter needs a snapshot, which takes as much space as a second state file
+			needs += n.db.SizeBytes()
+		}
+		switch {
+		case !responding, n.needsUpgrade(s.ID):
+		case h.FreeDiskBytes < 0 || h.FreeDiskBytes >= needs:
+			withSpace++
+		default:
+			const mebibyte = 1 << 20
+			short[s.ID] = fmt.Sprintf("has %.1f MiB of disk free and needs %.1f MiB", float64(h.FreeDiskBytes)/mebibyte, float64(needs)/mebibyte)
+			shortages = append(shortages, roster.MemberID(s.ID)+" "+short[s.ID])
+		}
+	}
+	var full error
+	if len(short) > 0 && withSpace < voters/2+1 {
+		full = fmt.Errorf("%w: %s; %s", ErrDiskFull, strings.Join(shortages, ", "), lowDiskAdvice)
+	}
+	if n.memberHealth.setLowDisk(short, full) {
+		n.log.Warn("set of voters low on disk space changed", "voters", shortages, "refuses_values", full != nil)
+	}
+	if n.memberHealth.isReplicationSuspended(n.localID) {
+		n.tryLeadershipTransfer("")
+	}
+}
+
+// A slow disk on the leader delays every write, while one slow follower does not. So a leader
+// transfers leadership if its log appends take at least slowAppendThreshold, and a quorum of
+// followers appends minSpeedup times faster. Larger values keep a slow leader in place; smaller
+// values replace a leader whose disk is merely busy.
+const (
+	slowAppendThreshold = 100 * time.Millisecond
+	minSpeedup          = 5
+)
+
+// checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
+// quorum.
+func (n *Node) checkDiskLatency(servers []raft.Server) {
+	own := n.logStore.AppendLatency()
+	voters, faster := 0, 0
+	var fastest raft.ServerID
+	least := own / minSpeedup
+	for _, s := range servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		h, responding := n.memberHealth.healthOf(s.ID)
+		if !responding || h.DiskStalled || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
+			continue
+		}
+		faster++
+		if h.AppendTakes <= least {
+			fastest, least = s.ID, h.AppendTakes
+		}
+	}
+	if own < slowAppendThreshold || faster < voters/2+1 {
+		return
+	}
+	id := roster.MemberID(fastest)
+	n.log.Warn("leader's disk is slow, transferring leadership", "append", own, "hands_over_to", id, "its_append", least)
+	n.tryLeadershipTransfer(id)
+}
+
+// maxLeaderClockSkew is how far a leader's wall clock may deviate from the median wall clock of a
+// quorum. The limit is needed because the server uses the leader's wall clock, for example to check
+// the age of values. The log clock itself is unaffected by skew.
+const maxLeaderClockSkew = time.Minute
+
+// ClockSkewAt returns the clock skew of the member at address, and whether it is known. The leader
+// sends the result to that member; see HearClockSkew.
+func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
+	for _, s := range n.currentServers() {
+		if string(s.Address) == address {
+			return n.clockSkewMsOf(s.ID)
+		}
+	}
+	return 0, false
+}
+
+// HearClockSkew records how far this member's wall clock is from the median of a quorum, as
+// measured by the leader. The leader sends an offset rather than a time, because an offset stays
+// correct if the message is delayed.
+func (n *Node) HearClockSkew(ms int64) { n.clock.recordReportedSkew(ms) }
+
+// checkClockSkew runs on the leader. If the leader's wall clock is more than maxLeaderClockSkew off the
+// median, the leader rejects writes and transfers leadership to the voter with the median clock.
+func (n *Node) checkClockSkew() {
+	own, closest, ok := n.clock.skewFromMedian(n.otherVoterIDs())
+	off := ok && own.Abs() > maxLeaderClockSkew
+	if n.memberHealth.setClockSkewed(off) {
+		n.log.Warn("leader's clock skew crossed the limit", "skew", own, "refuses_values", off)
+	}
+	if !off || closest == "" {
+		return
+	}
+	id := roster.MemberID(raft.ServerID(closest))
+	if n.needsUpgrade(raft.ServerID(closest)) {
+		id = "" // the voter with the median clock is too old to lead, so try any other voter
+	}
+	n.tryLeadershipTransfer(id)
+}
+
+// ClockSettled reports, on the leader, whether the log clock has caught up with the wall clocks of
+// a quorum. Right after an outage, the log clock may still show the time at which the outage began.
+// Current values would then appear to be from the future.
+func (n *Node) ClockSettled() bool {
+	_, term := n.db.Applied()
+	return term == n.raft.CurrentTerm() && n.clock.hasCaughtUpWithQuorum(n.db.ClockMs())
+}

@@ -1,0 +1,212 @@
+package raftfsm
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// memberHealthTable holds the results of this member's health checks of its peers.
+type memberHealthTable struct {
+	mu                 sync.Mutex // guards the fields below
+	healthByID         map[raft.ServerID]peerHealth
+	commitIndexHistory []commitIndexSample      // recent commit indices of this term, oldest first
+	lowDiskMessages    map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
+	diskFullErr        error                    // error for writes while no quorum has disk space; otherwise nil
+	clockSkewed        bool                     // this leader's wall clock is more than maxLeaderClockSkew off the median
+}
+
+// peerHealth holds a member's last response to a health check, and counts the checks that have
+// failed since.
+type peerHealth struct {
+	Heartbeat
+	lastResponseAt   time.Time     // local time halfway through the last successful health check; zero before the first
+	roundTrip        time.Duration // smoothed round-trip time; see memberHealthTable.recordHealthCheck
+	missedCheckCount int           // number of consecutive failed health checks
+	firstMissAt      time.Time     // time of the first of the consecutive failed checks
+	hasWrongDataDir  bool          // the member responds, but not from the data directory with which it joined
+}
+
+// maxMissedChecks is the number of consecutive health checks that a member may miss, since a single
+// check can time out on a busy machine.
+const maxMissedChecks = 1
+
+// isResponding reports whether the member has responded recently, with the expected data directory.
+func (h *peerHealth) isResponding() bool {
+	age := time.Since(h.lastResponseAt)
+	return !h.hasWrongDataDir && age < maxHealthSampleAge && (h.missedCheckCount <= maxMissedChecks || age < healthCheckInterval)
+}
+
+// isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
+// frequent after an election, so the failures must also have lasted for a minimum time.
+func (h *peerHealth) isUnreachable() bool {
+	return !h.isResponding() && h.missedCheckCount > maxMissedChecks && time.Since(h.firstMissAt) >= healthCheckInterval/2
+}
+
+// recordHealthCheck records a successful health check. The stored round-trip time grows by at most
+// 50 % per check, so that one slow response from a busy machine is not mistaken for high network
+// latency.
+func (t *memberHealthTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.healthByID == nil {
+		t.healthByID = make(map[raft.ServerID]peerHealth)
+	}
+	h.roundTrip = min(h.roundTrip, max(t.healthByID[id].roundTrip, time.Millisecond)*3/2)
+	t.healthByID[id] = h
+}
+
+// recordMissedHealthCheck counts a failed health check.
+func (t *memberHealthTable) recordMissedHealthCheck(id raft.ServerID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.healthByID == nil {
+		t.healthByID = make(map[raft.ServerID]peerHealth)
+	}
+	h := t.healthByID[id]
+	if h.missedCheckCount++; h.missedCheckCount == 1 {
+		h.firstMissAt = time.Now()
+	}
+	t.healthByID[id] = h
+}
+
+// healthOf returns the health of a member, and whether it is responding.
+func (t *memberHealthTable) healthOf(id raft.ServerID) (peerHealth, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h := t.healthByID[id]
+	return h, h.isResponding()
+}
+
+func (t *memberHealthTable) reset() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, h := range t.healthByID {
+		// Keep the round-trip time, because a long round trip may be the cause of frequent leader
+		// changes.
+		t.healthByID[id] = peerHealth{roundTrip: h.roundTrip}
+	}
+	t.commitIndexHistory, t.lowDiskMessages, t.diskFullErr, t.clockSkewed = nil, nil, nil, false
+}
+
+// maxApplyLag is how long a voter may take to apply a committed entry before the alarm "behind" is
+// raised. Lag is measured in time, because under load a healthy member trails by thousands of
+// entries for a few milliseconds. A smaller value flags a member that has just restarted; a larger
+// value hides a slow member for longer.
+const maxApplyLag = 30 * time.Second
+
+// commitIndexSample is the commit index at a point in time.
+type commitIndexSample struct {
+	index     uint64
+	sampledAt time.Time
+}
+
+// recordCommitIndex adds a sample of the current commit index, and drops samples that are no longer
+// needed.
+func (t *memberHealthTable) recordCommitIndex(index uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	if k := len(t.commitIndexHistory); k > 0 && now.Sub(t.commitIndexHistory[k-1].sampledAt) < healthCheckInterval/2 {
+		return // the previous sample is recent enough; health checks are frequent while a member catches up
+	}
+	t.commitIndexHistory = append(t.commitIndexHistory, commitIndexSample{index, now})
+	for len(t.commitIndexHistory) > 1 && now.Sub(t.commitIndexHistory[1].sampledAt) >= maxApplyLag {
+		t.commitIndexHistory = t.commitIndexHistory[1:]
+	}
+}
+
+// minHealthyAppliedIndex returns the index that a healthy member must have applied by now, which is
+// the commit index of maxApplyLag ago. It returns 0 if that index is unknown.
+func (t *memberHealthTable) minHealthyAppliedIndex() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.commitIndexHistory) == 0 || time.Since(t.commitIndexHistory[0].sampledAt) < maxApplyLag {
+		return 0
+	}
+	return t.commitIndexHistory[0].index
+}
+
+// setLowDisk stores the result of checkDiskSpace, and reports whether it has changed. Changes of
+// wording alone do not count. The map short lists the voters that are low on disk space. The error
+// full is nil unless writes must be rejected.
+func (t *memberHealthTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	same := func(string, string) bool { return true }
+	changed = !maps.EqualFunc(t.lowDiskMessages, short, same) || (t.diskFullErr == nil) != (full == nil)
+	t.lowDiskMessages, t.diskFullErr = short, full
+	return changed
+}
+
+// diskFullError returns the error with which writes are rejected for lack of disk space, or nil.
+func (t *memberHealthTable) diskFullError() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.diskFullErr
+}
+
+// lowDiskMessage describes a voter's shortage of disk space, or returns "" if it has enough.
+func (t *memberHealthTable) lowDiskMessage(id raft.ServerID) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.lowDiskMessages[id]
+}
+
+// isReplicationSuspended reports whether replication to a voter is suspended because it is low on
+// disk space.
+func (t *memberHealthTable) isReplicationSuspended(id raft.ServerID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.diskFullErr == nil && t.lowDiskMessages[id] != ""
+}
+
+func (t *memberHealthTable) isClockSkewed() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.clockSkewed
+}
+
+func (t *memberHealthTable) setClockSkewed(skewed bool) (changed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	changed = t.clockSkewed != skewed
+	t.clockSkewed = skewed
+	return changed
+}
+
+// outdatedPeerSet records the members that need a snapshot and are too old to read it.
+type outdatedPeerSet struct {
+	mu           sync.Mutex               // guards termByMember
+	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
+}
+
+// add records that a member was found too old in the given term, and reports whether the record is
+// new.
+func (w *outdatedPeerSet) add(id raft.ServerID, term uint64) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.termByMember[id] >= term {
+		return false
+	}
+	if w.termByMember == nil {
+		w.termByMember = make(map[raft.ServerID]uint64)
+	}
+	w.termByMember[id] = term
+	return true
+}
+
+func (w *outdatedPeerSet) remove(id raft.ServerID) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.termByMember, id)
+}
+
+func (w *outdatedPeerSet) has(id raft.ServerID, term uint64) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	found, ok := w.termByMember[id]
+	return ok && found == term
+}

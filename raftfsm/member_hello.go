@@ -1,0 +1,229 @@
+package raftfsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+)
+
+// Outside Raft, members describe themselves to each other with Hello requests and health checks.
+
+// HandleHello responds to another member's Hello.
+func (n *Node) HandleHello(h Hello) Hello {
+	me := n.newHello()
+	// If the Hello comes from a leader and this directory is empty, an operator has run "dmt join"
+	// for this server. Remember the leader, in order to send it a join request.
+	if h.ClusterID != "" && h.LeaderAddress == h.Address && me.Empty {
+		n.leaderAddressToJoin.Store(&h.Address)
+	}
+	if h.ClusterID == "" || h.ClusterID != me.ClusterID {
+		return me
+	}
+	n.recordPeerAddress(h)
+	// A Hello from the leader may mean that this member's log has diverged. Remember the leader's
+	// address, so that the next eviction check compares the two logs.
+	if h.LeaderAddress == h.Address {
+		n.possiblyDivergedLeader.Store(&h.Address)
+	}
+	if h.History == me.History && h.Committed.Index > 0 {
+		me.Differs = n.divergence.checkPeerDiverged(roster.ServerID(h.ID, h.UUID), h.Committed)
+		me.Committed = n.divergence.fingerprintAt(h.Committed.Index)
+	}
+	return me
+}
+
+// newHello returns the Hello that describes this member.
+func (n *Node) newHello() Hello {
+	addr, _ := n.raft.LeaderWithID()
+	applied, _ := n.db.Applied()
+	return Hello{
+		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
+		ID: n.id, UUID: n.uuid, Address: n.o.Address,
+		ClusterID: n.ClusterID(), Empty: n.hasEmptyDataDir(), LeaderAddress: string(addr),
+		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
+	}
+}
+
+// hasEmptyDataDir reports whether the directory has no log and is not bound to a cluster.
+func (n *Node) hasEmptyDataDir() bool {
+	return n.raft.LastIndex() == 0 && n.ClusterID() == ""
+}
+
+// sendHellos sends the Hello me to all addresses concurrently, and returns the replies keyed by
+// dialed address.
+func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
+	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	var mu sync.Mutex // guards replies
+	replies := make(map[string]Hello)
+	for _, addr := range normaliseJoinAddresses(addrs) {
+		if addr == n.o.Address {
+			continue
+		}
+		wg.Go(func() {
+			r, err := n.o.Peers.Hello(ctx, addr, me)
+			if err != nil {
+				n.log.Debug("hello request failed", "address", addr, "error", err)
+				return // the caller sends another Hello on its next attempt
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			replies[addr] = r
+		})
+	}
+	wg.Wait()
+	return replies
+}
+
+// sendHelloToOthers sends a Hello to each address and returns the replies of other servers.
+func (n *Node) sendHelloToOthers(addrs []string) []Hello {
+	return n.repliesFromOthers(n.sendHellos(addrs, n.newHello()))
+}
+
+// repliesFromOthers returns the replies sorted by advertised address. It omits this member's own
+// replies, since it may have been dialed under another name.
+func (n *Node) repliesFromOthers(replies map[string]Hello) []Hello {
+	list := slices.SortedFunc(maps.Values(replies), func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
+	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.uuid })
+}
+
+// sendHelloToPeers sends a Hello to all known addresses, and returns the replies from members of this
+// cluster, keyed by dialed address.
+func (n *Node) sendHelloToPeers() map[string]Hello {
+	me := n.newHello()
+	// Hide the leader's address. A server with an empty directory would otherwise take this Hello
+	// as an invitation to join.
+	me.LeaderAddress = ""
+	replies := n.sendHellos(n.knownAddresses(), me)
+	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
+	for _, r := range replies {
+		n.recordPeerAddress(r)
+	}
+	return replies
+}
+
+// knownAddresses returns all addresses at which a member may be, with duplicates.
+func (n *Node) knownAddresses() []string {
+	list := append(n.addresses.advertisedAddresses(), n.o.Join...)
+	for _, s := range n.storedServers() {
+		list = append(list, string(s.Address), string(n.currentAddress(s)))
+	}
+	return list
+}
+
+// HandleHeartbeat responds to a health check.
+func (n *Node) HandleHeartbeat() Heartbeat {
+	applied, _ := n.db.Applied()
+	return Heartbeat{
+		ID: n.id, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
+		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.IsAppendStalled(), Formats: n.reportedFormats(),
+		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: n.logStore.AppendLatency(),
+		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
+	}
+}
+
+// requiredFreeDiskBytes returns the value that this member reports as Heartbeat.MinFreeDisk. The
+// value is normally Options.MinFreeDisk. It is larger after a snapshot from the current leader
+// could not be converted for lack of space.
+func (n *Node) requiredFreeDiskBytes() int64 {
+	if r := n.migrationDiskRequirement.Load(); r != nil && r.leaderTerm == n.raft.CurrentTerm() {
+		return r.neededBytes
+	}
+	return n.o.MinFreeDisk
+}
+
+// pollMembers sends a health check to all other members concurrently. It records the responses in
+// n.memberHealth and also returns them.
+func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
+	if n.o.Peers == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
+	defer cancel()
+	return pollOthers(&n.clusterView, servers, func(s raft.Server) (Heartbeat, bool) {
+		sentAt := time.Now()
+		h, err := n.fetchHeartbeat(ctx, s)
+		switch {
+		case errors.Is(err, errWrongDataDir):
+			n.memberHealth.recordHealthCheck(s.ID, peerHealth{lastResponseAt: time.Now(), hasWrongDataDir: true})
+			return h, false
+		case err != nil:
+			n.log.Debug("heartbeat request failed", "id", roster.MemberID(s.ID), "answered", h.ID, "error", err)
+			n.memberHealth.recordMissedHealthCheck(s.ID)
+			return h, false
+		}
+		roundTrip := time.Since(sentAt)
+		n.memberHealth.recordHealthCheck(s.ID, peerHealth{Heartbeat: h, lastResponseAt: sentAt.Add(roundTrip / 2), roundTrip: roundTrip})
+		n.clock.addSample(string(s.ID), h.WallMs, sentAt)
+		if n.raft.State() == raft.Leader && h.History == n.Identity().History &&
+			(n.divergence.checkPeerDiverged(s.ID, h.Committed) || n.checkPeerAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
+			// The member's log has diverged. Send it a Hello, which makes it compare its log
+			// with the leader's and stop.
+			me := n.newHello()
+			me.Committed = n.divergence.fingerprintAt(h.Committed.Index)
+			if _, err := n.o.Peers.Hello(ctx, string(s.Address), me); err != nil {
+				// The next health check sends the Hello again.
+				n.log.Debug("hello request failed", "address", string(s.Address), "error", err)
+			}
+		}
+		return h, true
+	})
+}
+
+// checkPeerAheadOfLeader reports whether a peer has applied more entries than this leader has in
+// its log. Such a peer is marked as diverged. Before that, the leader confirms that it still leads,
+// because it is normal for a deposed leader to lack entries.
+func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID, applied uint64) bool {
+	term, last := n.raft.CurrentTerm(), n.raft.LastIndex()
+	if applied <= last {
+		return false
+	}
+	if r, err := n.ReadIndex(ctx); err != nil || r.Term != term {
+		return false
+	}
+	id := roster.MemberID(server)
+	n.divergence.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.id, last))
+	return true
+}
+
+// isUnreachable reports whether a server fails this member's health checks.
+func (n *Node) isUnreachable(s raft.Server) bool {
+	h, _ := n.memberHealth.healthOf(s.ID)
+	return h.isUnreachable()
+}
+
+// Members returns the members in the latest configuration, sorted by ID.
+func (n *Node) Members() []Member {
+	_, leader := n.raft.LeaderWithID()
+	var list []Member
+	for _, s := range n.currentServers() {
+		m := roster.Describe(s)
+		m.Leader = s.ID == leader
+		h, ok := n.memberHealth.healthOf(s.ID)
+		if s.ID == n.localID {
+			h.Heartbeat, ok = n.HandleHeartbeat(), true
+		}
+		if ok {
+			m.AppliedIndex, m.Reachable, m.FreeDiskBytes, m.Version = h.AppliedIndex, true, h.FreeDiskBytes, h.Version
+			m.Formats = h.Formats
+			if ms, known := n.clockSkewMsOf(s.ID); known {
+				m.ClockSkewMs, m.ClockKnown = ms, true
+			}
+		}
+		list = append(list, m)
+	}
+	slices.SortFunc(list, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
+	return list
+}
