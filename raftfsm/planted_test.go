@@ -17,7 +17,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		bug:    "status, rejected = dedup.Applied, b.Refused",
 	},
 	{
-		name: "each member uses its own clock", file: "storage/retention.go",
+		name: "each member uses its own clock", file: "storage/clock.go",
 		before: "before := s.clockMs",
 		bug:    "ms = time.Now().UnixMilli()",
 	},

@@ -74,54 +74,6 @@ func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 	}
 }
 
-// Configuration returns the last Raft configuration passed to SetConfiguration, or nil.
-func (db *DB) Configuration() []byte {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.raftConfig.encoded
-}
-
-// ConfigurationIndex returns the index with which Configuration was set, or 0 if there is none.
-func (db *DB) ConfigurationIndex() uint64 {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.raftConfig.index
-}
-
-// Applied returns index and term of the last entry that was applied.
-func (db *DB) Applied() (index, term uint64) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.appliedState.index, db.appliedState.term
-}
-
-// ClockMs returns the log clock, in unix milliseconds.
-func (db *DB) ClockMs() int64 {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.appliedState.clockMs
-}
-
-// Cluster returns the cluster settings, and false before KindInit has been applied.
-func (db *DB) Cluster() (Cluster, bool) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.cluster, db.cluster.ID != ""
-}
-
-// currentCatalogue returns the catalogue, which Replace may replace at any time.
-func (db *DB) currentCatalogue() *catalogue {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.catalogue
-}
-
-// indexWaiter is a pending WaitApplied call. appliedCh is closed once index is applied.
-type indexWaiter struct {
-	index     uint64
-	appliedCh chan struct{}
-}
-
 // WaitApplied returns once the entry at index is applied.
 func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	db.mu.Lock()
@@ -145,9 +97,48 @@ func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	}
 }
 
-// HeadBytes returns the size of the current head and the size that triggers a flush.
-func (db *DB) HeadBytes() (current, limit int64) {
+// Backpressure bounds the memory of the head. The leader rejects writes before they enter the log
+// when its head exceeds overloadFactor times the limit (see Overloaded). A follower with a slower
+// disk cannot reject committed entries. Its Apply instead blocks until the running flush ends, once
+// the head exceeds blockingFactor times the limit. This delays the state machine but does not
+// change its result.
+const (
+	overloadFactor = 2
+	blockingFactor = 4
+)
+
+// isHeadBackedUp reports whether the head exceeds the given multiple of its size limit while the
+// next flush cannot start. A running flush, compaction or maintenance transaction blocks the next
+// flush. DB.mu is held.
+func (db *DB) isHeadBackedUp(times int64) bool {
+	return (db.frozenHead != nil || db.maintenanceRunning) && db.currentHead.totalBytes() > times*db.headLimitBytes
+}
+
+// Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice
+// its limit while a flush, maintenance or compaction is running. The caller should stop proposing
+// writes.
+func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.currentHead.totalBytes(), db.headLimitBytes
+	return db.isHeadBackedUp(overloadFactor)
+}
+
+// waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
+func (db *DB) waitForHeadCapacity() {
+	for {
+		db.mu.Lock()
+		if db.stoppedError() != nil || !db.isHeadBackedUp(blockingFactor) {
+			db.mu.Unlock()
+			return
+		}
+		if db.headHasCapacity == nil {
+			db.headHasCapacity = make(chan struct{})
+		}
+		drained := db.headHasCapacity
+		db.mu.Unlock()
+		select {
+		case <-drained:
+		case <-db.stopped:
+		}
+	}
 }

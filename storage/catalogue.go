@@ -1,9 +1,13 @@
 package storage
 
 import (
+	"cmp"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -132,26 +136,6 @@ func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
 	return c.nodeNumbersByID.Find(id, c.nodes.ID)
 }
 
-// ChangedAt returns the index of the last log entry that ingested, deleted or quarantined values of
-// the metric, with any resource labels. The result is at least the applied index at which the state
-// file was opened or installed. An empty metric means any metric. Expiry does not count as a
-// change.
-func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if err := db.stoppedError(); err != nil {
-		return 0, err
-	}
-	if metric == "" {
-		return db.catalogue.lastChangeLogIndex, nil
-	}
-	changed := db.catalogue.appliedIndexAtOpen
-	for _, m := range db.catalogue.metricsAndShadows(metric) {
-		changed = max(changed, m.lastChangeLogIndex)
-	}
-	return changed, nil
-}
-
 // recordMetricChange records that the entry at index changed the values of a metric.
 func (c *catalogue) recordMetricChange(metric string, index uint64) {
 	for _, m := range c.metricsAndShadows(window.Metric(metric)) {
@@ -204,17 +188,340 @@ func (c *catalogue) dropSeries(m *metric) {
 
 func metricName(m *metric) string { return window.Metric(m.name).Name() }
 
-// Knows reports whether the metric has values, whether the node has ever had values, and whether
-// the series has ever had values. Quarantined values count; liveness reports do not.
-func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	n, node := db.catalogue.nodeNumber(nodeID)
-	node = node && db.catalogue.nodesWithValues.Has(n)
-	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
-		if m := db.catalogue.metricsByName[name]; m != nil && !m.nodesWithValues.Empty() {
-			metric, series = true, series || node && m.nodesWithValues.Has(n)
+// maxAmbiguousLabels limits how many labels of a selector are looked up both as ordinary labels and
+// as resource labels. Each such label doubles the number of lookups. Above the limit, all metrics
+// of the name are matched one by one.
+const maxAmbiguousLabels = 5
+
+// metricFamily holds the metrics that share a name. The quarantined values of a name form a
+// separate family. Its slices are append-only, so a copy taken under the lock can be read without
+// it.
+type metricFamily struct {
+	name    string
+	metrics []*metric // sorted by metric number
+
+	// metricsByNonResourceLabels holds the metrics that have resource labels. The key is the metric
+	// with its resource labels removed.
+	metricsByNonResourceLabels map[window.Metric][]*metric
+	// resourceLabels holds the names of the family's resource labels, without the prefix.
+	resourceLabels map[string]bool
+
+	// labelIndexes holds one index per label name, as returned by selectableLabels. It is nil if
+	// the family has fewer than minMetricsForLabelIndex metrics. Empty values are not listed,
+	// because selectors treat them as an absent label.
+	labelIndexes map[string]*index.Postings
+	// These two maps speed up listings of label names and label values. Each maps a label name to
+	// indexes into the metrics field. Both are nil if labelIndexes is nil.
+	//
+	// metricIndexesByLabelName lists the metrics that have the label, under the label's stored
+	// name. metricIndexesByEmptyLabel lists the metrics whose value for the label is "", under each
+	// name that selectableLabels returns.
+	metricIndexesByLabelName, metricIndexesByEmptyLabel map[string][]uint32
+	// lowResolutionMetrics lists the metrics in which a delete or quarantine has reduced, or is
+	// about to reduce, the resolution of fleet rows.
+	lowResolutionMetrics []*metric
+	// gapSpans is the union of the gapSpans of the metrics.
+	gapSpans []window.Span
+
+	livenessNodeGroups index.RunSet // groups of 64 nodes in which a metric of the family may have a liveness row
+	// number of metrics with an open series: one that was written recently and has not ended
+	activeMetricCount int
+
+	totalSets       []*totalSet // this name's sets of totals, including the sets no longer in use
+	needsTotalsPlan bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan
+
+	// These fields track the nodes and series that this metric name ever had. The number of series
+	// per node decides whether the name's total gets node rows.
+	nodes                  index.RunSet
+	seriesCount, nodeCount int
+}
+
+// nameWithLabels returns the metric's name and labels, without the prefix that marks a metric of
+// quarantined values.
+func (m *metric) nameWithLabels() window.Metric {
+	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
+}
+
+func compareMetricNumbers(a, b *metric) int { return cmp.Compare(a.number, b.number) }
+
+func compareMetricTexts(a, b *metric) int { return strings.Compare(a.name, b.name) }
+
+// addToFamily registers a new metric under its name, in the label index, and in the totals that
+// must include it.
+func (c *catalogue) addToFamily(m *metric) {
+	if c.familiesByName == nil {
+		c.familiesByName, c.escapedNames = make(map[string]*metricFamily), make(map[string][]string)
+	}
+	name := window.Metric(m.name).Name()
+	f := c.familiesByName[name]
+	if f == nil {
+		f = &metricFamily{name: name}
+		c.familiesByName[name] = f
+	}
+	m.family, m.indexInFamily = f, uint32(len(f.metrics))
+	f.metrics = append(f.metrics, m)
+	f.indexLabels()
+	c.indexEscapedNames(m)
+	c.addToTotals(m)
+	c.requestTotalsPlan(f)
+	m.unit = m.nameWithLabels().Unit()
+	plain := m.nameWithLabels().WithoutResource()
+	if plain == m.nameWithLabels() {
+		return
+	}
+	if f.metricsByNonResourceLabels == nil {
+		f.metricsByNonResourceLabels, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
+	}
+	f.metricsByNonResourceLabels[plain] = append(f.metricsByNonResourceLabels[plain], m)
+	for _, l := range m.nameWithLabels().Labels() {
+		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok {
+			f.resourceLabels[short] = true
 		}
 	}
-	return metric, node, series
+}
+
+// metricsNamed returns the metrics of a name, sorted by number. Prefix the name with
+// rows.ShadowMark to get the metrics that hold its quarantined values.
+func (c *catalogue) metricsNamed(name string) []*metric {
+	if f := c.familiesByName[name]; f != nil {
+		return slices.Clip(f.metrics)
+	}
+	return nil
+}
+
+// metricsWithAnyResourceLabels returns the metric that text names, and all its variants with
+// additional resource labels. The result is sorted by metric number. Pass rows.ShadowMark as prefix
+// to get their shadow metrics instead.
+func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metric) []*metric {
+	f := c.familiesByName[prefix+text.Name()]
+	if f == nil {
+		return nil
+	}
+	var found []*metric
+	lookUp := func(plain window.Metric) {
+		if m := c.metricsByName[prefix+string(plain)]; m != nil {
+			found = append(found, m)
+		}
+		found = append(found, f.metricsByNonResourceLabels[plain]...)
+	}
+	plain := text.WithoutResource()
+	var ambiguous []string
+	if len(f.resourceLabels) > 0 {
+		for _, l := range plain.Labels() {
+			if f.resourceLabels[l.Name] {
+				ambiguous = append(ambiguous, l.Name)
+			}
+		}
+	}
+	if len(ambiguous) > maxAmbiguousLabels {
+		found = slices.Clone(f.metrics)
+	} else {
+		for subset := range 1 << len(ambiguous) {
+			lookUp(withoutLabels(plain, ambiguous, subset))
+		}
+		slices.SortFunc(found, compareMetricNumbers)
+	}
+	if plain == text && len(ambiguous) == 0 {
+		return found // the requested metric has no resource label to filter by
+	}
+	sel := parseSelector(text)
+	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
+}
+
+// metricsAndShadows returns a metric, its variants with additional resource labels, and the shadow
+// metrics of all of these.
+func (c *catalogue) metricsAndShadows(text window.Metric) []*metric {
+	return append(c.metricsWithAnyResourceLabels("", text), c.metricsWithAnyResourceLabels(rows.ShadowMark, text)...)
+}
+
+// withoutLabels returns m without some of the named labels: bit i of subset removes names[i].
+func withoutLabels(m window.Metric, names []string, subset int) window.Metric {
+	if subset == 0 {
+		return m
+	}
+	labels := slices.DeleteFunc(m.Labels(), func(l window.Label) bool {
+		i := slices.Index(names, l.Name)
+		return i >= 0 && subset&(1<<i) != 0
+	})
+	rest, _ := window.NewMetric(m.Name(), labels...) // removing labels cannot make a valid metric invalid
+	return rest
+}
+
+// parseSelector parses a metric text as a selector. An invalid text gives a selector that matches
+// nothing.
+func parseSelector(text window.Metric) window.Selector {
+	sel, _ := window.ParseSelector(string(text))
+	return sel
+}
+
+// extendValueSpan widens the valueSpan of the metric, and of the totals that include it, to enclose
+// s.
+func (m *metric) extendValueSpan(s window.Span) {
+	if s.Empty() || m.valueSpan.From <= s.From && s.To <= m.valueSpan.To {
+		return
+	}
+	m.valueSpan = enclosingSpan(m.valueSpan, s)
+	for _, t := range m.containingTotals {
+		t.extendValueSpan(s)
+	}
+}
+
+// extendLiveTimeBounds widens the time bounds of a metric and a node to cover a span in which their
+// series was live.
+func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
+	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
+	m.liveSpan = enclosingSpan(m.liveSpan, span)
+	c.nodeTimeBounds.Widen(node, span.From, span.To-1)
+}
+
+// addGapSpans records that the metric may have gap rows for the given spans.
+func (m *metric) addGapSpans(spans ...window.Span) {
+	for _, s := range spans {
+		m.gapSpans, m.family.gapSpans = spanset.Add(m.gapSpans, s), spanset.Add(m.family.gapSpans, s)
+	}
+}
+
+// addLivenessNodeGroups adds to groups the numbers of all liveness rows that the metric may have.
+// Row n covers the nodes 64n to 64n+63. The result includes nodes without values: those that sent
+// only liveness reports, and those whose values were quarantined or deleted.
+func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
+	for first, last := range m.nodesWithValues.Runs {
+		for group := first / rows.GroupSize; group <= last/rows.GroupSize; group++ {
+			groups.Add(group)
+		}
+	}
+	m.nodeGroupsWithOnlyLiveness.AddTo(groups)
+	for group := range m.recentSeries.seriesByNodeGroup {
+		groups.Add(group)
+	}
+}
+
+// enclosingSpan returns the smallest span that contains a and b.
+func enclosingSpan(a, b window.Span) window.Span {
+	switch {
+	case a.Empty():
+		return b
+	case b.Empty():
+		return a
+	}
+	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
+}
+
+// allTime spans every valid timestamp.
+var allTime = window.Span{From: window.MinTime, To: window.MaxTime}
+
+// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine applies to,
+// sorted by number. The text argument is the metric named in the request. Pass rows.ShadowMark as
+// prefix to get their shadow metrics instead.
+func (c *catalogue) metricsAffectedByRemoval(prefix, text string, format ClusterFormat) []*metric {
+	if format >= ClusterFormat2 {
+		return c.metricsWithAnyResourceLabels(prefix, window.Metric(text))
+	}
+	if m := c.metricsByName[prefix+text]; m != nil {
+		return []*metric{m}
+	}
+	return nil
+}
+
+// encodeMatchingNodes returns the encoded set of the nodes that match the patterns. A nil set
+// stands for all nodes. The boolean is false if no node matches.
+func (c *catalogue) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
+	nodes, err := window.CompileNodes(patterns)
+	if err != nil || nodes.All() { // checkEntry has already validated the patterns
+		return nil, err == nil
+	}
+	var chosen []uint32
+	for n := range c.nodes.Len() {
+		if nodes.Match(c.nodes.ID(n)) {
+			chosen = append(chosen, n)
+		}
+	}
+	if len(chosen) == 0 {
+		return nil, false
+	}
+	return rows.AppendNodeSet(nil, chosen), true
+}
+
+// minMetricsForLabelIndex is the number of metrics that a name needs to get a label index. With
+// fewer metrics, matching each metric is as fast, and saves some KiB per name.
+const minMetricsForLabelIndex = 8
+
+// selectableLabels returns the labels of a metric under every name by which a selector
+// can refer to them: a resource label also without its prefix, unless an ordinary label
+// has that name.
+func selectableLabels(m window.Metric) []window.Label { return withUnprefixedLabelNames(m.Labels()) }
+
+// labelValue returns the value of a label, and whether it is present.
+func labelValue(labels []window.Label, name string) (value string, ok bool) {
+	for _, l := range labels {
+		if l.Name == name {
+			return l.Value, true
+		}
+	}
+	return "", false
+}
+
+// valueOrEmpty returns the value of a label, or "" if it is absent.
+func valueOrEmpty(labels []window.Label, name string) string {
+	value, _ := labelValue(labels, name)
+	return value
+}
+
+// withUnprefixedLabelNames appends a copy of each resource label without its prefix, unless an
+// ordinary label has that name.
+func withUnprefixedLabelNames(labels []window.Label) []window.Label {
+	for _, l := range labels {
+		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)
+		if ok && short != "" && !slices.ContainsFunc(labels, func(o window.Label) bool { return o.Name == short }) {
+			labels = append(labels, window.Label{Name: short, Value: l.Value})
+		}
+	}
+	return labels
+}
+
+// indexLabels brings the label index up to date with f.metrics.
+func (f *metricFamily) indexLabels() {
+	if len(f.metrics) < minMetricsForLabelIndex {
+		return
+	}
+	next := len(f.metrics) - 1
+	if f.labelIndexes == nil {
+		f.labelIndexes, next = make(map[string]*index.Postings), 0
+		f.metricIndexesByLabelName, f.metricIndexesByEmptyLabel = make(map[string][]uint32), make(map[string][]uint32)
+	}
+	for ; next < len(f.metrics); next++ {
+		labels := f.metrics[next].nameWithLabels().Labels()
+		for _, l := range labels {
+			f.metricIndexesByLabelName[l.Name] = append(f.metricIndexesByLabelName[l.Name], uint32(next))
+		}
+		for _, l := range withUnprefixedLabelNames(labels) {
+			if l.Value == "" {
+				f.metricIndexesByEmptyLabel[l.Name] = append(f.metricIndexesByEmptyLabel[l.Name], uint32(next))
+				continue
+			}
+			if f.labelIndexes[l.Name] == nil {
+				f.labelIndexes[l.Name] = new(index.Postings)
+			}
+			f.labelIndexes[l.Name].Add(l.Value, uint32(next))
+		}
+	}
+}
+
+// escapedRune matches the form in which ingestion stores a character of a name that is not ASCII.
+var escapedRune = regexp.MustCompile(`_u([a-f][0-9a-f]|[1-9a-f][0-9a-f]{2,4})_`)
+
+// indexEscapedNames adds the name and the label names of a new metric to c.escapedNames.
+func (c *catalogue) indexEscapedNames(m *metric) {
+	if !escapedRune.MatchString(m.name) {
+		return
+	}
+	add := func(name string) {
+		if old := escapedRune.ReplaceAllString(name, "_"); old != name && !slices.Contains(c.escapedNames[old], name) {
+			c.escapedNames[old] = append(c.escapedNames[old], strings.Clone(name))
+		}
+	}
+	add(m.nameWithLabels().Name())
+	for _, l := range selectableLabels(m.nameWithLabels()) {
+		add(l.Name)
+	}
 }

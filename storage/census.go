@@ -33,101 +33,9 @@ const (
 // of log clock.
 func isRecentlyWritten(written, now int64) bool { return now-written <= aliveSeconds/60 }
 
-// Census holds the counts that the cardinality limits apply to.
-//
-// A series is live if it had an unexpired value or liveness report in the last hour and has not
-// ended. A series that never had a value is not counted.
-//
-// A metric or node is live while it has a live series. If it also has silent series, it may stay
-// counted for up to an hour after its last live series ends.
-type Census struct {
-	Producers int // number of client producers; may include some that expired in the last hour
-	Metrics   int // live metrics
-	Nodes     int // live nodes
-	Series    int // live series
-}
-
-// Census returns the current numbers of producers and of live metrics, nodes and series.
-//
-// A backfill changes this for an hour after it adds a series. Census then counts the metrics, nodes
-// and series that were live at the time of the backfilled data. That lets status and alarms show a
-// limit that is rejecting old data.
-func (db *DB) Census() Census {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.census()
-}
-
-// CensusAt returns the numbers of metrics, nodes and series that were live at t, in Unix seconds.
-// The cardinality limits use them to admit a new series whose data has that timestamp. A later t
-// never gives higher counts.
-//
-// CensusAt considers the series that were written in the last hour of log clock and have not ended.
-// It counts those whose newest value or liveness report is no older than t minus one hour.
-func (db *DB) CensusAt(t int64) Census {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.censusAt(t)
-}
-
-func (db *DB) census() Census { return db.censusAt(db.censusReferenceTime()) }
-
-// censusReferenceTime returns the time for which Census reports its counts. That is the timestamp
-// of recently backfilled data, or else window.MaxTime.
-func (db *DB) censusReferenceTime() int64 {
-	if b := db.catalogue.recentSeries.lastBackfilledSeries; b.minute != 0 && isRecentlyWritten(b.minute, db.appliedState.clockMs/60_000) {
-		return b.dataTime
-	}
-	return window.MaxTime
-}
-
-func (db *DB) censusAt(t int64) Census {
-	a, from := &db.catalogue.recentSeries, db.oldestTimeCountedAsLive(t)
-	return Census{
-		Producers: db.producers.ClientCount(),
-		Metrics:   a.metricLastActiveTimes.CountSince(from), Nodes: a.nodeLastActiveTimes.CountSince(from), Series: a.seriesLastActiveTimes.CountSince(from),
-	}
-}
-
 // AliveFrom returns the start of the hour before t. A series counts as live at t only if it has a
 // value or liveness report from then on. Both times are in Unix seconds.
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
-
-func (db *DB) oldestTimeCountedAsLive(t int64) int64 {
-	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.currentLivenessLogTime().retentionCutoff)
-}
-
-// Labelled returns the number of live label sets of a metric name, as counted by Census.
-func (db *DB) Labelled(name string) int {
-	db.mu.RLock()
-	t := db.censusReferenceTime()
-	db.mu.RUnlock()
-	return db.LabelledAt(name, t)
-}
-
-// LabelledAt returns the number of label sets of a metric name that were live at time t, as counted
-// by CensusAt.
-func (db *DB) LabelledAt(name string, t int64) int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if counts := db.catalogue.recentSeries.lastActiveTimesByName[name]; counts != nil {
-		return counts.CountSince(db.oldestTimeCountedAsLive(t))
-	}
-	return 0
-}
-
-// MostLabelled returns the name with the most metrics among those that Census counts.
-func (db *DB) MostLabelled() (name string, metrics int) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	from := db.oldestTimeCountedAsLive(db.censusReferenceTime())
-	for n, counts := range db.catalogue.recentSeries.lastActiveTimesByName {
-		if count := counts.CountSince(from); count > metrics || count == metrics && n < name {
-			name, metrics = n, count
-		}
-	}
-	return name, metrics
-}
 
 // recentSeriesIndex is the index of recently written series.
 type recentSeriesIndex struct {
@@ -412,50 +320,6 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 		}
 	}
 	x.metricsByNode.Evict(now, x.openSeriesCounts.hasNode)
-}
-
-// Liveness reports can create series that never have a value. The Census omits these series, so
-// that they cannot use up the limits of series with values. The Tracked type has separate counts
-// that limit them. Those counts are not replicated either.
-
-// Tracked holds the numbers of open series, and of the metrics and nodes that have an open series.
-// A series is open if it was written in about the last hour of log clock and has not ended. It need
-// not have values.
-type Tracked struct{ Metrics, Nodes, Series int }
-
-// Tracked returns the counts that limit how many new series liveness reports may create.
-func (db *DB) Tracked() Tracked {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	t := &db.catalogue.recentSeries.openSeriesCounts
-	return Tracked{Metrics: t.metricCount, Nodes: len(t.seriesCountByNode), Series: t.seriesCount}
-}
-
-// TrackedLabelled returns the number of active label sets of the metric's name. A label set is
-// active if one of its series was written recently and has not ended; see Tracked.
-func (db *DB) TrackedLabelled(metric window.Metric) int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if f := db.catalogue.familiesByName[metric.Name()]; f != nil {
-		return f.activeMetricCount
-	}
-	return 0
-}
-
-// Tracks reports whether the metric, the node and their series are already included in the counts
-// of Tracked. It returns true for all three if the series ever had values, because the limits
-// always accept such a series.
-func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	m := db.catalogue.metricsByName[metricName]
-	n, named := db.catalogue.nodeNumber(nodeID)
-	if m != nil && named {
-		if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() || m.nodesWithValues.Has(n) {
-			return true, true, true
-		}
-	}
-	return m != nil && m.recentSeries.openSeriesCount > 0, named && db.catalogue.recentSeries.openSeriesCounts.hasNode(n), false
 }
 
 // openSeriesCounts counts the recently written series that have not ended, with or without values.

@@ -9,6 +9,45 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+const (
+	// A log clock that advances by more than maxClockStep in one entry may be wrong, and expiry
+	// cannot be undone. Such a jump suspends expiry until an operator accepts it, or until the
+	// clock has advanced by clockJumpProbation in smaller steps. A larger maxClockStep tolerates
+	// longer downtime, but trusts worse clocks.
+	maxClockStep       = time.Hour
+	clockJumpProbation = 24 * time.Hour
+)
+
+// advanceClock updates the log clock and the expiry clock from an entry's timestamp.
+func (s *state) advanceClock(ms int64) {
+	before := s.clockMs
+	s.clockMs = max(before, ms)
+	switch {
+	case before != 0 && s.clockMs-before > maxClockStep.Milliseconds(): // 0 means that this is the first entry
+		s.expirySuspendedAtMs = s.clockMs
+	case s.clockMs-s.expirySuspendedAtMs >= clockJumpProbation.Milliseconds():
+		s.expirySuspendedAtMs = 0
+	}
+	if s.expirySuspendedAtMs == 0 {
+		s.expiryClockMs = s.clockMs
+	}
+	s.forgetRewindIfCaughtUp()
+}
+
+// cutoffsFor returns the retention cutoffs that the given tiers would have at the current expiry
+// clock. No returned cutoff is earlier than the current one.
+func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
+	now := s.expiryClockMs / 1000
+	if s.expiryClockMs%1000 < 0 {
+		now--
+	}
+	node, fleet := tiers.Horizons(now)
+	for i := range node {
+		node[i], fleet[i] = max(node[i], s.cutoffs.nodeRows[i]), max(fleet[i], s.cutoffs.fleetRows[i])
+	}
+	return retentionCutoffs{node, fleet}
+}
+
 // KindSetClock rewinds a log clock that followed wrong wall clocks into the future. Guarantees
 // given while the clock was ahead must still hold, so three things do not move back:
 //
@@ -35,17 +74,6 @@ const maxClockRewind = dedup.SeenHorizon - 24*time.Hour
 
 // errClockNotAhead rejects a rewind to a time that is not in the log clock's past.
 var errClockNotAhead = errors.New("the log clock can only be set back, and the requested time is not earlier; the clock moves forward by itself")
-
-// CheckSetClock returns an error if the log clock cannot be rewound to ms now. A KindSetClock entry
-// takes effect only if this check passes at its index.
-func (db *DB) CheckSetClock(ms int64) error {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if db.cluster.ID == "" {
-		return ErrNotInitialised
-	}
-	return db.appliedState.checkSetClock(ms)
-}
 
 func (s *state) checkSetClock(ms int64) error {
 	if ms >= s.clockMs {
@@ -95,14 +123,12 @@ func (s *state) producerLastActiveMs(b *Batch) int64 {
 	return max(s.clockMs, min(b.SeenMs, s.peakClockMs))
 }
 
-// KeptFrom returns the oldest retention cutoff of node rows, in Unix seconds, or window.MinTime if
-// nothing has expired. Older values must be rejected.
-func (db *DB) KeptFrom() int64 {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	cutoffs := db.appliedState.cutoffs.nodeRows
-	if len(cutoffs) == 0 {
-		return window.MinTime
+// currentLivenessLogTime returns the log clock and retention cutoff for liveness events that are
+// applied now. Liveness has the same retention as node rows.
+func (s *state) currentLivenessLogTime() livenessLogTime {
+	clock := livenessLogTime{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
+	if n := len(s.cutoffs.nodeRows); n > 0 {
+		clock.retentionCutoff = s.cutoffs.nodeRows[n-1]
 	}
-	return cutoffs[len(cutoffs)-1]
+	return clock
 }

@@ -124,27 +124,3 @@ func readCoarseSpans(r *binread.Reader) (l coarseSpanList) {
 	}
 	return l
 }
-
-// News coalesces list and returns the coarse spans that are not recorded yet. A batch may repeat
-// the same span for thousands of sketches.
-func (db *DB) News(list []Coarse) (news []Coarse) {
-	if len(list) == 0 {
-		return nil // most batches have no coarse values
-	}
-	joined := coarseSpanList(slices.Clone(list)).coalesce(0)
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	for _, c := range joined {
-		if !db.appliedState.coarseSpans.covers(c) {
-			news = append(news, c)
-		}
-	}
-	return news
-}
-
-// Coarse returns the recorded spans of coarse values.
-func (db *DB) Coarse() []Coarse {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return slices.Clone(db.appliedState.coarseSpans)
-}

@@ -57,22 +57,3 @@ func readDeleteHistory(r *binread.Reader) (h deleteHistory) {
 	}
 	return h
 }
-
-// Exclusions returns the active quarantines and releases of a metric name in log order, and then its
-// recorded deletes. A value was excluded on purpose if the last entry that selects it is no release.
-// The Metric of a delete may be a selector of the form name{*}. The caller must not modify Nodes.
-func (db *DB) Exclusions(name string) (list []Quarantine) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	for _, r := range db.appliedState.quarantineRules {
-		if r.isActive() && window.Metric(r.Metric).Name() == name {
-			list = append(list, r.Quarantine)
-		}
-	}
-	for _, d := range db.appliedState.pastDeletes {
-		if window.Metric(d.Metric).Name() == name {
-			list = append(list, Quarantine{Deletion: d})
-		}
-	}
-	return list
-}

@@ -1,12 +1,15 @@
 package storage
 
 import (
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -95,6 +98,77 @@ type Entry struct {
 	Verification [16]byte
 	// Format is the payload of KindFormat.
 	Format ClusterFormat
+}
+
+// MarkKey identifies a mark. It is derived from a hash of the stream's identity.
+type MarkKey = [16]byte
+
+// Mark is a compare-and-swap update of a replicated key-value record. The main use of such records
+// is a stream's checkpoint, for example the last point of a cumulative histogram. Streams need them
+// because their points have no sequence numbers.
+type Mark struct {
+	Key MarkKey
+	// Before is the MarkHash of the expected current value, or 0 if the mark must not exist.
+	Before uint64
+	// Value is the new value, of at most MaxMarkBytes. An empty value deletes the mark.
+	Value []byte
+}
+
+// Marked is an atomic write of deltas and mark updates. It is applied only if every mark still has
+// its expected value. A write that changes a mark is therefore ingested once, because its retries
+// fail that comparison.
+type Marked struct {
+	Marks  []Mark
+	Deltas []Delta
+
+	// The fields below need ClusterFormat2.
+
+	// Sender updates the record of the stream's sender, by compare-and-swap. The comparison also
+	// passes if the record already has the new value. The record is removed together with the
+	// sender's last stream.
+	Sender *Mark
+	// Family, if not 0, is the hash of a family of streams: streams that differ only in their
+	// senders' attributes. The write is then applied only if that family has exactly FamilySize
+	// streams.
+	Family     uint64
+	FamilySize uint32
+	// Forget is true if this write deletes checkpoints to evict their streams, rather than to move
+	// them to another key. An eviction raises the time that DB.ForgottenMs returns.
+	Forget bool
+	// Reports take effect after Deltas.
+	Reports []SeriesReport
+}
+
+// Format returns the cluster format that m needs.
+func (m *Marked) Format() ClusterFormat {
+	if slices.ContainsFunc(m.Deltas, func(d Delta) bool { return d.GapSeconds > 0 }) {
+		return ClusterFormat7
+	}
+	if m.Sender != nil || m.Family != 0 || m.Forget || len(m.Reports) > 0 {
+		return ClusterFormat2
+	}
+	return ClusterFormat1
+}
+
+// SeriesReport is a liveness report. It states that a series was live without new values, or that
+// the series has ended. Reports may arrive repeatedly and in any order.
+//
+// From ClusterFormat6 on, reporting a live series adds its metric and node to the catalogue. The
+// leader must therefore validate both names and check the limits first. In all other cases, a
+// report for an unknown metric or node is ignored.
+type SeriesReport struct {
+	Metric, Node string
+	// At is the start of the base bucket that the report falls into, in Unix seconds.
+	At int64
+	// Ended means that the sender has declared the end of the series.
+	Ended bool
+}
+
+func (r SeriesReport) signal() rows.Signal {
+	if r.Ended {
+		return rows.SignalEnd
+	}
+	return rows.SignalReport
 }
 
 // ProducerID identifies one incarnation of a client. It is 128 random bits.
@@ -240,6 +314,31 @@ func (d *Deletion) Check() error {
 	}
 	_, err := window.CompileNodes(d.Nodes)
 	return err
+}
+
+// append writes
+//
+//	uvarint length . metric . zigzag from . uvarint (to - from) (s)
+//	uvarint patterns . per pattern: uvarint length . text
+func (d *Deletion) append(b []byte) []byte {
+	b = rows.AppendBytes(b, d.Metric)
+	b = binary.AppendVarint(b, d.Span.From)
+	b = binary.AppendUvarint(b, uint64(d.Span.To-d.Span.From))
+	b = binary.AppendUvarint(b, uint64(len(d.Nodes)))
+	for _, p := range d.Nodes {
+		b = rows.AppendBytes(b, p)
+	}
+	return b
+}
+
+func readDeletion(r *binread.Reader) (d Deletion) {
+	d.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
+	d.Span.From = r.Varint("start of the span")
+	d.Span.To = d.Span.From + int64(r.Number("length of the span", rows.MaxSeconds))
+	for range r.Number("patterns", window.MaxGlobs) {
+		d.Nodes = append(d.Nodes, string(r.Bytes("pattern", window.MaxGlobBytes)))
+	}
+	return d
 }
 
 const (

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"fmt"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -75,3 +78,24 @@ func describeRow(metric, node string, b window.Bucket) string {
 
 // fleetRowNodeNumber is the node number that denotes a fleet row.
 const fleetRowNodeNumber = ^uint32(0)
+
+// readChecksummedValue reads a value, verifies its checksum and returns the payload.
+func readChecksummedValue(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
+	t := tx.Bucket([]byte(table))
+	if t == nil {
+		return nil, newDamagedError(table, fmt.Sprintf("%q", key), rows.ErrNoTable)
+	}
+	payload, err := rows.VerifyChecksum(table, key, t.Get(key))
+	if err != nil {
+		return nil, newDamagedError(table, fmt.Sprintf("%q", key), err)
+	}
+	return payload, nil
+}
+
+// newRowWriter returns a writer that reports corrupt blocks as *DamagedError.
+func newRowWriter(tx *bbolt.Tx) *rows.Writer {
+	return rows.NewWriter(tx, func(table, key string, err error) error { return newDamagedError(table, key, err) })
+}
+
+// errFound ends a scan at its first row.
+var errFound = errors.New("found")

@@ -15,6 +15,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
+// Row is one row of the logical content: head and file merged.
+type Row struct {
+	Metric window.Metric
+	// Quarantined is true if the row holds quarantined values of the metric.
+	Quarantined bool
+	// Node is window.AllNodes for a fleet row.
+	Node   string
+	Bucket window.Bucket
+	// Sketch is the canonical encoding. It is valid until the callback returns.
+	Sketch []byte
+	// Nodes lists the IDs of the nodes merged into a fleet row, in order of their first appearance
+	// in the log. It is nil for a node row.
+	Nodes []string
+}
+
 // Sketches and Walk list the logical rows: those of the finest retained tier, with the head merged
 // in. Where a bucket is not rolled up yet, its logical row is the merge of finer stored rows.
 

@@ -76,22 +76,6 @@ func (db *DB) freezeHead() *head {
 	return db.frozenHead
 }
 
-// lockWriter takes writeLock, unless ctx ends or the DB has stopped.
-func (db *DB) lockWriter(ctx context.Context) error {
-	select {
-	case db.writeLock <- struct{}{}:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	err := db.stoppedError()
-	if err != nil {
-		db.unlockWriter()
-	}
-	return err
-}
-
-func (db *DB) unlockWriter() { <-db.writeLock }
-
 // beginMaintenance tells backpressure that the next flush must wait until endWrite. writeLock is held.
 func (db *DB) beginMaintenance() {
 	db.mu.Lock()
@@ -113,12 +97,6 @@ func (db *DB) endWrite() {
 		// harmless: the kernel reclaims the pages when it needs them
 		db.log.Debug("cannot release mapped pages of the state file", "error", err)
 	}
-}
-
-// publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.
-func (db *DB) publishFlushedState() {
-	db.frozenHead, db.maintenanceRunning = nil, false
-	db.flushedState, db.nextRollupAt, db.unbuiltTotalSetCount = db.flusher.state, db.flusher.nextRollupAt, db.flusher.totalSets.countUnbuilt()
 }
 
 // isClosing reports whether Close is waiting for background work to end.
@@ -261,6 +239,13 @@ func (db *DB) isHeadFillingUp() bool {
 	}
 	due := db.flushedState.clockMs/1000 - int64(window.SealGrace.Seconds())
 	return due-db.flushedState.rolledUpUntil[1] < maxRollupLagSeconds
+}
+
+// HeadBytes returns the size of the current head and the size that triggers a flush.
+func (db *DB) HeadBytes() (current, limit int64) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.currentHead.totalBytes(), db.headLimitBytes
 }
 
 // totalsBuilderTxPerTick is how many transactions the totals builder may run between two periodic

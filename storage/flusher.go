@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
@@ -355,4 +357,27 @@ func (f *flushTx) writeMeta() {
 	if f.frozenHead.raftConfig.index != d.raftConfigIndex {
 		f.writer.Put(rows.TableMeta, []byte(metaKeyConfiguration), f.frozenHead.raftConfig.append(nil))
 	}
+}
+
+// FlushInfo describes a committed flush.
+type FlushInfo struct {
+	Took time.Duration
+	// Bytes is the in-memory size of the flushed head.
+	Bytes int64
+	// RowsWritten counts the rows written, RowsRolledUp the rows read by rollups, and RowsDropped
+	// the rows deleted by expiry or by deletes.
+	RowsWritten, RowsRolledUp, RowsDropped int
+}
+
+// flushCounters counts flushes, rows and compactions since Open.
+type flushCounters struct {
+	flushes, bytesWritten, rowsWritten, rowsRolledUp, rowsDropped, compactions atomic.Uint64
+}
+
+func (t *flushCounters) recordFlush(i FlushInfo) {
+	t.flushes.Add(1)
+	t.bytesWritten.Add(uint64(i.Bytes))
+	t.rowsWritten.Add(uint64(i.RowsWritten))
+	t.rowsRolledUp.Add(uint64(i.RowsRolledUp))
+	t.rowsDropped.Add(uint64(i.RowsDropped))
 }

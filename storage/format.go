@@ -11,6 +11,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
+// FormatVersion is the first byte of a file's format record in all releases. A file with another
+// version is rejected. The rest of the record identifies the table layout.
+const FormatVersion = 3
+
+// Keys of the meta table. All values are checksummed.
+const (
+	metaKeyFormat        = "format"        // file and cluster format, encoded by appendFormat
+	metaKeyCluster       = "cluster"       // cluster settings, encoded by Cluster.append; empty before init
+	metaKeyState         = "state"         // state machine's counters and clocks, encoded by state.append
+	metaKeyConfiguration = "configuration" // uvarint index, then the Raft configuration; empty until one is set
+)
+
 // ClusterFormat is the feature level of a cluster. It determines the log entries, encodings and
 // state machine rules that all members must support. Each format includes the earlier ones. A log
 // entry raises the format, and nothing lowers it.

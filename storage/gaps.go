@@ -3,17 +3,11 @@ package storage
 import (
 	"bytes"
 	"cmp"
-	"context"
-	"crypto/sha256"
-	"crypto/subtle"
 	"errors"
-	"fmt"
 	"slices"
 
 	"go.etcd.io/bbolt"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -25,24 +19,6 @@ import (
 // gapExpiryRowsPerFlush is how many gap rows a flush checks for expiry. A larger value frees their
 // space sooner and makes flushes longer.
 const gapExpiryRowsPerFlush = 256
-
-// addGapSpans records that the metric may have gap rows for the given spans. DB.mu is held.
-func (m *metric) addGapSpans(spans ...window.Span) {
-	for _, s := range spans {
-		m.gapSpans, m.family.gapSpans = spanset.Add(m.gapSpans, s), spanset.Add(m.family.gapSpans, s)
-	}
-}
-
-// hasGapExpired reports whether a gap's values have expired in all tiers whose buckets are shorter
-// than the gap.
-func (s *state) hasGapExpired(gap window.Span, tiers window.Tiers) bool {
-	for i, t := range tiers {
-		if int64(t.Width) < gap.Seconds() && gap.To > min(s.cutoffs.nodeRows[i], s.cutoffs.fleetRows[i]) {
-			return false
-		}
-	}
-	return true
-}
 
 // scanGaps calls fn for the stored gap rows in key order, beginning at a key, until fn returns
 // false. s is the state stored in tx.
@@ -83,20 +59,6 @@ func scanGapsOfMetric(tx *bbolt.Tx, s *state, metric uint32, span window.Span, f
 		fn(g)
 		return true
 	})
-}
-
-// readGaps checks all gap rows, and records their spans in the catalogue.
-func (l *loadedFile) readGaps(tx *bbolt.Tx) error {
-	var n uint64
-	err := scanGaps(tx, &l.state, nil, func(g rows.Gap) bool {
-		l.catalogue.metrics[g.Metric].addGapSpans(g.Span)
-		n++
-		return true
-	})
-	if err == nil && n != l.state.gapRowCount {
-		return newDamagedError(rows.TableGaps, "all", fmt.Errorf("table has %d records, want %d", n, l.state.gapRowCount))
-	}
-	return err
 }
 
 // gapWriter maintains the table of gap rows.
@@ -187,25 +149,4 @@ func (w *gapWriter) removeExpiredGaps(tx *rowTx) error {
 	w.deleteGaps(tx, expired)
 	w.nextExpiryKey = next
 	return err
-}
-
-// hashGaps adds the unexpired gap rows to a content hash, or nothing if there are none. The order
-// in which it reads them depends on the flushes, so it combines their hashes with XOR.
-func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
-	var all [sha256.Size]byte
-	add := func(g rows.Gap) bool {
-		if !v.snapshotState.hasGapExpired(g.Span, v.cluster.Tiers) {
-			sum := sha256.Sum256(g.Append(g.Key()))
-			subtle.XORBytes(all[:], all[:], sum[:])
-		}
-		return ctx.Err() == nil
-	}
-	for _, g := range slices.Concat(v.heads[0].gaps, v.heads[1].gaps) {
-		add(g)
-	}
-	err := fileops.Guard(func() error { return scanGaps(v.tx, &v.fileState, nil, add) })
-	if all != [sha256.Size]byte{} {
-		d.writeBytes(all[:])
-	}
-	return cmp.Or(err, ctx.Err())
 }

@@ -2,12 +2,15 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
+	"crypto/subtle"
 	"encoding/binary"
 	"hash"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
@@ -148,4 +151,44 @@ func (d contentHasher) writeNumber(n uint64) {
 func (d contentHasher) writeBytes(b []byte) {
 	d.writeNumber(uint64(len(b)))
 	d.Write(b)
+}
+
+// hashLiveness adds all liveness to a content hash. Below ClusterFormat2 it adds nothing.
+func (v *view) hashLiveness(ctx context.Context, d contentHasher) error {
+	if v.cluster.Format < ClusterFormat2 {
+		return nil
+	}
+	d.writeNumber(uint64(v.appliedState.livenessEnabledAt))
+	groups := make([]uint32, v.appliedState.nodeCount/rows.GroupSize+1)
+	for i := range groups {
+		groups[i] = uint32(i)
+	}
+	var b []byte
+	return fileops.Guard(func() error {
+		return v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+			b = row.Append(k.Append(b[:0]))
+			d.writeBytes(b)
+		})
+	})
+}
+
+// hashGaps adds the unexpired gap rows to a content hash, or nothing if there are none. The order
+// in which it reads them depends on the flushes, so it combines their hashes with XOR.
+func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
+	var all [sha256.Size]byte
+	add := func(g rows.Gap) bool {
+		if !v.snapshotState.hasGapExpired(g.Span, v.cluster.Tiers) {
+			sum := sha256.Sum256(g.Append(g.Key()))
+			subtle.XORBytes(all[:], all[:], sum[:])
+		}
+		return ctx.Err() == nil
+	}
+	for _, g := range slices.Concat(v.heads[0].gaps, v.heads[1].gaps) {
+		add(g)
+	}
+	err := fileops.Guard(func() error { return scanGaps(v.tx, &v.fileState, nil, add) })
+	if all != [sha256.Size]byte{} {
+		d.writeBytes(all[:])
+	}
+	return cmp.Or(err, ctx.Err())
 }

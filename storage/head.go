@@ -225,6 +225,21 @@ func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []buck
 	return dst
 }
 
+// countBucketsBefore returns how many of the sorted head buckets start before t.
+func countBucketsBefore(headBuckets []bucketView, t int64) int {
+	n := 0
+	for n < len(headBuckets) && headBuckets[n].start < t {
+		n++
+	}
+	return n
+}
+
+// countBucketsWithSameStart returns how many of the sorted head buckets have the same start as the
+// first.
+func countBucketsWithSameStart(headBuckets []bucketView) int {
+	return countBucketsBefore(headBuckets, headBuckets[0].start+1)
+}
+
 func sortByNode(deltas []delta) {
 	slices.SortFunc(deltas, func(a, b delta) int { return cmp.Compare(a.nodeNumber, b.nodeNumber) })
 }

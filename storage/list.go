@@ -3,14 +3,39 @@ package storage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// MetricInfo summarises all values ever ingested for a metric, including expired ones.
+type MetricInfo struct {
+	Metric window.Metric
+	Nodes  int    // number of nodes that ever sent a value of the metric
+	Count  uint64 // number of values
+	Span   window.Span
+	// Buckets is the number of non-empty base buckets. Values that arrived after their base bucket
+	// had expired do not increase it.
+	Buckets uint64
+}
+
+// NodeInfo summarises all values that a node ever sent for one metric, including expired ones.
+type NodeInfo struct {
+	Node  string
+	Count uint64 // number of values
+	Span  window.Span
+	// Buckets is the number of non-empty base buckets. Values that arrived after their base bucket
+	// had expired do not increase it.
+	Buckets uint64
+}
 
 // Metrics returns every metric that has an unexpired row, sorted by name, and the applied index of
 // the list. The counters include expired values and their nodes. It reads no sketches.
@@ -142,6 +167,19 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 	return db.listNodes(ctx, name, false)
 }
 
+// Older reports whether any node selected by d ever had a value before t.
+func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
+	nodes, err := window.CompileNodes(d.Nodes)
+	if err != nil {
+		return false, err
+	}
+	infos, _, err := db.listNodes(ctx, window.Metric(d.Metric), true)
+	if errors.Is(err, window.ErrUnknownMetric) {
+		return false, nil
+	}
+	return slices.ContainsFunc(infos, func(n NodeInfo) bool { return n.Span.From < t && nodes.Match(n.Node) }), err
+}
+
 // listNodes returns the nodes of a metric, sorted by ID, and the applied index of the list. If
 // expired is true, it includes the nodes whose rows have all expired.
 func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) ([]NodeInfo, uint64, error) {
@@ -200,18 +238,6 @@ func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
 	return infos
 }
 
-// openMetricView opens a snapshot for a metric and its variants with additional resource labels.
-func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, error) {
-	if _, err := window.ParseMetric(string(name)); err != nil {
-		return nil, err // name must be a single metric, not a selector with * or operators
-	}
-	sel, err := window.ParseSelector(string(name))
-	if err != nil {
-		return nil, err
-	}
-	return db.openSelectorView(ctx, sel, false)
-}
-
 // nodeCounters are the counters of one node.
 type nodeCounters struct {
 	node uint32
@@ -265,34 +291,6 @@ func (v *view) seriesCounters(ctx context.Context, m *metric) ([]nodeCounters, e
 	return series.counters, nil
 }
 
-// eachSeries calls fn for every stored series of a metric, and checks that there are as many as the
-// metric's record counts.
-func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
-	if m.number >= v.fileState.metricCount {
-		return nil
-	}
-	row, err := readMetricRow(v.tx, m.number)
-	if err != nil {
-		return err
-	}
-	n := uint32(0)
-	for series, err := range v.seriesTable().Of(m.number) {
-		if err != nil {
-			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
-		}
-		fn(series.Node, series.Counters)
-		if n++; n%contextCheckInterval == 0 {
-			if err := v.checkAborted(ctx); err != nil {
-				return err
-			}
-		}
-	}
-	if n != row.Nodes {
-		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("found %d series of the metric, but its record counts %d", n, row.Nodes))
-	}
-	return nil
-}
-
 // addHeadBuckets adds the head's deltas of one bucket to the counters of its nodes.
 func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow, headBuckets []bucketView) error {
 	start := headBuckets[0].start
@@ -320,4 +318,258 @@ func (v *view) storedNodesInBucket(m *metric, row *rows.MetricRow, start int64) 
 		return nil, newDamagedError(rows.FleetTable(bucket.Width), describeRow(m.name, window.AllNodes, bucket), err)
 	}
 	return nodes, nil
+}
+
+// Names returns the names of the selected metrics, each with the sorted units that they
+// declare.
+func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
+	names := make(map[string][]string)
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		units := make(map[string]bool)
+		err := l.collectLabelNamesOrValues(l.catalogue.valuePostings(l.familySnapshot, window.UnitLabel), units)
+		listed := len(units) > 0
+		if err == nil && !listed {
+			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
+		}
+		if delete(units, ""); listed {
+			names[metricName(l.metrics[0])] = slices.Sorted(maps.Keys(units))
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return names, nil
+}
+
+// LabelNames returns the sorted names of the labels of the selected metrics. Resource
+// labels have their prefix.
+func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
+	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.namePostings(l.familySnapshot) })
+}
+
+// LabelValues returns the sorted values of a label in the selected metrics that have it.
+// As in a selector, the label may stand for a resource label.
+func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
+	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.valuePostings(l.familySnapshot, label) })
+}
+
+// listLabelNamesOrValues returns the sorted label names, or label values, of the metrics that the
+// filter selects. The postings callback supplies the candidates for each metric name.
+func (db *DB) listLabelNamesOrValues(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
+	found := make(map[string]bool)
+	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectLabelNamesOrValues(postings(l), found) }); err != nil {
+		return nil, err
+	}
+	return slices.Sorted(maps.Keys(found)), nil
+}
+
+// NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
+// selected metric, or were live in one.
+func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
+	var ids []string
+	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
+		if ids, err = l.appendIDsWithValues(ids, math.MaxInt); err != nil {
+			return err
+		}
+		ids, err = l.appendLiveIDs(ids)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(ids)
+	return ids, nil
+}
+
+// SomeNodeIDs returns the IDs of up to limit selected nodes that have unexpired rows, in no order.
+// Unlike NodeIDs, it omits nodes that were live without values, and stops reading at the limit.
+func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
+	var ids []string
+	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
+		ids, err = l.appendIDsWithValues(ids, limit)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return ids, nil
+}
+
+// Series is a metric of one node.
+type Series struct {
+	Metric window.Metric
+	Node   string
+}
+
+// FirstSeries returns the selected series that have unexpired rows or were live, sorted by
+// metric and node, and at most limit of them.
+func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
+	var series []Series
+	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
+		metrics, err := l.matchingMetrics()
+		if err != nil {
+			return err
+		}
+		for _, m := range metrics {
+			if len(series) >= limit {
+				break
+			}
+			nodes, err := l.activeNodesOf(m)
+			if err != nil {
+				return err
+			}
+			ids := make([]string, len(nodes))
+			for i, n := range nodes {
+				ids[i] = l.nodes.ID(n)
+			}
+			slices.Sort(ids)
+			for _, id := range ids[:min(len(ids), limit-len(series))] {
+				series = append(series, Series{m.nameWithLabels(), id})
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return series, nil
+}
+
+// FirstValue returns a lower bound on the time of the oldest unexpired value. It considers the
+// metrics that f.Names and f.Labels select. The bound is the start of their first bucket, unless
+// values were deleted. It is window.MaxTime if the metrics never had a value.
+func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
+	first := window.MaxTime
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		if values, _ := l.catalogue.timeBounds(l.matchingInFamily()...); !values.Empty() {
+			first = min(first, max(values.From, l.snapshotState.oldestRetainedTime(true)))
+		}
+		return nil
+	})
+	return first, err
+}
+
+// layoutsPerRead is the number of layout records that share a read transaction. More need more memory.
+const layoutsPerRead = 256
+
+// BucketEdges calls fn for each selected series, with the ascending edges of the explicit buckets
+// that it sent in f.Span, or nil if none are recorded. If f.Node is nil, it calls fn once for each
+// metric, with window.AllNodes. f.Span must be set.
+func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges []float64)) error {
+	var metrics []window.Metric
+	var nodes [][]string
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		allNodes := []string{window.AllNodes}
+		for _, m := range l.matchingInFamily() {
+			values, live := l.catalogue.timeBounds(m)
+			ids, active := allNodes, l.timeFilter(true).acceptsSpan(values) || live.Overlaps(f.Span)
+			if active && f.Node != nil {
+				numbers, err := l.activeNodesOf(m)
+				if err != nil {
+					return err
+				}
+				ids = make([]string, len(numbers))
+				for i, n := range numbers {
+					ids[i] = l.nodes.ID(n)
+				}
+			}
+			if active && len(ids) > 0 {
+				metrics, nodes = append(metrics, m.nameWithLabels()), append(nodes, ids)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for chunk := range slices.Chunk(metrics, layoutsPerRead) {
+		keys := make([]MarkKey, len(chunk))
+		for i, m := range chunk {
+			keys[i] = layout.Key(m)
+		}
+		marks, err := db.CurrentMarks(ctx, keys)
+		if err != nil {
+			return err
+		}
+		for i, m := range chunk {
+			record := layout.Decode(marks[i].Value)
+			for _, node := range nodes[i] {
+				fn(Series{m, node}, record.Edges(node, f.Span))
+			}
+		}
+		nodes = nodes[len(chunk):]
+	}
+	return ctx.Err()
+}
+
+// LiveGroups groups the selected series that were live in f.Span by the labels in groupBy, and by
+// node if byNode is set. The groups are in no particular order, and an unknown metric name gives no
+// groups. More than 524,288 groups give a *window.InputError.
+//
+// A series is live in each bucket in which it had a value, had a liveness report, or ended. It is
+// also live for 30 s after a report, and during gaps of up to 150 s. For the time before
+// ClusterFormat2 was enabled, it is live from its first to its last value.
+//
+// A quarantined series is not live, because its values are hidden rather than absent. A delete of
+// all time also deletes the series' liveness. After a delete of a shorter span, the series is still
+// live there, without values.
+func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
+	g := liveSeriesGrouper{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveSeriesGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int)}
+	if err := db.eachFamily(ctx, f, g.addFamily); err != nil {
+		return nil, err
+	}
+	return g.groups, nil
+}
+
+// LiveUntil returns, by node, the time up to which all its selected series are known to be live. A
+// sender that keeps up moves this time within one of its intervals. The time is window.MaxTime if
+// the series have ended.
+//
+// Series that fell silent before since do not count, unless the node has none that reported later.
+// LiveUntil reads only the in-memory index of the series written in the last hour, and ignores f.Span.
+func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
+	untilByNode := make(map[string]int64)
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		groups := make(map[uint32]*nodeGroupProgress)
+		for metrics := range slices.Chunk(l.matchingInFamily(), contextCheckInterval) {
+			l.catalogue.addProgress(groups, metrics, since)
+		}
+		for number, g := range groups {
+			for slot := range rows.SetBits(g.nodeMask) {
+				// The index may have nodes that are newer than the snapshot.
+				if node := number*rows.GroupSize + uint32(slot); node < l.nodes.Len() && (f.Node == nil || f.Node(l.nodes.ID(node))) {
+					untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
+				}
+			}
+		}
+		return ctx.Err()
+	})
+	return untilByNode, err
+}
+
+// withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that
+// snapshot.
+func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
+	var concerned *metricSelection
+	if len(f.Names) == 1 { // avoid waiting for deletes of other names
+		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
+			concerned = &metricSelection{selector: sel, allowsExtraLabels: true}
+		}
+	}
+	v, err := db.openView(ctx, concerned)
+	if err != nil {
+		return err
+	}
+	defer v.close()
+	if f.Span.IsAll() {
+		f.Span = allTime
+	}
+	l := &listingEvaluator{view: v, ctx: ctx, filter: f, metricVisibility: metricVisibilityOf(ctx)}
+	return fileops.Guard(func() error { return fn(l) })
+}
+
+// eachFamily opens a snapshot and calls fn for each metric name that the filter selects.
+func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
+	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
 }

@@ -2,8 +2,11 @@ package storage
 
 import (
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -86,4 +89,394 @@ func (l *familyLister) applyNodeFilter() {
 			l.acceptsNode(group*rows.GroupSize + uint32(slot))
 		}
 	}
+}
+
+// A listing must find live series without reading the liveness rows of unrelated metrics or
+// replaced nodes. So it first picks candidate rows from the in-memory catalogue, by the time bounds
+// and node sets of the metrics and the time bounds of the nodes. These never shrink, so no row of
+// the snapshot is missed. Reading the candidate rows then gives the exact result.
+
+// retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
+func (l *listingEvaluator) retainedLivenessSpan() window.Span {
+	return window.Span{From: max(l.filter.Span.From, l.snapshotState.currentLivenessLogTime().retentionCutoff), To: l.filter.Span.To}
+}
+
+// livenessEventIndex finds the unflushed liveness events of a metric. It chains each metric's
+// events into a linked list, in log order. Events are numbered from 1, through the frozen head and
+// then the current head. The number 0 ends a list.
+type livenessEventIndex struct {
+	logs               [2]livenessLog
+	firstEventByMetric []uint32 // indexed by metric number
+	nextEventOfMetric  []uint32 // next event of the same metric, indexed by event number
+}
+
+func newLivenessEventIndex(v *view) *livenessEventIndex {
+	x := &livenessEventIndex{logs: [2]livenessLog{v.heads[0].liveness, v.heads[1].liveness}}
+	n := uint32(len(x.logs[0].events) + len(x.logs[1].events))
+	if n == 0 {
+		return x
+	}
+	x.firstEventByMetric, x.nextEventOfMetric = make([]uint32, len(v.metrics)), make([]uint32, n+1)
+	for _, log := range slices.Backward(x.logs[:]) {
+		for i := len(log.events) - 1; i >= 0; i, n = i-1, n-1 {
+			first := &x.firstEventByMetric[log.events[i].key.Metric]
+			x.nextEventOfMetric[n], *first = *first, n
+		}
+	}
+	return x
+}
+
+// firstEventOf returns the number of the first event of a metric.
+func (x *livenessEventIndex) firstEventOf(m *metric) uint32 {
+	if int(m.number) >= len(x.firstEventByMetric) {
+		return 0
+	}
+	return x.firstEventByMetric[m.number]
+}
+
+// event returns the liveness event with number n, and the list that the event's logTimeIndex points
+// into.
+func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessLogTime) {
+	log, i := &x.logs[0], int(n-1)
+	if i >= len(log.events) {
+		log, i = &x.logs[1], i-len(log.events)
+	}
+	return &log.events[i], log.logTimes
+}
+
+// nodeGroupScanPlan lists the rows and events that a liveness scan reads for one group of 64 nodes.
+type nodeGroupScanPlan struct {
+	metricNumbers []uint32 // numbers of the metrics whose rows are read, ascending
+	eventNumbers  []uint32 // unflushed liveness events to apply, sorted by metric and then in log order
+}
+
+// livenessScanPlan lists the liveness rows and events to read, keyed by node number / 64. The zero
+// value is empty.
+type livenessScanPlan map[uint32]*nodeGroupScanPlan
+
+// add plans to read the row of a metric. Metrics must be added in ascending order.
+func (p *livenessScanPlan) add(group, metric uint32) {
+	if *p == nil {
+		*p = make(livenessScanPlan)
+	}
+	g := (*p)[group]
+	if g == nil {
+		g = new(nodeGroupScanPlan)
+		(*p)[group] = g
+	}
+	if n := len(g.metricNumbers); n == 0 || g.metricNumbers[n-1] != metric {
+		g.metricNumbers = appendDoubling(g.metricNumbers, metric)
+	}
+}
+
+// planLivenessRows chooses the liveness rows to read for the given metrics. It includes each row
+// that may have a live series of a candidate node.
+func (l *listingEvaluator) planLivenessRows(metrics []*metric) (plan livenessScanPlan) {
+	candidates := l.candidateNodes()
+	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
+		l.catalogue.findLivenessRows(chunk, l.retainedLivenessSpan(), candidates, &l.candidateNodeGroups, plan.add)
+	}
+	return plan
+}
+
+// planHeadEvents adds to a plan the unflushed liveness events that concern candidate nodes.
+func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metric) {
+	if l.livenessEvents == nil {
+		l.livenessEvents = newLivenessEventIndex(l.view)
+	}
+	var g *nodeGroupScanPlan
+	var slots uint64
+	group := ^uint32(0)
+	for _, m := range metrics {
+		for n := l.livenessEvents.firstEventOf(m); n != 0; n = l.livenessEvents.nextEventOfMetric[n] {
+			e, _ := l.livenessEvents.event(n)
+			if e.key.Group != group {
+				group = e.key.Group
+				g, slots = plan[group], l.candidateNodeSet.Word(group)
+			}
+			if g != nil && (e.deletesSeries || slots&(1<<e.nodeIndexInGroup) != 0) {
+				g.eventNumbers = appendDoubling(g.eventNumbers, n)
+			}
+		}
+	}
+}
+
+// eachLiveSeries calls fn for each series that was live in the filter's span. It considers only the
+// given metrics and the candidate nodes, and quarantined time does not count as live. The metrics
+// must share a name and be sorted by number.
+//
+// fn receives the series' live spans, ascending and clipped to the filter's span. They are valid
+// until fn returns. fn may remove nodes from the candidates.
+func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
+	plan := l.planLivenessRows(metrics)
+	if len(plan) == 0 {
+		return nil
+	}
+	l.planHeadEvents(plan, metrics)
+	within, base := l.retainedLivenessSpan(), l.cluster.Tiers.Base()
+	var spans []window.Span
+	visit := func(k rows.LivenessKey, row *rows.LivenessRow) error {
+		m := l.metrics[k.Metric]
+		rules := l.quarantineRulesOf(m)
+		for slot := range rows.SetBits(row.Present & l.candidateNodeSet.Word(k.Group)) {
+			spans = spans[:0]
+			for i, s := range row.Series[slot].Spans {
+				live := liveTimeOfSpan(s, base)
+				if since := l.filter.PendingSince; since != 0 && s.Last >= since && s.Signal != rows.SignalEnd && i == len(row.Series[slot].Spans)-1 {
+					live.To = s.Last + int64(base) + maxLiveGapSeconds
+				}
+				spans = spanset.Add(spans, live.Intersect(within))
+			}
+			node := k.Group*rows.GroupSize + uint32(slot)
+			if len(spans) == 0 || !l.acceptsNode(node) {
+				continue
+			}
+			if live := l.subtractQuarantinedTime(rules, node, spans); len(live) > 0 {
+				if err := fn(m, node, live); err != nil {
+					return err
+				}
+			}
+		}
+		return l.checkAbortedPeriodically()
+	}
+	for _, group := range slices.Sorted(maps.Keys(plan)) {
+		if err := l.scanNodeGroup(group, plan[group], visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// scanNodeGroup reads the planned liveness rows of a group of 64 nodes. It applies the unflushed
+// events to each row, and passes the row to visit. The row may still contain expired spans, and is
+// accurate only for the candidate nodes.
+func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, visit func(rows.LivenessKey, *rows.LivenessRow) error) error {
+	if l.livenessUpdater == nil {
+		l.livenessUpdater = &livenessRowUpdater{baseWidth: l.cluster.Tiers.Base()}
+	}
+	events, rest := plan.eventNumbers, plan.metricNumbers
+	finishRow := func() error {
+		k := rows.LivenessKey{Group: group, Metric: rest[0]}
+		for rest = rest[1:]; len(events) > 0; events = events[1:] {
+			e, clocks := l.livenessEvents.event(events[0])
+			if e.key.Metric > k.Metric {
+				break
+			}
+			if e.key == k {
+				l.livenessUpdater.applyEvent(e, clocks)
+			}
+		}
+		if l.livenessUpdater.Present == 0 {
+			return nil
+		}
+		return visit(k, &l.livenessUpdater.LivenessRow)
+	}
+	finishUnstored := func(before uint32) (err error) {
+		for err == nil && len(rest) > 0 && rest[0] < before {
+			l.livenessUpdater.Present = 0
+			err = finishRow()
+		}
+		return err
+	}
+	cursor, err := l.livenessCursor()
+	if cursor != nil {
+		err = seekLivenessRows(cursor, group, plan.metricNumbers, func(k rows.LivenessKey, key, value []byte) error {
+			if err := finishUnstored(k.Metric); err != nil {
+				return err
+			}
+			if err := l.livenessUpdater.loadRow(key, value); err != nil {
+				return err
+			}
+			return finishRow()
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return finishUnstored(rows.FirstTotal)
+}
+
+// quarantineRulesOf returns the active quarantine rules of a metric, in log order.
+func (l *listingEvaluator) quarantineRulesOf(m *metric) []compiledRule {
+	if len(l.snapshotState.quarantineRules) == 0 {
+		return nil
+	}
+	if l.quarantineRuleIndex == nil {
+		l.quarantineRuleIndex = l.snapshotState.quarantineRules.compile()
+	}
+	if w := l.quarantineRuleIndex.rulesFor(m.name, l.cluster.Format); w != nil {
+		return w.rules
+	}
+	return nil
+}
+
+// subtractQuarantinedTime returns spans without the time in which the node is quarantined. It does
+// not modify spans, and returns spans itself if no rule matches the node.
+func (l *listingEvaluator) subtractQuarantinedTime(rules []compiledRule, node uint32, spans []window.Span) []window.Span {
+	live := spans
+	for i := range rules {
+		r := &rules[i]
+		if !r.nodeMatcher.Match(l.nodes.ID(node)) {
+			continue
+		}
+		next := spanset.Subtract(live, spanset.Set{r.span})
+		if r.isRelease {
+			for _, s := range spans {
+				next = spanset.Add(next, s.Intersect(r.span))
+			}
+		}
+		live = next
+	}
+	return live
+}
+
+// LiveGroup is a group of series that share the values of some labels, with the spans in which any
+// of them was live.
+type LiveGroup struct {
+	// Labels holds the group's labels, as returned by window.Metric.Group. Groups that differ only
+	// in Node share the slice.
+	Labels []window.Label
+	// Node is window.AllNodes unless the groups are by node.
+	Node string
+	// Spans are ascending and not adjacent. They are clipped to the filter's span and to the
+	// retention of node rows.
+	Spans []window.Span
+}
+
+// liveSeriesGrouper collects the result of LiveGroups.
+type liveSeriesGrouper struct {
+	groupBy   []string
+	byNode    bool
+	maxGroups int
+
+	labelSets             [][]window.Label  // distinct combinations of values of the groupBy labels
+	labelSetIndexByValues map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
+	// groups found so far: one per element of labelSets, or one per label set and node if byNode is
+	// set
+	groups                    []LiveGroup
+	groupIndexByLabelsAndNode map[uint64]int // used if byNode is set; the key is label set index << 32 | node number
+}
+
+func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
+	metrics := l.matchingInFamily()
+	l.applyNodeFilter()
+	classes, count := l.partitionByLabels(g.groupBy)
+	// labelSets caches, for each class of metrics, the index of its labels in g.labelSets. It
+	// stores the index plus 1, so that 0 means not looked up yet.
+	labelSets := make([]uint32, count)
+	add := func(m *metric, node uint32, spans []window.Span) error {
+		set := &labelSets[classes[m.indexInFamily]]
+		if *set == 0 {
+			*set = g.labelSetIndexOf(m) + 1
+		}
+		return g.add(l.listingEvaluator, *set-1, node, spans)
+	}
+	if err := l.eachLiveSeries(metrics, add); err != nil {
+		return err
+	}
+	return l.eachSeriesBeforeFormat2(metrics, add)
+}
+
+// labelSetIndexOf returns the index in g.labelSets of the metric's values of the groupBy labels. It
+// appends a new combination of values.
+func (g *liveSeriesGrouper) labelSetIndexOf(m *metric) uint32 {
+	labels := m.nameWithLabels().Group(g.groupBy)
+	key := labelValuesKey(labels)
+	set, ok := g.labelSetIndexByValues[key]
+	if !ok {
+		set = uint32(len(g.labelSets))
+		g.labelSetIndexByValues[key], g.labelSets = set, appendDoubling(g.labelSets, labels)
+	}
+	return set
+}
+
+// add merges the live spans of one series into the result group for its labels and node.
+func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []window.Span) error {
+	at, id := int(set), window.AllNodes
+	if g.byNode {
+		key, ok := uint64(set)<<32|uint64(node), false
+		if at, ok = g.groupIndexByLabelsAndNode[key]; !ok {
+			at, id = len(g.groups), l.nodes.ID(node)
+			g.groupIndexByLabelsAndNode[key] = at
+		}
+	}
+	if at == len(g.groups) {
+		if at == g.maxGroups {
+			return &window.InputError{
+				Field: "group_by", Reason: window.ReasonTooMany, Limit: fmt.Sprint(g.maxGroups),
+				Message: fmt.Sprintf("more than %d groups of series were live: narrow the selector, group by fewer labels, or ask for a shorter span", g.maxGroups),
+			}
+		}
+		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
+	}
+	for _, s := range spans {
+		g.groups[at].Spans = spanset.Add(g.groups[at].Spans, s)
+	}
+	return nil
+}
+
+// partitionByLabels sorts the metrics into classes that share their values of the given labels. The
+// caller then needs to parse the labels of only one metric per class. classes[i] is the class of
+// l.metrics[i], and all class numbers are less than the second result.
+func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, count uint32) {
+	classes = make([]uint32, len(l.metrics))
+	if !l.hasLabelIndex {
+		for p := range classes {
+			classes[p] = uint32(p)
+		}
+		return classes, uint32(len(classes))
+	}
+	count = 1
+	for _, label := range labels {
+		// Split each class by this label, one label value at a time. Metrics with the current value
+		// move from class c to class successor[c]. An entry less than the variable first is left
+		// over from an earlier value.
+		successor := make([]uint32, count)
+		for _, posting := range l.catalogue.valuePostings(l.familySnapshot, label) {
+			first := count
+			for _, p := range posting.metricIndexes {
+				if !l.meetsLabelConditions(int(p)) {
+					continue
+				}
+				next := &successor[classes[p]]
+				if *next < first {
+					*next, count = count, count+1
+				}
+				classes[p] = *next
+			}
+		}
+	}
+	return classes, count
+}
+
+// eachSeriesBeforeFormat2 calls fn for each selected series that was live before ClusterFormat2 was
+// enabled. There are no liveness rows for that time, so a series counts as live from its first to
+// its last bucket.
+func (l *listingEvaluator) eachSeriesBeforeFormat2(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
+	within := l.retainedLivenessSpan()
+	switch since := l.snapshotState.livenessEnabledAt; {
+	case since != 0:
+		within.To = min(within.To, since)
+	case l.cluster.Format >= ClusterFormat2:
+		return nil
+	}
+	if within.Empty() {
+		return nil
+	}
+	for _, m := range metrics {
+		counters, err := l.countersOf(m)
+		if err != nil {
+			return err
+		}
+		for node, c := range counters {
+			spans := spanset.Add(nil, c.Span(l.cluster.Tiers.Base()).Intersect(within))
+			if spans = l.subtractQuarantinedTime(l.quarantineRulesOf(m), node, spans); len(spans) == 0 {
+				continue
+			}
+			if err := fn(m, node, spans); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -30,27 +30,6 @@ const (
 	maxLiveGapSeconds = 120 + reportCoverSeconds
 )
 
-// SeriesReport is a liveness report. It states that a series was live without new values, or that
-// the series has ended. Reports may arrive repeatedly and in any order.
-//
-// From ClusterFormat6 on, reporting a live series adds its metric and node to the catalogue. The
-// leader must therefore validate both names and check the limits first. In all other cases, a
-// report for an unknown metric or node is ignored.
-type SeriesReport struct {
-	Metric, Node string
-	// At is the start of the base bucket that the report falls into, in Unix seconds.
-	At int64
-	// Ended means that the sender has declared the end of the series.
-	Ended bool
-}
-
-func (r SeriesReport) signal() rows.Signal {
-	if r.Ended {
-		return rows.SignalEnd
-	}
-	return rows.SignalReport
-}
-
 // livenessLog holds the liveness events of a head in log order. Its slices are append-only, so a
 // copy is a snapshot.
 type livenessLog struct {
@@ -74,39 +53,6 @@ const livenessEventBytes = 24
 // livenessLogTime records when a liveness event was applied: the log clock in minutes, and the
 // retention cutoff at that moment.
 type livenessLogTime struct{ logClockMinute, retentionCutoff int64 }
-
-// currentLivenessLogTime returns the log clock and retention cutoff for liveness events that are
-// applied now. Liveness has the same retention as node rows.
-func (s *state) currentLivenessLogTime() livenessLogTime {
-	clock := livenessLogTime{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
-	if n := len(s.cutoffs.nodeRows); n > 0 {
-		clock.retentionCutoff = s.cutoffs.nodeRows[n-1]
-	}
-	return clock
-}
-
-// extendLiveTimeBounds widens the time bounds of a metric and a node to cover a span in which their
-// series was live. DB.mu is held.
-func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
-	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
-	m.liveSpan = enclosingSpan(m.liveSpan, span)
-	c.nodeTimeBounds.Widen(node, span.From, span.To-1)
-}
-
-// addLivenessNodeGroups adds to groups the numbers of all liveness rows that the metric may have.
-// Row n covers the nodes 64n to 64n+63. The result includes nodes without values: those that sent
-// only liveness reports, and those whose values were quarantined or deleted. DB.mu is held.
-func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
-	for first, last := range m.nodesWithValues.Runs {
-		for group := first / rows.GroupSize; group <= last/rows.GroupSize; group++ {
-			groups.Add(group)
-		}
-	}
-	m.nodeGroupsWithOnlyLiveness.AddTo(groups)
-	for group := range m.recentSeries.seriesByNodeGroup {
-		groups.Add(group)
-	}
-}
 
 // liveTimeOfSpan converts a stored live span to a span of time. If its last event is a liveness
 // report, the time is extended by reportCoverSeconds.
@@ -170,6 +116,26 @@ func joinLiveSpans(spans []rows.LiveSpan, i int) []rows.LiveSpan {
 type livenessRowUpdater struct {
 	rows.LivenessRow
 	baseWidth window.Width
+}
+
+// loadRow decodes a stored liveness row into the updater. A nil value gives an empty row.
+func (u *livenessRowUpdater) loadRow(key, value []byte) error {
+	if value == nil {
+		u.Present = 0
+		return nil
+	}
+	payload, err := rows.VerifyChecksum(rows.TableLiveness, key, value)
+	if err == nil {
+		err = u.Parse(payload)
+	}
+	if err != nil {
+		return livenessRowError(key, err)
+	}
+	return nil
+}
+
+func livenessRowError(key []byte, err error) error {
+	return newDamagedError(rows.TableLiveness, "key "+rows.KeyText(key), err)
 }
 
 // applyEvents applies consecutive events to the loaded liveness row. Before each event, it drops
@@ -255,33 +221,4 @@ func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []live
 
 func compareLivenessKeys(a, b rows.LivenessKey) int {
 	return cmp.Compare(uint64(a.Group)<<32|uint64(a.Metric), uint64(b.Group)<<32|uint64(b.Metric))
-}
-
-// NeededReports removes the redundant liveness reports from list, in place, and returns the rest. A
-// report is redundant if the applied state already implies it. A series without values needs a
-// report about every 40 s. Below ClusterFormat2 the result is empty.
-func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if db.cluster.Format < ClusterFormat2 {
-		return list[:0]
-	}
-	base := db.cluster.Tiers.Base()
-	return slices.DeleteFunc(list, func(r SeriesReport) bool {
-		m := db.catalogue.metricsByName[r.Metric]
-		node, ok := db.catalogue.nodeNumber(r.Node)
-		if m == nil || !ok {
-			// Keep a report that an unknown series has ended. The same request may contain the
-			// series' first values.
-			return !r.Ended && db.cluster.Format < ClusterFormat6
-		}
-		s := m.recentSeries.find(node)
-		switch {
-		case s == nil || r.At < s.First:
-			return false
-		case r.Ended:
-			return r.At < s.Last || r.At == s.Last && s.Signal == rows.SignalEnd
-		}
-		return r.At < liveTimeOfSpan(s.LiveSpan, base).To
-	})
 }

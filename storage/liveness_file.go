@@ -2,9 +2,8 @@ package storage
 
 import (
 	"bytes"
-	"errors"
+	"context"
 	"fmt"
-	"math/bits"
 
 	"go.etcd.io/bbolt"
 
@@ -25,26 +24,6 @@ type livenessWriter struct {
 	retentionCutoff int64  // retention cutoff when the latest pass over the table began
 	nextKey         []byte // key to continue at; nil between passes
 	keyBuf, rowBuf  []byte
-}
-
-// loadRow decodes a stored liveness row into the updater. A nil value gives an empty row.
-func (u *livenessRowUpdater) loadRow(key, value []byte) error {
-	if value == nil {
-		u.Present = 0
-		return nil
-	}
-	payload, err := rows.VerifyChecksum(rows.TableLiveness, key, value)
-	if err == nil {
-		err = u.Parse(payload)
-	}
-	if err != nil {
-		return livenessRowError(key, err)
-	}
-	return nil
-}
-
-func livenessRowError(key []byte, err error) error {
-	return newDamagedError(rows.TableLiveness, "key "+rows.KeyText(key), err)
 }
 
 // write applies the head's liveness events to the stored rows, and removes some expired
@@ -130,65 +109,163 @@ func (w *livenessWriter) removeExpiredLiveSpans(tx *rowTx, updater *livenessRowU
 	return nil
 }
 
-// readLiveness checks all liveness rows, and rebuilds the in-memory index of recently written
-// series from them.
-func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
-	if l.cluster.ID == "" {
-		return nil
+// eachLivenessRow calls fn for liveness rows of the snapshot, in key order. The row is valid until
+// fn returns.
+//
+// The groups argument lists the groups of 64 nodes to read, in ascending order. The want callback
+// selects the metrics. A non-nil nodes set narrows the read: other nodes' series may then be
+// inaccurate or skipped.
+func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
+	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
+	wanted := newNodeSet(groups)
+	runs := splitEventsByRow(logs, func(e *livenessEvent) bool {
+		if nodes != nil && !e.deletesSeries && nodes.Word(e.key.Group)&(1<<e.nodeIndexInGroup) == 0 {
+			return false
+		}
+		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
+	})
+	updater := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
+	cutoff := v.snapshotState.currentLivenessLogTime().retentionCutoff
+	emit := func(k rows.LivenessKey) {
+		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
+			updater.applyEvents(runs[0].eventsIn(logs))
+		}
+		if updater.dropExpiredSpans(cutoff); updater.Present != 0 {
+			fn(k, &updater.LivenessRow)
+		}
 	}
-	active := &l.catalogue.recentSeries
-	active.baseWidth = l.cluster.Tiers.Base()
-	var updater livenessRowUpdater
-	var n uint64
-	indexer := active.metricsByNode.NewLoader(l.state.clockMs / 60_000)
-	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
-		err := table.ForEach(func(key, value []byte) error {
-			k, err := rows.ParseLivenessKey(key)
-			if err != nil {
-				return livenessRowError(key, err)
+	emitUnstored := func(before rows.LivenessKey) {
+		for len(runs) > 0 && compareLivenessKeys(runs[0].key, before) < 0 {
+			updater.Present = 0
+			emit(runs[0].key)
+		}
+	}
+	for _, group := range groups {
+		if err := v.checkAborted(ctx); err != nil {
+			return err
+		}
+		err := v.eachStoredLivenessRow(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
+			if nodes != nil {
+				if present, err := nodeMaskOfLivenessRow(key, value); err != nil || present&nodes.Word(group) == 0 {
+					return err
+				}
 			}
+			if !want(v.metrics[k.Metric]) {
+				return nil
+			}
+			emitUnstored(k)
 			if err := updater.loadRow(key, value); err != nil {
 				return err
 			}
-			nodes := uint64(k.Group)*rows.GroupSize + uint64(bits.Len64(updater.Present))
-			if updater.Present == 0 || k.Metric >= l.state.metricCount || nodes > uint64(l.state.nodeCount) {
-				return livenessRowError(key, errors.New("the series is not in the catalogue"))
-			}
-			n++
-			indexer.AddRow(k, &updater.LivenessRow)
-			for slot := range rows.SetBits(updater.Present) {
-				for _, s := range updater.Series[slot].Spans {
-					l.catalogue.extendLiveTimeBounds(l.catalogue.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
-				}
-			}
-			active.restoreFromRow(l.catalogue.metrics[k.Metric], k.Group, &updater.LivenessRow, l.state.clockMs/60_000)
+			emit(k)
 			return nil
 		})
 		if err != nil {
 			return err
 		}
-	}
-	indexer.Finish()
-	if n != l.state.livenessRowCount {
-		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("table has %d records, want %d", n, l.state.livenessRowCount))
-	}
-	if l.cluster.Format < ClusterFormat2 || l.state.livenessEnabledAt != 0 {
-		l.restoreSeriesFromCounters(tx)
+		emitUnstored(rows.LivenessKey{Group: group + 1})
 	}
 	return nil
 }
 
-// restoreSeriesFromCounters adds to the index the recently written series that have no liveness
-// row, because they were last written before ClusterFormat2. It uses the time of their last value
-// as the write time. Corrupt counters are skipped; readers of the metric report them.
-func (l *loadedFile) restoreSeriesFromCounters(tx *bbolt.Tx) {
-	active, now := &l.catalogue.recentSeries, l.state.clockMs/60_000
-	series := (&rows.Reader{Tx: tx}).Series(l.state.nodeCount)
-	for _, m := range l.catalogue.metrics {
-		for s, err := range series.Of(m.number) {
-			if err == nil && isRecentlyWritten(s.Last/60, now) && !m.holdsQuarantinedValues && m.recentSeries.find(s.Node) == nil {
-				active.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
-			}
+// nodeMaskOfLivenessRow returns the bit mask of the nodes in a stored liveness row.
+func nodeMaskOfLivenessRow(key, value []byte) (present uint64, err error) {
+	payload, err := rows.VerifyChecksum(rows.TableLiveness, key, value)
+	if err == nil {
+		present, err = rows.PresentIn(payload)
+	}
+	if err != nil {
+		return 0, livenessRowError(key, err)
+	}
+	return present, nil
+}
+
+// livenessCursor returns a cursor on the liveness rows of the file, or nil if it has none.
+func (v *view) livenessCursor() (*bbolt.Cursor, error) {
+	if v.fileState.livenessRowCount == 0 {
+		return nil, nil
+	}
+	table := v.tx.Bucket([]byte(rows.TableLiveness))
+	if table == nil {
+		return nil, newDamagedError(rows.TableLiveness, "all", rows.ErrNoTable)
+	}
+	return table.Cursor(), nil
+}
+
+// eachStoredLivenessRow calls fn in key order for the file's liveness rows of a node group. If
+// nodes is not nil, it may skip rows that have none of those nodes.
+func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(k rows.LivenessKey, key, value []byte) error) error {
+	cursor, err := v.livenessCursor()
+	if cursor == nil {
+		return err
+	}
+	if nodes != nil {
+		if metrics, ok := v.catalogue.metricsOfNodes(group, nodes.Word(group)); ok {
+			return seekLivenessRows(cursor, group, metrics.AppendTo(nil), fn)
 		}
 	}
+	for key, value := cursor.Seek(rows.LivenessKey{Group: group}.Append(nil)); key != nil; key, value = cursor.Next() {
+		k, err := rows.ParseLivenessKey(key)
+		switch {
+		case err != nil:
+			return livenessRowError(key, err)
+		case k.Metric >= v.fileState.metricCount:
+			return livenessRowError(key, fmt.Errorf("metric number %d is out of range: the catalogue has %d metrics", k.Metric, v.fileState.metricCount))
+		case k.Group != group:
+			return nil
+		}
+		if err := fn(k, key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// maxStepsBeforeSeek is how many rows a cursor steps over before it seeks instead. A seek costs
+// about as much as ten steps.
+const maxStepsBeforeSeek = 8
+
+// seekLivenessRows calls fn for the liveness rows of a node group and the given ascending metrics.
+func seekLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
+	var wanted, key, value []byte
+	for _, metric := range metrics {
+		k := rows.LivenessKey{Group: group, Metric: metric}
+		wanted = k.Append(wanted[:0])
+		// step first, because the next metric is often close
+		for i := 0; i < maxStepsBeforeSeek && key != nil && bytes.Compare(key, wanted) < 0; i++ {
+			key, value = cursor.Next()
+		}
+		if !bytes.Equal(key, wanted) {
+			key, value = cursor.Seek(wanted)
+		}
+		var err error
+		if bytes.Equal(key, wanted) {
+			err = fn(k, key, value)
+		} else {
+			err = verifyNeighbourRows(cursor, key, value)
+			key = nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// verifyNeighbourRows checks that a row which a seek did not find is really absent. A row with a
+// corrupt key would lie next to the seek position, so it verifies the checksums of the rows on both
+// sides.
+func verifyNeighbourRows(cursor *bbolt.Cursor, key, value []byte) error {
+	previous := cursor.Last
+	if key != nil {
+		if _, err := nodeMaskOfLivenessRow(key, value); err != nil {
+			return err
+		}
+		previous = cursor.Prev
+	}
+	if key, value = previous(); key == nil {
+		return nil
+	}
+	_, err := nodeMaskOfLivenessRow(key, value)
+	return err
 }

@@ -271,6 +271,3 @@ func (g *rowGrid) logicalRuns(span window.Span) iter.Seq2[window.Run, []window.R
 		}
 	}
 }
-
-// allTime spans every valid timestamp.
-var allTime = window.Span{From: window.MinTime, To: window.MaxTime}

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -28,56 +27,6 @@ const (
 // It must be at least the export interval of live senders plus stream.Refresh. With a longer time,
 // replacing many senders at once needs a higher stream limit.
 const StreamSilence = marks.StreamSilence // one hour
-
-// MarkKey identifies a mark. It is derived from a hash of the stream's identity.
-type MarkKey = [16]byte
-
-// Mark is a compare-and-swap update of a replicated key-value record. The main use of such records
-// is a stream's checkpoint, for example the last point of a cumulative histogram. Streams need them
-// because their points have no sequence numbers.
-type Mark struct {
-	Key MarkKey
-	// Before is the MarkHash of the expected current value, or 0 if the mark must not exist.
-	Before uint64
-	// Value is the new value, of at most MaxMarkBytes. An empty value deletes the mark.
-	Value []byte
-}
-
-// Marked is an atomic write of deltas and mark updates. It is applied only if every mark still has
-// its expected value. A write that changes a mark is therefore ingested once, because its retries
-// fail that comparison.
-type Marked struct {
-	Marks  []Mark
-	Deltas []Delta
-
-	// The fields below need ClusterFormat2.
-
-	// Sender updates the record of the stream's sender, by compare-and-swap. The comparison also
-	// passes if the record already has the new value. The record is removed together with the
-	// sender's last stream.
-	Sender *Mark
-	// Family, if not 0, is the hash of a family of streams: streams that differ only in their
-	// senders' attributes. The write is then applied only if that family has exactly FamilySize
-	// streams.
-	Family     uint64
-	FamilySize uint32
-	// Forget is true if this write deletes checkpoints to evict their streams, rather than to move
-	// them to another key. An eviction raises the time that DB.ForgottenMs returns.
-	Forget bool
-	// Reports take effect after Deltas.
-	Reports []SeriesReport
-}
-
-// Format returns the cluster format that m needs.
-func (m *Marked) Format() ClusterFormat {
-	if slices.ContainsFunc(m.Deltas, func(d Delta) bool { return d.GapSeconds > 0 }) {
-		return ClusterFormat7
-	}
-	if m.Sender != nil || m.Family != 0 || m.Forget || len(m.Reports) > 0 {
-		return ClusterFormat2
-	}
-	return ClusterFormat1
-}
 
 // MarkHash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value.
 func MarkHash(value []byte) uint64 { return marks.Hash(value) }

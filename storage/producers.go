@@ -1,6 +1,14 @@
 package storage
 
-import "github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+import (
+	"fmt"
+	"os"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+)
 
 const (
 	// WindowSize is how many batches of one producer may be in flight: 64. A sequence number more than
@@ -161,4 +169,31 @@ func (b *Books) Follow(e *Entry) []Status {
 // Producers calls fn for every unexpired producer, in no order.
 func (b *Books) Producers(fn func(ProducerID, ProducerState)) {
 	b.producers.Each(b.state.expiryClockMs, func(id dedup.ProducerID, s dedup.ProducerState) { fn(id, ProducerState(s)) })
+}
+
+// CoveredBy returns ErrForgotten if the state file at path lacks batches that this DB has ingested.
+// Producers that have expired in that file are ignored. A later state of the same log always
+// passes. The file must not be open for writing, and a file of an earlier release needs Migrate
+// first.
+func (db *DB) CoveredBy(path string) error {
+	var later *dedup.Stored
+	var clockMs int64
+	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
+		s, err := readState(tx)
+		if err == nil {
+			// the other file has dropped the producers that had expired at this time
+			clockMs = max(s.expiryClockMs, s.peakExpiryClockMs)
+			later, err = readProducers(tx)
+		}
+		return err
+	}); err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
+	}
+	table := later.CloneTable()
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if id, missing := db.producers.FindMissing(table, clockMs); missing > 0 {
+		return fmt.Errorf("%w: at least %d batches of producer %s are missing", ErrForgotten, missing, ProducerID(id))
+	}
+	return nil
 }

@@ -178,19 +178,3 @@ func (r *queryRun) answer() window.Answer {
 		Quarantines: p.quarantineCount, Units: p.conflictingUnits, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(p.span),
 	}
 }
-
-// queryBatching holds the batch sizes of queries. Tests make them small.
-type queryBatching struct {
-	merging       evaluate.Batching
-	maxSubwindows int // see evaluate.WindowPasses; a smaller value needs more scans
-
-	// nodesInFirstPart is the number of nodes in the first message of a streamed response. It is
-	// small so that the first results arrive early. Each later message may have twice as many.
-	nodesInFirstPart int
-
-	// maxEstimatesPerPart limits the estimates in one message of a streamed response, unless a single
-	// node has more. A full message takes 4 MiB, and a second one may be waiting for the consumer.
-	maxEstimatesPerPart int
-}
-
-var defaultQueryBatching = queryBatching{maxSubwindows: 1 << 11, nodesInFirstPart: 1 << 6, maxEstimatesPerPart: 1 << 15}

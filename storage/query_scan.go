@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -16,9 +15,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// contextCheckInterval is how many rows are read between two checks for cancellation.
-const contextCheckInterval = 256
-
 const (
 	// Up to maxPointLookups nodes are looked up one by one, instead of listing all nodes of a
 	// metric or bucket.
@@ -28,9 +24,6 @@ const (
 	// keep a whole decompressed block in memory.
 	maxCopiedRowBytes = 128
 )
-
-// errFound ends a scan at its first row.
-var errFound = errors.New("found")
 
 // queryLimits bound the cost of one query. Tests make them small.
 type queryLimits struct {
@@ -51,6 +44,22 @@ func (l queryLimits) withoutRowLimit() queryLimits {
 	l.maxRows = math.MaxInt
 	return l
 }
+
+// queryBatching holds the batch sizes of queries. Tests make them small.
+type queryBatching struct {
+	merging       evaluate.Batching
+	maxSubwindows int // see evaluate.WindowPasses; a smaller value needs more scans
+
+	// nodesInFirstPart is the number of nodes in the first message of a streamed response. It is
+	// small so that the first results arrive early. Each later message may have twice as many.
+	nodesInFirstPart int
+
+	// maxEstimatesPerPart limits the estimates in one message of a streamed response, unless a single
+	// node has more. A full message takes 4 MiB, and a second one may be waiting for the consumer.
+	maxEstimatesPerPart int
+}
+
+var defaultQueryBatching = queryBatching{maxSubwindows: 1 << 11, nodesInFirstPart: 1 << 6, maxEstimatesPerPart: 1 << 15}
 
 // scanner reads the rows of a view within limits. It knows nothing of results.
 type scanner struct {
@@ -531,19 +540,4 @@ func (c *bucketCursor) readNextRow() error {
 		c.unreadStoredSpan.From = row.Start + 1
 	}
 	return nil
-}
-
-// countBucketsBefore returns how many of the sorted head buckets start before t.
-func countBucketsBefore(headBuckets []bucketView, t int64) int {
-	n := 0
-	for n < len(headBuckets) && headBuckets[n].start < t {
-		n++
-	}
-	return n
-}
-
-// countBucketsWithSameStart returns how many of the sorted head buckets have the same start as the
-// first.
-func countBucketsWithSameStart(headBuckets []bucketView) int {
-	return countBucketsBefore(headBuckets, headBuckets[0].start+1)
 }

@@ -6,22 +6,12 @@ import (
 	"math"
 	"slices"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
-)
-
-// FormatVersion is the first byte of a file's format record in all releases. A file with another
-// version is rejected. The rest of the record identifies the table layout.
-const FormatVersion = 3
-
-// Keys of the meta table. All values are checksummed.
-const (
-	metaKeyFormat        = "format"        // file and cluster format, encoded by appendFormat
-	metaKeyCluster       = "cluster"       // cluster settings, encoded by Cluster.append; empty before init
-	metaKeyState         = "state"         // state machine's counters and clocks, encoded by state.append
-	metaKeyConfiguration = "configuration" // uvarint index, then the Raft configuration; empty until one is set
 )
 
 // Size limits for decoding, in bytes.
@@ -110,16 +100,6 @@ func (s *state) hasFormat7Fields() bool { return len(s.pastDeletes) > 0 || s.gap
 // hasLivenessFields reports whether the encoded state includes the liveness fields.
 func (s *state) hasLivenessFields() bool {
 	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0 || s.hasFormat7Fields()
-}
-
-// retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
-type retentionCutoffs struct{ nodeRows, fleetRows []int64 }
-
-func (h retentionCutoffs) forRowKind(fleet bool) []int64 {
-	if fleet {
-		return h.fleetRows
-	}
-	return h.nodeRows
 }
 
 // rowDropCutoffs returns, per tier, the time before which rows may be deleted from the file.
@@ -422,4 +402,125 @@ func (s *state) lateDataCutoff(tier int) int64 {
 		return s.rolledUpUntil[tier]
 	}
 	return s.clockMs/1000 - int64(window.SealGrace.Seconds())
+}
+
+// retainedSpan returns the span for which some tier retains fleet rows, or node rows if fleet is
+// false.
+func (s *state) retainedSpan(fleet bool) window.Span {
+	return window.Span{From: s.oldestRetainedTime(fleet), To: window.MaxTime}
+}
+
+// oldestRetainedTime returns the time before which all fleet rows have expired, or all node rows if
+// fleet is false.
+func (s *state) oldestRetainedTime(fleet bool) int64 {
+	cutoffs := s.cutoffs.forRowKind(fleet)
+	if len(cutoffs) == 0 {
+		return window.MinTime
+	}
+	return cutoffs[len(cutoffs)-1]
+}
+
+// hasMetricRecord reports whether the metric or total with this number has a catalogue record, in a
+// file whose state is s.
+func (s *state) hasMetricRecord(number uint32) bool {
+	return number < s.metricCount || number >= rows.FirstTotal && number-rows.FirstTotal < s.numTotals
+}
+
+// metricNumbers yields the numbers of all metrics and then of all totals.
+func (s *state) metricNumbers(yield func(uint32) bool) {
+	for n := range s.metricCount {
+		if !yield(n) {
+			return
+		}
+	}
+	for n := range s.numTotals {
+		if !yield(rows.FirstTotal + n) {
+			return
+		}
+	}
+}
+
+// hasGapExpired reports whether a gap's values have expired in all tiers whose buckets are shorter
+// than the gap.
+func (s *state) hasGapExpired(gap window.Span, tiers window.Tiers) bool {
+	for i, t := range tiers {
+		if int64(t.Width) < gap.Seconds() && gap.To > min(s.cutoffs.nodeRows[i], s.cutoffs.fleetRows[i]) {
+			return false
+		}
+	}
+	return true
+}
+
+func readState(tx *bbolt.Tx) (state, error) {
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyState))
+	if err != nil {
+		return state{}, err
+	}
+	s, err := parseState(b)
+	if err != nil {
+		return state{}, newDamagedError(rows.TableMeta, metaKeyState, err)
+	}
+	if s.cutoffs.nodeRows == nil { // the file predates retention cutoffs
+		s.initTiers(len(s.rolledUpUntil))
+	}
+	return s, nil
+}
+
+// readCluster returns the zero Cluster for a file that is not initialised.
+func readCluster(tx *bbolt.Tx) (Cluster, error) {
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyCluster))
+	if err != nil || len(b) == 0 {
+		return Cluster{}, err
+	}
+	c, err := parseCluster(b)
+	if err != nil {
+		return Cluster{}, newDamagedError(rows.TableMeta, metaKeyCluster, err)
+	}
+	format, err := readFormat(tx)
+	c.Format = format.clusterFormat
+	return c, err
+}
+
+func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
+	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyConfiguration))
+	if err != nil || len(b) == 0 {
+		return raftConfiguration{}, err
+	}
+	c, err := parseConfiguration(b)
+	if err != nil {
+		return raftConfiguration{}, newDamagedError(rows.TableMeta, metaKeyConfiguration, err)
+	}
+	return c, nil
+}
+
+// FlushedState describes the state file without the head.
+type FlushedState struct {
+	// Index and Term identify the last log entry that the file contains.
+	Index, Term uint64
+	// ClockMs is the log clock at Index.
+	ClockMs int64
+	// Configuration is the last Raft configuration passed to SetConfiguration, and
+	// ConfigurationIndex is its log index. Configuration is nil if none was set.
+	Configuration      []byte
+	ConfigurationIndex uint64
+	// Cluster is the zero Cluster in a file that is not initialised.
+	Cluster Cluster
+}
+
+// readFlushedState reads the FlushedState from the meta table.
+func readFlushedState(tx *bbolt.Tx) (FlushedState, error) {
+	s, err := readState(tx)
+	if err != nil {
+		return FlushedState{}, err
+	}
+	c, err := readConfiguration(tx)
+	if err != nil {
+		return FlushedState{}, err
+	}
+	f := FlushedState{Index: s.index, Term: s.term, ClockMs: s.clockMs, ConfigurationIndex: c.index}
+	if c.index > 0 {
+		f.Configuration = append([]byte{}, c.encoded...)
+	}
+	f.Cluster, err = readCluster(tx)
+	return f, err
 }

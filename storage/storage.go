@@ -19,96 +19,15 @@
 package storage
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
-	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// Options tune a DB. The zero value is right for production.
-type Options struct {
-	// HeadLimit is the head size, in bytes, that triggers a flush. 0 means 64 MiB. A larger limit
-	// means fewer, longer flushes and a longer replay after a crash.
-	HeadLimit int64
-	// Logger receives messages for operators. Nil discards them.
-	Logger *slog.Logger
-	// FlushEvery is the interval between background flushes. 0 means 5 s. With a negative value,
-	// only HeadLimit and calls of Flush trigger a flush. A flush may be deferred for up to twelve
-	// intervals while there are many streams with few points each.
-	FlushEvery time.Duration
-	// Stagger is the time until the first background flush, so that the members of
-	// a cluster do not flush at once. 0 means FlushEvery.
-	Stagger time.Duration
-	// OnFlush, if not nil, is called after every flush, before the next one begins. It must not
-	// block on the DB.
-	OnFlush func(FlushInfo)
-	// DiskLow reports whether the disk is nearly full, which pauses the building of totals. If it
-	// is nil, building never pauses.
-	DiskLow func() bool
-	// OnFatal is called once, on its own goroutine, after the first failed write or sync. It should
-	// end the process. If it is nil, the DB panics.
-	OnFatal func(error)
-}
-
-// FlushedState describes the state file without the head.
-type FlushedState struct {
-	// Index and Term identify the last log entry that the file contains.
-	Index, Term uint64
-	// ClockMs is the log clock at Index.
-	ClockMs int64
-	// Configuration is the last Raft configuration passed to SetConfiguration, and
-	// ConfigurationIndex is its log index. Configuration is nil if none was set.
-	Configuration      []byte
-	ConfigurationIndex uint64
-	// Cluster is the zero Cluster in a file that is not initialised.
-	Cluster Cluster
-}
-
-// MetricInfo summarises all values ever ingested for a metric, including expired ones.
-type MetricInfo struct {
-	Metric window.Metric
-	Nodes  int    // number of nodes that ever sent a value of the metric
-	Count  uint64 // number of values
-	Span   window.Span
-	// Buckets is the number of non-empty base buckets. Values that arrived after their base bucket
-	// had expired do not increase it.
-	Buckets uint64
-}
-
-// NodeInfo summarises all values that a node ever sent for one metric, including expired ones.
-type NodeInfo struct {
-	Node  string
-	Count uint64 // number of values
-	Span  window.Span
-	// Buckets is the number of non-empty base buckets. Values that arrived after their base bucket
-	// had expired do not increase it.
-	Buckets uint64
-}
-
-// Row is one row of the logical content: head and file merged.
-type Row struct {
-	Metric window.Metric
-	// Quarantined is true if the row holds quarantined values of the metric.
-	Quarantined bool
-	// Node is window.AllNodes for a fleet row.
-	Node   string
-	Bucket window.Bucket
-	// Sketch is the canonical encoding. It is valid until the callback returns.
-	Sketch []byte
-	// Nodes lists the IDs of the nodes merged into a fleet row, in order of their first appearance
-	// in the log. It is nil for a node row.
-	Nodes []string
-}
 
 // DB is one member's state. Its methods are safe for concurrent use, except that Apply and
 // SetConfiguration must be called in log order.
@@ -170,55 +89,6 @@ type DB struct {
 	testHookOpenView, testHookBeforeCommit func()
 }
 
-// Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
-// release is migrated first; see Migrate.
-func Open(path string, o Options) (*DB, error) { return openWithFileOpener(path, o, os.OpenFile) }
-
-func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
-	db := newDBWithoutFile(path, o, open)
-	file, err := boltfile.Open(path, open)
-	if err == nil {
-		file, err = migrateIfNeeded(context.Background(), file, open, db.log)
-	}
-	if err == nil {
-		file, err = db.compactAtOpen(file)
-	}
-	if err != nil {
-		return nil, err
-	}
-	l, err := loadFile(file)
-	if err == nil {
-		err = fileops.SyncDir(filepath.Dir(path))
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), file.Close())
-	}
-	db.installFile(file, l)
-	db.backgroundGoroutines.Go(db.flushLoop)
-	return db, nil
-}
-
-// newDBWithoutFile returns a DB with its options set and no file.
-func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
-	db := &DB{
-		path: path, log: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), openFile: open,
-		headLimitBytes: cmp.Or(max(0, o.HeadLimit), defaultHeadLimitBytes),
-		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
-		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
-		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
-		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
-		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
-	}
-	if db.isDiskLow == nil {
-		db.isDiskLow = func() bool { return false }
-	}
-	if db.onFatal == nil {
-		db.onFatal = func(err error) { panic(err) }
-	}
-	return db
-}
-
 // installFile makes a loaded file the current state. The caller holds writeLock and DB.mu, unless
 // db is not shared yet.
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
@@ -227,50 +97,33 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.publishFlushedState()
 }
 
-const (
-	defaultHeadLimitBytes = 64 << 20
-	defaultFlushInterval  = 5 * time.Second
-
-	// closeTimeout is how long Close waits for running queries to abort. After that Close returns,
-	// and a reader that is blocked in a callback keeps the file open.
-	closeTimeout = 2 * time.Second
-)
-
-// Close flushes the head, aborts snapshot readers and queries, and closes the file. Data that could
-// not be flushed remains in the Raft log. Later calls return the same result.
-func (db *DB) Close() error {
-	db.closeOnce.Do(func() { db.closeErr = db.close(!db.readOnly) })
-	return db.closeErr
+// publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.
+func (db *DB) publishFlushedState() {
+	db.frozenHead, db.maintenanceRunning = nil, false
+	db.flushedState, db.nextRollupAt, db.unbuiltTotalSetCount = db.flusher.state, db.flusher.nextRollupAt, db.flusher.totalSets.countUnbuilt()
 }
 
-// Kill closes the DB without flushing. Tests use it to simulate a crash.
-func (db *DB) Kill() error {
-	db.closeOnce.Do(func() { db.closeErr = db.close(false) })
-	return db.closeErr
-}
-
-func (db *DB) close(flush bool) error {
-	close(db.stopFlushLoop)
-	db.backgroundGoroutines.Wait()
-	var err error
-	if flush {
-		err = db.Flush(context.Background())
-	}
-	db.writeLock <- struct{}{} // blocks further flushes and file replacements
-	defer db.unlockWriter()
-	db.stop(ErrClosed)
-	for _, s := range db.snapshotReaders.list() {
-		s.abort(ErrClosed)
-		db.snapshotReaders.remove(s)
-	}
-	db.file.Retire()
+// lockWriter takes writeLock, unless ctx ends or the DB has stopped.
+func (db *DB) lockWriter(ctx context.Context) error {
 	select {
-	case <-db.file.Closed:
-		return errors.Join(err, db.file.CloseErr, removeMigratedCopy(db.migratedCopyPath))
-	case <-time.After(closeTimeout):
-		db.log.Warn("state file is still open after close: a reader has not finished", "path", db.path)
-		return err
+	case db.writeLock <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
 	}
+	err := db.stoppedError()
+	if err != nil {
+		db.unlockWriter()
+	}
+	return err
+}
+
+func (db *DB) unlockWriter() { <-db.writeLock }
+
+// currentCatalogue returns the catalogue, which Replace may replace at any time.
+func (db *DB) currentCatalogue() *catalogue {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.catalogue
 }
 
 // fail stops the DB after a failed write. The content of the disk is then unknown, and a later sync
@@ -299,27 +152,8 @@ func (db *DB) acquireFileLocked() (*boltfile.File, error) {
 	return db.file, nil
 }
 
-// SizeBytes returns the size of the file.
-func (db *DB) SizeBytes() int64 {
-	file, err := db.acquireFile()
-	if err != nil {
-		return 0
-	}
-	defer file.Release()
-	info, err := file.Disk.Stat()
-	if err != nil {
-		return 0 // the file is being closed
-	}
-	return info.Size()
-}
-
-// FreeBytes returns the size of the file's free pages, which bbolt will reuse.
-func (db *DB) FreeBytes() int64 {
-	file, err := db.acquireFile()
-	if err != nil {
-		return 0
-	}
-	defer file.Release()
-	s := file.Stats()
-	return int64(s.FreePageN+s.PendingPageN) * int64(file.Info().PageSize)
+// indexWaiter is a pending WaitApplied call. appliedCh is closed once index is applied.
+type indexWaiter struct {
+	index     uint64
+	appliedCh chan struct{}
 }

@@ -145,11 +145,3 @@ func readTokenList(r *binread.Reader) (l tokenList) {
 	}
 	return l
 }
-
-// Tokens returns the tokens, sorted by name. The caller must not modify the slice. The same slice
-// is returned until a token changes.
-func (db *DB) Tokens() []Token {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.appliedState.tokens
-}

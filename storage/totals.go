@@ -152,7 +152,7 @@ func (t *total) addSourceMetric(m *metric) {
 }
 
 // switchOnTotals assigns the family's metrics to the totals of g, so that the totals receive deltas
-// from then on. DB.mu is held, so to be fast it uses the label index and parses only one metric per
+// from then on. It blocks Apply, so to be fast it uses the label index and parses only one metric per
 // total.
 func (c *catalogue) switchOnTotals(g *totalSet) {
 	f := g.family

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 
@@ -41,6 +42,9 @@ type view struct {
 	rowReader *rows.Reader // reads the row tables of tx
 }
 
+// errRemovalPending means that a reader must wait for a pending delete or quarantine.
+var errRemovalPending = errors.New("a delete or quarantine is in progress")
+
 // headView is a snapshot of one head. It is empty if the read transaction already contains the
 // head.
 type headView struct {
@@ -49,72 +53,6 @@ type headView struct {
 	deltaCount uint32
 	liveness   livenessLog
 	gaps       []rows.Gap
-}
-
-// openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
-// cost does not depend on the number of metrics. If a delete of a selected metric is pending,
-// openView flushes until it is done.
-//
-// Three steps make the snapshot consistent without holding a lock throughout:
-//
-//  1. Capture the heads.
-//  2. Begin the read transaction.
-//  3. Drop each head that a flush has committed in between, because the transaction has its data.
-func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
-	return db.openViewAndCapture(ctx, c, func() {})
-}
-
-// openViewAndCapture is openView, and calls capture with DB.mu held whenever it captures the heads.
-func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, capture func()) (*view, error) {
-	for {
-		v := &view{stopSignal: &db.stopSignal, openViews: &db.openViews, headLock: db.mu.RLocker(), selection: c}
-		err := db.captureHeads(v, capture)
-		if err == nil {
-			db.callViewHook()
-			err = v.beginTxAndDropFlushedHeads(db.callViewHook)
-		}
-		if err == nil {
-			return v, nil
-		}
-		if v.close(); !errors.Is(err, errRemovalPending) {
-			return nil, err
-		}
-		if err := db.Flush(ctx); err != nil {
-			return nil, fmt.Errorf("wait for a delete: %w", err)
-		}
-	}
-}
-
-// captureHeads acquires the file for a view, and records the current length of both heads.
-func (db *DB) captureHeads(v *view, capture func()) (err error) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if v.file, err = db.acquireFileLocked(); err != nil {
-		return err
-	}
-	if db.cluster.ID == "" {
-		return ErrNotInitialised
-	}
-	if v.selection != nil {
-		db.catalogue.findCandidates(v.selection)
-	}
-	if db.hasPendingRemoval(v.metricFilter()) {
-		return errRemovalPending
-	}
-	v.cluster, v.catalogue, v.appliedState = db.cluster, db.catalogue, db.appliedState
-	if h := db.frozenHead; h != nil {
-		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
-	}
-	h := db.currentHead
-	v.heads[1] = headView{h, db.appliedState.index, h.deltaCount, h.liveness, h.gaps}
-	capture()
-	return nil
-}
-
-func (db *DB) callViewHook() {
-	if db.testHookOpenView != nil {
-		db.testHookOpenView()
-	}
 }
 
 // beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already
@@ -221,4 +159,204 @@ func (v *view) storedMetricRow(m *metric) (rows.MetricRow, error) {
 		return rows.MetricRow{Name: m.name}, nil
 	}
 	return readMetricRow(v.tx, m.number)
+}
+
+// eachSeries calls fn for every stored series of a metric, and checks that there are as many as the
+// metric's record counts.
+func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
+	if m.number >= v.fileState.metricCount {
+		return nil
+	}
+	row, err := readMetricRow(v.tx, m.number)
+	if err != nil {
+		return err
+	}
+	n := uint32(0)
+	for series, err := range v.seriesTable().Of(m.number) {
+		if err != nil {
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
+		}
+		fn(series.Node, series.Counters)
+		if n++; n%contextCheckInterval == 0 {
+			if err := v.checkAborted(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	if n != row.Nodes {
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("found %d series of the metric, but its record counts %d", n, row.Nodes))
+	}
+	return nil
+}
+
+// checkVisible returns window.ErrUnknownMetric if the caller may see none of the metrics that the
+// selector could match.
+func (v *view) checkVisible() error {
+	c := v.selection
+	sel, quarantined := c.selector, c.quarantinedMetricPrefix != ""
+	switch {
+	case slices.ContainsFunc(c.candidates, c.metricVisibility.includes):
+		return nil
+	case c.allowsExtraLabels:
+		return unknownMetricError(sel.Name(), quarantined)
+	}
+	var named []*metric // metrics with the selector's name that have had values
+	for _, f := range v.catalogue.families([]string{sel.Name()}) {
+		named = v.catalogue.keepMetricsIn(slices.Clone(f.metrics), allTime, nil)
+	}
+	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.metricVisibility.includes) {
+		return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
+	}
+	return unknownMetricError(sel.String(), quarantined)
+}
+
+// unknownMetricError returns the error for a metric without values, or without quarantined values
+// if quarantined is set.
+func unknownMetricError(name string, quarantined bool) error {
+	if quarantined {
+		return fmt.Errorf("nothing of %q is quarantined: %w", name, window.ErrUnknownMetric)
+	}
+	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
+}
+
+// matchingMetrics returns the metrics that match the selector and are visible to the caller, sorted
+// by number. The caller may modify the result.
+func (v *view) matchingMetrics() []*metric {
+	c := v.selection
+	var found []*metric
+	if c.usesLabelIndex {
+		for p := range v.catalogue.matchingMetricIndexes(c.filters, len(c.candidates)) {
+			found = append(found, c.candidates[p])
+		}
+	} else {
+		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.allowsExtraLabels && !c.matches(m) })
+	}
+	// visibility is the same for all metrics of a name, and checkVisible has checked this name
+	if c.metricVisibility.dependsOnlyOnMetricName {
+		return found
+	}
+	return slices.DeleteFunc(found, func(m *metric) bool { return !c.metricVisibility.includes(m) })
+}
+
+// matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not
+// nil, it skips metrics that have none of those nodes.
+func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metric {
+	return v.catalogue.keepMetricsIn(v.matchingMetrics(), span, nodes)
+}
+
+// metricSnapshot is a metric or total that a query reads, as of the snapshot.
+type metricSnapshot struct {
+	metric *metric
+	// metricForResultLabels supplies the labels and unit of the result. A total has no labels of
+	// its own, so it uses any metric that it includes.
+	metricForResultLabels *metric
+	row                   rows.MetricRow // stored catalogue record
+	headBuckets           []bucketView   // sorted by start
+}
+
+// newMetricSnapshot returns a metric's stored record and head buckets as of the snapshot.
+func (v *view) newMetricSnapshot(m *metric) (*metricSnapshot, error) {
+	row, err := v.storedMetricRow(m)
+	return &metricSnapshot{m, m, row, v.headBuckets(m.number)}, err
+}
+
+// hasValues reports whether the metric has a value that was not deleted, at any time.
+func (t *metricSnapshot) hasValues() bool { return t.row.Count > 0 || len(t.headBuckets) > 0 }
+
+// endsBefore reports whether all values in the view are older than a time.
+func (t *metricSnapshot) endsBefore(at int64) bool {
+	return (t.row.Count == 0 || t.row.Last < at) && countBucketsBefore(t.headBuckets, at) == len(t.headBuckets)
+}
+
+// nodesActiveIn returns the nodes that may have values of any metric in a span.
+func (v *view) nodesActiveIn(span window.Span) *rows.NodeSet {
+	return v.catalogue.activeNodes(v.nodes.Len(), timeFilter{firstBefore: span.To, lastFrom: span.From}, v.cluster.Tiers)
+}
+
+// metricsWithSelectedNodes filters the given metrics or totals, keeping those that may have values
+// from one of the nodes.
+func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) (some []*metricSnapshot) {
+	set := newNodeSet(nodes)
+	for _, t := range targets {
+		if v.catalogue.mayHaveAnyNode(t.metric, set) {
+			some = append(some, t)
+		}
+	}
+	return some
+}
+
+// lookUpSeries calls add with the stored counters of each given node that has values.
+func (v *view) lookUpSeries(t *metricSnapshot, chosen []uint32, add func(uint32, rows.Counters)) error {
+	for _, node := range chosen {
+		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
+		if err != nil {
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.ID(node)), err)
+		}
+		if c.Count > 0 {
+			add(node, c)
+		}
+	}
+	return nil
+}
+
+// findGapReadSpans returns the selected metrics that may have a gap in span. It maps the number of
+// each to the span in which the values of those gaps are stored.
+func (v *view) findGapReadSpans(span window.Span) map[uint32]window.Span {
+	if !v.catalogue.mayHaveGaps(v.selection.family, span) {
+		return nil
+	}
+	return v.catalogue.gapReadSpans(v.matchingMetrics(), span)
+}
+
+// quarantineApplies reports whether the rule r hides values from the query. That requires a queried
+// metric that r selects. The metric does not count if a later rule has released it for the
+// requested nodes and time.
+func (v *view) quarantineApplies(r *Ruling, later quarantineRuleList, requested *Quarantine) bool {
+	texts := []window.Metric{window.Metric(r.Metric)}
+	if v.cluster.Format >= ClusterFormat2 {
+		for _, m := range v.catalogue.lookUpMetric(texts[0]) {
+			if m.number < v.snapshotState.metricCount {
+				texts = append(texts, m.nameWithLabels())
+			}
+		}
+	}
+	if len(texts) > 1 {
+		texts = texts[1:] // test the stored metrics; the rule's own selector is only a fallback
+	}
+	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !v.selection.selector.Match(m) })
+	for i := range later {
+		if o := &later[i]; v.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
+			texts = slices.DeleteFunc(texts, parseSelector(window.Metric(o.Metric)).Match)
+		}
+	}
+	return len(texts) > 0
+}
+
+// totalsForSpan returns totals that can serve a query of fleet rows, or of node rows, in a span. It
+// returns false if the individual metrics must be read.
+func (v *view) totalsForSpan(span window.Span, groupBy []string, fleet bool) ([]*metricSnapshot, bool, error) {
+	usable := usableTotals{needNodeRows: !fleet, storedSets: v.fileState.numTotalSets, oldestHead: math.MaxUint64}
+	for _, h := range v.heads {
+		if h.deltaCount > 0 {
+			usable.oldestHead = min(usable.oldestHead, h.head.sequenceNumber)
+		}
+	}
+	for _, p := range v.catalogue.totalsPlans(v.selection, span, groupBy, usable) {
+		record, err := readTotalSet(v.tx, p.totalSet.number)
+		if err != nil {
+			return nil, false, err
+		}
+		if record.Retired || record.Unbuilt.Overlaps(span) {
+			continue
+		}
+		targets := make([]*metricSnapshot, len(p.totals))
+		for i, t := range p.totals {
+			if targets[i], err = v.newMetricSnapshot(&t.metric); err != nil {
+				return nil, false, err
+			}
+			targets[i].metricForResultLabels = p.metricsForResultLabels[i]
+		}
+		return targets, true, nil
+	}
+	return nil, false, nil
 }

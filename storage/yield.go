@@ -42,3 +42,6 @@ func (y *yielder) maybeYield(step, n int) {
 	resumed := time.Now()
 	y.nextYieldAt = resumed.Add(resumed.Sub(began))
 }
+
+// contextCheckInterval is how many rows are read between two checks for cancellation.
+const contextCheckInterval = 256

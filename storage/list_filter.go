@@ -2,16 +2,13 @@ package storage
 
 import (
 	"context"
-	"maps"
-	"math"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The listings in this file return a few strings, such as label values, about many metrics. Reading
+// Most listings return a few strings, such as label values, about many metrics. Reading
 // the counters of every metric would be too slow. So the in-memory catalogue supplies candidate
 // metrics, newest first, and the snapshot confirms them. The catalogue has every metric of the
 // snapshot, but also deleted, expired and newer ones.
@@ -39,64 +36,6 @@ type Filter struct {
 	PendingSince int64
 }
 
-// Series is a metric of one node.
-type Series struct {
-	Metric window.Metric
-	Node   string
-}
-
-// Names returns the names of the selected metrics, each with the sorted units that they
-// declare.
-func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
-	names := make(map[string][]string)
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		units := make(map[string]bool)
-		err := l.collectLabelNamesOrValues(l.catalogue.valuePostings(l.familySnapshot, window.UnitLabel), units)
-		listed := len(units) > 0
-		if err == nil && !listed {
-			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
-		}
-		if delete(units, ""); listed {
-			names[metricName(l.metrics[0])] = slices.Sorted(maps.Keys(units))
-		}
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return names, nil
-}
-
-// LabelNames returns the sorted names of the labels of the selected metrics. Resource
-// labels have their prefix.
-func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.namePostings(l.familySnapshot) })
-}
-
-// LabelValues returns the sorted values of a label in the selected metrics that have it.
-// As in a selector, the label may stand for a resource label.
-func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.valuePostings(l.familySnapshot, label) })
-}
-
-// NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
-// selected metric, or were live in one.
-func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
-	var ids []string
-	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
-		if ids, err = l.appendIDsWithValues(ids, math.MaxInt); err != nil {
-			return err
-		}
-		ids, err = l.appendLiveIDs(ids)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	slices.Sort(ids)
-	return ids, nil
-}
-
 // appendIDsWithValues appends the IDs of the candidate nodes that have values of a matching metric,
 // until ids has limit elements. It removes these nodes from the candidates.
 func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, error) {
@@ -114,50 +53,6 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 		}
 	}
 	return ids, nil
-}
-
-// FirstSeries returns the selected series that have unexpired rows or were live, sorted by
-// metric and node, and at most limit of them.
-func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
-	var series []Series
-	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		metrics, err := l.matchingMetrics()
-		if err != nil {
-			return err
-		}
-		for _, m := range metrics {
-			if len(series) >= limit {
-				break
-			}
-			nodes, err := l.activeNodesOf(m)
-			if err != nil {
-				return err
-			}
-			ids := make([]string, len(nodes))
-			for i, n := range nodes {
-				ids[i] = l.nodes.ID(n)
-			}
-			slices.Sort(ids)
-			for _, id := range ids[:min(len(ids), limit-len(series))] {
-				series = append(series, Series{m.nameWithLabels(), id})
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return series, nil
-}
-
-// listLabelNamesOrValues returns the sorted label names, or label values, of the metrics that the
-// filter selects. The postings callback supplies the candidates for each metric name.
-func (db *DB) listLabelNamesOrValues(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
-	found := make(map[string]bool)
-	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectLabelNamesOrValues(postings(l), found) }); err != nil {
-		return nil, err
-	}
-	return slices.Sorted(maps.Keys(found)), nil
 }
 
 // listingEvaluator evaluates a filter on one snapshot.
@@ -186,32 +81,6 @@ func (l *listingEvaluator) checkAbortedPeriodically() error {
 		return nil
 	}
 	return l.checkAborted(l.ctx)
-}
-
-// withListingEvaluator opens a snapshot and calls fn with an evaluator of the filter for that
-// snapshot.
-func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listingEvaluator) error) error {
-	var concerned *metricSelection
-	if len(f.Names) == 1 { // avoid waiting for deletes of other names
-		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
-			concerned = &metricSelection{selector: sel, allowsExtraLabels: true}
-		}
-	}
-	v, err := db.openView(ctx, concerned)
-	if err != nil {
-		return err
-	}
-	defer v.close()
-	if f.Span.IsAll() {
-		f.Span = allTime
-	}
-	l := &listingEvaluator{view: v, ctx: ctx, filter: f, metricVisibility: metricVisibilityOf(ctx)}
-	return fileops.Guard(func() error { return fn(l) })
-}
-
-// eachFamily opens a snapshot and calls fn for each metric name that the filter selects.
-func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
-	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
 }
 
 // timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.

@@ -1,7 +1,10 @@
 package storage
 
 import (
+	"cmp"
+	"context"
 	"encoding/binary"
+	"errors"
 	"log/slog"
 	"math"
 	"slices"
@@ -12,12 +15,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
+type retentionCutoffs struct{ nodeRows, fleetRows []int64 }
+
+func (h retentionCutoffs) forRowKind(fleet bool) []int64 {
+	if fleet {
+		return h.fleetRows
+	}
+	return h.nodeRows
+}
+
 // removal is a pending delete, quarantine or release for one metric. It has two phases. The next
 // flush plans it: it updates the counters and determines which resolution is lost. Flushes then
 // execute it on the rows, within the same row budget as rollups. Readers of the metric wait until
 // it is done.
 //
-// A quarantine or release also moves the rows to another metric; see quarantine.go. The encoding
+// A quarantine or release also moves the rows to another metric; see machine_delete.go. The encoding
 // is:
 //
 //	uvarint index . uvarint metric . zigzag from . uvarint (to - from) (s)
@@ -218,4 +231,118 @@ func readQuarantineFields(r *binread.Reader, m *removal, metrics uint32) {
 	for range m.nodeRowCutoffs {
 		m.cutoffs.fleetRows = append(m.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}
+}
+
+// Removal is the outcome of a KindDelete or KindQuarantine entry.
+type Removal struct {
+	// Refused is true if the entry was rejected and changed nothing. Either Full is set, or the
+	// entry's span splits a bucket or reaches back beyond the retention of node rows.
+	Refused bool
+	// Aligned is the span that the entry affected. If the entry was rejected, Aligned is the
+	// smallest span that contains the requested one and would be accepted. It is empty if all node
+	// rows there have expired.
+	Aligned window.Span
+	// Full is true if a quarantine was rejected because MaxQuarantines rules are active. Known is
+	// true if the quarantine or release was redundant, because the active rules already had its
+	// effect.
+	Full, Known bool
+
+	flush              func(context.Context) error // DB.Flush; set if there are results
+	results            removalResults              // results for the values that were deleted, quarantined or released
+	quarantinedResults removalResults              // results for quarantined values that a delete removed too
+}
+
+// removalResults collects the results of one delete, quarantine or release, one per affected
+// metric. The next flush fills them in.
+type removalResults struct {
+	perMetric     []*removalResult
+	affectedNodes rows.NodeSet // nodes that lost values in any of the metrics
+}
+
+// removalResult is the result of a delete, quarantine or release for one metric.
+type removalResult struct {
+	entryResults *removalResults
+	done         chan struct{} // closed once the removed field is set
+	removed      Removed
+}
+
+func (l *removalResults) add() *removalResult {
+	r := &removalResult{entryResults: l, done: make(chan struct{})}
+	l.perMetric = append(l.perMetric, r)
+	return r
+}
+
+// sum adds up the results. The caller has waited for the flush that follows the entry.
+func (l *removalResults) sum() (sum Removed, err error) {
+	for _, r := range l.perMetric {
+		select {
+		case <-r.done:
+		default:
+			return Removed{}, errStateReplaced
+		}
+		sum.Values += r.removed.Values
+		sum.Rows += r.removed.Rows
+		sum.Lost = append(sum.Lost, r.removed.Lost...)
+	}
+	sum.Nodes = l.affectedNodes.Count
+	if len(l.perMetric) > 1 {
+		sum.Lost = coalesceSpans(sum.Lost)
+	}
+	return sum, nil
+}
+
+// coalesceSpans sorts the list, and joins touching or overlapping spans that have the same bucket
+// width.
+func coalesceSpans(list []LostResolution) (joined []LostResolution) {
+	slices.SortFunc(list, func(a, b LostResolution) int {
+		return cmp.Or(cmp.Compare(b.Width, a.Width), cmp.Compare(a.Span.From, b.Span.From))
+	})
+	for _, l := range list {
+		if n := len(joined) - 1; n >= 0 && joined[n].Width == l.Width && l.Span.From <= joined[n].Span.To {
+			joined[n].Span.To = max(joined[n].Span.To, l.Span.To)
+		} else {
+			joined = append(joined, l)
+		}
+	}
+	return joined
+}
+
+// Removed counts the data that a delete removed or a quarantine moved, summed over all affected
+// metrics.
+type Removed struct {
+	Values uint64 // values that queries no longer see
+	Aside  uint64 // quarantined values that were deleted too
+	Rows   uint64 // node rows, counted in the finest retained tier at each time
+	Nodes  int    // nodes that lost values
+	// Lost lists the spans in which queries over all nodes now use wider buckets. The finer fleet
+	// rows there could no longer be separated by node.
+	Lost []LostResolution
+}
+
+// LostResolution describes a span whose time resolution a delete or quarantine has reduced. Width
+// is the finest bucket width that is left there.
+type LostResolution struct {
+	Span  window.Span
+	Width window.Width
+}
+
+// errStateReplaced means that a snapshot was installed before a flush had computed the result of a
+// delete or quarantine.
+var errStateReplaced = errors.New("storage: a snapshot replaced the state before the operation finished")
+
+// Wait flushes, and returns the amount of data that was deleted or moved.
+func (r *Removal) Wait(ctx context.Context) (Removed, error) {
+	if len(r.results.perMetric)+len(r.quarantinedResults.perMetric) == 0 {
+		return Removed{}, nil
+	}
+	if err := r.flush(ctx); err != nil {
+		return Removed{}, err
+	}
+	removed, err := r.results.sum()
+	if err != nil {
+		return Removed{}, err
+	}
+	aside, err := r.quarantinedResults.sum()
+	removed.Aside = aside.Values
+	return removed, err
 }

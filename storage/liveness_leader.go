@@ -12,6 +12,38 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// Before the leader proposes a write, it compares the write with the live spans. It drops the reports that
+// they already imply, and the gaps that they disprove.
+
+// NeededReports removes the redundant liveness reports from list, in place, and returns the rest. A
+// report is redundant if the applied state already implies it. A series without values needs a
+// report about every 40 s. Below ClusterFormat2 the result is empty.
+func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if db.cluster.Format < ClusterFormat2 {
+		return list[:0]
+	}
+	base := db.cluster.Tiers.Base()
+	return slices.DeleteFunc(list, func(r SeriesReport) bool {
+		m := db.catalogue.metricsByName[r.Metric]
+		node, ok := db.catalogue.nodeNumber(r.Node)
+		if m == nil || !ok {
+			// Keep a report that an unknown series has ended. The same request may contain the
+			// series' first values.
+			return !r.Ended && db.cluster.Format < ClusterFormat6
+		}
+		s := m.recentSeries.find(node)
+		switch {
+		case s == nil || r.At < s.First:
+			return false
+		case r.Ended:
+			return r.At < s.Last || r.At == s.Last && s.Signal == rows.SignalEnd
+		}
+		return r.At < liveTimeOfSpan(s.LiveSpan, base).To
+	})
+}
+
 const (
 	// maxIdleCheckpointSeconds is the greatest age of the checkpoint of a stream that keeps sending
 	// points without new values.

@@ -3,7 +3,10 @@ package storage
 import (
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The census counts all recent deltas, on every path, and after a crash.
@@ -97,4 +100,34 @@ func TestCensus_DropsDeletedMetrics(t *testing.T) {
 	f("opened again", Census{Producers: 1, Metrics: 2, Nodes: 1, Series: 2}, 1)
 	mustApply(t, db, batches(4, 0, batch(1, 2, 0, newDelta(`p{a="1"}`, "y", 0, 1))))
 	f("back", Census{Producers: 1, Metrics: 3, Nodes: 2, Series: 3}, 2)
+}
+
+func TestChangedAt_TracksIngestsAndDeletes(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "state.db")
+	db := mustOpen(t, path, manualFlush(t))
+	f := func(metric window.Metric, want uint64) {
+		t.Helper()
+		if got, err := db.ChangedAt(metric); err != nil || got != want {
+			t.Errorf("ChangedAt(%q) = %d, %v, want %d", metric, got, err, want)
+		}
+	}
+	mustApply(t, db, initEntry())
+	f("m", 0)
+	mustApply(t, db, batches(5, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
+	mustApply(t, db, batches(6, 1000, batch(1, 2, 0, newDelta("o", "a", 0, 1))))
+	mustApply(t, db, &Entry{Index: 7, Term: 1, ClockMs: 2000, Kind: KindTick})
+	f("m", 5)
+	f("o", 6)
+	f("", 6)
+	mustApply(t, db, deletion(8, 2000, "m", allTime, "a"))
+	f("m", 8)
+	f("o", 6)
+	mustFlush(t, db)
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+	// Changes before a restart are unknown, so ChangedAt assumes the last index.
+	db = mustOpen(t, path, manualFlush(t))
+	f("m", 8)
+	f("unknown", 8)
 }

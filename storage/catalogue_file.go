@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,8 +9,25 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
-	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// readMetricRow reads the catalogue record of a metric. For a total, only Ends is set.
+func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
+	if n >= rows.FirstTotal {
+		row, err := readTotalRow(tx, n)
+		return rows.MetricRow{Ends: row.Ends}, err
+	}
+	key := rows.NumberKey(nil, n)
+	b, err := rows.VerifyChecksum(rows.TableMetrics, key, tx.Bucket([]byte(rows.TableMetrics)).Get(key))
+	var row rows.MetricRow
+	if err == nil {
+		row, err = rows.ParseMetricRow(b)
+	}
+	if err != nil {
+		return rows.MetricRow{}, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), err)
+	}
+	return row, nil
+}
 
 // storedTotalSet is the file's record of the totals for one metric name and label. It also holds
 // the in-memory progress of building them.
@@ -43,63 +59,6 @@ func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
 		return rows.TotalRow{}, newDamagedError(rows.TableTotals, fmt.Sprint("total ", number-rows.FirstTotal), err)
 	}
 	return t, nil
-}
-
-// hasMetricRecord reports whether the metric or total with this number has a catalogue record, in a
-// file whose state is s.
-func (s *state) hasMetricRecord(number uint32) bool {
-	return number < s.metricCount || number >= rows.FirstTotal && number-rows.FirstTotal < s.numTotals
-}
-
-// metricNumbers yields the numbers of all metrics and then of all totals.
-func (s *state) metricNumbers(yield func(uint32) bool) {
-	for n := range s.metricCount {
-		if !yield(n) {
-			return
-		}
-	}
-	for n := range s.numTotals {
-		if !yield(rows.FirstTotal + n) {
-			return
-		}
-	}
-}
-
-// readTotals loads the records of all totals into the catalogue, which must already contain the
-// metrics.
-func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
-	c := l.catalogue
-	for n := range l.state.numTotalSets {
-		record, err := readTotalSet(tx, n)
-		if err != nil {
-			return err
-		}
-		f := c.familiesByName[record.Name]
-		if f == nil || f.labelIndexes == nil || record.Label != "" && f.labelIndexes[record.Label] == nil {
-			return newDamagedError(rows.TableTotalSets, fmt.Sprint("total set ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
-		}
-		c.newTotalSet(f, record.Label, record.ByNode)
-		l.totalSets = append(l.totalSets, storedTotalSet{TotalSet: record})
-	}
-	for n := range l.state.numTotals {
-		row, err := readTotalRow(tx, rows.FirstTotal+n)
-		if err != nil {
-			return err
-		}
-		if row.TotalSet >= l.state.numTotalSets || c.totalSets[row.TotalSet].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
-			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("invalid record of a total: it is a duplicate, refers to an unknown set of totals, or has the wrong number of tiers"))
-		}
-		c.newTotal(c.totalSets[row.TotalSet], row.Value)
-	}
-	for n, g := range c.totalSets {
-		if !l.totalSets[n].Retired {
-			c.switchOnTotals(g)
-		}
-	}
-	if len(c.totals) > int(l.state.numTotals) {
-		return newDamagedError(rows.TableTotals, c.totals[l.state.numTotals].name, rows.ErrMissing)
-	}
-	return nil
 }
 
 // totalSetRecords holds the records of all sets of totals, by totalSet.number.
@@ -171,15 +130,4 @@ func (r *totalSetRecords) pending() []uint32 {
 	}
 	slices.SortStableFunc(active, func(x, y uint32) int { return cmp.Compare(record(y).Unbuilt.To, record(x).Unbuilt.To) })
 	return active
-}
-
-// enclosingSpan returns the smallest span that contains a and b.
-func enclosingSpan(a, b window.Span) window.Span {
-	switch {
-	case a.Empty():
-		return b
-	case b.Empty():
-		return a
-	}
-	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
 }

@@ -1,0 +1,215 @@
+package storage
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The methods in this file report the settings, clocks and rules as of the last applied entry.
+
+// Applied returns index and term of the last entry that was applied.
+func (db *DB) Applied() (index, term uint64) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.appliedState.index, db.appliedState.term
+}
+
+// Cluster returns the cluster settings, and false before KindInit has been applied.
+func (db *DB) Cluster() (Cluster, bool) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.cluster, db.cluster.ID != ""
+}
+
+// Configuration returns the last Raft configuration passed to SetConfiguration, or nil.
+func (db *DB) Configuration() []byte {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.raftConfig.encoded
+}
+
+// ConfigurationIndex returns the index with which Configuration was set, or 0 if there is none.
+func (db *DB) ConfigurationIndex() uint64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.raftConfig.index
+}
+
+// Tokens returns the tokens, sorted by name. The caller must not modify the slice. The same slice
+// is returned until a token changes.
+func (db *DB) Tokens() []Token {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.appliedState.tokens
+}
+
+// ClockMs returns the log clock, in unix milliseconds.
+func (db *DB) ClockMs() int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.appliedState.clockMs
+}
+
+// ClockHeld returns the expiry clock in Unix milliseconds, and whether expiry is suspended after a
+// clock jump; see KindAcceptClock.
+func (db *DB) ClockHeld() (expiryMs int64, held bool) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.appliedState.expiryClockMs, db.appliedState.expirySuspendedAtMs != 0
+}
+
+// CheckSetClock returns an error if the log clock cannot be rewound to ms now. A KindSetClock entry
+// takes effect only if this check passes at its index.
+func (db *DB) CheckSetClock(ms int64) error {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if db.cluster.ID == "" {
+		return ErrNotInitialised
+	}
+	return db.appliedState.checkSetClock(ms)
+}
+
+// Kept holds the retention cutoffs of a tier for node rows and fleet rows, in Unix seconds. A
+// cutoff is window.MinTime if nothing has ever expired.
+type Kept struct{ Node, Fleet int64 }
+
+// Retention previews a change of retention. It returns the current tiers, their retention cutoffs,
+// and the cutoffs that the given tiers would have. A nil argument stands for the current tiers.
+// Making the change immediately hides the data between the old and the new cutoffs.
+func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if db.cluster.ID == "" {
+		return nil, nil, nil, ErrNotInitialised
+	}
+	if other == nil {
+		other = db.cluster.Tiers
+	}
+	if err := other.Check(); err != nil {
+		return nil, nil, nil, err
+	}
+	if !db.cluster.Tiers.SameWidths(other) {
+		return nil, nil, nil, &window.InputError{
+			Field: "retention", Reason: window.ReasonBadTiers,
+			Message: "the widths of the tiers are fixed when the cluster is formed; this cluster's tiers are:\n" + db.cluster.Tiers.String(),
+		}
+	}
+	cutoffs, moved := db.appliedState.cutoffs, db.appliedState.cutoffsFor(other)
+	for i := range db.cluster.Tiers {
+		now = append(now, Kept{cutoffs.nodeRows[i], cutoffs.fleetRows[i]})
+		then = append(then, Kept{moved.nodeRows[i], moved.fleetRows[i]})
+	}
+	return slices.Clone(db.cluster.Tiers), now, then, nil
+}
+
+// KeptFrom returns the oldest retention cutoff of node rows, in Unix seconds, or window.MinTime if
+// nothing has expired. Older values must be rejected.
+func (db *DB) KeptFrom() int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	cutoffs := db.appliedState.cutoffs.nodeRows
+	if len(cutoffs) == 0 {
+		return window.MinTime
+	}
+	return cutoffs[len(cutoffs)-1]
+}
+
+// Coarse returns the recorded spans of coarse values.
+func (db *DB) Coarse() []Coarse {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return slices.Clone(db.appliedState.coarseSpans)
+}
+
+// News coalesces list and returns the coarse spans that are not recorded yet. A batch may repeat
+// the same span for thousands of sketches.
+func (db *DB) News(list []Coarse) (news []Coarse) {
+	if len(list) == 0 {
+		return nil // most batches have no coarse values
+	}
+	joined := coarseSpanList(slices.Clone(list)).coalesce(0)
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	for _, c := range joined {
+		if !db.appliedState.coarseSpans.covers(c) {
+			news = append(news, c)
+		}
+	}
+	return news
+}
+
+// Deletable widens s to the smallest span in which individual nodes can be deleted now. Each end
+// moves to a bucket boundary of the finest tier that still has node rows there. The result is empty
+// if s has expired in all tiers.
+func (db *DB) Deletable(s window.Span) (window.Span, error) { return db.DeletableOf("", s) }
+
+// DeletableOf widens s to the smallest span in which the given metric can be deleted now. The ends
+// are aligned as by Deletable. In addition, they never split a wide bucket that holds coarse values
+// of the metric.
+func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if err := db.stoppedError(); err != nil {
+		return window.Span{}, err
+	}
+	if db.cluster.ID == "" {
+		return window.Span{}, ErrNotInitialised
+	}
+	return db.deletableSpan(metric, s), nil
+}
+
+// Rulings returns the active and the recently ended quarantine rules, in log order, and the applied
+// index of the list.
+func (db *DB) Rulings() ([]Ruling, uint64) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return slices.Clone(db.appliedState.quarantineRules), db.appliedState.index
+}
+
+// Exclusions returns the active quarantines and releases of a metric name in log order, and then its
+// recorded deletes. A value was excluded on purpose if the last entry that selects it is no release.
+// The Metric of a delete may be a selector of the form name{*}. The caller must not modify Nodes.
+func (db *DB) Exclusions(name string) (list []Quarantine) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	for _, r := range db.appliedState.quarantineRules {
+		if r.isActive() && window.Metric(r.Metric).Name() == name {
+			list = append(list, r.Quarantine)
+		}
+	}
+	for _, d := range db.appliedState.pastDeletes {
+		if window.Metric(d.Metric).Name() == name {
+			list = append(list, Quarantine{Deletion: d})
+		}
+	}
+	return list
+}
+
+// ChangedAt returns the index of the last log entry that ingested, deleted or quarantined values of
+// the metric, with any resource labels. The result is at least the applied index at which the state
+// file was opened or installed. An empty metric means any metric. Expiry does not count as a
+// change.
+func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if err := db.stoppedError(); err != nil {
+		return 0, err
+	}
+	if metric == "" {
+		return db.catalogue.lastChangeLogIndex, nil
+	}
+	changed := db.catalogue.appliedIndexAtOpen
+	for _, m := range db.catalogue.metricsAndShadows(metric) {
+		changed = max(changed, m.lastChangeLogIndex)
+	}
+	return changed, nil
+}
+
+// EscapedNames returns the metric and label names that become old if each escaped character, such as
+// _uf6_, is replaced by _. It includes deleted and hidden names, so confirm them with a listing.
+func (db *DB) EscapedNames(old string) []string {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return slices.Clone(db.catalogue.escapedNames[old])
+}

@@ -1,0 +1,203 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+)
+
+// The methods in this file measure, check, copy or replace the state file as a whole.
+
+// SizeBytes returns the size of the file.
+func (db *DB) SizeBytes() int64 {
+	file, err := db.acquireFile()
+	if err != nil {
+		return 0
+	}
+	defer file.Release()
+	info, err := file.Disk.Stat()
+	if err != nil {
+		return 0 // the file is being closed
+	}
+	return info.Size()
+}
+
+// FreeBytes returns the size of the file's free pages, which bbolt will reuse.
+func (db *DB) FreeBytes() int64 {
+	file, err := db.acquireFile()
+	if err != nil {
+		return 0
+	}
+	defer file.Release()
+	s := file.Stats()
+	return int64(s.FreePageN+s.PendingPageN) * int64(file.Info().PageSize)
+}
+
+// FlushedState describes the state file alone, without the unflushed data in the head. A restart
+// would begin from this state. It returns false if nothing has been flushed yet.
+func (db *DB) FlushedState() (FlushedState, bool) {
+	file, err := db.acquireFile()
+	if err != nil {
+		return FlushedState{}, false
+	}
+	defer file.Release()
+	var f FlushedState
+	err = file.Read(func(tx *bbolt.Tx) (err error) {
+		f, err = readFlushedState(tx)
+		return err
+	})
+	if err != nil {
+		db.log.Error("cannot read the state record of the file", "path", db.path, "error", err)
+		return FlushedState{}, false
+	}
+	return f, f.Index > 0
+}
+
+// Check flushes, and then checks the open file as CheckFile does. Queries, Apply and flushes
+// continue meanwhile. Flushes change the free list, so Check skips the test that every unused page
+// is on it.
+func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report, error) {
+	if err := db.Flush(ctx); err != nil {
+		return Report{}, err
+	}
+	file, err := db.acquireFile()
+	if err != nil {
+		return Report{}, err
+	}
+	defer file.Release()
+	v := verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}
+	if err := file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }); err != nil {
+		return Report{}, err
+	}
+	return v.Report, nil
+}
+
+// Stream writes the state file to w from one read transaction, without making a copy on disk. The
+// head is not included.
+func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
+	r, _, _, err := db.OpenStream(ctx)
+	if err != nil {
+		return 0, err
+	}
+	n, err = io.CopyBuffer(w, readerWithoutWriteTo{r}, make([]byte, snapshotBufferBytes))
+	return n, errors.Join(err, r.Close())
+}
+
+// readerWithoutWriteTo hides WriteTo, so that io.CopyBuffer uses the given buffer.
+type readerWithoutWriteTo struct{ io.Reader }
+
+// OpenStream returns a reader for a snapshot of the state file, with its FlushedState and its size
+// in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's
+// error after ctx is done, and ErrSlow after 30 s without progress or when BoundStreams aborts it.
+func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int64, error) {
+	file, err := db.acquireFile()
+	if err != nil {
+		return nil, FlushedState{}, 0, err
+	}
+	s := &snapshotReader{file: file, log: db.log, openReaders: &db.snapshotReaders}
+	f, err := s.begin(ctx)
+	// A concurrent Close either finds the reader registered, or has already stopped the DB.
+	if err = cmp.Or(err, db.stoppedError()); err != nil {
+		return nil, FlushedState{}, 0, errors.Join(err, s.Close())
+	}
+	return s, f, s.sizeBytes, nil
+}
+
+// BoundStreams aborts the snapshot readers that pin more than most bytes of disk space, either as
+// freed pages or as a replaced file.
+func (db *DB) BoundStreams(most int64) {
+	file, err := db.acquireFile()
+	if err != nil {
+		return
+	}
+	defer file.Release()
+	for _, s := range db.snapshotReaders.list() {
+		s.abortIfHolding(most, file)
+	}
+}
+
+// Compact rewrites the file without its free pages. Queries, Apply and snapshot readers continue
+// meanwhile; flushes wait. ctx cancels only the wait for the write lock. The copy is synced before
+// it replaces the file.
+func (db *DB) Compact(ctx context.Context) error {
+	if err := db.lockWriter(ctx); err != nil {
+		return err
+	}
+	defer db.unlockWriter()
+	db.beginMaintenance()
+	defer db.endWrite()
+	old := db.file
+	before, _ := old.SizeAndFree()
+	into, err := old.Compact(db.path, db.openFile)
+	switch {
+	case errors.Is(err, boltfile.ErrUnknownFile):
+		return db.fail(err)
+	case err != nil:
+		return err
+	}
+	db.mu.Lock()
+	db.file = into
+	db.mu.Unlock()
+	old.Retire()
+	after, _ := into.SizeAndFree()
+	db.flushCounters.compactions.Add(1)
+	db.log.Info("compacted", "path", db.path, "before", before, "after", after)
+	return nil
+}
+
+// Replace installs the file at path as the new state and discards the head. The file is renamed to
+// the DB's path, so it must be on the same file system. It is migrated and verified first; a
+// corrupt file, or one from another cluster, is rejected and the state stays unchanged. Running
+// readers continue on the old file, and the last of them closes it.
+func (db *DB) Replace(path string) error {
+	if err := Migrate(context.Background(), path, db.log); err != nil {
+		return err
+	}
+	f, err := VerifyFile(path)
+	if err != nil {
+		return err
+	}
+	if err := db.lockWriter(context.Background()); err != nil {
+		return err
+	}
+	defer db.unlockWriter()
+	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
+		return fmt.Errorf("%w: the file belongs to cluster %q (precision %d) and this member to %q (precision %d); ids, precisions and tier widths must match",
+			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
+	}
+	file, err := boltfile.Open(path, db.openFile)
+	if err != nil {
+		return err
+	}
+	l, err := loadFile(file)
+	if err == nil {
+		err = file.Disk.Sync()
+	}
+	if err == nil {
+		err = os.Rename(path, db.path)
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), file.Close())
+	}
+	if err := fileops.SyncDir(filepath.Dir(db.path)); err != nil {
+		// The rename may not be durable, so a restart could find either file.
+		return errors.Join(db.fail(err), file.Close())
+	}
+	db.mu.Lock()
+	old := db.file
+	db.installFile(file, l)
+	db.notifyApplied()
+	db.mu.Unlock()
+	old.Retire()
+	db.log.Info("state replaced", "path", db.path, "index", f.Index)
+	return nil
+}

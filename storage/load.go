@@ -1,0 +1,335 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"math/bits"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// loadedFile is the part of a state file that Open reads into memory.
+type loadedFile struct {
+	state           state
+	cluster         Cluster
+	raftConfig      raftConfiguration
+	catalogue       *catalogue
+	storedProducers *dedup.Stored
+	marks           *marks.Table
+	totalSets       []storedTotalSet
+}
+
+// loadFile loads a state file. It first creates the tables if the file is empty.
+func loadFile(g *boltfile.File) (*loadedFile, error) {
+	l := new(loadedFile)
+	err := fileops.Guard(func() error {
+		empty := false
+		if err := g.View(func(tx *bbolt.Tx) error {
+			name, _ := tx.Cursor().First()
+			empty = name == nil
+			return nil
+		}); err != nil {
+			return err
+		}
+		if empty {
+			if err := g.Update(createTables); err != nil {
+				return err
+			}
+		}
+		return g.View(l.read)
+	})
+	return l, err
+}
+
+func createTables(tx *bbolt.Tx) error {
+	for _, name := range []string{rows.TableMeta, rows.TableMetrics, rows.TableNodes, rows.TableProducers} {
+		if _, err := tx.CreateBucket([]byte(name)); err != nil {
+			return err
+		}
+	}
+	w := newRowWriter(tx)
+	w.CreateBlocks(rows.TableSeries)
+	w.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, 0))
+	w.Put(rows.TableMeta, []byte(metaKeyState), new(state).append(nil))
+	// Write empty values, so that a missing key always means corruption.
+	w.Put(rows.TableMeta, []byte(metaKeyCluster), nil)
+	w.Put(rows.TableMeta, []byte(metaKeyConfiguration), nil)
+	dedup.NewStored(dedup.NewTable()).Write(w)
+	return w.Err
+}
+
+// read loads everything except the sketch rows.
+func (l *loadedFile) read(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(rows.TableMeta)) == nil {
+		return errors.New("not a state file: it has no meta table")
+	}
+	_, err := readFormat(tx) // check the format first: a newer one may change any other record
+	if err != nil {
+		return err
+	}
+	if l.state, err = readState(tx); err != nil {
+		return err
+	}
+	if l.cluster, err = readCluster(tx); err != nil {
+		return err
+	}
+	if n := len(l.state.rolledUpUntil); n != len(l.cluster.Tiers) {
+		return newDamagedError(rows.TableMeta, metaKeyState, fmt.Errorf("record has %d tiers, want %d", n, len(l.cluster.Tiers)))
+	}
+	if l.raftConfig, err = readConfiguration(tx); err != nil {
+		return err
+	}
+	l.raftConfig.encoded = append([]byte(nil), l.raftConfig.encoded...)
+	if l.catalogue, err = readCatalogue(tx, l.state); err != nil {
+		return err
+	}
+	if err := l.readTotals(tx); err != nil {
+		return err
+	}
+	if err := l.readLiveness(tx); err != nil {
+		return err
+	}
+	if err := l.readGaps(tx); err != nil {
+		return err
+	}
+	if l.storedProducers, err = readProducers(tx); err != nil {
+		return err
+	}
+	l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks))
+	return err
+}
+
+func readProducers(tx *bbolt.Tx) (*dedup.Stored, error) {
+	read := func(key []byte) ([]byte, error) { return readChecksummedValue(tx, rows.TableProducers, key) }
+	return dedup.Load(read, damagedIn(rows.TableProducers))
+}
+
+// readCatalogue reads the metric names and node IDs, which are numbered without gaps.
+func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
+	c := newCatalogue()
+	for _, table := range []string{rows.TableMetrics, rows.TableNodes, rows.TableSeries, rows.TableProducers} {
+		if tx.Bucket([]byte(table)) == nil {
+			return nil, newDamagedError(table, "all", rows.ErrNoTable)
+		}
+	}
+	var key []byte
+	for n := range s.metricCount {
+		row, err := readMetricRow(tx, n)
+		if err != nil {
+			return nil, err
+		}
+		m, isNew := c.ensureMetric(row.Name)
+		if len(row.LowResolutionSpans) > 0 {
+			c.markLowResolution(m)
+		}
+		if !isNew {
+			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
+		}
+	}
+	for n := range s.nodeCount {
+		key = rows.NumberKey(key[:0], n)
+		b, err := rows.VerifyChecksum(rows.TableNodes, key, tx.Bucket([]byte(rows.TableNodes)).Get(key))
+		var id string
+		if err == nil {
+			id, err = rows.ParseNodeRow(b)
+		}
+		if err != nil {
+			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), err)
+		}
+		if _, isNew := c.ensureNode(id); !isNew {
+			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
+		}
+	}
+	c.loadSeriesAndTimeBounds(tx)
+	return c, nil
+}
+
+// loadSeriesAndTimeBounds reads from the file which nodes each metric has, and when each metric and
+// node has data. If a series record is corrupt or missing, the catalogue treats every node as a
+// possible match. A query then reaches the corrupt record and reports it.
+func (c *catalogue) loadSeriesAndTimeBounds(tx *bbolt.Tx) {
+	missing := c.loadMetricTimeBounds(tx)
+	series := (&rows.Reader{Tx: tx}).Series(c.nodes.Len())
+	for _, m := range c.metrics {
+		for s, err := range series.Of(m.number) {
+			if m.hasCorruptSeries = err != nil; err == nil {
+				c.addSeries(m, s.Node)
+				c.nodeTimeBounds.Widen(s.Node, s.First, s.Last)
+				missing--
+			}
+		}
+	}
+	if missing != 0 {
+		c.extendNodeTimeBounds(nil, allTime)
+		for _, m := range c.metrics {
+			m.nodeSetIncomplete = true
+		}
+	}
+}
+
+// loadMetricTimeBounds sets each metric's valueSpan from the file, and returns the total number of
+// series in the metrics' records. A metric whose record cannot be read gets an unbounded span, so
+// that every query of the metric reports the error.
+func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
+	s, stateErr := readState(tx)
+	for _, m := range c.metrics {
+		row, err := readMetricRow(tx, m.number)
+		if err != nil || stateErr != nil {
+			m.extendValueSpan(allTime)
+			continue
+		}
+		series += int(row.Nodes)
+		if row.Count > 0 {
+			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
+		}
+		for _, h := range row.LowResolutionSpans {
+			m.extendValueSpan(h.Span)
+		}
+	}
+	// Widen the bounds for rows that a pending quarantine or release will move. The stored counters
+	// do not include those rows yet.
+	for _, r := range s.pendingRemovals {
+		if r.isQuarantineOrRelease && int(r.destinationMetric) < len(c.metrics) {
+			span := window.Span{From: r.span.From, To: min(r.span.To, r.affectedRowsEnd)}
+			c.metrics[r.destinationMetric].extendValueSpan(span)
+			c.metrics[r.destinationMetric].nodeSetIncomplete = true
+			c.extendNodeTimeBounds(r.nodeSet, span)
+		}
+	}
+	return series
+}
+
+// extendNodeTimeBounds adds a span to the time bounds of an encoded set of nodes. An empty or
+// corrupt set means all nodes.
+func (c *catalogue) extendNodeTimeBounds(set []byte, span window.Span) {
+	if nodes, err := rows.AppendNumbers(nil, set, c.nodes.Len()); err == nil && len(nodes) > 0 {
+		for _, n := range nodes {
+			c.nodeTimeBounds.Widen(n, span.From, span.To-1)
+		}
+		return
+	}
+	for n := range c.nodes.Len() {
+		c.nodeTimeBounds.Widen(n, span.From, span.To-1)
+	}
+}
+
+// readTotals loads the records of all totals into the catalogue, which must already contain the
+// metrics.
+func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
+	c := l.catalogue
+	for n := range l.state.numTotalSets {
+		record, err := readTotalSet(tx, n)
+		if err != nil {
+			return err
+		}
+		f := c.familiesByName[record.Name]
+		if f == nil || f.labelIndexes == nil || record.Label != "" && f.labelIndexes[record.Label] == nil {
+			return newDamagedError(rows.TableTotalSets, fmt.Sprint("total set ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
+		}
+		c.newTotalSet(f, record.Label, record.ByNode)
+		l.totalSets = append(l.totalSets, storedTotalSet{TotalSet: record})
+	}
+	for n := range l.state.numTotals {
+		row, err := readTotalRow(tx, rows.FirstTotal+n)
+		if err != nil {
+			return err
+		}
+		if row.TotalSet >= l.state.numTotalSets || c.totalSets[row.TotalSet].totalsByLabelValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
+			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("invalid record of a total: it is a duplicate, refers to an unknown set of totals, or has the wrong number of tiers"))
+		}
+		c.newTotal(c.totalSets[row.TotalSet], row.Value)
+	}
+	for n, g := range c.totalSets {
+		if !l.totalSets[n].Retired {
+			c.switchOnTotals(g)
+		}
+	}
+	if len(c.totals) > int(l.state.numTotals) {
+		return newDamagedError(rows.TableTotals, c.totals[l.state.numTotals].name, rows.ErrMissing)
+	}
+	return nil
+}
+
+// readLiveness checks all liveness rows, and rebuilds the in-memory index of recently written
+// series from them.
+func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
+	if l.cluster.ID == "" {
+		return nil
+	}
+	active := &l.catalogue.recentSeries
+	active.baseWidth = l.cluster.Tiers.Base()
+	var updater livenessRowUpdater
+	var n uint64
+	indexer := active.metricsByNode.NewLoader(l.state.clockMs / 60_000)
+	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
+		err := table.ForEach(func(key, value []byte) error {
+			k, err := rows.ParseLivenessKey(key)
+			if err != nil {
+				return livenessRowError(key, err)
+			}
+			if err := updater.loadRow(key, value); err != nil {
+				return err
+			}
+			nodes := uint64(k.Group)*rows.GroupSize + uint64(bits.Len64(updater.Present))
+			if updater.Present == 0 || k.Metric >= l.state.metricCount || nodes > uint64(l.state.nodeCount) {
+				return livenessRowError(key, errors.New("the series is not in the catalogue"))
+			}
+			n++
+			indexer.AddRow(k, &updater.LivenessRow)
+			for slot := range rows.SetBits(updater.Present) {
+				for _, s := range updater.Series[slot].Spans {
+					l.catalogue.extendLiveTimeBounds(l.catalogue.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
+				}
+			}
+			active.restoreFromRow(l.catalogue.metrics[k.Metric], k.Group, &updater.LivenessRow, l.state.clockMs/60_000)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	indexer.Finish()
+	if n != l.state.livenessRowCount {
+		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("table has %d records, want %d", n, l.state.livenessRowCount))
+	}
+	if l.cluster.Format < ClusterFormat2 || l.state.livenessEnabledAt != 0 {
+		l.restoreSeriesFromCounters(tx)
+	}
+	return nil
+}
+
+// restoreSeriesFromCounters adds to the index the recently written series that have no liveness
+// row, because they were last written before ClusterFormat2. It uses the time of their last value
+// as the write time. Corrupt counters are skipped; readers of the metric report them.
+func (l *loadedFile) restoreSeriesFromCounters(tx *bbolt.Tx) {
+	active, now := &l.catalogue.recentSeries, l.state.clockMs/60_000
+	series := (&rows.Reader{Tx: tx}).Series(l.state.nodeCount)
+	for _, m := range l.catalogue.metrics {
+		for s, err := range series.Of(m.number) {
+			if err == nil && isRecentlyWritten(s.Last/60, now) && !m.holdsQuarantinedValues && m.recentSeries.find(s.Node) == nil {
+				active.recordWrite(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
+			}
+		}
+	}
+}
+
+// readGaps checks all gap rows, and records their spans in the catalogue.
+func (l *loadedFile) readGaps(tx *bbolt.Tx) error {
+	var n uint64
+	err := scanGaps(tx, &l.state, nil, func(g rows.Gap) bool {
+		l.catalogue.metrics[g.Metric].addGapSpans(g.Span)
+		n++
+		return true
+	})
+	if err == nil && n != l.state.gapRowCount {
+		return newDamagedError(rows.TableGaps, "all", fmt.Errorf("table has %d records, want %d", n, l.state.gapRowCount))
+	}
+	return err
+}

@@ -1,0 +1,208 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+)
+
+// Options tune a DB. The zero value is right for production.
+type Options struct {
+	// HeadLimit is the head size, in bytes, that triggers a flush. 0 means 64 MiB. A larger limit
+	// means fewer, longer flushes and a longer replay after a crash.
+	HeadLimit int64
+	// Logger receives messages for operators. Nil discards them.
+	Logger *slog.Logger
+	// FlushEvery is the interval between background flushes. 0 means 5 s. With a negative value,
+	// only HeadLimit and calls of Flush trigger a flush. A flush may be deferred for up to twelve
+	// intervals while there are many streams with few points each.
+	FlushEvery time.Duration
+	// Stagger is the time until the first background flush, so that the members of
+	// a cluster do not flush at once. 0 means FlushEvery.
+	Stagger time.Duration
+	// OnFlush, if not nil, is called after every flush, before the next one begins. It must not
+	// block on the DB.
+	OnFlush func(FlushInfo)
+	// DiskLow reports whether the disk is nearly full, which pauses the building of totals. If it
+	// is nil, building never pauses.
+	DiskLow func() bool
+	// OnFatal is called once, on its own goroutine, after the first failed write or sync. It should
+	// end the process. If it is nil, the DB panics.
+	OnFatal func(error)
+}
+
+const (
+	defaultHeadLimitBytes = 64 << 20
+	defaultFlushInterval  = 5 * time.Second
+
+	// closeTimeout is how long Close waits for running queries to abort. After that Close returns,
+	// and a reader that is blocked in a callback keeps the file open.
+	closeTimeout = 2 * time.Second
+)
+
+// Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
+// release is migrated first; see Migrate.
+func Open(path string, o Options) (*DB, error) { return openWithFileOpener(path, o, os.OpenFile) }
+
+func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
+	db := newDBWithoutFile(path, o, open)
+	file, err := boltfile.Open(path, open)
+	if err == nil {
+		file, err = migrateIfNeeded(context.Background(), file, open, db.log)
+	}
+	if err == nil {
+		file, err = db.compactAtOpen(file)
+	}
+	if err != nil {
+		return nil, err
+	}
+	l, err := loadFile(file)
+	if err == nil {
+		err = fileops.SyncDir(filepath.Dir(path))
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), file.Close())
+	}
+	db.installFile(file, l)
+	db.backgroundGoroutines.Go(db.flushLoop)
+	return db, nil
+}
+
+// newDBWithoutFile returns a DB with its options set and no file.
+func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
+	db := &DB{
+		path: path, log: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), openFile: open,
+		headLimitBytes: cmp.Or(max(0, o.HeadLimit), defaultHeadLimitBytes),
+		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
+		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
+		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
+		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
+		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
+	}
+	if db.isDiskLow == nil {
+		db.isDiskLow = func() bool { return false }
+	}
+	if db.onFatal == nil {
+		db.onFatal = func(err error) { panic(err) }
+	}
+	return db
+}
+
+// compactAtOpen compacts a file that is more than half empty. If compaction fails, the file is used
+// unchanged.
+func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
+	if err := boltfile.RemoveCompacted(db.path); err != nil {
+		db.log.Warn("cannot remove the temporary file of an interrupted compaction", "path", db.path, "error", err)
+	}
+	if !g.IsWorthCompacting() {
+		return g, nil
+	}
+	began := time.Now()
+	before, _ := g.SizeAndFree()
+	into, err := g.Compact(db.path, db.openFile)
+	if errors.Is(err, boltfile.ErrUnknownFile) {
+		return nil, errors.Join(err, g.Close())
+	}
+	if err != nil {
+		db.log.Warn("the file is more than half empty and cannot be compacted", "path", db.path, "error", err)
+		return g, nil
+	}
+	after, _ := into.SizeAndFree()
+	db.flushCounters.compactions.Add(1)
+	db.log.Info("compacted", "path", db.path, "before", before, "after", after, "took", time.Since(began))
+	return into, g.Close()
+}
+
+// OpenReadOnly opens a state file, such as a backup, for queries. No process may be writing it, and
+// it is never modified. Writes fail with ErrReadOnly, and so do queries of a metric with an
+// unfinished delete. A file of an earlier release is read through a temporary converted copy.
+func OpenReadOnly(path string) (*DB, error) {
+	g, err := boltfile.OpenToRead(path)
+	if err == nil {
+		err = g.Check()
+	}
+	converted := ""
+	if err == nil && hasOldLayout(g) {
+		g, converted, err = openMigratedCopy(g)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("open %s: %w", path, err)
+	}
+	l, err := loadFile(g)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), removeMigratedCopy(converted))
+	}
+	db := newDBWithoutFile(path, Options{FlushEvery: -1}, os.OpenFile)
+	db.readOnly, db.migratedCopyPath = true, converted
+	db.installFile(g, l)
+	return db, nil
+}
+
+// openMigratedCopy closes a file of an earlier release and opens a converted copy. It returns the
+// copy's path, or "" if the open copy could already be unlinked.
+func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err error) {
+	path, err = migrateToTempFile(newLayoutMigration(context.Background(), old))
+	if err = errors.Join(err, old.Close()); err == nil {
+		g, err = boltfile.OpenToRead(path)
+	}
+	if err != nil {
+		return nil, "", errors.Join(err, removeMigratedCopy(path))
+	}
+	if os.Remove(path) == nil {
+		path = ""
+	}
+	return g, path, nil
+}
+
+func removeMigratedCopy(path string) error {
+	if path == "" {
+		return nil
+	}
+	return os.Remove(path)
+}
+
+// Close flushes the head, aborts snapshot readers and queries, and closes the file. Data that could
+// not be flushed remains in the Raft log. Later calls return the same result.
+func (db *DB) Close() error {
+	db.closeOnce.Do(func() { db.closeErr = db.close(!db.readOnly) })
+	return db.closeErr
+}
+
+// Kill closes the DB without flushing. Tests use it to simulate a crash.
+func (db *DB) Kill() error {
+	db.closeOnce.Do(func() { db.closeErr = db.close(false) })
+	return db.closeErr
+}
+
+func (db *DB) close(flush bool) error {
+	close(db.stopFlushLoop)
+	db.backgroundGoroutines.Wait()
+	var err error
+	if flush {
+		err = db.Flush(context.Background())
+	}
+	db.writeLock <- struct{}{} // blocks further flushes and file replacements
+	defer db.unlockWriter()
+	db.stop(ErrClosed)
+	for _, s := range db.snapshotReaders.list() {
+		s.abort(ErrClosed)
+		db.snapshotReaders.remove(s)
+	}
+	db.file.Retire()
+	select {
+	case <-db.file.Closed:
+		return errors.Join(err, db.file.CloseErr, removeMigratedCopy(db.migratedCopyPath))
+	case <-time.After(closeTimeout):
+		db.log.Warn("state file is still open after close: a reader has not finished", "path", db.path)
+		return err
+	}
+}
