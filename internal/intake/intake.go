@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -67,7 +68,7 @@ type Intake struct {
 	log              *slog.Logger
 	seriesByRawName  map[RawName]*Series
 	seriesByMetric   map[window.Metric]*Series
-	logLimitByReason map[string]*logRateLimit
+	logLimitByReason throttle.Limiter[string]
 
 	collisions *Collisions
 }
@@ -83,17 +84,11 @@ type Series struct {
 	sampleRateWeigher SampleWeigher
 }
 
-// logRateLimit is the state that rate-limits log messages for one rejection reason.
-type logRateLimit struct {
-	nextLogAt     time.Time // earliest time of the next message
-	numSuppressed uint64    // rejections suppressed since the last message
-}
-
 // New returns an Intake that accepts at most maxSeries metrics. It calls open once for each metric.
 func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Intake {
 	return &Intake{
 		Rejected: make(map[string]uint64), Ignored: make(map[string]uint64), openTarget: open, maxSeries: maxSeries, log: log,
-		seriesByRawName: make(map[RawName]*Series), seriesByMetric: make(map[window.Metric]*Series), logLimitByReason: make(map[string]*logRateLimit),
+		seriesByRawName: make(map[RawName]*Series), seriesByMetric: make(map[window.Metric]*Series),
 		collisions: NewCollisions(maxSeries, log),
 	}
 }
@@ -155,21 +150,14 @@ func (in *Intake) Reject(source, text string, err error) {
 	r := errInvalidValue
 	errors.As(err, &r)
 	in.Rejected[r.Reason]++
-	limit := in.logLimitByReason[r.Reason]
-	if limit == nil {
-		limit = &logRateLimit{}
-		in.logLimitByReason[r.Reason] = limit
-	}
-	now := time.Now()
-	if now.Before(limit.nextLogAt) {
-		limit.numSuppressed++
+	suppressed, ok := in.logLimitByReason.AllowN(r.Reason, 1, rejectionLogInterval)
+	if !ok {
 		return
 	}
 	if len(text) > maxExcerptBytes {
 		text = text[:maxExcerptBytes] + "..."
 	}
-	in.log.Warn("bad line", "source", source, "reason", r.Reason, "why", r.Message, "line", text, "unnamed_before", limit.numSuppressed)
-	limit.nextLogAt, limit.numSuppressed = now.Add(rejectionLogInterval), 0
+	in.log.Warn("bad line", "source", source, "reason", r.Reason, "why", r.Message, "line", text, "unnamed_before", suppressed)
 }
 
 // Shorten truncates a human-readable text to at most limit bytes, and replaces control characters

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -17,6 +16,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 )
 
 const (
@@ -30,12 +30,8 @@ const (
 // auditLog logs administrative actions and denied requests on the member that received them. It
 // never logs a secret, because secrets appear only in headers and in the login form.
 type auditLog struct {
-	log *slog.Logger
-
-	mu                sync.Mutex // guards the fields below
-	currentUnixSecond int64
-	denialsThisSecond int
-	suppressedCount   int // denials that were not logged since the last logged denial
+	log     *slog.Logger
+	limiter throttle.Limiter[string]
 }
 
 // denialLoggerContextKey is the context key of the logging function that AuditDenial calls.
@@ -65,18 +61,10 @@ func errorReason(err error) string {
 
 // logDenial logs a denied request. c is nil if the caller is unknown.
 func (a *auditLog) logDenial(r *http.Request, c *Caller, code connect.Code, reason string) {
-	a.mu.Lock()
-	if now := time.Now().Unix(); now != a.currentUnixSecond {
-		a.currentUnixSecond, a.denialsThisSecond = now, 0
-	}
-	if a.denialsThisSecond++; a.denialsThisSecond > maxDenialsPerSecond {
-		a.suppressedCount++
-		a.mu.Unlock()
+	suppressed, ok := a.limiter.AllowN("refused", maxDenialsPerSecond, time.Second)
+	if !ok {
 		return
 	}
-	suppressed := a.suppressedCount
-	a.suppressedCount = 0
-	a.mu.Unlock()
 	callerName := ""
 	if c != nil {
 		callerName = c.Name

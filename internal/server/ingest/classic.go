@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -125,7 +126,7 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 // runAssemblyLoop commits the classic histogram scrapes that become due while this member leads. It
 // runs until ctx ends.
 func (in *Ingester) runAssemblyLoop(ctx context.Context) {
-	var logLimiter logRateLimiter
+	var logLimiter throttle.Limiter[string]
 	for tick := time.Tick(assemblyInterval); ; {
 		select {
 		case <-tick:
@@ -137,7 +138,7 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 			in.metrics.ObserveAssembly([assembly.Events]uint64{}, 0)
 			continue
 		}
-		if err := in.commitDueScrapes(ctx, &logLimiter); err != nil && ctx.Err() == nil && logLimiter.allow("failed", time.Minute) {
+		if err := in.commitDueScrapes(ctx, &logLimiter); err != nil && ctx.Err() == nil && logLimiter.Allow("failed", time.Minute) {
 			in.errMapper.Log.Info("classic histograms not committed, will retry", "error", err)
 		}
 	}
@@ -146,7 +147,7 @@ func (in *Ingester) runAssemblyLoop(ctx context.Context) {
 // commitDueScrapes commits the scrapes of classic histograms that have waited long enough for
 // further series. No sender is waiting for a response, so rejections are logged instead. A sender
 // learns of the problem only if one of its later requests is rejected for the same reason.
-func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *logRateLimiter) error {
+func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *throttle.Limiter[string]) error {
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
 		err := in.commitAssembledHistograms(ctx, "", nil, b, report)
@@ -154,7 +155,7 @@ func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *logRateLim
 			return err
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)
-		if report.RejectedCount > 0 && logLimiter.allow("refused", time.Minute) {
+		if report.RejectedCount > 0 && logLimiter.Allow("refused", time.Minute) {
 			in.errMapper.Log.Warn("classic histograms rejected", "detail", report.Text())
 		}
 		if !b.IsFull() {
@@ -182,7 +183,7 @@ func (in *Ingester) commitAllScrapes(ctx context.Context) error {
 	for ctx.Err() == nil && time.Now().Before(sealAt) && in.raftNode.IsLeader() && in.assembler.AwaitsSamples(time.Now()) {
 		time.Sleep(drainPollInterval)
 	}
-	var logLimiter logRateLimiter
+	var logLimiter throttle.Limiter[string]
 	for !in.assembler.Seal() && in.raftNode.IsLeader() {
 		err := in.commitDueScrapes(ctx, &logLimiter)
 		if ctx.Err() != nil || err != nil && !rpcerr.Retryable(err) {

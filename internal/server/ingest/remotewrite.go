@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -47,7 +48,7 @@ var writtenCountHeaders = [...]string{
 // of a request selects the version. It also registers both versions for forwarded requests, so call
 // it before serving.
 func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
-	logLimiter := &logRateLimiter{}
+	logLimiter := &throttle.Limiter[string]{}
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
@@ -219,7 +220,7 @@ type remoteWriteReport struct {
 
 	metrics    *metrics.Metrics
 	log        *slog.Logger
-	logLimiter *logRateLimiter
+	logLimiter *throttle.Limiter[string]
 }
 
 // Finish returns a text that describes the rejected histograms, if any. For remote write 2.0, three
@@ -232,7 +233,7 @@ func (r *remoteWriteReport) Finish() []byte {
 	r.metrics.ObserveRemoteWrite(r.Report)
 	for kind, n := range r.Ignored {
 		kind := remotewrite.Kind(kind)
-		if n > 0 && kind != remotewrite.Metadata && r.logLimiter.allow(kind.String(), time.Hour) {
+		if n > 0 && kind != remotewrite.Metadata && r.logLimiter.Allow(kind.String(), time.Hour) {
 			r.log.Info("ignored remote write data other than histograms; write_relabel_configs can stop Prometheus from sending it", "kind", kind)
 		}
 	}
@@ -243,26 +244,4 @@ func (r *remoteWriteReport) Finish() []byte {
 		}
 	}
 	return append(body, r.Text()...)
-}
-
-// logRateLimiter limits how often each kind of message is logged.
-type logRateLimiter struct {
-	mu            sync.Mutex // guards nextAllowedAt
-	nextAllowedAt map[string]time.Time
-}
-
-// allow reports whether a message may be logged now. It returns true at most once per interval for
-// each message.
-func (l *logRateLimiter) allow(message string, interval time.Duration) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := time.Now()
-	if now.Before(l.nextAllowedAt[message]) {
-		return false
-	}
-	if l.nextAllowedAt == nil {
-		l.nextAllowedAt = make(map[string]time.Time)
-	}
-	l.nextAllowedAt[message] = now.Add(interval)
-	return true
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 )
 
 const (
@@ -111,25 +112,17 @@ type Reporter struct {
 
 	log            *slog.Logger
 	countRejection func(l Labels, points uint64)
+	logLimiter     throttle.Limiter[Labels]
 
-	mu               sync.Mutex // guards the maps below
-	seenReasons      map[string]bool
-	logStateByLabels map[Labels]logRateState
-}
-
-type logRateState struct {
-	nextAllowedAt   time.Time
-	suppressedCount int
+	mu          sync.Mutex // guards seenReasons
+	seenReasons map[string]bool
 }
 
 // NewReporter returns a Reporter that updates metrics through the callback count. The callback runs
 // once per request and rejection reason. It receives the number of rejected points, or 0 if the
 // whole request was rejected.
 func NewReporter(log *slog.Logger, count func(l Labels, points uint64)) *Reporter {
-	return &Reporter{
-		Table: NewTable(log), log: log, countRejection: count,
-		seenReasons: make(map[string]bool), logStateByLabels: make(map[Labels]logRateState),
-	}
+	return &Reporter{Table: NewTable(log), log: log, countRejection: count, seenReasons: make(map[string]bool)}
 }
 
 // Wrap reports the requests that next rejects. It must be the outermost handler.
@@ -201,7 +194,7 @@ func (r *requestRejections) rejections(response *statusRecorder) intake.Rejectio
 func (p *Reporter) countAndLog(path string, s Source, rejected intake.RejectionSummary) {
 	labels := Labels{Protocol: s.Protocol, Reason: p.reasonAsMetricLabel(rejected.Reason), Write: s.Write}
 	p.countRejection(labels, rejected.Count)
-	suppressed, ok := p.allowLog(labels)
+	suppressed, ok := p.logLimiter.AllowN(labels, 1, logInterval)
 	if !ok {
 		return
 	}
@@ -235,19 +228,4 @@ func (p *Reporter) reasonAsMetricLabel(reason string) string {
 	}
 	p.seenReasons[reason] = true
 	return reason
-}
-
-// allowLog reports whether a line with the given labels may be logged now, and how many such lines
-// were suppressed since the last logged line.
-func (p *Reporter) allowLog(l Labels) (suppressed int, ok bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	state, now := p.logStateByLabels[l], time.Now()
-	if now.Before(state.nextAllowedAt) {
-		state.suppressedCount++
-		p.logStateByLabels[l] = state
-		return 0, false
-	}
-	p.logStateByLabels[l] = logRateState{nextAllowedAt: now.Add(logInterval)}
-	return state.suppressedCount, true
 }

@@ -13,6 +13,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 )
 
 const (
@@ -48,8 +49,7 @@ type Table struct {
 	mu                sync.Mutex // guards the fields below
 	rowsByName        map[string][]*row
 	routine, problems rowClass
-	logPeriodAt       time.Time
-	logLines          int // lines since logPeriodAt
+	logLimiter        throttle.Limiter[string]
 }
 
 // rowClass is the budget of either the routine rows or the problem rows.
@@ -95,16 +95,14 @@ func (t *Table) Record(tally *outcome.Tally) {
 func (t *Table) allowLog(r *row) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := time.Now()
-	if now.Sub(t.logPeriodAt) >= logInterval {
-		t.logPeriodAt, t.logLines = now, 0
-	}
-	if t.logLines == maxLogLines || now.Sub(r.loggedAt) < Recent {
+	if time.Since(r.loggedAt) < Recent {
 		return false
 	}
-	t.logLines++
-	r.loggedAt = now
-	return true
+	_, ok := t.logLimiter.AllowN("sender problem", maxLogLines, logInterval)
+	if ok {
+		r.loggedAt = time.Now()
+	}
+	return ok
 }
 
 // add counts points or rejected requests, and returns their row. The caller bounds the number of

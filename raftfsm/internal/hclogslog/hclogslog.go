@@ -11,10 +11,11 @@ import (
 	"io"
 	"log"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/distributed-median-tracker/dmt/internal/throttle"
 )
 
 // slogAdapter implements hclog.Logger. Derived loggers share one rate limiter.
@@ -22,33 +23,15 @@ type slogAdapter struct {
 	log         *slog.Logger
 	name        string
 	impliedArgs []any
-	rateLimiter *rateLimiter
+	rateLimiter *throttle.Limiter[string] // Raft's messages are constants, so there are few keys
 }
 
 // repeatInterval is the minimum time between two warnings with the same message.
 const repeatInterval = 10 * time.Second
 
-// rateLimiter records when each message was last logged. Raft's messages are
-// constants, so the map stays small.
-type rateLimiter struct {
-	mu           sync.Mutex
-	lastLoggedAt map[string]time.Time
-}
-
-func (l *rateLimiter) allowMessage(msg string) bool {
-	now := time.Now()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if last, ok := l.lastLoggedAt[msg]; ok && now.Sub(last) < repeatInterval {
-		return false
-	}
-	l.lastLoggedAt[msg] = now
-	return true
-}
-
 // New returns a logger that writes to l and adds the attribute from=name.
 func New(l *slog.Logger, name string) hclog.Logger {
-	return &slogAdapter{log: l.With("from", name), name: name, rateLimiter: &rateLimiter{lastLoggedAt: make(map[string]time.Time)}}
+	return &slogAdapter{log: l.With("from", name), name: name, rateLimiter: new(throttle.Limiter[string])}
 }
 
 func slogLevel(level hclog.Level) slog.Level {
@@ -67,7 +50,7 @@ func (a *slogAdapter) Log(level hclog.Level, msg string, args ...any) {
 		return
 	}
 	l := slogLevel(level)
-	if !a.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !a.rateLimiter.allowMessage(msg) {
+	if !a.log.Enabled(context.Background(), l) || l >= slog.LevelWarn && !a.rateLimiter.Allow(msg, repeatInterval) {
 		return
 	}
 	a.log.Log(context.Background(), l, msg, formatArgs(args)...)
