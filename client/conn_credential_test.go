@@ -18,6 +18,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -136,12 +137,12 @@ func TestClient_SendsItsToken(t *testing.T) {
 		}
 		f("Bearer dmt_1")
 		writeToken(t, file, "dmt_2")
-		time.Sleep(tokenReloadInterval)
+		time.Sleep(reload.Interval)
 		f("Bearer dmt_2")
 		if err := os.Remove(file); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(tokenReloadInterval)
+		time.Sleep(reload.Interval)
 		f("Bearer dmt_2")
 	})
 }

@@ -13,19 +13,16 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 // Member is the organisational unit (OU) that marks a member's certificate. A certificate without
 // it identifies a client.
 const Member = "dmt member"
-
-// reloadInterval is the minimum time between two reads of the certificate files. A shorter interval
-// picks up a renewal sooner.
-const reloadInterval = time.Second
 
 // handshakeTimeout limits the TLS handshake with a member that accepts connections but does not
 // respond, such as a paused process.
@@ -42,18 +39,13 @@ func (f Files) Given() bool { return f != Files{} }
 // Identity holds the trusted CA and, optionally, this process's certificate. It reloads its files at
 // most once a second. If a reload fails, it keeps the last valid contents.
 type Identity struct {
-	files      Files
-	parseFiles func(fileContents) (credentials, error)
+	files  Files
+	loaded *reload.Value[credentials]
 	// serverName, if set, is the name that a dialled member's certificate must have. If it is
 	// empty, the certificate must match the dialled host name.
 	serverName string
 
-	mu           sync.Mutex // guards the fields below
-	lastReadAt   time.Time
-	lastContents fileContents
-	credentials  credentials
-	reloadErr    error  // error of the last reload, or nil
-	memberHost   string // this member's host name, which its certificate must match; empty for a client
+	memberHost atomic.Pointer[string] // this member's host name, which its certificate must match; nil for a client
 }
 
 type fileContents struct{ cert, key, ca string }
@@ -71,49 +63,29 @@ func Open(f Files) (*Identity, error) {
 		return nil, errors.New("give the CA (ca) together with a certificate and its key; a client with a token needs only the CA")
 	}
 	id := &Identity{files: f}
-	id.parseFiles = id.parseCertificates
-	return id.initialLoad()
+	return id.initialLoad(id.parseCertificates)
 }
 
 // initialLoad reads the files for the first time.
-func (id *Identity) initialLoad() (*Identity, error) {
-	if id.currentCredentials(); id.reloadErr != nil {
-		return nil, id.reloadErr
+func (id *Identity) initialLoad(parse func(fileContents) (credentials, error)) (_ *Identity, err error) {
+	id.loaded, err = reload.Open(reload.Source[credentials]{
+		Paths: []string{id.files.Cert, id.files.Key, id.files.CA},
+		Read: func(_ int, path string) (string, error) {
+			text, err := fileops.ReadSmall(path, fileops.MaxSettingsBytes)
+			return strings.TrimPrefix(string(text), "\ufeff"), err // a byte order mark would hide the first PEM block
+		},
+		Parse: func(texts []string) (credentials, error) { return parse(fileContents{texts[0], texts[1], texts[2]}) },
+	})
+	if err != nil {
+		return nil, err
 	}
 	return id, nil
 }
 
-// currentCredentials returns the last valid contents of the files. It reloads them first if
-// reloadInterval has passed.
+// currentCredentials returns the last valid contents of the files.
 func (id *Identity) currentCredentials() credentials {
-	id.mu.Lock()
-	defer id.mu.Unlock()
-	if time.Since(id.lastReadAt) < reloadInterval {
-		return id.credentials
-	}
-	id.lastReadAt = time.Now()
-	texts := [3]string{id.lastContents.cert, id.lastContents.key, id.lastContents.ca}
-	for i, name := range []string{id.files.Cert, id.files.Key, id.files.CA} {
-		if name == "" || id.credentials.caPool != nil && fileops.IsStream(name) {
-			continue
-		}
-		text, err := fileops.ReadSmall(name, fileops.MaxSettingsBytes)
-		if err != nil {
-			id.reloadErr = err
-			return id.credentials
-		}
-		texts[i] = strings.TrimPrefix(string(text), "\ufeff") // a byte order mark would hide the first PEM block
-	}
-	// Parse unchanged files again after an error: a certificate that was not yet valid may have
-	// become valid.
-	if read := (fileContents{texts[0], texts[1], texts[2]}); read != id.lastContents || id.reloadErr != nil || id.credentials.caPool == nil {
-		id.lastContents = read
-		var next credentials
-		if next, id.reloadErr = id.parseFiles(read); id.reloadErr == nil {
-			id.credentials = next
-		}
-	}
-	return id.credentials
+	creds, _ := id.loaded.Get() // Err reports the error
+	return creds
 }
 
 func (id *Identity) parseCertificates(texts fileContents) (credentials, error) {
@@ -139,8 +111,8 @@ func (id *Identity) parseCertificates(texts fileContents) (credentials, error) {
 	if err != nil {
 		return credentials{}, fmt.Errorf("verify %s against the CA in %s: %w", id.files.Cert, id.files.CA, err)
 	}
-	if id.memberHost != "" {
-		if err := id.checkHost(cert.Leaf, id.memberHost); err != nil {
+	if host := id.memberHost.Load(); host != nil {
+		if err := id.checkHost(cert.Leaf, *host); err != nil {
 			return credentials{}, err
 		}
 	}
@@ -160,12 +132,10 @@ func (id *Identity) CheckMember(address string) error {
 		return err
 	}
 	leaf := id.currentCredentials().cert.Leaf
-	id.mu.Lock()
-	defer id.mu.Unlock()
 	if err := id.checkHost(leaf, host); err != nil {
 		return err
 	}
-	id.memberHost = host
+	id.memberHost.Store(&host)
 	return nil
 }
 
@@ -184,10 +154,8 @@ func (id *Identity) checkHost(leaf *x509.Certificate, host string) error {
 
 // Err returns the error that prevents the current contents of the files from being used, or nil.
 func (id *Identity) Err() error {
-	id.currentCredentials()
-	id.mu.Lock()
-	defer id.mu.Unlock()
-	return id.reloadErr
+	_, err := id.loaded.Get()
+	return err
 }
 
 // Chain returns this process's certificate, followed by its issuers up to the CA. If there are

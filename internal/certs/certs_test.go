@@ -13,9 +13,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 func TestIdentity_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
+	synctest.Test(t, testCertificateRenewal)
+}
+
+func testCertificateRenewal(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	must := func(err error) {
@@ -31,7 +37,7 @@ func TestIdentity_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 	must(err)
 	at := func(step string, want time.Duration, wantValid bool) {
 		t.Helper()
-		p.lastReadAt = time.Time{} // force a reload, as if a second had passed
+		time.Sleep(reload.Interval)
 		end, err := p.Expiry(), p.Err()
 		if (err == nil) != wantValid || time.Until(end).Round(time.Hour) != want {
 			t.Errorf("%s: a certificate for %v, %v; want one for %v", step, time.Until(end), err, want)
@@ -56,7 +62,10 @@ func TestIdentity_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {
 // A paused process accepts connections, but never responds.
 func TestDial_HandshakeTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Identity{lastReadAt: time.Now()} // a recent read time keeps the Identity from reading any files
+		p, err := new(Identity).initialLoad(func(fileContents) (credentials, error) { return credentials{}, nil })
+		if err != nil {
+			t.Fatal(err)
+		}
 		mine, paused := net.Pipe()
 		defer paused.Close()
 		go io.Copy(io.Discard, paused)

@@ -7,7 +7,10 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 func TestIdentity_ReadsAPipeOnce(t *testing.T) {
@@ -22,12 +25,14 @@ func TestIdentity_ReadsAPipeOnce(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
-	p, err := OpenSecret(fmt.Sprint("/dev/fd/", r.Fd()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	p.lastReadAt = time.Time{}
-	if held := p.currentCredentials(); held.caPool == nil || p.reloadErr != nil {
-		t.Errorf("second read of a pipe: %v, want the first content and no error", p.reloadErr)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p, err := OpenSecret(fmt.Sprint("/dev/fd/", r.Fd()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(reload.Interval)
+		if held := p.currentCredentials(); held.caPool == nil || p.Err() != nil {
+			t.Errorf("second read of a pipe: %v, want the first content and no error", p.Err())
+		}
+	})
 }

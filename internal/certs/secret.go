@@ -42,14 +42,13 @@ const (
 // with the first secret, and accepts peers that use any of the secrets.
 func OpenSecret(path string) (*Identity, error) {
 	id := &Identity{files: Files{Key: path}, serverName: secretServerName}
-	id.parseFiles = func(texts fileContents) (credentials, error) {
+	return id.initialLoad(func(texts fileContents) (credentials, error) {
 		creds, err := parseSecrets(texts.key)
 		if err != nil {
 			return credentials{}, fmt.Errorf("%s: %w", path, err)
 		}
 		return creds, nil
-	}
-	return id.initialLoad()
+	})
 }
 
 // parseSecrets derives credentials from the secrets in text. Its errors never quote the text.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 var secretA, secretB = strings.Repeat("a", 32), strings.Repeat("b", 32)
@@ -72,7 +73,7 @@ func TestSecret_BothPeersMustShareIt(t *testing.T) {
 			t.Helper()
 			write(dialer.files.Key, dialerText)
 			write(server.files.Key, serverText)
-			time.Sleep(reloadInterval)
+			time.Sleep(reload.Interval)
 			accepted := make(chan error)
 			go func() {
 				conn, err := l.Accept()

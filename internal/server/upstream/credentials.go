@@ -11,16 +11,14 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 const (
-	// reloadInterval is the minimum time between two reads of the credential files. A smaller value
-	// notices a rotation sooner, at the cost of more reads.
-	reloadInterval = time.Second
 
 	// connectTimeout limits a dial and a TLS handshake. A smaller value reports a dead upstream
 	// sooner, but may fail on a lossy network.
@@ -60,84 +58,59 @@ type credentialLoader struct {
 	cfg         Config
 	urlUserinfo *url.Userinfo // user and password from the URL, or nil
 
-	mu              sync.Mutex // guards the fields below
-	loadedAt        time.Time
-	fileContents    credentialFileContents
-	current         *credentials
-	isReloadFailing bool // the last reload failed, and its error was logged
+	files     *reload.Value[*credentials]
+	transport atomic.Pointer[http.Transport] // of the latest credentials
 }
 
-// currentCredentials returns the credentials for the next call. It reloads their files at most once
-// per reloadInterval. The credentials must have been loaded successfully once before.
+// currentCredentials returns the credentials for the next call. It needs a successful call of load.
 func (l *credentialLoader) currentCredentials() *credentials {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if time.Since(l.loadedAt) >= reloadInterval {
-		err := l.load()
-		if err != nil && !l.isReloadFailing {
+	current, _ := l.files.Get() // OnFailure has logged any error
+	return current
+}
+
+func (l *credentialLoader) closeIdleConnections() { l.transport.Load().CloseIdleConnections() }
+
+// load reads the credential files for the first time.
+func (l *credentialLoader) load() (err error) {
+	const secret, pem = fileops.MaxSecretBytes, fileops.MaxSettingsBytes
+	settings := []struct {
+		suffix     string
+		limitBytes int64
+	}{{"-token-file", secret}, {"-password-file", secret}, {"-ca", pem}, {"-cert", pem}, {"-key", pem}}
+	l.files, err = reload.Open(reload.Source[*credentials]{
+		Paths: []string{l.cfg.TokenFile, l.cfg.PasswordFile, l.cfg.CAFile, l.cfg.CertFile, l.cfg.KeyFile},
+		Read: func(i int, path string) (string, error) {
+			content, err := fileops.ReadSmall(path, settings[i].limitBytes)
+			if err != nil {
+				return "", &SettingError{settings[i].suffix, err}
+			}
+			if text := strings.TrimSpace(strings.TrimPrefix(string(content), "\ufeff")); text != "" {
+				return text, nil
+			}
+			return "", settingErrorf(settings[i].suffix, "%s is empty", path)
+		},
+		Parse: l.buildCredentials,
+		OnFailure: func(err error) {
 			l.cfg.Logger.Warn("cannot reload the credentials of the upstream Prometheus; keeping the previous ones", "error", err)
-		}
-		l.isReloadFailing = err != nil
-	}
-	return l.current
+		},
+	})
+	return err
 }
 
-func (l *credentialLoader) closeIdleConnections() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.current.transport.CloseIdleConnections()
-}
-
-// load reads the credential files, and rebuilds the credentials if they have changed. The caller
-// must hold mu, unless l is not yet shared.
-func (l *credentialLoader) load() error {
-	l.loadedAt = time.Now()
-	contents, err := l.readFiles()
-	if err != nil || l.current != nil && contents == l.fileContents {
-		return err
-	}
-	next := &credentials{}
+// buildCredentials returns new credentials, and closes the idle connections of the previous ones.
+func (l *credentialLoader) buildCredentials(texts []string) (next *credentials, err error) {
+	contents := credentialFileContents{token: texts[0], password: texts[1], ca: texts[2], cert: texts[3], key: texts[4]}
+	next = &credentials{}
 	if next.header, next.secrets, err = l.buildHeader(contents); err != nil {
-		return err
+		return nil, err
 	}
 	if next.transport, err = l.buildTransport(contents); err != nil {
-		return err
+		return nil, err
 	}
-	if l.current != nil {
-		l.current.transport.CloseIdleConnections()
+	if previous := l.transport.Swap(next.transport); previous != nil {
+		previous.CloseIdleConnections()
 	}
-	l.fileContents, l.current = contents, next
-	return nil
-}
-
-func (l *credentialLoader) readFiles() (credentialFileContents, error) {
-	contents := l.fileContents
-	for _, f := range []struct {
-		suffix, path string
-		text         *string
-		limitBytes   int64
-	}{
-		{"-token-file", l.cfg.TokenFile, &contents.token, fileops.MaxSecretBytes},
-		{"-password-file", l.cfg.PasswordFile, &contents.password, fileops.MaxSecretBytes},
-		{"-ca", l.cfg.CAFile, &contents.ca, fileops.MaxSettingsBytes},
-		{"-cert", l.cfg.CertFile, &contents.cert, fileops.MaxSettingsBytes},
-		{"-key", l.cfg.KeyFile, &contents.key, fileops.MaxSettingsBytes},
-	} {
-		if f.path == "" {
-			continue
-		}
-		if l.current != nil && fileops.IsStream(f.path) {
-			continue
-		}
-		content, err := fileops.ReadSmall(f.path, f.limitBytes)
-		if err != nil {
-			return credentialFileContents{}, &SettingError{f.suffix, err}
-		}
-		if *f.text = strings.TrimSpace(strings.TrimPrefix(string(content), "\ufeff")); *f.text == "" {
-			return credentialFileContents{}, settingErrorf(f.suffix, "%s is empty", f.path)
-		}
-	}
-	return contents, nil
+	return next, nil
 }
 
 // buildHeader returns the HTTP headers to send with every request, and the secrets that they

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 // writeFile writes to path, or to a new file if path is empty, and returns the path.
@@ -41,7 +43,7 @@ func TestCredentials_FollowTheirFiles(t *testing.T) {
 		basic := startUpstream(t, Config{User: "me", PasswordFile: path}, echo)
 		check := func(wantBearer, wantBasic string) {
 			t.Helper()
-			time.Sleep(reloadInterval)
+			time.Sleep(reload.Interval)
 			for c, want := range map[*Client]string{bearer: `"Bearer ` + wantBearer + `"`, basic: `"Basic ` + wantBasic + `"`} {
 				if res, err := c.Call(t.Context(), "query", nil); err != nil || string(res.Data) != want {
 					t.Errorf("Authorization = %s, %v, want %s", res.Data, err, want)
