@@ -454,8 +454,8 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 const layoutsPerRead = 256
 
 // BucketEdges calls fn for each selected series, with the ascending edges of the explicit buckets
-// that it sent in f.Span, or nil if none are recorded. If f.Node is nil, it calls fn once for each
-// metric, with window.AllNodes. f.Span must be set.
+// that it sent in f.Span, or nil if none are recorded. Unless f selects nodes, it calls fn once for
+// each metric, with window.AllNodes. f.Span must be set.
 func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges []float64)) error {
 	var metrics []window.Metric
 	var nodes [][]string
@@ -464,7 +464,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 		for _, m := range l.matchingInFamily() {
 			values, live := l.catalogue.timeBounds(m)
 			ids, active := allNodes, l.timeFilter(true).acceptsSpan(values) || live.Overlaps(f.Span)
-			if active && f.Node != nil {
+			if active && l.filter.Node != nil {
 				numbers, err := l.activeNodesOf(m)
 				if err != nil {
 					return err
@@ -538,7 +538,8 @@ func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]
 		for number, g := range groups {
 			for slot := range rows.SetBits(g.nodeMask) {
 				// The index may have nodes that are newer than the snapshot.
-				if node := number*rows.GroupSize + uint32(slot); node < l.nodes.Len() && (f.Node == nil || f.Node(l.nodes.ID(node))) {
+				node := number*rows.GroupSize + uint32(slot)
+				if node < l.nodes.Len() && (l.filter.Node == nil || l.filter.Node(l.nodes.ID(node))) {
 					untilByNode[l.nodes.ID(node)] = g.nodes[slot].until
 				}
 			}
@@ -564,6 +565,10 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	defer v.close()
 	if f.Span.IsAll() {
 		f.Span = allTime
+	}
+	var onNode nodeConditions
+	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
+		f.Node = onNode.match
 	}
 	l := &listingEvaluator{view: v, ctx: ctx, filter: f, metricVisibility: metricVisibilityOf(ctx)}
 	return fileops.Guard(func() error { return fn(l) })

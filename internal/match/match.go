@@ -15,13 +15,7 @@ type Condition struct {
 	Pattern string   // a regular expression with the syntax and anchoring of PromQL
 	Negated bool
 
-	compiled Regexp
-}
-
-// Regexp is a compiled regular expression of PromQL.
-type Regexp interface {
-	GetRegexString() string
-	MatchString(string) bool
+	compiled func(string) bool // Pattern
 }
 
 // In returns the condition that a label has one of the values.
@@ -34,9 +28,9 @@ func Present(name string) Condition {
 	return Condition{Name: name, Values: []string{""}, Negated: true}
 }
 
-// Like returns the condition that a label matches a regular expression that is not empty.
-func Like(name string, re Regexp) Condition {
-	return Condition{Name: name, Pattern: re.GetRegexString(), compiled: re}
+// Like returns the condition that a label matches a non-empty pattern, which the caller has compiled.
+func Like(name, pattern string, compiled func(string) bool) Condition {
+	return Condition{Name: name, Pattern: pattern, compiled: compiled}
 }
 
 // Label returns c.Name.
@@ -53,7 +47,7 @@ func (c Condition) Equals() (string, bool) {
 // Match reports whether a value meets the condition.
 func (c Condition) Match(value string) bool {
 	if c.compiled != nil {
-		return c.compiled.MatchString(value) != c.Negated
+		return c.compiled(value) != c.Negated
 	}
 	_, found := slices.BinarySearch(c.Values, value)
 	return found != c.Negated

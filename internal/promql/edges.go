@@ -7,6 +7,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -61,8 +62,8 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 		return e, nil
 	}
 	plan, filter := v.planResultLabels(r), r.storageFilter(window.Span{From: windows[0].From, To: windows[len(windows)-1].To})
-	if len(plan.nodeLabelNames) > 0 && filter.Node == nil {
-		filter.Node = func(string) bool { return true }
+	if len(plan.nodeLabelNames) > 0 {
+		filter.Labels = append(filter.Labels, match.Present(match.Node))
 	}
 	err := v.Source.BucketEdges(v.ctx, filter, func(s storage.Series, edges []float64) {
 		if len(e.all) > layout.MaxEdges {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -68,32 +69,29 @@ func (s Selector) MatchNames(base string) []string {
 // Branch is one way to translate a Selector into conditions on stored labels. A Selector has
 // several branches if a label name is ambiguous: "node" can mean dmt's node or a stored label. A
 // series matches a branch if it meets all the conditions.
-type Branch struct {
-	Labels       []Condition
-	nodeMatchers []*labels.Matcher
-}
-
-// Node returns the condition on the node, or nil if there is none.
-func (b Branch) Node() func(id string) bool { return matchAll(b.nodeMatchers) }
+type Branch []match.Condition
 
 // LabelInterpretation is one possible meaning of a PromQL label name. The name refers either to a
 // stored label or to dmt's node.
 type LabelInterpretation struct {
-	Stored string      // the name of a stored label; empty for the node
-	Where  []Condition // conditions that select the metrics to which this interpretation applies
+	Stored string            // the name of a stored label; empty for the node
+	Where  []match.Condition // conditions that select the metrics to which this interpretation applies
 }
 
 // InterpretationsOf returns the possible meanings of a PromQL label name. For example, "node" can
 // mean a stored label or dmt's node. No metric has more than one of the meanings. For
 // senderNodeLabel, see Evaluator.
 func InterpretationsOf(name, senderNodeLabel string) []LabelInterpretation {
+	storedOr := func(other string) []LabelInterpretation {
+		return []LabelInterpretation{{name, []match.Condition{match.Present(name)}}, {other, []match.Condition{match.In(name, "")}}}
+	}
 	switch other := resolveLabelAlias(name); {
 	case name == senderNodeLabel && name != "":
-		return []LabelInterpretation{{name, []Condition{HasLabel(name)}}, {nodePseudoLabel, []Condition{LabelIs(name, "")}}}
+		return storedOr(nodePseudoLabel)
 	case !labelNamePattern.MatchString(name) || name == LeLabel || name == boundLabel || trimResourcePrefix(name) != name:
 		return nil
 	case other != name:
-		return []LabelInterpretation{{name, []Condition{HasLabel(name)}}, {other, []Condition{LabelIs(name, "")}}}
+		return storedOr(other)
 	}
 	return []LabelInterpretation{{Stored: name}}
 }
@@ -116,7 +114,7 @@ func (s Selector) Branches(senderNodeLabel string) ([]Branch, error) {
 	branches := []Branch{{}}
 	for _, name := range names {
 		matchers, interpretations := byName[name], InterpretationsOf(name, senderNodeLabel)
-		if interpretations == nil && matchAll(matchers)("") {
+		if interpretations == nil && !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches("") }) {
 			continue
 		}
 		var next []Branch
@@ -133,13 +131,9 @@ func (s Selector) Branches(senderNodeLabel string) ([]Branch, error) {
 }
 
 func (b Branch) withLabelMatchers(interpretation LabelInterpretation, matchers []*labels.Matcher) Branch {
-	b.Labels = slices.Concat(b.Labels, interpretation.Where)
-	if interpretation.Stored == nodePseudoLabel {
-		b.nodeMatchers = slices.Concat(b.nodeMatchers, matchers)
-		return b
-	}
+	b = slices.Concat(b, interpretation.Where)
 	for _, m := range matchers {
-		b.Labels = append(b.Labels, Condition{interpretation.Stored, m})
+		b = append(b, conditionOf(interpretation.Stored, m))
 	}
 	return b
 }

@@ -8,8 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/prometheus/prometheus/model/labels"
-
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -64,10 +63,10 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 	if len(untilByNode) == 0 {
 		return nil
 	}
-	f := r.storageFilter(window.Span{From: oldest, To: end})
-	f.Node = func(node string) bool { return untilByNode[node] != 0 }
 	nodes := slices.Collect(maps.Keys(untilByNode))
 	if len(sender.labelConditions) < len(r.labelConditions) {
+		f := r.storageFilter(window.Span{From: oldest, To: end})
+		f.Labels = append(f.Labels, match.In(match.Node, nodes...))
 		if nodes, err = v.Source.NodeIDs(v.ctx, f); err != nil {
 			return err
 		}
@@ -77,7 +76,7 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 	})
 	for _, node := range nodes[:min(len(nodes), numSampledNodes)] {
 		until := untilByNode[node]
-		sender.nodeMatchers = []*labels.Matcher{{Type: labels.MatchEqual, Value: node}}
+		sender.nodeConditions = []match.Condition{match.In(match.Node, node)}
 		schedule, err := v.sampleReportingSchedule(&sender, until)
 		if err != nil {
 			return err

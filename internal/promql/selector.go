@@ -1,15 +1,15 @@
 package promql
 
 import (
+	"cmp"
 	"math"
-	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -51,7 +51,7 @@ type resolvedSelector struct {
 	// the metric has no ordinary label "unit", so that name means the resource label
 	unitIsResourceLabel bool
 	labelConditions     []storage.LabelCondition
-	nodeMatchers        []*labels.Matcher
+	nodeConditions      []match.Condition
 	leFilter            bucketFilter
 	estimateOrBound     estimateOrBound
 	matchesNothing      bool // a matcher excludes every series
@@ -79,7 +79,7 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 		return s, err
 	}
 	if s.units != nil {
-		s.labelConditions = append(s.labelConditions, UnitIn(s.units...))
+		s.labelConditions = append(s.labelConditions, match.In(window.UnitLabel, s.units...))
 	}
 	// Widen the span by the widest bucket, because query windows may be widened to whole buckets.
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
@@ -137,7 +137,7 @@ func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 		s.leFilter.addMatcher(m)
 	case label == nodePseudoLabel:
 		if v.labelUsage.aliasesUsedInSelectors[m.Name] = true; !matchesAnyValue(m) {
-			s.nodeMatchers = append(s.nodeMatchers, m)
+			s.nodeConditions = append(s.nodeConditions, conditionOf(label, m))
 		}
 	// No stored label can have this name, so the matcher is tested against the empty value.
 	case m.Name == LeLabel || !labelNamePattern.MatchString(label):
@@ -146,7 +146,7 @@ func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 		if label != m.Name {
 			v.labelUsage.aliasesUsedInSelectors[m.Name] = true
 		}
-		s.labelConditions = append(s.labelConditions, Condition{label, m})
+		s.labelConditions = append(s.labelConditions, conditionOf(label, m))
 	}
 	return nil
 }
@@ -190,68 +190,37 @@ func (s *resolvedSelector) equalityMatchers() []*labels.Matcher {
 
 // storageFilter returns a filter for the series of s within span.
 func (s *resolvedSelector) storageFilter(span window.Span) storage.Filter {
-	return storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Node: matchAll(s.nodeMatchers), Span: span}
+	f := storage.Filter{Names: []string{s.name}, Labels: slices.Clip(s.labelConditions), Span: span}
+	for _, c := range s.nodeConditions {
+		f.Labels = append(f.Labels, c)
+	}
+	return f
 }
 
 // storageQuery returns a query for the series of s. The caller sets its windows.
 func (s *resolvedSelector) storageQuery(q window.Query) storage.WindowsQuery {
-	for _, m := range s.nodeMatchers { // look up explicitly listed nodes directly, instead of scanning all nodes
-		ids := exactValues(m)
-		if len(ids) > 0 && len(ids) <= window.MaxGlobs && !slices.ContainsFunc(ids, isInvalidNodeID) {
+	for _, c := range s.nodeConditions { // look up explicitly listed nodes directly, instead of scanning all nodes
+		if ids := c.Values; !c.Negated && len(ids) > 0 && len(ids) <= window.MaxGlobs && !slices.ContainsFunc(ids, isInvalidNodeID) {
 			q.Nodes, q.NodeSyntax = ids, window.LiteralNodes
 		}
 	}
-	return storage.WindowsQuery{Name: s.name, Labels: s.labelConditions, Node: matchAll(s.nodeMatchers), Query: q}
+	return storage.WindowsQuery{Name: s.name, Labels: s.storageFilter(window.Span{}).Labels, Query: q}
 }
 
 func isInvalidNodeID(id string) bool { return window.CheckNode(id) != nil }
 
-// matchAll returns the conjunction of matchers, or nil if there are none.
-func matchAll(matchers []*labels.Matcher) func(string) bool {
-	if len(matchers) == 0 {
-		return nil
+// conditionOf applies a matcher to a stored label, or to nodePseudoLabel.
+func conditionOf(label string, m *labels.Matcher) (c match.Condition) {
+	label = cmp.Or(label, match.Node)
+	if m.GetRegexString() == "" {
+		c = match.In(label, m.Value)
+	} else if values := m.SetMatches(); len(values) > 0 {
+		c = match.In(label, values...)
+	} else {
+		positive := *m
+		positive.Type = labels.MatchRegexp
+		c = match.Like(label, m.Value, positive.Matches)
 	}
-	return func(value string) bool {
-		return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(value) })
-	}
-}
-
-// Condition is a condition on a stored label. It implements storage.LabelCondition.
-type Condition struct {
-	label   string
-	matcher *labels.Matcher
-}
-
-// Label returns the name of the label.
-func (c Condition) Label() string { return c.label }
-
-// Equals returns the only value that matches, if the operator is =.
-func (c Condition) Equals() (string, bool) {
-	return c.matcher.Value, c.matcher.Type == labels.MatchEqual
-}
-
-// Match reports whether a label value meets the condition. An absent label has the value "".
-func (c Condition) Match(value string) bool { return c.matcher.Matches(value) }
-
-// LabelIs returns the condition that a label has the given value. The value "" matches an absent
-// label.
-func LabelIs(label, value string) Condition {
-	return Condition{label, &labels.Matcher{Type: labels.MatchEqual, Value: value}}
-}
-
-// HasLabel returns the condition that a label has any value.
-func HasLabel(label string) Condition {
-	return Condition{label, &labels.Matcher{Type: labels.MatchNotEqual}}
-}
-
-// UnitIn returns the condition that a metric has one of the given units.
-func UnitIn(units ...string) Condition {
-	if len(units) == 1 {
-		return LabelIs(window.UnitLabel, units[0])
-	}
-	patterns := make([]string, len(units))
-	for i, unit := range units {
-		patterns[i] = regexp.QuoteMeta(unit)
-	}
-	return Condition{window.UnitLabel, labels.MustNewMatcher(labels.MatchRegexp, window.UnitLabel, strings.Join(patterns, "|"))}
+	c.Negated = m.Type == labels.MatchNotEqual || m.Type == labels.MatchNotRegexp
+	return c
 }

@@ -169,7 +169,8 @@ func (v *evaluation) compareSelector(r *sketchQuery, fresh bool) (missing spanse
 		req.Matchers = append(req.Matchers, renameMatcher(m, cmp.Or(r.storedName(m.Name), coverage.NodeLabel)))
 		// If another label names the node, instance may mean either the node or the upstream's label.
 		if m.Name == InstanceLabel && v.upstreamName(r, m.Name) != InstanceLabel && !matchesAnyValue(m) {
-			nodes, err := v.Source.SomeNodeIDs(v.ctx, storage.Filter{Names: []string{r.name}, Node: m.Matches}, 1)
+			onNode := []storage.LabelCondition{conditionOf(nodePseudoLabel, m)}
+			nodes, err := v.Source.SomeNodeIDs(v.ctx, storage.Filter{Names: []string{r.name}, Labels: onNode}, 1)
 			if err != nil {
 				return nil, err
 			}

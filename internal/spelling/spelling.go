@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -40,7 +41,7 @@ func (r *Resolver) Metric(ctx context.Context, name string) (string, error) {
 // Label returns the stored name for a label of the given stored metric names. Nil means all metrics.
 func (r *Resolver) Label(ctx context.Context, metrics []string, label string) (string, error) {
 	return r.resolve(ctx, label, func(label string) storage.Filter {
-		return storage.Filter{Names: metrics, Labels: []storage.LabelCondition{hasLabel(label)}}
+		return storage.Filter{Names: metrics, Labels: []storage.LabelCondition{match.Present(label)}}
 	})
 }
 
@@ -68,10 +69,3 @@ func (r *Resolver) resolve(ctx context.Context, name string, filterOf func(strin
 	}
 	return name, err
 }
-
-// hasLabel is the storage.LabelCondition that a label has any value.
-type hasLabel string
-
-func (l hasLabel) Label() string         { return string(l) }
-func (hasLabel) Equals() (string, bool)  { return "", false }
-func (hasLabel) Match(value string) bool { return value != "" }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -141,7 +142,9 @@ func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Rep
 
 // OnTarget returns the conditions that select whole targets.
 func OnTarget(conditions []storage.LabelCondition) []storage.LabelCondition {
-	return slices.DeleteFunc(slices.Clone(conditions), func(c storage.LabelCondition) bool { return !remotewrite.IsTargetLabel(c.Label()) })
+	return slices.DeleteFunc(slices.Clone(conditions), func(c storage.LabelCondition) bool {
+		return c.Label() != match.Node && !remotewrite.IsTargetLabel(c.Label())
+	})
 }
 
 // HasExclusions reports whether values of a stored name were deleted or quarantined.

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -160,8 +161,8 @@ func (p *apiRequest) listLabelValues(f storage.Filter, interpretations []promql.
 			// List only the instances that have a series in the requested span, as for node IDs.
 			// The store checks that only if there is a node filter, so add one that accepts every
 			// node.
-			if interpretation.Stored == promql.InstanceLabel && f.Node == nil {
-				f.Node = func(string) bool { return true }
+			if interpretation.Stored == promql.InstanceLabel {
+				f = withConditions(f, match.Present(match.Node))
 			}
 			values, err = p.reader.LabelValues(p.ctx, f, interpretation.Stored)
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -54,7 +55,8 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 			return nil, err
 		}
 		for _, b := range branches {
-			list = append(list, &selectorWithFilter{sel, i, isUpSelector, withConditions(storage.Filter{Names: sel.StoredNames(), Node: b.Node(), Span: span}, b.Labels...)})
+			f := withConditions(storage.Filter{Names: sel.StoredNames(), Span: span}, b...)
+			list = append(list, &selectorWithFilter{sel, i, isUpSelector, f})
 		}
 	}
 	return list, nil
@@ -93,8 +95,8 @@ func (p *apiRequest) requestedSpan() (window.Span, error) {
 	return window.Span{From: time.UnixMilli(from).Unix(), To: time.UnixMilli(to).Unix() + 1}, err
 }
 
-// withConditions returns f with additional label conditions.
-func withConditions(f storage.Filter, conditions ...promql.Condition) storage.Filter {
+// withConditions returns f with additional conditions.
+func withConditions(f storage.Filter, conditions ...match.Condition) storage.Filter {
 	f.Labels = slices.Clip(f.Labels)
 	for _, c := range conditions {
 		f.Labels = append(f.Labels, c)
@@ -193,7 +195,7 @@ func filtersForNames(names []matchedMetricName) []*metricNamesFilter {
 		if g == nil {
 			g = &metricNamesFilter{n.storageFilter, make(map[string]*matchedMetricName)}
 			if g.storageFilter.Names = nil; n.unit != "" {
-				g.storageFilter = withConditions(g.storageFilter, promql.UnitIn(n.unit))
+				g.storageFilter = withConditions(g.storageFilter, match.In(window.UnitLabel, n.unit))
 			}
 			groups, byKey[key{n.selectorWithFilter, n.unit}] = append(groups, g), g
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -65,7 +66,7 @@ func (p *apiRequest) syntheticUpSeries(branches []*selectorWithFilter) ([]labelS
 			return nil, err
 		}
 		for _, job := range sortedSet(append(jobs, "")) {
-			ofJob := withConditions(s.storageFilter, promql.LabelIs(jobLabel, job))
+			ofJob := withConditions(s.storageFilter, match.In(jobLabel, job))
 			instances, err := p.listLabelValues(ofJob, promql.InterpretationsOf(promql.InstanceLabel, p.senderNodeLabel))
 			if err != nil || len(list) > p.listLimit() {
 				return list, err
