@@ -31,7 +31,7 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 		return err
 	}
 	defer s.backupLimiter.release()
-	ctx, cancel := s.withShutdownCancel(ctx)
+	ctx, cancel := withShutdownCancel(ctx, s.shutdownCtx)
 	defer cancel()
 	file, state, size, err := s.raftNode.Backup(ctx, read)
 	if err != nil {
@@ -43,7 +43,7 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 	if err == nil {
 		err = sendFileWithChecksum(file, func(m *dmtv1.BackupResponse) error { return sendWithTimeout(ctx, stream, m) })
 	}
-	return s.finalStreamError(ctx, errors.Join(err, file.Close()))
+	return finalStreamError(ctx, s.errMapper, errors.Join(err, file.Close()))
 }
 
 // sendFileWithChecksum sends file in chunks, followed by a final message with its SHA-256.

@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -25,14 +26,23 @@ const (
 	nodesPerMessage = 1000
 )
 
-// Query evaluates a query on this member.
-func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
-	now := s.raftNode.Now()
+// readService serves the RPCs that read data. It depends only on its source, and not on Raft.
+type readService struct {
+	source      query.Source
+	errMapper   rpcerr.Mapper
+	shutdownCtx context.Context
+
+	watchLimiter, resultStreamLimiter streamingRPCLimiter
+}
+
+// Query evaluates a query.
+func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+	now := s.source.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	res, err := s.reader.Query(ctx, q, now)
+	res, err := s.source.Query(ctx, q, now)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -40,13 +50,13 @@ func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequ
 }
 
 // Outliers ranks the nodes that move the fleet's median the most.
-func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.OutliersRequest]) (*connect.Response[dmtv1.OutliersResponse], error) {
-	now := s.raftNode.Now()
+func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.OutliersRequest]) (*connect.Response[dmtv1.OutliersResponse], error) {
+	now := s.source.Now()
 	q, err := api.OutliersFromProto(req.Msg, now)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	res, err := s.reader.Outliers(ctx, q, now)
+	res, err := s.source.Outliers(ctx, q, now)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -55,8 +65,8 @@ func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.Outlie
 
 // QueryStream evaluates a query, and streams the result while it is computed. A final message marks
 // success, so the client can detect an incomplete result.
-func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
-	now := s.raftNode.Now()
+func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
+	now := s.source.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
 		return s.errMapper.Map(err)
@@ -67,19 +77,19 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 	defer s.resultStreamLimiter.release()
 	send := func(m *dmtv1.QueryStreamResponse) error { return sendWithTimeout(ctx, stream, m) }
 	results := 0
-	err = s.reader.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
+	err = s.source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
 		results += len(part.Results)
 		return api.PartToProto(part, q.Estimates(), send)
 	})
 	if err != nil {
-		return s.finalStreamError(ctx, err)
+		return finalStreamError(ctx, s.errMapper, err)
 	}
 	return send(api.EndToProto(results))
 }
 
 // Sketches streams stored sketches. A final message marks success.
-func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
-	now := s.raftNode.Now()
+func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
+	now := s.source.Now()
 	q, err := api.SketchesFromProto(req.Msg, now)
 	if err != nil {
 		return s.errMapper.Map(err)
@@ -88,7 +98,7 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 		return err
 	}
 	defer s.resultStreamLimiter.release()
-	index, err := s.reader.Sketches(ctx, q, now, func(rows []storage.Row) error {
+	index, err := s.source.Sketches(ctx, q, now, func(rows []storage.Row) error {
 		sketches := sketchesToProto(rows)
 		if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
 			if err := flattenSketches(sketches); err != nil {
@@ -98,11 +108,11 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 		return sendWithTimeout(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketches})
 	})
 	if err != nil {
-		return s.finalStreamError(ctx, err)
+		return finalStreamError(ctx, s.errMapper, err)
 	}
-	unmatched, err := s.reader.Unmatched(ctx, q, false)
+	unmatched, err := s.source.Unmatched(ctx, q, false)
 	if err != nil {
-		return s.finalStreamError(ctx, err)
+		return finalStreamError(ctx, s.errMapper, err)
 	}
 	return sendWithTimeout(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
 }
@@ -154,7 +164,7 @@ func parseFreshness(req listRequest) (f query.Freshness, err error) {
 }
 
 // Metrics lists the stored metrics.
-func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
 	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
@@ -167,7 +177,7 @@ func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.Metrics
 		}
 		selector = &sel
 	}
-	infos, index, err := s.reader.Metrics(ctx, fresh, selector)
+	infos, index, err := s.source.Metrics(ctx, fresh, selector)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -180,12 +190,12 @@ func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.Metrics
 }
 
 // Nodes lists the nodes that have values of a metric.
-func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
+func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
+	nodes, index, err := s.source.Nodes(ctx, fresh, metric)
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -194,7 +204,7 @@ func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequ
 
 // NodesStream lists the nodes of a metric in several messages. The list is read first, so a slow
 // client does not hold a read transaction open.
-func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
+func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
 		return s.errMapper.Map(err)
@@ -203,13 +213,13 @@ func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.Nod
 		return err
 	}
 	defer s.resultStreamLimiter.release()
-	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
+	nodes, index, err := s.source.Nodes(ctx, fresh, metric)
 	if err != nil {
 		return s.errMapper.Map(err)
 	}
 	for part := range slices.Chunk(nodes, nodesPerMessage) {
 		if err := sendWithTimeout(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
-			return s.finalStreamError(ctx, err)
+			return finalStreamError(ctx, s.errMapper, err)
 		}
 	}
 	return sendWithTimeout(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})
@@ -231,4 +241,21 @@ func nodesToProto(infos []storage.NodeInfo) []*dmtv1.NodeInfo {
 		nodes[i].First, nodes[i].Last = api.SpanToProto(n.Span)
 	}
 	return nodes
+}
+
+// Quarantines lists the active and recently ended quarantine rules.
+func (s *readService) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
+	fresh, err := parseFreshness(req.Msg)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	rules, index, err := s.source.Quarantines(ctx, fresh)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
+	for i := range rules {
+		res.Quarantines = append(res.Quarantines, quarantineRuleToProto(&rules[i]))
+	}
+	return connect.NewResponse(res), nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -39,19 +40,19 @@ func (l *streamingRPCLimiter) acquire(limit int64, noun string) error {
 func (l *streamingRPCLimiter) release() { l.openCount.Add(-1) }
 
 // withShutdownCancel returns a context that also ends when the server shuts down.
-func (s *Server) withShutdownCancel(ctx context.Context) (context.Context, context.CancelFunc) {
+func withShutdownCancel(ctx, shutdownCtx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(s.shutdownCtx, func() { cancel(raftfsm.ErrClosed) })
+	stop := context.AfterFunc(shutdownCtx, func() { cancel(raftfsm.ErrClosed) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
 // finalStreamError returns the error that ends a streaming RPC. If ctx was cancelled, its cause,
 // such as a revoked token, replaces err.
-func (s *Server) finalStreamError(ctx context.Context, err error) error {
+func finalStreamError(ctx context.Context, mapper rpcerr.Mapper, err error) error {
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		err = cause
 	}
-	return s.errMapper.Map(err)
+	return mapper.Map(err)
 }
 
 // withStreamDeadlines clears the request deadlines of streaming RPCs, which may run indefinitely.

@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 )
 
 // A streaming RPC whose token is revoked ends with that error, not with a generic cancellation that
@@ -14,7 +15,7 @@ import (
 func TestStreaming_EndsWithTheCancellationCause(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(api.Error(connect.CodeUnauthenticated, api.ErrorDetail{}, "revoked"))
-	if err := new(Server).finalStreamError(ctx, ctx.Err()); connect.CodeOf(err) != connect.CodeUnauthenticated {
+	if err := finalStreamError(ctx, rpcerr.Mapper{}, ctx.Err()); connect.CodeOf(err) != connect.CodeUnauthenticated {
 		t.Errorf("a stream whose token is revoked ends with %v", err)
 	}
 }

@@ -28,7 +28,7 @@ const (
 
 // Watch streams the result of a query whenever the result changes. A client that reads too slowly
 // skips to the latest result, which is then marked with Gap.
-func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
+func (s *readService) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
 	w, err := s.newWatch(req.Msg)
 	if err != nil {
 		return s.errMapper.Map(err)
@@ -37,17 +37,17 @@ func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequ
 		return err
 	}
 	defer s.watchLimiter.release()
-	ctx, cancel := s.withShutdownCancel(ctx)
+	ctx, cancel := withShutdownCancel(ctx, s.shutdownCtx)
 	defer cancel()
 	w.send = func(m *dmtv1.WatchResponse) error { return sendWithTimeout(ctx, stream, m) }
-	return s.finalStreamError(ctx, w.run(ctx))
+	return finalStreamError(ctx, s.errMapper, w.run(ctx))
 }
 
 // queryWatch is the state of one Watch RPC, which reruns a query whenever its data changes.
 type queryWatch struct {
-	server          *Server
+	service         *readService
 	query           *dmtv1.QueryRequest
-	metric          window.Metric // empty if the query may select other metrics
+	selector        window.Selector
 	pollInterval    time.Duration
 	minAppliedIndex uint64 // a result is sent only if its applied log index is at least this high
 	// clientHasInitialResult is true if the client has reconnected to a watch whose time window
@@ -63,12 +63,12 @@ type queryWatch struct {
 	mayHaveSkippedResults bool // the client may have missed results, so the next result is marked with Gap
 }
 
-func (s *Server) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
-	w := &queryWatch{server: s, query: m.GetQuery(), minAppliedIndex: m.GetAfterIndex()}
+func (s *readService) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
+	w := &queryWatch{service: s, query: m.GetQuery(), minAppliedIndex: m.GetAfterIndex()}
 	if w.query == nil {
 		return nil, &window.InputError{Field: "query", Reason: window.ReasonEmpty, Message: "a query to watch is required"}
 	}
-	q, err := api.QueryFromProto(w.query, s.raftNode.Now())
+	q, err := api.QueryFromProto(w.query, s.source.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -76,12 +76,8 @@ func (s *Server) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
 		return nil, err
 	}
 	_, moving := q.Span.Relative()
-	selector, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
+	if w.selector, err = window.ParseSelector(string(q.Metric)); err != nil {
 		return nil, err
-	}
-	if metric, one := selector.Metric(); one && !s.reader.MayHaveOldSpelling(metric) {
-		w.metric = metric
 	}
 	w.clientHasInitialResult = w.minAppliedIndex > 0 && !moving
 	w.mayHaveSkippedResults = w.minAppliedIndex > 0
@@ -107,7 +103,7 @@ func (w *queryWatch) run(ctx context.Context) error {
 // poll reruns the query if the metric has changed or a refresh is due. It sends a keep-alive on an
 // idle stream.
 func (w *queryWatch) poll(ctx context.Context) error {
-	changedIndex, err := w.server.raftNode.Store().ChangedAt(w.metric)
+	changedIndex, err := w.service.source.ChangedAt(w.selector)
 	if err != nil {
 		return err
 	}
@@ -127,7 +123,7 @@ func (w *queryWatch) poll(ctx context.Context) error {
 // changedIndex is the log index of the metric's latest change.
 func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	w.lastQueryAt = time.Now()
-	res, err := w.server.Query(ctx, connect.NewRequest(w.query))
+	res, err := w.service.Query(ctx, connect.NewRequest(w.query))
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		w.lastChangeIndex = changedIndex
@@ -143,7 +139,7 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 	} else if w.clientHasInitialResult {
 		// The metric may have changed again while the query waited for this member to catch up. The
 		// result includes that change, so read the index of the latest change again.
-		if changedIndex, err = w.server.raftNode.Store().ChangedAt(w.metric); err != nil {
+		if changedIndex, err = w.service.source.ChangedAt(w.selector); err != nil {
 			return err
 		}
 		same = changedIndex <= w.minAppliedIndex

@@ -25,7 +25,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -41,17 +40,6 @@ const (
 	apiVersion = "3.0.0"
 )
 
-// Reader is the part of a query.Reader that the API uses.
-type Reader interface {
-	promql.Source
-	query.Outcomes
-	Now() time.Time
-	Tiers() (window.Tiers, error)
-	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
-	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
-	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
-}
-
 // Options configures the API.
 type Options struct {
 	// Upstream evaluates queries for data that dmt does not have. It may be nil.
@@ -65,7 +53,7 @@ type Options struct {
 }
 
 type handler struct {
-	reader    Reader
+	reader    query.Source
 	options   Options
 	errMapper rpcerr.Mapper
 	metrics   *metrics.Metrics
@@ -74,7 +62,7 @@ type handler struct {
 // apiRequest is the state of one API call. Before an endpoint runs, the member tries to reach the
 // requested consistency level, so the endpoint reads only local state.
 type apiRequest struct {
-	reader Reader
+	reader query.Source
 	// upstream is nil if no upstream is configured, or if the caller's token is limited to some
 	// metrics.
 	upstream    *upstream.Client
@@ -109,7 +97,7 @@ func constantEndpoint(s string) endpointFunc {
 }
 
 // Routes returns the routes of the Prometheus query API.
-func Routes(reader Reader, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
+func Routes(reader query.Source, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
 	h := &handler{reader: reader, options: o, errMapper: errMapper, metrics: m}
 	var routes []route.Route
 	for path, e := range map[string]endpointFunc{

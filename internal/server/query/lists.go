@@ -3,6 +3,8 @@ package query
 import (
 	"cmp"
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
@@ -44,14 +46,29 @@ func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector)
 	})
 }
 
-// SearchMetrics returns the metrics that the function match accepts, and the number of matches for
+// Search selects the metrics that meet each of its fields that is set.
+type Search struct {
+	Name     string
+	Selector *window.Selector
+	Words    []string // in lower case; the metric with its labels contains each, ignoring case
+}
+
+func (s *Search) matches(m window.Metric) bool {
+	if ok := (s.Name == "" || m.Name() == s.Name) && (s.Selector == nil || s.Selector.Match(m)); !ok || len(s.Words) == 0 {
+		return ok
+	}
+	text := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, "")) // faster than Metric.Short
+	return !slices.ContainsFunc(s.Words, func(w string) bool { return !strings.Contains(text, w) })
+}
+
+// SearchMetrics returns the metrics that a search selects, and the number of matches for
 // each metric name. A positive limit truncates the list, but not the counts. It reads local state
 // without contacting the leader.
-func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
+func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
 	c := auth.CallerOf(ctx)
 	// storage.Visible replaces the context's filter, which hides the metrics outside the caller's
 	// scope. The new filter must therefore check the scope too.
-	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && match(m) })
+	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) })
 	if limit > 0 {
 		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {
 			list, names, err = r.raftNode.Store().FirstMetrics(ctx, limit)

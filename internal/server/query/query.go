@@ -59,6 +59,15 @@ func (r *Reader) Tiers() (window.Tiers, error) {
 	return cluster.Tiers, nil
 }
 
+// ChangedAt returns a log index after which the selected metrics have not changed.
+func (r *Reader) ChangedAt(sel window.Selector) (uint64, error) {
+	metric, one := sel.Metric()
+	if !one || r.mayHaveOldSpelling(metric) {
+		metric = "" // stands for all metrics
+	}
+	return r.raftNode.Store().ChangedAt(metric)
+}
+
 // runRead runs a read operation, and retries it during an election.
 func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (T, error)) (T, error) {
 	res, err := forward.Retry(ctx, r.forwarder, false, read)

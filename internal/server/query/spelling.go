@@ -23,9 +23,9 @@ func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error
 	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.raftNode.Store().FirstValue(ctx, f) })
 }
 
-// MayHaveOldSpelling reports whether a name in the selector, or one of the labels, may stand for
+// mayHaveOldSpelling reports whether a name in the selector, or one of the labels, may stand for
 // another stored name.
-func (r *Reader) MayHaveOldSpelling(selector window.Metric, labels ...string) bool {
+func (r *Reader) mayHaveOldSpelling(selector window.Metric, labels ...string) bool {
 	names := append(selectorToken.FindAllString(string(selector), 1+2*window.MaxMatchers), labels...)
 	return slices.ContainsFunc(names, func(name string) bool { return len(r.EscapedNames(name)) > 0 })
 }
@@ -34,7 +34,7 @@ func (r *Reader) MayHaveOldSpelling(selector window.Metric, labels ...string) bo
 // result. It leaves q unchanged after an error, which the query itself then reports.
 func (r *Reader) resolveOldSpellings(ctx context.Context, q *window.Query, now time.Time) (warnings []string) {
 	tiers, err := r.Tiers()
-	if err != nil || q.Quarantined || len(q.GroupBy) > window.MaxMatchers || !r.MayHaveOldSpelling(q.Metric, q.GroupBy...) {
+	if err != nil || q.Quarantined || len(q.GroupBy) > window.MaxMatchers || !r.mayHaveOldSpelling(q.Metric, q.GroupBy...) {
 		return nil
 	}
 	valid, err := window.Query{Metric: q.Metric, Span: q.Span}.Check(now, tiers.Base())

@@ -17,6 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -139,44 +140,35 @@ func newMemberRow(m *dmtv1.Member) memberRow {
 	return line
 }
 
-// newSearchMatcher compiles a search. Text that contains a brace is a selector. Otherwise a metric
-// must contain every word, ignoring case.
-func newSearchMatcher(search string) (func(window.Metric) bool, error) {
-	if strings.Contains(search, "{") {
-		sel, err := api.SelectorFromProto(strings.TrimSpace(search))
-		return sel.Match, err
+// parseSearch parses a search within the label sets of a name, or within all metrics. Text that
+// contains a brace is a selector.
+func parseSearch(text, name string) (query.Search, error) {
+	if strings.Contains(text, "{") {
+		sel, err := api.SelectorFromProto(strings.TrimSpace(text))
+		return query.Search{Name: name, Selector: &sel}, err
 	}
-	words := strings.Fields(strings.ToLower(search))
-	if len(words) == 0 {
-		return func(window.Metric) bool { return true }, nil
-	}
-	return func(m window.Metric) bool {
-		// removes the resource prefixes faster than Metric.Short does
-		name := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, ""))
-		return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(name, w) })
-	}, nil
+	return query.Search{Name: name, Words: strings.Fields(strings.ToLower(text))}, nil
 }
 
 // findMetrics returns the rows that match a search, and their total number, which may exceed the
 // number returned. There is one row per metric name. If name is set or the search is a selector,
 // there is one row per label set instead.
-func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows []metricSummary, total int, err error) {
-	matchSearch, err := newSearchMatcher(search)
+func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows []metricSummary, total int, err error) {
+	search, err := parseSearch(text, name)
 	if err != nil {
 		return nil, 0, err
 	}
-	match := func(m window.Metric) bool { return (name == "" || m.Name() == name) && matchSearch(m) }
-	byName := name == "" && !strings.Contains(search, "{")
+	byName := name == "" && search.Selector == nil
 	limit := maxPageMetrics
 	if order != "" {
 		limit = 0
 	}
-	list, sets, err := ui.Reader.SearchMetrics(ctx, match, limit)
+	list, sets, err := ui.Reader.SearchMetrics(ctx, search, limit)
 	for _, n := range sets {
 		total += n
 	}
 	if err == nil && byName && len(list) < total && total <= maxSummedMetrics {
-		list, sets, err = ui.Reader.SearchMetrics(ctx, match, 0)
+		list, sets, err = ui.Reader.SearchMetrics(ctx, search, 0)
 		total = len(list)
 	}
 	switch {

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestOverview_ListsNames(t *testing.T) {
@@ -38,14 +38,14 @@ func TestOverview_ListsNames(t *testing.T) {
 	})
 }
 
-// manyLabelSetsReader is a Reader with a given number of label sets of one name, each with one
+// manyLabelSetsReader is a Source with a given number of label sets of one name, each with one
 // value.
 type manyLabelSetsReader struct {
-	Reader
+	query.Source
 	sets int
 }
 
-func (r manyLabelSetsReader) SearchMetrics(_ context.Context, _ func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error) {
+func (r manyLabelSetsReader) SearchMetrics(_ context.Context, _ query.Search, limit int) ([]storage.MetricInfo, map[string]int, error) {
 	if limit == 0 {
 		limit = r.sets
 	}

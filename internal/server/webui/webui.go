@@ -25,7 +25,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -57,21 +56,6 @@ var pageHeaders = map[string]string{
 	"X-Content-Type-Options":  "nosniff",
 }
 
-// Reader is the part of a query.Reader that the pages use.
-type Reader interface {
-	query.Outcomes
-	Now() time.Time
-	Tiers() (window.Tiers, error)
-	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
-	Query(context.Context, window.Query, time.Time) (window.Answer, error)
-	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
-	Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error)
-	SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error)
-	Metrics(context.Context, query.Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
-	LabelNames(context.Context, storage.Filter) ([]string, error)
-	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
-}
-
 // Authenticator is the part of an auth.Authorizer that the login uses.
 type Authenticator interface {
 	HasTokens() bool
@@ -80,7 +64,7 @@ type Authenticator interface {
 
 // UI serves the pages. All fields are required.
 type UI struct {
-	Reader Reader
+	Reader query.Source
 	Auth   Authenticator
 	Errors rpcerr.Mapper
 
