@@ -70,7 +70,7 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 	defer v.close()
 	return fileops.Guard(func() error {
 		return fn(&planner{
-			queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits.withoutRowLimit()),
+			queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits),
 			nodeFilter: newNodeFilter(v, matcher, req.nodeConditions),
 		})
 	})
@@ -103,6 +103,7 @@ type queryRun struct {
 	nodeFilter     *nodeFilter
 	evaluator      *evaluate.Evaluator
 	completeness   *window.Completeness
+	warnings       []string
 }
 
 // evaluate computes the results of all groups, as evaluateGroup does.
@@ -138,11 +139,15 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 		ids = r.scanner.idsOf(nodes)
 	}
 	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, ids)
-	err := r.scan(scan, evaluation)
-	if err == nil {
-		r.completeness, err = missingNodeFinder{r.probe, r.plan, r.nodeFilter}.find(g, &scan.seenNodes)
+	if err := r.scan(scan, evaluation); err != nil {
+		return err
 	}
-	if err != nil {
+	switch c, err := (missingNodeFinder{r.probe, r.plan, r.nodeFilter}).find(g, &scan.seenNodes); {
+	case err == nil:
+		r.completeness = c
+	case r.probe.reachedRowLimit(err):
+		r.warnings = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}
+	default:
 		return err
 	}
 	toBound := r.completeness
@@ -176,5 +181,6 @@ func (r *queryRun) answer() window.Answer {
 		Metric: q.Metric, Asked: q.Span, Span: p.resultSpan, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare,
 		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
 		Quarantines: p.quarantineCount, Units: p.conflictingUnits, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(p.span),
+		Warnings: r.warnings,
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"testing"
 	"time"
 
@@ -25,6 +26,40 @@ func TestQuery_IsLimitedByRowsAndMemory(t *testing.T) {
 	}
 	db.queryLimits = queryLimits{maxLabelSets: 42, maxRows: 1000}
 	mustQuery(t, db.DB, uncovered)
+}
+
+// The scans for nodes, units and missing nodes stop at the row limit, without failing the query.
+func TestQuery_ProbesStopAtTheRowLimit(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	db.add(newDelta(`lat{__res_unit="s"}`, "a", 500, 1), newDelta(`lat{__res_unit="s"}`, "a", 1500, 1))
+	for at := int64(0); at < 1000; at += 10 {
+		db.add(newDelta(`lat{__res_unit="ms"}`, "b", at, 1))
+	}
+	f := func(q window.Query, maxRows, wantUnits, wantWarnings int) window.Answer {
+		t.Helper()
+		db.queryLimits.maxRows, q.Metric = maxRows, "lat"
+		a, err := db.runQuery(ctx, queryRequest{query: checkedQuery(t, q)}, func(r *queryRun) error {
+			err := r.evaluate(math.MaxInt, func() error { return nil })
+			if r.probe.rowsRead > maxRows+5 {
+				t.Errorf("Query(%+v) probes %d rows with a limit of %d", q, r.probe.rowsRead, maxRows)
+			}
+			return err
+		})
+		if err != nil || a.Count() != 1 || len(a.Units) != wantUnits || len(a.Warnings) != wantWarnings {
+			t.Errorf("Query(%+v) with %d rows = %+v, %v; want 1 value, %d units, %d warnings", q, maxRows, a, err, wantUnits, wantWarnings)
+		}
+		return a
+	}
+	later := window.Query{Span: spanOf(1000, 2000)}
+	if c := f(later, 1000, 0, 0).Completeness; c == nil || c.Missing != 1 {
+		t.Errorf("Completeness = %+v, want 1 missing node", c)
+	}
+	if c := f(later, 30, 0, 1).Completeness; c != nil {
+		t.Errorf("Completeness beyond the limit = %+v, want none", c)
+	}
+	byPattern := window.Query{Span: spanOf(0, 1000), Nodes: []string{"a*"}, ByNode: true}
+	f(byPattern, 1000, 0, 0)
+	f(byPattern, 30, 2, 0) // in doubt, the units conflict
 }
 
 func TestQuery_MergesMoreThan20000LabelSets(t *testing.T) {

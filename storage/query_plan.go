@@ -77,8 +77,10 @@ func (p *queryPlan) maxNodesPerScan() int {
 // planner builds the plan of a request.
 type planner struct {
 	queryRequest
-	*scanner            // reads the rows without which there is no result
-	probe      *scanner // reads the rows that only show nodes and units
+	*scanner
+	// probe reads the rows that only show nodes and units. They have a limit of their own, at which
+	// the query continues with less information.
+	probe      *scanner
 	nodeFilter *nodeFilter
 }
 
@@ -387,6 +389,9 @@ func (p *planner) selectNodes(metrics []*metricSnapshot, grid *rowGrid, span win
 		return p.nodeFilter.listed, nil
 	}
 	nodes, err := p.probe.findNodes(metrics, grid.cover(grid.alignOutward(span)))
+	if p.probe.reachedRowLimit(err) {
+		nodes, err = p.nodesActiveIn(span), nil
+	}
 	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
 }
 
@@ -409,7 +414,7 @@ func (p *planner) findConflictingUnits(plan *queryPlan, g *metricGroup) (units [
 		visit = func(b bucketRows) error { return reader.read(b, func(int, evaluate.Row) error { return errFound }) }
 	}
 	for unit, metrics := range byUnit {
-		if err := p.eachBucket(metrics, plan.grid.cover(plan.resultSpan), visit); errors.Is(err, errFound) {
+		if err := p.eachBucket(metrics, plan.grid.cover(plan.resultSpan), visit); errors.Is(err, errFound) || p.probe.reachedRowLimit(err) {
 			units = append(units, unit)
 		} else if err != nil {
 			return nil, err

@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -88,6 +89,11 @@ func (s *scanner) countRow() error {
 		return s.Aborted()
 	}
 	return nil
+}
+
+// reachedRowLimit reports whether err is the error of countRow for the limit.
+func (s *scanner) reachedRowLimit(err error) bool {
+	return s.rowsRead > s.limits.maxRows && errors.As(err, new(*window.InputError))
 }
 
 // Aborted implements evaluate.Source.

@@ -51,7 +51,7 @@ type Answer struct {
 	// the metric. A cluster sets it; storage.DB.Query does not.
 	Unmatched []NodeMatch
 	// Warnings describe recent conflicts or losses among the points that were sent for the metric
-	// name. They are for people. Only a cluster sets them.
+	// name, and checks that were too costly to make. They are for people.
 	Warnings []string
 }
 

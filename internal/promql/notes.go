@@ -109,6 +109,7 @@ func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *
 		q.Windows = []window.Span{span}
 		err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
 			c = part.Completeness
+			v.Merge(Notes{Warnings: part.Warnings})
 			return nil
 		})
 		if err != nil {

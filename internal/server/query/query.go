@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -142,7 +143,7 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
-	res.Warnings = append(warnings, r.Warnings(ctx, q.Metric.Name())...)
+	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
 	restoreGroupNames(res.Results, groupBy)
 	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
@@ -169,7 +170,7 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		merged = part.BucketsMerged
 		// A part without results is the header of the response, which lists the unmatched nodes.
 		if len(part.Results) == 0 {
-			part.Warnings = append(warnings, r.Warnings(ctx, q.Metric.Name())...)
+			part.Warnings = slices.Concat(warnings, part.Warnings, r.Warnings(ctx, q.Metric.Name()))
 			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
 				return err
 			}

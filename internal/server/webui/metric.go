@@ -238,7 +238,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		}
 		v.Estimates = append(v.Estimates, quantileRow{name, display.Value(e.Estimate), display.Lower(e.Estimate), display.Upper(e.Estimate)})
 	}
-	v.Missing = newMissingNodesView(res.Completeness, v.zone)
+	v.Missing, v.Warnings = newMissingNodesView(res.Completeness, v.zone), res.Warnings
 	if len(res.Units) > 0 {
 		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", "unit")}
 	}
