@@ -48,7 +48,7 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	}
 	o, err := collected.Rank(q)
 	o.Metric, o.Asked, o.Span, o.Read = a.Metric, a.Asked, a.Span, a.Read
-	o.AppliedIndex, o.BucketsMerged = a.AppliedIndex, a.BucketsMerged
+	o.AppliedIndex, o.BucketsMerged, o.Units = a.AppliedIndex, a.BucketsMerged, a.Units
 	return o, err
 }
 

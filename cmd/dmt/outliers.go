@@ -78,6 +78,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		}
 		querycmd.WarnUnmatched(s.Err, o.Unmatched)
 		querycmd.WarnSenders(s.Err, o.Warnings)
+		querycmd.WarnUnits(s.Err, window.Answer{Units: o.Units})
 		var widths display.Widths
 		widths.Add(o.Resolutions)
 		querycmd.ExplainWideIntervals(s.Err, &a.Output, &widths)

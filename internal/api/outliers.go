@@ -64,7 +64,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		BucketsMerged: int32(min(o.BucketsMerged, math.MaxInt32)),
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
 		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
-		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: stringsToProto(o.Warnings),
+		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: stringsToProto(o.Warnings), Units: stringsToProto(o.Units),
 	}
 	coarse := o.Resolutions != nil
 	r.From, r.To = SpanToProto(o.Span)
@@ -114,7 +114,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o := window.Outliers{
 		Metric: window.Metric(r.GetMetric()), AppliedIndex: r.GetAppliedIndex(), BucketsMerged: int(r.GetBucketsMerged()),
 		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(), Unmatched: NodeMatchesFromProto(r.GetUnmatched()),
-		Warnings: stringsFromProto(r.GetWarnings()),
+		Warnings: stringsFromProto(r.GetWarnings()), Units: stringsFromProto(r.GetUnits()),
 	}
 	var errs [7]error
 	o.Read, errs[0] = window.ParseRead(r.GetRead())

@@ -5141,6 +5141,7 @@ type OutliersResponse struct {
 	// As in QueryResponse.
 	Unmatched     *NodeMatches        `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	Warnings      *structpb.ListValue `protobuf:"bytes,18,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	Units         *structpb.ListValue `protobuf:"bytes,19,opt,name=units,proto3" json:"units,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5297,6 +5298,13 @@ func (x *OutliersResponse) GetUnmatched() *NodeMatches {
 func (x *OutliersResponse) GetWarnings() *structpb.ListValue {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *OutliersResponse) GetUnits() *structpb.ListValue {
+	if x != nil {
+		return x.Units
 	}
 	return nil
 }
@@ -10508,7 +10516,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vnode_syntax\x18\r \x01(\tH\x01R\n" +
 	"nodeSyntax\x88\x01\x01B\x06\n" +
 	"\x04_topB\x0e\n" +
-	"\f_node_syntax\"\xf4\x05\n" +
+	"\f_node_syntax\"\xa6\x06\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -10530,7 +10538,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\boutliers\x18\x0f \x03(\v2\x0f.dmt.v1.OutlierR\boutliers\x125\n" +
 	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x121\n" +
 	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
-	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\"\x83\x02\n" +
+	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
+	"\x05units\x18\x13 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -11227,154 +11236,155 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	33,  // 99: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 100: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
 	131, // 101: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	41,  // 102: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 103: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 104: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	132, // 105: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	132, // 106: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	132, // 107: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	132, // 108: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	130, // 109: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	71,  // 110: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	72,  // 111: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	69,  // 112: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	70,  // 113: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	68,  // 114: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	130, // 115: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	67,  // 116: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	128, // 117: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	72,  // 118: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	81,  // 119: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	130, // 120: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	130, // 121: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	130, // 122: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	81,  // 123: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	87,  // 124: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	93,  // 125: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	130, // 126: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	130, // 127: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	130, // 128: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	130, // 129: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	130, // 130: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	130, // 131: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	130, // 132: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	72,  // 133: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	102, // 134: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	103, // 135: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	108, // 136: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	109, // 137: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	130, // 138: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 139: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	71,  // 140: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 141: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	130, // 142: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	130, // 143: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	132, // 144: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	132, // 145: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	112, // 146: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 147: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 148: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	132, // 149: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	132, // 150: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	116, // 151: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	116, // 152: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	129, // 153: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	116, // 154: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	68,  // 155: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	116, // 156: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	124, // 157: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	125, // 158: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	130, // 159: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	130, // 160: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	124, // 161: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	130, // 162: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 163: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 164: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 165: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 166: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 167: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 168: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 169: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 170: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 171: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 172: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 173: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 174: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 175: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	122, // 176: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 177: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 178: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 179: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 180: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	73,  // 181: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	75,  // 182: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	77,  // 183: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	90,  // 184: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	91,  // 185: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	94,  // 186: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	96,  // 187: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	97,  // 188: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	79,  // 189: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	82,  // 190: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	83,  // 191: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	98,  // 192: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	100, // 193: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 194: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	106, // 195: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	114, // 196: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	117, // 197: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	119, // 198: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 199: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	113, // 200: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	85,  // 201: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	88,  // 202: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	126, // 203: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 204: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 205: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 206: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 207: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 208: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 209: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 210: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 211: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 212: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 213: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 214: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 215: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 216: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	123, // 217: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 218: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 219: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 220: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 221: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	74,  // 222: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	76,  // 223: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	78,  // 224: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	92,  // 225: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	92,  // 226: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	95,  // 227: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	95,  // 228: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	95,  // 229: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	80,  // 230: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	81,  // 231: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	84,  // 232: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	99,  // 233: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	101, // 234: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 235: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	107, // 236: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	115, // 237: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	118, // 238: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	120, // 239: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 240: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	102, // 241: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	86,  // 242: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	89,  // 243: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	127, // 244: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	204, // [204:245] is the sub-list for method output_type
-	163, // [163:204] is the sub-list for method input_type
-	163, // [163:163] is the sub-list for extension type_name
-	163, // [163:163] is the sub-list for extension extendee
-	0,   // [0:163] is the sub-list for field type_name
+	131, // 102: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	41,  // 103: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 104: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 105: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	132, // 106: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	132, // 107: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	132, // 108: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	132, // 109: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	130, // 110: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	71,  // 111: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	72,  // 112: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	69,  // 113: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	70,  // 114: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	68,  // 115: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	130, // 116: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	67,  // 117: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	128, // 118: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	72,  // 119: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	81,  // 120: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	130, // 121: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	130, // 122: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	130, // 123: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	81,  // 124: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	87,  // 125: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	93,  // 126: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	130, // 127: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	130, // 128: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	130, // 129: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	130, // 130: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	130, // 131: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	130, // 132: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	130, // 133: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	72,  // 134: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	102, // 135: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	103, // 136: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	108, // 137: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	109, // 138: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	130, // 139: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	130, // 140: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	71,  // 141: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 142: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	130, // 143: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	130, // 144: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	132, // 145: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	132, // 146: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	112, // 147: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 148: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 149: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	132, // 150: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	132, // 151: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	116, // 152: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	116, // 153: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	129, // 154: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	116, // 155: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	68,  // 156: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	116, // 157: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	124, // 158: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	125, // 159: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	130, // 160: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	130, // 161: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	124, // 162: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	130, // 163: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 164: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 165: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 166: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 167: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 168: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 169: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 170: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 171: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 172: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 173: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 174: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 175: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 176: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	122, // 177: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 178: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 179: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 180: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 181: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	73,  // 182: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	75,  // 183: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	77,  // 184: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	90,  // 185: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	91,  // 186: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	94,  // 187: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	96,  // 188: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	97,  // 189: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	79,  // 190: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	82,  // 191: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	83,  // 192: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	98,  // 193: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	100, // 194: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 195: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	106, // 196: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	114, // 197: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	117, // 198: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	119, // 199: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 200: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	113, // 201: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	85,  // 202: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	88,  // 203: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	126, // 204: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 205: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 206: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 207: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 208: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 209: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 210: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 211: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 212: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 213: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 214: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 215: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 216: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 217: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	123, // 218: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 219: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 220: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 221: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 222: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	74,  // 223: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	76,  // 224: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	78,  // 225: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	92,  // 226: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	92,  // 227: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	95,  // 228: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	95,  // 229: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	95,  // 230: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	80,  // 231: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	81,  // 232: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	84,  // 233: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	99,  // 234: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	101, // 235: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 236: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	107, // 237: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	115, // 238: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	118, // 239: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	120, // 240: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 241: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	102, // 242: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	86,  // 243: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	89,  // 244: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	127, // 245: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	205, // [205:246] is the sub-list for method output_type
+	164, // [164:205] is the sub-list for method input_type
+	164, // [164:164] is the sub-list for extension type_name
+	164, // [164:164] is the sub-list for extension extendee
+	0,   // [0:164] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
