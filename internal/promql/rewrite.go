@@ -2,13 +2,14 @@ package promql
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 )
 
 // A series has other labels in dmt than in the upstream, above all the external labels. A result must
@@ -31,9 +32,9 @@ func (v *evaluation) upstreamMatchers(r *sketchQuery) (matchers []*labels.Matche
 		switch {
 		case m.Name == boundLabel:
 		case m.Name == LeLabel && slices.ContainsFunc(r.upstreamEdges, func(edge string) bool { return !m.Matches(edge) }):
-			matchers = append(matchers, matchOneOf(m.Name, r.upstreamEdges...))
+			matchers = append(matchers, coverage.MatchOneOf(m.Name, r.upstreamEdges...))
 		case m.Name == LeLabel && m.Type == labels.MatchNotEqual && m.Value != infLabel: // as in bucketFilter.accepts
-			other := matchOneOf(m.Name, m.Value, spellEdge(m.Value), spellEdge(m.Value)+".0")
+			other := coverage.MatchOneOf(m.Name, m.Value, spellEdge(m.Value), spellEdge(m.Value)+".0")
 			other.Type = labels.MatchNotRegexp
 			matchers = append(matchers, other)
 		case m.Name == NameLabel || m.Name == LeLabel:
@@ -42,21 +43,12 @@ func (v *evaluation) upstreamMatchers(r *sketchQuery) (matchers []*labels.Matche
 			matchers = append(matchers, renameMatcher(m, v.upstreamName(r, m.Name)))
 		// m selects the external label, which the upstream's series lack unless they have their own.
 		case m.Type == labels.MatchEqual:
-			matchers = append(matchers, matchOneOf(m.Name, m.Value, ""))
+			matchers = append(matchers, coverage.MatchOneOf(m.Name, m.Value, ""))
 		case m.Type == labels.MatchRegexp:
 			matchers = append(matchers, &labels.Matcher{Type: m.Type, Name: m.Name, Value: "|" + m.Value})
 		}
 	}
 	return matchers
-}
-
-// matchOneOf returns a matcher that can only be printed.
-func matchOneOf(name string, values ...string) *labels.Matcher {
-	patterns := make([]string, len(values))
-	for i, value := range values {
-		patterns[i] = regexp.QuoteMeta(value)
-	}
-	return &labels.Matcher{Type: labels.MatchRegexp, Name: name, Value: strings.Join(patterns, "|")}
 }
 
 // upstreamExpression returns the text with which the upstream evaluates a planned expression. It

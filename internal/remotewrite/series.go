@@ -19,8 +19,8 @@ type label struct{ name, value string }
 
 const nameLabel = "__name__"
 
-// unknownNode is the node name of a series that has neither an instance nor a job.
-const unknownNode = "unknown"
+// DefaultNode returns the node of a series with the given labels, either of which may be empty.
+func DefaultNode(instance, job string) string { return cmp.Or(instance, job, "unknown") }
 
 func metricNameOf(labels []label) string { return labelValueOf(labels, nameLabel) }
 
@@ -83,7 +83,7 @@ type seriesIdentifier struct {
 func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Series, rejection *intake.Rejection) {
 	name, node := si.splitLabels(labels, o)
 	if node == "" {
-		node = cmp.Or(labelValueOf(labels, DefaultNodeLabel), labelValueOf(labels, "job"), unknownNode)
+		node = DefaultNode(labelValueOf(labels, DefaultNodeLabel), labelValueOf(labels, "job"))
 	}
 	for _, merged := range o.MergeRules.LabelsOf(name) {
 		si.metricLabels.Delete(merged)

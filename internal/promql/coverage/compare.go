@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -68,7 +69,9 @@ func (s *surveyor) pairSeries() map[string]*pair {
 }
 
 // nodeOf returns the node under which ingestion stores a series, which may have no instance.
-func nodeOf(l labels.Labels) string { return cmp.Or(l.Get(NodeLabel), l.Get(jobLabel), "unknown") }
+func nodeOf(l labels.Labels) string {
+	return remotewrite.DefaultNode(l.Get(NodeLabel), l.Get(jobLabel))
+}
 
 // compare records the differences of all pairs in the survey.
 func (s *surveyor) compare(pairs map[string]*pair) {

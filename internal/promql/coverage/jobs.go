@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/prometheus/prometheus/model/labels"
+
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -56,7 +58,7 @@ func (s *surveyor) locateJobs() error {
 	}
 	for _, from := range slices.Sorted(maps.Keys(jobsByStep))[:min(len(jobsByStep), maxRefinedSteps)] {
 		step := window.Span{From: from, To: from + s.stepSeconds}
-		ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(matchOneOf(jobLabel, jobsByStep[from])))
+		ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(MatchOneOf(jobLabel, jobsByStep[from]...).String()))
 		list, err := s.cache.upstream.sample(s.cache.ctx, ages, step.From, step.To, s.fineStepSeconds())
 		if err != nil {
 			return err
@@ -77,12 +79,13 @@ func (s *surveyor) locateJobs() error {
 	return nil
 }
 
-func matchOneOf(label string, values []string) string {
+// MatchOneOf returns a matcher for a list of values. It can only be printed.
+func MatchOneOf(label string, values ...string) *labels.Matcher {
 	patterns := slices.Compact(slices.Sorted(slices.Values(values)))
 	for i, value := range patterns {
 		patterns[i] = regexp.QuoteMeta(value)
 	}
-	return fmt.Sprintf("%s=~%q", label, strings.Join(patterns, "|"))
+	return &labels.Matcher{Type: labels.MatchRegexp, Name: label, Value: strings.Join(patterns, "|")}
 }
 
 // readIntervals reads the scrape interval of each job. Only the finest survey needs it.

@@ -269,7 +269,7 @@ func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
 		return nil
 	}
 	c := s.cache
-	counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(matchOneOf(c.rules.NodeLabel, nodes)), s.stepSeconds)
+	counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(MatchOneOf(c.rules.NodeLabel, nodes...).String()), s.stepSeconds)
 	list, err := c.upstream.sample(c.ctx, counts, s.from+s.stepSeconds, s.until, s.stepSeconds)
 	for _, sampled := range list {
 		if series := s.findOrAddScraped(sampled.Metric); short[series] {
