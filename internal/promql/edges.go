@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"math"
 	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -65,10 +66,12 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 	if len(plan.nodeLabelNames) > 0 {
 		filter.Labels = append(filter.Labels, match.Present(match.Node))
 	}
+	fewestEdges := math.MaxInt
 	err := v.Source.BucketEdges(v.ctx, filter, func(s storage.Series, edges []float64) {
 		if len(e.all) > layout.MaxEdges {
 			return
 		}
+		fewestEdges = min(fewestEdges, len(edges))
 		var group []window.Label
 		if len(plan.groupBy) > 0 {
 			group = s.Metric.Group(plan.groupBy)
@@ -79,6 +82,9 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 	isComplete := len(e.all) > 0 && len(e.all) <= layout.MaxEdges
 	for _, edges := range e.byLabels {
 		isComplete = isComplete && len(edges) > 0
+	}
+	if r.warningForOtherEdges != "" && (!isComplete || fewestEdges < len(e.all)) {
+		v.Warn("%s", r.warningForOtherEdges)
 	}
 	if err != nil || isComplete {
 		e.chosen = e.all // a widened window may include a series from outside the span

@@ -3,6 +3,7 @@ package promql
 import (
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -20,4 +21,19 @@ func TestBuckets_WithoutARecordKeepTheEdgesOfTheirValues(t *testing.T) {
 	encoded, _ := k.MarshalBinary() // encoding a sketch never fails
 	s.pending.Deltas = []storage.Delta{{Metric: "lat", Node: "a", Start: begin, Sketch: encoded, Count: k.Count()}}
 	s.want("count(sum by (le) (increase(lat_bucket[1m])))", instant(60), "{} 61")
+}
+
+func TestBuckets_AggregateOverLeWithoutAWarningIfAllSendersAgree(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	send := func(metric window.Metric, edges ...float64) {
+		var record layout.Record
+		record.Add("a", begin, edges)
+		s.add(string(metric), "a", begin, 1)
+		s.pending.Marks = []storage.Mark{{Key: layout.Key(metric), Value: record.Encode()}}
+	}
+	const expression = "count(sum by (le) (increase(lat_bucket[1m])))"
+	send(`lat{route="a"}`, 1, 2)
+	s.wantNoted(expression, instant(60), "{} 3", "")
+	send(`lat{route="b"}`, 1, 5)
+	s.wantNoted(expression, instant(60), "{} 4", "differs from the result of Prometheus")
 }

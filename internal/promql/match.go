@@ -51,8 +51,9 @@ type sketchQuery struct {
 	isAggregatedByAvg bool
 	dropsEmptyGroups  bool // a "> 0" filter removes the label sets without values
 
-	keepsMetricName   bool
-	reportingSchedule reportingSchedule // how often the senders report; set by setMaxWindowEnd
+	keepsMetricName      bool
+	warningForOtherEdges string            // applies unless all series have the same recorded edges
+	reportingSchedule    reportingSchedule // how often the senders report; set by setMaxWindowEnd
 
 	// wrapResult, if not nil, builds the expression that the PromQL engine must still evaluate over
 	// the query's result, such as absent(result).

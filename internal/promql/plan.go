@@ -2,6 +2,7 @@ package promql
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -82,13 +83,13 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 	if all != fromPrecomputed {
 		return all, nil
 	}
-	if dependsOnChosenEdges(e, v.subexprs[first:]) {
+	for _, r := range queriesWhoseEdgesMatter(e, v.subexprs[first:]) {
 		const advice = "an aggregation of cumulative buckets depends on their edges; keep le with by (le)"
 		if v.Upstream != nil {
 			v.subexprs = v.subexprs[:first]
 			return v.assignToUpstreamOrReject(e, advice)
 		}
-		v.Warn("%s differs from the result of Prometheus: %s", abbreviateExpr(e), advice)
+		r.warningForOtherEdges = fmt.Sprintf("%s differs from the result of Prometheus: %s", abbreviateExpr(e), advice)
 	}
 	for _, p := range remote {
 		// An operand such as x[5m] cannot be fetched separately, because the range query API does
@@ -102,17 +103,19 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 	return fromPrecomputed, nil
 }
 
-// dependsOnChosenEdges reports whether the result of e depends on bucket edges that dmt chose. dmt
-// chooses the edges if a selector lists no le values. They affect every aggregation that removes
-// le, except max and group.
-func dependsOnChosenEdges(e parser.Expr, parts []subexpr) bool {
+// queriesWhoseEdgesMatter returns the queries whose bucket edges are not listed in their selector and
+// affect e. Edges affect every aggregation that removes le, except max and group.
+func queriesWhoseEdgesMatter(e parser.Expr, parts []subexpr) (queries []*sketchQuery) {
 	n, ok := e.(*parser.AggregateExpr)
 	if !ok || n.Op == parser.MAX || n.Op == parser.GROUP || slices.Contains(n.Grouping, LeLabel) != n.Without {
-		return false
+		return nil
 	}
-	return slices.ContainsFunc(parts, func(p subexpr) bool {
-		return p.sketchQuery != nil && p.sketchQuery.resultKind == kindDistribution && p.sketchQuery.keepsLabel(LeLabel) && !p.sketchQuery.leFilter.hasListedEdges
-	})
+	for _, p := range parts {
+		if r := p.sketchQuery; r != nil && r.resultKind == kindDistribution && r.keepsLabel(LeLabel) && !r.leFilter.hasListedEdges {
+			queries = append(queries, r)
+		}
+	}
+	return queries
 }
 
 // operands returns pointers to the direct subexpressions of e, so that they can be replaced.
