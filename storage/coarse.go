@@ -91,14 +91,6 @@ func (l coarseSpanList) coalesce(gap int64) coarseSpanList {
 	return out
 }
 
-func (l coarseSpanList) append(b []byte) []byte {
-	b = binary.AppendUvarint(b, uint64(len(l)))
-	for i := range l {
-		b = l[i].append(b)
-	}
-	return b
-}
-
 // append writes
 //
 //	uvarint length . name . uvarint width (s) . zigzag from (s) . uvarint (to - from)
@@ -109,18 +101,12 @@ func (c *Coarse) append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(c.Span.To-c.Span.From))
 }
 
-func readCoarseSpans(r *binread.Reader) (l coarseSpanList) {
-	for range r.Number("coarse spans", maxCoarseSpans) {
-		c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxSeconds))}
-		c.Span.From = r.Varint("from")
-		c.Span.To = c.Span.From + int64(r.Number("to", rows.MaxSeconds))
-		if r.Err == nil && c.Check() != nil {
-			r.Fail("coarse spans: %v", c.Check())
-		}
-		if r.Err != nil {
-			return nil
-		}
-		l = append(l, c)
+func readCoarse(r *binread.Reader) Coarse {
+	c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxSeconds))}
+	c.Span.From = r.Varint("from")
+	c.Span.To = c.Span.From + int64(r.Number("to", rows.MaxSeconds))
+	if r.Err == nil && c.Check() != nil {
+		r.Fail("coarse spans: %v", c.Check())
 	}
-	return l
+	return c
 }

@@ -3,7 +3,6 @@ package storage
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -46,14 +45,4 @@ func (h deleteHistory) append(b []byte) []byte {
 		b = h[i].append(b)
 	}
 	return b
-}
-
-func readDeleteHistory(r *binread.Reader) (h deleteHistory) {
-	for n := r.Number("past deletes", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
-		h = append(h, readDeletion(r))
-	}
-	if r.Err == nil && len(h) == 0 {
-		r.Fail("past deletes: section is present but empty")
-	}
-	return h
 }

@@ -3,6 +3,7 @@ package storage
 import (
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -28,7 +29,8 @@ func TestExclusions_RecordDeletesFromFormat7(t *testing.T) {
 
 func TestDeleteHistory_Encoding(t *testing.T) {
 	s := state{pastDeletes: deleteHistory{{Metric: "m", Nodes: []string{"x"}, Span: spanOf(10, 30)}}}
-	if got, want := hex.EncodeToString(s.appendOptionalFields(nil)), "000000000000000000"+"01"+"016d"+"1414"+"010178"; got != want {
+	if got, want := hex.EncodeToString(slices.Concat(s.optionalSections()[2:]...)),
+		"000000000000000000"+"01"+"016d"+"1414"+"010178"; got != want {
 		t.Errorf("the optional fields are %s, want %s", got, want)
 	}
 }

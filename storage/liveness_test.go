@@ -145,7 +145,7 @@ func TestLiveness_BeginsWithFormat2(t *testing.T) {
 	db.values("m", "a", 100, 500)
 	db.report("m", "a", false, 900)
 	db.wantLive(Filter{}, "a 100-510")
-	if db.flusher.state.hasLivenessFields() {
+	if s := db.flusher.state; s.livenessRowCount != 0 || s.livenessEnabledAt != 0 {
 		t.Errorf("state at format 1 = %+v, want no liveness", db.flusher.state)
 	}
 	db.values("m", "b", 200, 990)

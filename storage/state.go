@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -94,14 +95,6 @@ type state struct {
 	pastDeletes deleteHistory
 }
 
-// hasFormat7Fields reports whether the encoded state includes the number of gap rows.
-func (s *state) hasFormat7Fields() bool { return len(s.pastDeletes) > 0 || s.gapRowCount != 0 }
-
-// hasLivenessFields reports whether the encoded state includes the liveness fields.
-func (s *state) hasLivenessFields() bool {
-	return s.livenessRowCount > 0 || s.livenessEnabledAt != 0 || s.numTotalSets > 0 || s.hasFormat7Fields()
-}
-
 // rowDropCutoffs returns, per tier, the time before which rows may be deleted from the file.
 // Expired rows stay until they are rolled up into the next tier.
 func (s *state) rowDropCutoffs(fleet bool) []int64 {
@@ -158,59 +151,55 @@ func (s *state) append(b []byte) []byte {
 	}
 	b = binary.AppendVarint(b, s.expiryClockMs)
 	b = binary.AppendVarint(b, s.expirySuspendedAtMs)
-	if s.peakClockMs != 0 {
-		b = binary.AppendVarint(b, s.peakClockMs)
-		b = binary.AppendVarint(b, s.peakExpiryClockMs)
+	sections := s.optionalSections()
+	for len(sections) > 0 && isUnusedSection(sections[len(sections)-1]) {
+		sections = sections[:len(sections)-1]
 	}
-	rest := s.appendOptionalFields(nil)
-	if len(s.pendingRemovals) == 0 && len(rest) == 0 {
-		return b
-	}
-	if s.peakClockMs == 0 {
-		b = append(b, 0)
-	}
-	b = binary.AppendUvarint(b, uint64(len(s.pendingRemovals)))
-	for i := range s.pendingRemovals {
-		b = s.pendingRemovals[i].append(b)
-	}
-	return append(b, rest...)
+	return append(b, slices.Concat(sections...)...)
 }
 
-// appendOptionalFields appends the optional fields that follow pendingRemovals in the state record.
-func (s *state) appendOptionalFields(b []byte) []byte {
-	marks := s.markCount > 0 || s.hasLivenessFields()
-	if len(s.coarseSpans) == 0 && len(s.tokens) == 0 && !marks && len(s.quarantineRules) == 0 && !slices.ContainsFunc(s.pendingRemovals, func(r removal) bool { return r.isQuarantineOrRelease }) {
-		return b
+// optionalSections encodes each optional line of the record.
+func (s *state) optionalSections() [][]byte {
+	number := func(n uint64) []byte { return binary.AppendUvarint(nil, n) }
+	peaks := binary.AppendVarint(nil, s.peakClockMs)
+	if s.peakClockMs != 0 {
+		peaks = binary.AppendVarint(peaks, s.peakExpiryClockMs)
 	}
+	var quarantines []byte
 	for i := range s.pendingRemovals {
-		b = s.pendingRemovals[i].appendQuarantineFields(b)
+		quarantines = s.pendingRemovals[i].appendQuarantineFields(quarantines)
 	}
-	b = binary.AppendUvarint(b, uint64(len(s.quarantineRules)))
-	for i := range s.quarantineRules {
-		b = s.quarantineRules[i].append(b)
+	return [][]byte{
+		peaks,
+		appendList(nil, s.pendingRemovals, (*removal).append),
+		appendList(quarantines, s.quarantineRules, (*Ruling).append),
+		appendList(nil, s.coarseSpans, (*Coarse).append),
+		appendList(nil, s.tokens, (*Token).AppendBinary),
+		number(uint64(s.markCount)),
+		binary.AppendVarint(number(s.livenessRowCount), s.livenessEnabledAt),
+		binary.AppendUvarint(number(uint64(s.numTotalSets)), uint64(s.numTotals)),
+		number(s.gapRowCount),
+		appendList(nil, s.pastDeletes, (*Deletion).append),
 	}
-	if len(s.coarseSpans) > 0 || len(s.tokens) > 0 || marks {
-		b = s.coarseSpans.append(b)
-	}
-	if len(s.tokens) > 0 || marks {
-		b = s.tokens.append(b)
-	}
-	if marks {
-		b = binary.AppendUvarint(b, uint64(s.markCount))
-	}
-	if s.hasLivenessFields() {
-		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRowCount), s.livenessEnabledAt)
-	}
-	if s.numTotalSets > 0 || s.hasFormat7Fields() {
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.numTotalSets)), uint64(s.numTotals))
-	}
-	if s.hasFormat7Fields() {
-		b = binary.AppendUvarint(b, s.gapRowCount)
-	}
-	if len(s.pastDeletes) > 0 {
-		b = s.pastDeletes.append(binary.AppendUvarint(b, uint64(len(s.pastDeletes))))
+}
+
+func isUnusedSection(b []byte) bool { return len(bytes.TrimLeft(b, "\x00")) == 0 }
+
+// appendList appends the length of a list as a uvarint, and then its elements.
+func appendList[T any](b []byte, list []T, appendElement func(*T, []byte) []byte) []byte {
+	b = binary.AppendUvarint(b, uint64(len(list)))
+	for i := range list {
+		b = appendElement(&list[i], b)
 	}
 	return b
+}
+
+// readList decodes the output of appendList.
+func readList[T any](r *binread.Reader, field string, limit int, readElement func(*binread.Reader) T) (list []T) {
+	for n := r.Number(field, uint64(limit)); n > 0 && r.Err == nil; n-- {
+		list = append(list, readElement(r))
+	}
+	return list
 }
 
 func parseState(b []byte) (state, error) {
@@ -239,84 +228,69 @@ func parseState(b []byte) (state, error) {
 		s.cutoffs.fleetRows = append(s.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}
 	s.expiryClockMs, s.expirySuspendedAtMs = r.Varint("expiry clock"), r.Varint("start of expiry suspension")
-	if r.Err != nil || len(r.Rest) == 0 {
-		return s, r.Done()
-	}
-	if s.peakClockMs = r.Varint("peak of the clock"); s.peakClockMs != 0 {
-		s.peakExpiryClockMs = r.Varint("peak of the expiry clock")
-	}
-	if r.Err != nil || len(r.Rest) == 0 && s.peakClockMs != 0 {
-		return s, r.Done()
-	}
-	n := r.Number("deletes", uint64(len(r.Rest)))
-	if n == 0 && len(r.Rest) == 0 {
-		r.Fail("deletes: section is present but empty")
-	}
-	for range n {
-		s.pendingRemovals = append(s.pendingRemovals, readRemoval(&r, s.metricCount, s.nodeCount, len(s.rolledUpUntil)))
-		if r.Err != nil {
-			break
-		}
-	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		readOptionalStateFields(&r, &s)
-	}
+	s.readOptionalSections(&r)
 	return s, r.Done()
 }
 
-// readOptionalStateFields reads the optional fields that follow pendingRemovals in the state
-// record.
-func readOptionalStateFields(r *binread.Reader, s *state) {
-	some := false
-	for i := range s.pendingRemovals {
-		readQuarantineFields(r, &s.pendingRemovals[i], s.metricCount)
-		some = some || s.pendingRemovals[i].isQuarantineOrRelease
+// readOptionalSections decodes as many optional lines as the record has.
+func (s *state) readOptionalSections(r *binread.Reader) {
+	var lastName string
+	var last []byte // the input from the last section on
+	has := func(name string) bool {
+		if r.Err != nil || len(r.Rest) == 0 {
+			return false
+		}
+		lastName, last = name, r.Rest
+		return true
 	}
-	n := r.Number("quarantine rules", uint64(len(r.Rest)))
-	for range n {
-		s.quarantineRules = append(s.quarantineRules, readQuarantineRule(r))
-		if r.Err != nil {
-			return
+	if has("peaks") {
+		if s.peakClockMs = r.Varint("peak of the clock"); s.peakClockMs != 0 {
+			s.peakExpiryClockMs = r.Varint("peak of the expiry clock")
 		}
 	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		s.coarseSpans = readCoarseSpans(r)
-		if r.Err == nil && len(s.coarseSpans) == 0 && len(r.Rest) == 0 {
-			r.Fail("coarse spans: section is present but empty")
+	if has("deletes") {
+		read := func(r *binread.Reader) removal {
+			return readRemoval(r, s.metricCount, s.nodeCount, len(s.rolledUpUntil))
+		}
+		s.pendingRemovals = readList(r, "deletes", len(r.Rest), read)
+	}
+	if has("quarantines") {
+		for i := range s.pendingRemovals {
+			readQuarantineFields(r, &s.pendingRemovals[i], s.metricCount)
+		}
+		s.quarantineRules = readList(r, "quarantine rules", len(r.Rest), readQuarantineRule)
+	}
+	if has("coarse spans") {
+		s.coarseSpans = readList(r, "coarse spans", maxCoarseSpans, readCoarse)
+	}
+	if has("tokens") {
+		s.tokens = readList(r, "tokens", MaxTokens, readToken)
+		for i := 1; i < len(s.tokens); i++ {
+			if s.tokens[i-1].Name >= s.tokens[i].Name {
+				r.Fail("tokens are not sorted by name")
+			}
 		}
 	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		s.tokens = readTokenList(r)
-		if r.Err == nil && len(s.tokens) == 0 && len(r.Rest) == 0 {
-			r.Fail("tokens: section is present but empty")
-		}
+	if has("marks") {
+		s.markCount = uint32(r.Number("marks", math.MaxUint32))
 	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		if s.markCount = uint32(r.Number("marks", math.MaxUint32)); s.markCount == 0 && len(r.Rest) == 0 {
-			r.Fail("marks: section is present but empty")
-		}
+	if has("liveness") {
+		s.livenessRowCount, s.livenessEnabledAt = r.Uvarint("liveness rows"), r.Varint("start of liveness")
 	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		if s.livenessRowCount, s.livenessEnabledAt = r.Uvarint("liveness rows"), r.Varint("start of liveness"); !s.hasLivenessFields() && len(r.Rest) == 0 {
-			r.Fail("liveness: section is present but empty")
-		}
-	}
-	if r.Err == nil && len(r.Rest) > 0 {
+	if has("total sets") {
 		s.numTotalSets, s.numTotals = uint32(r.Number("total sets", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1))
-		if s.numTotalSets == 0 && (s.numTotals > 0 || len(r.Rest) == 0) {
+		if s.numTotalSets == 0 && s.numTotals > 0 {
 			r.Fail("total sets: section is present but empty")
 		}
 	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		if s.gapRowCount = r.Uvarint("gap rows"); s.gapRowCount == 0 && len(r.Rest) == 0 {
-			r.Fail("gaps: section is present but empty")
-		}
+	if has("gaps") {
+		s.gapRowCount = r.Uvarint("gap rows")
 	}
-	if r.Err == nil && len(r.Rest) > 0 {
-		s.pastDeletes = readDeleteHistory(r)
+	if has("past deletes") {
+		s.pastDeletes = readList(r, "past deletes", len(r.Rest), readDeletion)
 	}
-	if r.Err == nil && n == 0 && !some && len(s.coarseSpans) == 0 && len(s.tokens) == 0 && s.markCount == 0 && !s.hasLivenessFields() {
-		r.Fail("quarantines: section is present but empty")
+	if last != nil && isUnusedSection(last) {
+		r.Fail("%s: section is present but empty", lastName)
 	}
 }
 

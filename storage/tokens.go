@@ -123,25 +123,3 @@ func (l tokenList) withToken(t *Token) tokenList {
 	at, _ := slices.BinarySearchFunc(next, t.Name, func(o Token, name string) int { return strings.Compare(o.Name, name) })
 	return slices.Insert(next, at, *t)
 }
-
-func (l tokenList) append(b []byte) []byte {
-	b = binary.AppendUvarint(b, uint64(len(l)))
-	for i := range l {
-		b = l[i].AppendBinary(b)
-	}
-	return b
-}
-
-func readTokenList(r *binread.Reader) (l tokenList) {
-	for range r.Number("tokens", MaxTokens) {
-		t := readToken(r)
-		if r.Err == nil && len(l) > 0 && l[len(l)-1].Name >= t.Name {
-			r.Fail("tokens are not sorted by name")
-		}
-		if r.Err != nil {
-			return nil
-		}
-		l = append(l, t)
-	}
-	return l
-}
