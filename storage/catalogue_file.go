@@ -38,27 +38,11 @@ type storedTotalSet struct {
 }
 
 func readTotalSet(tx *bbolt.Tx, number uint32) (rows.TotalSet, error) {
-	b, err := readChecksummedValue(tx, rows.TableTotalSets, rows.NumberKey(nil, number))
-	if err != nil {
-		return rows.TotalSet{}, err
-	}
-	g, err := rows.ParseTotalSet(b)
-	if err != nil {
-		return rows.TotalSet{}, newDamagedError(rows.TableTotalSets, fmt.Sprint("total set ", number), err)
-	}
-	return g, nil
+	return readRecord(tx, rows.TableTotalSets, rows.NumberKey(nil, number), fmt.Sprint("total set ", number), rows.ParseTotalSet)
 }
 
 func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
-	b, err := readChecksummedValue(tx, rows.TableTotals, rows.NumberKey(nil, number))
-	if err != nil {
-		return rows.TotalRow{}, err
-	}
-	t, err := rows.ParseTotalRow(b)
-	if err != nil {
-		return rows.TotalRow{}, newDamagedError(rows.TableTotals, fmt.Sprint("total ", number-rows.FirstTotal), err)
-	}
-	return t, nil
+	return readRecord(tx, rows.TableTotals, rows.NumberKey(nil, number), fmt.Sprint("total ", number-rows.FirstTotal), rows.ParseTotalRow)
 }
 
 // totalSetRecords holds the records of all sets of totals, by totalSet.number.

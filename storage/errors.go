@@ -92,6 +92,18 @@ func readChecksummedValue(tx *bbolt.Tx, table string, key []byte) ([]byte, error
 	return payload, nil
 }
 
+// readRecord reads and decodes a record that must exist. An error calls the record by the given name.
+func readRecord[T any](tx *bbolt.Tx, table string, key []byte, name string, parse func([]byte) (T, error)) (record T, err error) {
+	b, err := readChecksummedValue(tx, table, key)
+	if err != nil {
+		return record, err
+	}
+	if record, err = parse(b); err != nil {
+		return record, newDamagedError(table, name, err)
+	}
+	return record, nil
+}
+
 // newRowWriter returns a writer that reports corrupt blocks as *DamagedError.
 func newRowWriter(tx *bbolt.Tx) *rows.Writer {
 	return rows.NewWriter(tx, func(table, key string, err error) error { return newDamagedError(table, key, err) })

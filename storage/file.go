@@ -88,12 +88,9 @@ func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	n, err = io.CopyBuffer(w, readerWithoutWriteTo{r}, make([]byte, snapshotBufferBytes))
+	n, err = io.CopyBuffer(w, r, make([]byte, snapshotBufferBytes))
 	return n, errors.Join(err, r.Close())
 }
-
-// readerWithoutWriteTo hides WriteTo, so that io.CopyBuffer uses the given buffer.
-type readerWithoutWriteTo struct{ io.Reader }
 
 // OpenStream returns a reader for a snapshot of the state file, with its FlushedState and its size
 // in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's

@@ -28,24 +28,19 @@ type loadedFile struct {
 
 // loadFile loads a state file. It first creates the tables if the file is empty.
 func loadFile(g *boltfile.File) (*loadedFile, error) {
-	l := new(loadedFile)
-	err := fileops.Guard(func() error {
-		empty := false
-		if err := g.View(func(tx *bbolt.Tx) error {
-			name, _ := tx.Cursor().First()
-			empty = name == nil
-			return nil
-		}); err != nil {
-			return err
-		}
-		if empty {
-			if err := g.Update(createTables); err != nil {
-				return err
-			}
-		}
-		return g.View(l.read)
+	l, empty := new(loadedFile), false
+	err := g.Read(func(tx *bbolt.Tx) error {
+		name, _ := tx.Cursor().First()
+		empty = name == nil
+		return nil
 	})
-	return l, err
+	if empty {
+		err = fileops.Guard(func() error { return g.Update(createTables) })
+	}
+	if err != nil {
+		return nil, err
+	}
+	return l, g.Read(l.read)
 }
 
 func createTables(tx *bbolt.Tx) error {
@@ -90,14 +85,10 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if l.catalogue, err = readCatalogue(tx, l.state); err != nil {
 		return err
 	}
-	if err := l.readTotals(tx); err != nil {
-		return err
-	}
-	if err := l.readLiveness(tx); err != nil {
-		return err
-	}
-	if err := l.readGaps(tx); err != nil {
-		return err
+	for _, read := range []func(*bbolt.Tx) error{l.readTotals, l.readLiveness, l.readGaps} {
+		if err := read(tx); err != nil {
+			return err
+		}
 	}
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
@@ -120,13 +111,19 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		}
 	}
 	var key []byte
+	series := 0
 	for n := range s.metricCount {
 		row, err := readMetricRow(tx, n)
 		if err != nil {
 			return nil, err
 		}
 		m, isNew := c.ensureMetric(row.Name)
-		if len(row.LowResolutionSpans) > 0 {
+		series += int(row.Nodes)
+		if row.Count > 0 {
+			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
+		}
+		for _, h := range row.LowResolutionSpans {
+			m.extendValueSpan(h.Span)
 			c.markLowResolution(m)
 		}
 		if !isNew {
@@ -147,15 +144,26 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
 		}
 	}
-	c.loadSeriesAndTimeBounds(tx)
+	// Widen the bounds for rows that a pending quarantine or release will move. The stored counters
+	// do not include those rows yet.
+	for _, r := range s.pendingRemovals {
+		if r.isQuarantineOrRelease && int(r.destinationMetric) < len(c.metrics) {
+			span := window.Span{From: r.span.From, To: min(r.span.To, r.affectedRowsEnd)}
+			c.metrics[r.destinationMetric].extendValueSpan(span)
+			c.metrics[r.destinationMetric].nodeSetIncomplete = true
+			c.extendNodeTimeBounds(r.nodeSet, span)
+		}
+	}
+	c.loadSeries(tx, series)
 	return c, nil
 }
 
-// loadSeriesAndTimeBounds reads from the file which nodes each metric has, and when each metric and
-// node has data. If a series record is corrupt or missing, the catalogue treats every node as a
+// loadSeries reads from the file which nodes each metric has, and when each node has data. missing
+// starts as the number of series in the metrics' records.
+//
+// If a series record is corrupt or missing, the catalogue treats every node as a
 // possible match. A query then reaches the corrupt record and reports it.
-func (c *catalogue) loadSeriesAndTimeBounds(tx *bbolt.Tx) {
-	missing := c.loadMetricTimeBounds(tx)
+func (c *catalogue) loadSeries(tx *bbolt.Tx, missing int) {
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.Len())
 	for _, m := range c.metrics {
 		for s, err := range series.Of(m.number) {
@@ -172,38 +180,6 @@ func (c *catalogue) loadSeriesAndTimeBounds(tx *bbolt.Tx) {
 			m.nodeSetIncomplete = true
 		}
 	}
-}
-
-// loadMetricTimeBounds sets each metric's valueSpan from the file, and returns the total number of
-// series in the metrics' records. A metric whose record cannot be read gets an unbounded span, so
-// that every query of the metric reports the error.
-func (c *catalogue) loadMetricTimeBounds(tx *bbolt.Tx) (series int) {
-	s, stateErr := readState(tx)
-	for _, m := range c.metrics {
-		row, err := readMetricRow(tx, m.number)
-		if err != nil || stateErr != nil {
-			m.extendValueSpan(allTime)
-			continue
-		}
-		series += int(row.Nodes)
-		if row.Count > 0 {
-			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
-		}
-		for _, h := range row.LowResolutionSpans {
-			m.extendValueSpan(h.Span)
-		}
-	}
-	// Widen the bounds for rows that a pending quarantine or release will move. The stored counters
-	// do not include those rows yet.
-	for _, r := range s.pendingRemovals {
-		if r.isQuarantineOrRelease && int(r.destinationMetric) < len(c.metrics) {
-			span := window.Span{From: r.span.From, To: min(r.span.To, r.affectedRowsEnd)}
-			c.metrics[r.destinationMetric].extendValueSpan(span)
-			c.metrics[r.destinationMetric].nodeSetIncomplete = true
-			c.extendNodeTimeBounds(r.nodeSet, span)
-		}
-	}
-	return series
 }
 
 // extendNodeTimeBounds adds a span to the time bounds of an encoded set of nodes. An empty or

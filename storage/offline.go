@@ -39,13 +39,9 @@ func SetClusterID(path, id string) error {
 	}
 	err = fileops.Guard(func() error {
 		return g.Update(func(tx *bbolt.Tx) error {
-			b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyCluster))
+			c, err := readRecord(tx, rows.TableMeta, []byte(metaKeyCluster), metaKeyCluster, parseCluster)
 			if err != nil {
 				return err
-			}
-			c, err := parseCluster(b)
-			if err != nil {
-				return newDamagedError(rows.TableMeta, metaKeyCluster, err)
 			}
 			if c.ID = id; c.check() != nil {
 				return c.check()

@@ -139,7 +139,7 @@ func OpenReadOnly(path string) (*DB, error) {
 	}
 	l, err := loadFile(g)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), removeMigratedCopy(converted))
+		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), boltfile.RemoveCopy(converted))
 	}
 	db := newDBWithoutFile(path, Options{FlushEvery: -1}, os.OpenFile)
 	db.readOnly, db.migratedCopyPath = true, converted
@@ -155,19 +155,12 @@ func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err er
 		g, err = boltfile.OpenToRead(path)
 	}
 	if err != nil {
-		return nil, "", errors.Join(err, removeMigratedCopy(path))
+		return nil, "", errors.Join(err, boltfile.RemoveCopy(path))
 	}
 	if os.Remove(path) == nil {
 		path = ""
 	}
 	return g, path, nil
-}
-
-func removeMigratedCopy(path string) error {
-	if path == "" {
-		return nil
-	}
-	return os.Remove(path)
 }
 
 // Close flushes the head, aborts snapshot readers and queries, and closes the file. Data that could
@@ -200,7 +193,7 @@ func (db *DB) close(flush bool) error {
 	db.file.Retire()
 	select {
 	case <-db.file.Closed:
-		return errors.Join(err, db.file.CloseErr, removeMigratedCopy(db.migratedCopyPath))
+		return errors.Join(err, db.file.CloseErr, boltfile.RemoveCopy(db.migratedCopyPath))
 	case <-time.After(closeTimeout):
 		db.log.Warn("state file is still open after close: a reader has not finished", "path", db.path)
 		return err

@@ -426,18 +426,11 @@ func (s *state) hasGapExpired(gap window.Span, tiers window.Tiers) bool {
 }
 
 func readState(tx *bbolt.Tx) (state, error) {
-	b, err := readChecksummedValue(tx, rows.TableMeta, []byte(metaKeyState))
-	if err != nil {
-		return state{}, err
-	}
-	s, err := parseState(b)
-	if err != nil {
-		return state{}, newDamagedError(rows.TableMeta, metaKeyState, err)
-	}
+	s, err := readRecord(tx, rows.TableMeta, []byte(metaKeyState), metaKeyState, parseState)
 	if s.cutoffs.nodeRows == nil { // the file predates retention cutoffs
 		s.initTiers(len(s.rolledUpUntil))
 	}
-	return s, nil
+	return s, err
 }
 
 // readCluster returns the zero Cluster for a file that is not initialised.

@@ -66,10 +66,7 @@ func checkFile(ctx context.Context, path string, progress func(uint64)) (Report,
 		return v.Report, err
 	}
 	err = boltfile.View(cmp.Or(converted, path), v.check)
-	if converted != "" {
-		err = errors.Join(err, os.Remove(converted))
-	}
-	return v.Report, err
+	return v.Report, errors.Join(err, boltfile.RemoveCopy(converted))
 }
 
 // migrateOldLayoutToCopy returns the path of a converted copy if the file is from an earlier

@@ -76,21 +76,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 		if size > 0 && (strconv.IntSize < 64 || runtime.GOOS == "windows") {
 			continue
 		}
-		err = fileops.Guard(func() error {
-			var err error
-			f.DB, err = bbolt.Open(path, 0o600, &bbolt.Options{
-				Timeout:         lockTimeout,
-				PageSize:        PageSize,
-				FreelistType:    bbolt.FreelistMapType,
-				InitialMmapSize: int(size),
-				OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
-					var err error
-					f.Disk, err = open(name, flag, perm)
-					return f.Disk, err
-				},
-			})
-			return err
-		})
+		err = f.openBolt(path, open, bbolt.Options{PageSize: PageSize, FreelistType: bbolt.FreelistMapType, InitialMmapSize: int(size)})
 		if !isMmapDenied(err) {
 			break
 		}
@@ -108,6 +94,19 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
 	return f, f.Check()
+}
+
+// openBolt sets f.DB and f.Disk.
+func (f *File) openBolt(path string, open OpenFunc, o bbolt.Options) error {
+	o.Timeout = lockTimeout
+	o.OpenFile = func(name string, flag int, perm os.FileMode) (_ *os.File, err error) {
+		f.Disk, err = open(name, flag, perm)
+		return f.Disk, err
+	}
+	return fileops.Guard(func() (err error) {
+		f.DB, err = bbolt.Open(path, 0o600, &o)
+		return err
+	})
 }
 
 // isMmapDenied reports whether err may mean that the system denied the address space, so that a

@@ -45,7 +45,7 @@ func (f *File) SizeAndFree() (size, free int64) {
 // RemoveCompacted removes the temporary file of an interrupted compaction.
 func RemoveCompacted(path string) error { return RemoveCopy(path + compactSuffix) }
 
-// RemoveCopy removes the temporary file of a Rewrite, if there is one.
+// RemoveCopy removes a temporary file, if there is one. The name may be empty.
 func RemoveCopy(temporary string) error {
 	if err := os.Remove(temporary); !errors.Is(err, os.ErrNotExist) {
 		return err

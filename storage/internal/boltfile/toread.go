@@ -8,8 +8,6 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
-
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // OpenToRead opens a file read-only. It returns ErrLocked if a process has it open for writing.
@@ -23,18 +21,7 @@ func OpenToRead(path string) (*File, error) {
 		return nil, errors.New("file is empty or not a regular file")
 	}
 	f := &File{Closed: make(chan struct{})}
-	err = fileops.Guard(func() error {
-		var err error
-		f.DB, err = bbolt.Open(path, 0o600, &bbolt.Options{
-			ReadOnly: true, Timeout: lockTimeout,
-			OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
-				var err error
-				f.Disk, err = os.OpenFile(name, flag, perm)
-				return f.Disk, err
-			},
-		})
-		return err
-	})
+	err = f.openBolt(path, os.OpenFile, bbolt.Options{ReadOnly: true})
 	if errors.Is(err, berrors.ErrTimeout) {
 		return nil, ErrLocked
 	}
