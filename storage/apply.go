@@ -13,12 +13,11 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if db.readOnly {
 		return nil, ErrReadOnly
 	}
-	db.waitForHeadCapacity()
-	db.mu.Lock()
-	defer db.mu.Unlock()
-	if err := db.stoppedError(); err != nil {
+	if err := db.waitUntil(context.Background(), func(db *DB) bool { return !db.isHeadBackedUp(blockingFactor) }); err != nil {
 		return nil, err
 	}
+	db.mu.Lock()
+	defer db.mu.Unlock()
 	if e.Index <= db.appliedState.index {
 		return nil, nil
 	}
@@ -43,13 +42,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 
 // notifyApplied wakes the callers of WaitApplied, and starts a flush if the head is full. DB.mu is held.
 func (db *DB) notifyApplied() {
-	db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(w indexWaiter) bool {
-		if w.index > db.appliedState.index {
-			return false
-		}
-		close(w.appliedCh)
-		return true
-	})
+	db.wakeWaiters()
 	if db.currentHead.totalBytes() > db.headLimitBytes && db.frozenHead == nil {
 		db.requestFlush()
 	}
@@ -76,25 +69,7 @@ func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 
 // WaitApplied returns once the entry at index is applied.
 func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
-	db.mu.Lock()
-	if err := db.stoppedError(); err != nil || db.appliedState.index >= index {
-		db.mu.Unlock()
-		return err
-	}
-	w := indexWaiter{index, make(chan struct{})}
-	db.indexWaiters = append(db.indexWaiters, w)
-	db.mu.Unlock()
-	select {
-	case <-w.appliedCh:
-		return nil
-	case <-db.stopped:
-		return db.stoppedError()
-	case <-ctx.Done():
-		db.mu.Lock()
-		defer db.mu.Unlock()
-		db.indexWaiters = slices.DeleteFunc(db.indexWaiters, func(o indexWaiter) bool { return o == w })
-		return ctx.Err()
-	}
+	return db.waitUntil(ctx, func(db *DB) bool { return db.appliedState.index >= index })
 }
 
 // Backpressure bounds the memory of the head. The leader rejects writes before they enter the log
@@ -121,24 +96,4 @@ func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.isHeadBackedUp(overloadFactor)
-}
-
-// waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
-func (db *DB) waitForHeadCapacity() {
-	for {
-		db.mu.Lock()
-		if db.stoppedError() != nil || !db.isHeadBackedUp(blockingFactor) {
-			db.mu.Unlock()
-			return
-		}
-		if db.headHasCapacity == nil {
-			db.headHasCapacity = make(chan struct{})
-		}
-		drained := db.headHasCapacity
-		db.mu.Unlock()
-		select {
-		case <-drained:
-		case <-db.stopped:
-		}
-	}
 }

@@ -67,7 +67,7 @@ func untilApplyWaits(t *testing.T, db *DB) {
 		select {
 		case <-tick.C:
 			db.mu.RLock()
-			waits := db.headHasCapacity != nil
+			waits := len(db.waiters) > 0
 			db.mu.RUnlock()
 			if waits {
 				return

@@ -196,6 +196,9 @@ func (c *metricSelection) matches(m *metric) bool {
 
 // dependsOnMetric reports whether the metric with the given number can affect the query's result.
 func (c *metricSelection) dependsOnMetric(number uint32) bool {
+	if c == nil { // all metrics are selected
+		return true
+	}
 	_, ok := slices.BinarySearchFunc(c.candidates, number, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
 	return ok
 }

@@ -165,8 +165,8 @@ func TestWaitApplied(t *testing.T) {
 	if err := <-closed; !errors.Is(err, ErrClosed) {
 		t.Errorf("WaitApplied after Close = %v, want ErrClosed", err)
 	}
-	if len(db.indexWaiters) > 1 {
-		t.Errorf("%d waiters are left", len(db.indexWaiters))
+	if len(db.waiters) > 1 {
+		t.Errorf("%d waiters are left", len(db.waiters))
 	}
 }
 

@@ -88,10 +88,7 @@ func (db *DB) beginMaintenance() {
 func (db *DB) endWrite() {
 	db.mu.Lock()
 	db.publishFlushedState()
-	if db.headHasCapacity != nil {
-		close(db.headHasCapacity)
-		db.headHasCapacity = nil
-	}
+	db.wakeWaiters()
 	db.mu.Unlock()
 	if err := db.file.ReleaseMapped(); err != nil {
 		// harmless: the kernel reclaims the pages when it needs them

@@ -70,10 +70,9 @@ type removal struct {
 	result             *removalResult
 }
 
-// affectsMetric reports whether the removal changes a metric for which chosen returns true. A nil
-// chosen selects all metrics.
+// affectsMetric reports whether the removal changes a metric for which chosen returns true.
 func (r *removal) affectsMetric(chosen func(metric uint32) bool) bool {
-	return chosen == nil || chosen(r.metric) || r.isQuarantineOrRelease && chosen(r.destinationMetric)
+	return chosen(r.metric) || r.isQuarantineOrRelease && chosen(r.destinationMetric)
 }
 
 // reportPlanned logs the result of a removal from the named metric, and publishes it to Removal.Wait.

@@ -22,6 +22,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -67,10 +68,9 @@ type DB struct {
 	lastFlushIndex       uint64 // applied index at the last flush or file replacement
 	nextRollupAt         int64  // log clock, in seconds, at which the next rollup is due
 	unbuiltTotalSetCount int
-	frozenHead           *head         // the head that a flush is writing, or nil
-	maintenanceRunning   bool          // maintenance or compaction is running, so the next flush must wait
-	headHasCapacity      chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
-	indexWaiters         []indexWaiter
+	frozenHead           *head // the head that a flush is writing, or nil
+	maintenanceRunning   bool  // maintenance or compaction is running, so the next flush must wait
+	waiters              []*waiter
 
 	stopSignal
 	flushRequests        chan struct{} // signals the background goroutine to flush
@@ -152,8 +152,43 @@ func (db *DB) acquireFileLocked() (*boltfile.File, error) {
 	return db.file, nil
 }
 
-// indexWaiter is a pending WaitApplied call. appliedCh is closed once index is applied.
-type indexWaiter struct {
-	index     uint64
-	appliedCh chan struct{}
+// waiter is a pending call of waitUntil. ready is closed once the condition holds.
+type waiter struct {
+	condition func(*DB) bool
+	ready     chan struct{}
+}
+
+// waitUntil blocks until a condition holds, ctx ends or the DB stops. The condition is tested with DB.mu
+// held, after each entry and each write to the file.
+func (db *DB) waitUntil(ctx context.Context, condition func(*DB) bool) error {
+	db.mu.Lock()
+	if err := db.stoppedError(); err != nil || condition(db) {
+		db.mu.Unlock()
+		return err
+	}
+	w := &waiter{condition, make(chan struct{})}
+	db.waiters = append(db.waiters, w)
+	db.mu.Unlock()
+	select {
+	case <-w.ready:
+		return nil
+	case <-db.stopped:
+		return db.stoppedError()
+	case <-ctx.Done():
+		db.mu.Lock()
+		defer db.mu.Unlock()
+		db.waiters = slices.DeleteFunc(db.waiters, func(o *waiter) bool { return o == w })
+		return ctx.Err()
+	}
+}
+
+// wakeWaiters ends the waits whose condition holds. DB.mu is held.
+func (db *DB) wakeWaiters() {
+	db.waiters = slices.DeleteFunc(db.waiters, func(w *waiter) bool {
+		if !w.condition(db) {
+			return false
+		}
+		close(w.ready)
+		return true
+	})
 }

@@ -78,7 +78,7 @@ func (v *view) beginTxAndDropFlushedHeads(testHook func()) error {
 	}
 	v.metrics, v.nodes = v.catalogue.names()
 	// The file may have a pending delete that was not yet known when the heads were captured.
-	if anyRemovalAffects(v.fileState.pendingRemovals, v.metricFilter()) {
+	if anyRemovalAffects(v.fileState.pendingRemovals, v.selection.dependsOnMetric) {
 		return errRemovalPending
 	}
 	return nil
@@ -94,14 +94,6 @@ func (v *view) beginTx(testHook func()) error {
 	testHook()
 	v.fileState, err = readState(v.tx)
 	return err
-}
-
-// metricFilter returns a predicate for the metrics that the reader depends on, or nil for all.
-func (v *view) metricFilter() func(uint32) bool {
-	if v.selection == nil {
-		return nil
-	}
-	return v.selection.dependsOnMetric
 }
 
 func (v *view) close() {

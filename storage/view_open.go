@@ -57,7 +57,7 @@ func (db *DB) captureHeads(v *view, capture func()) (err error) {
 	if v.selection != nil {
 		db.catalogue.findCandidates(v.selection)
 	}
-	if db.hasPendingRemoval(v.metricFilter()) {
+	if db.hasPendingRemoval(v.selection.dependsOnMetric) {
 		return errRemovalPending
 	}
 	v.cluster, v.catalogue, v.appliedState = db.cluster, db.catalogue, db.appliedState
@@ -112,19 +112,12 @@ func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, er
 }
 
 // hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
-// isRelevant returns true. A nil isRelevant selects all metrics. DB.mu is held.
+// isRelevant returns true. DB.mu is held.
 func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
-	for _, h := range []*head{db.frozenHead, db.currentHead} {
-		if h == nil {
-			continue
-		}
-		for _, c := range h.segmentsBeforeRemovals {
-			if c.removal.affectsMetric(isRelevant) {
-				return true
-			}
-		}
-	}
-	return anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
+	affects := func(s headSegment) bool { return s.removal.affectsMetric(isRelevant) }
+	return slices.ContainsFunc(db.currentHead.segmentsBeforeRemovals, affects) ||
+		db.frozenHead != nil && slices.ContainsFunc(db.frozenHead.segmentsBeforeRemovals, affects) ||
+		anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
 }
 
 // Settled flushes until no delete or quarantine is pending for the metric, with any resource
