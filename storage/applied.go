@@ -108,11 +108,7 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 func (db *DB) KeptFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	cutoffs := db.appliedState.cutoffs.nodeRows
-	if len(cutoffs) == 0 {
-		return window.MinTime
-	}
-	return cutoffs[len(cutoffs)-1]
+	return db.appliedState.oldestRetainedTime(false)
 }
 
 // Coarse returns the recorded spans of coarse values.

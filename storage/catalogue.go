@@ -104,7 +104,10 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricsByName: make(map[string]*metric), recentSeries: recentSeriesIndex{metricsByNode: make(index.NodeMetrics)}}
+	return &catalogue{
+		metricsByName: make(map[string]*metric), familiesByName: make(map[string]*metricFamily), escapedNames: make(map[string][]string),
+		recentSeries: recentSeriesIndex{metricsByNode: make(index.NodeMetrics), lastActiveTimesByName: make(map[string]*index.TimeMultiset)},
+	}
 }
 
 // ensureMetric returns the metric with the given name and labels, adding it if needed. It copies
@@ -186,8 +189,6 @@ func (c *catalogue) dropSeries(m *metric) {
 	}
 }
 
-func metricName(m *metric) string { return window.Metric(m.name).Name() }
-
 // maxAmbiguousLabels limits how many labels of a selector are looked up both as ordinary labels and
 // as resource labels. Each such label doubles the number of lookups. Above the limit, all metrics
 // of the name are matched one by one.
@@ -249,9 +250,6 @@ func compareMetricTexts(a, b *metric) int { return strings.Compare(a.name, b.nam
 // addToFamily registers a new metric under its name, in the label index, and in the totals that
 // must include it.
 func (c *catalogue) addToFamily(m *metric) {
-	if c.familiesByName == nil {
-		c.familiesByName, c.escapedNames = make(map[string]*metricFamily), make(map[string][]string)
-	}
 	name := window.Metric(m.name).Name()
 	f := c.familiesByName[name]
 	if f == nil {
@@ -278,15 +276,6 @@ func (c *catalogue) addToFamily(m *metric) {
 			f.resourceLabels[short] = true
 		}
 	}
-}
-
-// metricsNamed returns the metrics of a name, sorted by number. Prefix the name with
-// rows.ShadowMark to get the metrics that hold its quarantined values.
-func (c *catalogue) metricsNamed(name string) []*metric {
-	if f := c.familiesByName[name]; f != nil {
-		return slices.Clip(f.metrics)
-	}
-	return nil
 }
 
 // metricsWithAnyResourceLabels returns the metric that text names, and all its variants with

@@ -6,7 +6,6 @@ import (
 	"iter"
 	"math/bits"
 	"slices"
-	"strings"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -211,10 +210,9 @@ func (c *catalogue) findCandidates(s *metricSelection) {
 	s.family = c.familiesByName[name]
 	if text, closed := s.selector.Metric(); closed {
 		s.candidates = c.metricsWithAnyResourceLabels(s.quarantinedMetricPrefix, text)
-		return
+	} else if s.family != nil {
+		s.candidates, s.usesLabelIndex = slices.Clip(s.family.metrics), s.family.labelIndexes != nil
 	}
-	s.candidates = c.metricsNamed(name)
-	s.usesLabelIndex = s.family != nil && s.family.labelIndexes != nil
 }
 
 // totalsPlan lists totals that together contain exactly the metrics that a query selects. They all
@@ -249,7 +247,8 @@ func (c *catalogue) totalsPlans(s *metricSelection, span window.Span, groupBy []
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range s.family.totalSets {
-		if g.isSwitchedOff || g.number >= usable.storedSets || usable.needNodeRows && !g.hasNodeRows || usable.oldestHead < g.firstHeadWithDeltas {
+		if g.isSwitchedOff || g.number >= usable.storedSets || usable.needNodeRows && !g.hasNodeRows ||
+			usable.oldestHead < g.firstHeadWithDeltas {
 			continue
 		}
 		// Skip a plan with more than MaxGroups totals. The query may then exceed its limit on
@@ -329,16 +328,14 @@ func (c *catalogue) nodesOfSelector(sel window.Selector, format ClusterFormat) (
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, mark := range []string{"", rows.ShadowMark} {
+		var metrics []*metric
 		if text, closed := sel.Metric(); closed {
-			for _, m := range c.metricsAffectedByRemoval(mark, string(text), format) {
-				sets = append(sets, m.nodesWithValues.Clone())
-			}
-			continue
+			metrics = c.metricsAffectedByRemoval(mark, string(text), format)
+		} else if f := c.familiesByName[mark+sel.Name()]; f != nil {
+			metrics = slices.DeleteFunc(slices.Clone(f.metrics), func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 		}
-		for _, m := range c.metricsNamed(mark + sel.Name()) {
-			if sel.Match(window.Metric(strings.TrimPrefix(m.name, mark))) {
-				sets = append(sets, m.nodesWithValues.Clone())
-			}
+		for _, m := range metrics {
+			sets = append(sets, m.nodesWithValues.Clone())
 		}
 	}
 	return sets

@@ -204,9 +204,9 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 		x.nodeLastActiveTimes.Add(last, 1)
 	}
 	if a := &m.recentSeries; a.seriesCount == 0 {
-		if a.lastActiveTimesOfSameName = x.lastActiveTimesByName[metricName(m)]; a.lastActiveTimesOfSameName == nil {
+		if a.lastActiveTimesOfSameName = x.lastActiveTimesByName[m.family.name]; a.lastActiveTimesOfSameName == nil {
 			a.lastActiveTimesOfSameName = new(index.TimeMultiset)
-			x.setLastActiveTimesOfName(metricName(m), a.lastActiveTimesOfSameName)
+			x.lastActiveTimesByName[m.family.name] = a.lastActiveTimesOfSameName
 		}
 		a.lastValueOrReportAt = last
 		a.lastActiveTimesOfSameName.Add(last, 1)
@@ -221,13 +221,6 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 // consecutive nodes at a time, so one of those nodes must have a live series.
 func (x *recentSeriesIndex) liveSeriesOfNode(n uint32) *liveSeriesSummary {
 	return &x.censusByNodeGroup[n/rows.GroupSize].nodes[n%rows.GroupSize]
-}
-
-func (x *recentSeriesIndex) setLastActiveTimesOfName(name string, counts *index.TimeMultiset) {
-	if x.lastActiveTimesByName == nil {
-		x.lastActiveTimesByName = make(map[string]*index.TimeMultiset)
-	}
-	x.lastActiveTimesByName[name] = counts
 }
 
 // advanceLastActiveTime records that a live metric and a live node were active at the given time.
@@ -260,7 +253,7 @@ func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64)
 	}
 	x.metricLastActiveTimes.Add(a.lastValueOrReportAt, -1)
 	if a.lastActiveTimesOfSameName.Add(a.lastValueOrReportAt, -1); a.lastActiveTimesOfSameName.Empty() {
-		delete(x.lastActiveTimesByName, metricName(m))
+		delete(x.lastActiveTimesByName, m.family.name)
 	}
 	a.lastActiveTimesOfSameName = nil
 }

@@ -122,13 +122,3 @@ func (s *state) producerLastActiveMs(b *Batch) int64 {
 	}
 	return max(s.clockMs, min(b.SeenMs, s.peakClockMs))
 }
-
-// currentLivenessLogTime returns the log clock and retention cutoff for liveness events that are
-// applied now. Liveness has the same retention as node rows.
-func (s *state) currentLivenessLogTime() livenessLogTime {
-	clock := livenessLogTime{logClockMinute: s.clockMs / 60_000, retentionCutoff: window.MinTime}
-	if n := len(s.cutoffs.nodeRows); n > 0 {
-		clock.retentionCutoff = s.cutoffs.nodeRows[n-1]
-	}
-	return clock
-}

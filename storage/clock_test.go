@@ -238,3 +238,16 @@ func TestCoveredBy_AfterClockRewind(t *testing.T) {
 		t.Errorf("CoveredBy a state without a batch = %v, want ErrForgotten", err)
 	}
 }
+
+func TestKeptFrom_IsTheOldestCutoffOfNodeRows(t *testing.T) {
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
+	if got := db.KeptFrom(); got != window.MinTime {
+		t.Errorf("KeptFrom before init = %d, want %d", got, window.MinTime)
+	}
+	e := initEntry()
+	e.ClockMs = 60_000_000
+	e.Cluster.Tiers = window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 60, KeepNode: 6000, KeepFleet: 12_000}}
+	if mustApply(t, db, e); db.KeptFrom() != 54_000 {
+		t.Errorf("KeptFrom = %d, want 54000", db.KeptFrom())
+	}
+}

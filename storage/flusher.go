@@ -111,7 +111,8 @@ func (f *flusher) newTotalsBuilder(rowsPerTx int) *totalsBuilder {
 	if partial || len(f.state.pendingRemovals) > 0 || len(f.totalSets.pending()) == 0 {
 		return nil
 	}
-	return &totalsBuilder{rowTx: newRowTx(f.catalogue, f.cluster, f.state, f.state), totalSets: &f.totalSets, log: f.log, rowsPerTx: rowsPerTx}
+	tx := newRowTx(f.catalogue, f.cluster, f.state, f.state)
+	return &totalsBuilder{rowTx: tx, totalSets: &f.totalSets, log: f.log, rowsPerTx: rowsPerTx}
 }
 
 // logCorruptionOnce logs the first corrupt row that maintenance finds.

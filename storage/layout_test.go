@@ -24,7 +24,8 @@ func TestLayout_IsPinned(t *testing.T) {
 	f("state with peaks", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817")
 	s.pendingRemovals = []removal{{
 		logIndex: 300, metric: 0, span: window.Span{From: -10, To: 50}, affectedRowsEnd: 20, currentTier: 1, rewrittenUntil: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
-		nodeRowCutoffs: []int64{60, 0}, bucketsRewrittenEarly: []tierBucket{{1, 120}},
+		cutoffs:               retentionCutoffs{nodeRows: []int64{60, 0}},
+		bucketsRewrittenEarly: []tierBucket{{1, 120}},
 	}}
 	f("state with a delete", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817"+
 		"01"+"ac02"+"00"+"13"+"3c"+"28"+"01"+"78"+"020001"+"02"+"7800"+"01"+"01f001")
@@ -65,7 +66,8 @@ func FuzzMeta(f *testing.F) {
 	m.LowResolutionSpans = []rows.LowResolutionSpan{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))
 	s.metricCount, s.nodeCount = 1, 2
-	s.pendingRemovals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodeRowCutoffs: []int64{60}, bucketsRewrittenEarly: []tierBucket{{0, 120}}}}
+	s.pendingRemovals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), cutoffs: retentionCutoffs{nodeRows: []int64{60}},
+		bucketsRewrittenEarly: []tierBucket{{0, 120}}}}
 	f.Add(s.append(nil))
 	s.pendingRemovals[0].isQuarantineOrRelease, s.pendingRemovals[0].cutoffs.fleetRows = true, []int64{60}
 	f.Add(s.append(nil))

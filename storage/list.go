@@ -72,7 +72,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 			if !l.metricVisibility.includes(m) {
 				continue
 			}
-			all[metricName(m)]++
+			all[m.family.name]++
 			if len(chosen) < most || m.name < chosen[most-1].name {
 				at, _ := slices.BinarySearchFunc(chosen, m, compareMetricTexts)
 				chosen = slices.Insert(chosen, at, m)
@@ -124,9 +124,6 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		return row, err
 	}
 	headBuckets := v.headBuckets(m.number)
-	if len(headBuckets) == 0 {
-		return row, nil
-	}
 	record := row // keep an unmodified copy, because the loop adds the head's deltas to row
 	var headNodes rows.NodeSet
 	for len(headBuckets) > 0 {
@@ -244,66 +241,43 @@ type nodeCounters struct {
 	rows.Counters
 }
 
-// seriesList holds the counters of a metric's nodes: first the stored ones, sorted by node number,
-// then the nodes that are only in the head.
-type seriesList struct {
-	counters             []nodeCounters
-	storedCount          int
-	indexOfHeadOnlyNodes map[uint32]int // maps a node that is only in the head to its index in counters
-}
-
-// countersOf returns the counters of a node, adding the node if needed.
-func (s *seriesList) countersOf(node uint32) *rows.Counters {
-	at, ok := slices.BinarySearchFunc(s.counters[:s.storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
-	if !ok {
-		if at, ok = s.indexOfHeadOnlyNodes[node]; !ok {
-			at = len(s.counters)
-			s.indexOfHeadOnlyNodes[node] = at
-			s.counters = append(s.counters, nodeCounters{node: node})
-		}
-	}
-	return &s.counters[at].Counters
-}
-
 // seriesCounters returns the counters of a metric's nodes, including their deltas in the head.
 func (v *view) seriesCounters(ctx context.Context, m *metric) ([]nodeCounters, error) {
 	row, err := v.storedMetricRow(m)
 	if err != nil {
 		return nil, err
 	}
-	series := &seriesList{counters: make([]nodeCounters, 0, min(row.Nodes, v.nodes.Len())), indexOfHeadOnlyNodes: make(map[uint32]int)}
-	err = v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series.counters = append(series.counters, nodeCounters{node, c}) })
-	if err != nil {
+	series := make([]nodeCounters, 0, min(row.Nodes, v.nodes.Len()))
+	if err := v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series = append(series, nodeCounters{node, c}) }); err != nil {
 		return nil, err
 	}
-	series.storedCount = len(series.counters)
-	headBuckets := v.headBuckets(m.number)
-	for len(headBuckets) > 0 {
-		if err := v.checkAborted(ctx); err != nil {
+	// The stored nodes are sorted by number. The nodes that are only in the head follow them.
+	storedCount, headOnly := len(series), make(map[uint32]int)
+	countersOf := func(node uint32) *rows.Counters {
+		at, ok := slices.BinarySearchFunc(series[:storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
+		if !ok {
+			if at, ok = headOnly[node]; !ok {
+				at = len(series)
+				headOnly[node], series = at, append(series, nodeCounters{node: node})
+			}
+		}
+		return &series[at].Counters
+	}
+	var seen *rows.NodeSet // nodes that already have values in the current bucket
+	buckets := v.headBuckets(m.number)
+	for i, b := range buckets {
+		if i == 0 || b.start != buckets[i-1].start {
+			seen, err = v.storedNodesInBucket(m, &row, b.start)
+		}
+		if err := cmp.Or(v.checkAborted(ctx), err); err != nil {
 			return nil, err
 		}
-		n := countBucketsWithSameStart(headBuckets)
-		if err := v.addHeadBuckets(series, m, &row, headBuckets[:n]); err != nil {
-			return nil, err
-		}
-		headBuckets = headBuckets[n:]
-	}
-	return series.counters, nil
-}
-
-// addHeadBuckets adds the head's deltas of one bucket to the counters of its nodes.
-func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow, headBuckets []bucketView) error {
-	start := headBuckets[0].start
-	stored, err := v.storedNodesInBucket(m, row, start)
-	if err != nil {
-		return err
-	}
-	for _, c := range headBuckets {
-		for _, d := range c.deltas {
-			series.countersOf(d.nodeNumber).Add(d.valueCount, start, d.arrivedAfterExpiry || !stored.Add(d.nodeNumber) || finestTierAfterDeletes(row.LowResolutionSpans, start) > 0)
+		isLowResolution := finestTierAfterDeletes(row.LowResolutionSpans, b.start) > 0
+		for _, d := range b.deltas {
+			countersOf(d.nodeNumber).Add(d.valueCount, b.start, d.arrivedAfterExpiry || !seen.Add(d.nodeNumber) || isLowResolution)
 		}
 	}
-	return nil
+	return series, nil
 }
 
 // storedNodesInBucket returns the nodes that the file has in a bucket of a metric.
@@ -332,7 +306,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
 		}
 		if delete(units, ""); listed {
-			names[metricName(l.metrics[0])] = slices.Sorted(maps.Keys(units))
+			names[l.family.name] = slices.Sorted(maps.Keys(units))
 		}
 		return err
 	})
@@ -419,10 +393,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 			if err != nil {
 				return err
 			}
-			ids := make([]string, len(nodes))
-			for i, n := range nodes {
-				ids[i] = l.nodes.ID(n)
-			}
+			ids := l.idsOf(nodes)
 			slices.Sort(ids)
 			for _, id := range ids[:min(len(ids), limit-len(series))] {
 				series = append(series, Series{m.nameWithLabels(), id})
@@ -469,10 +440,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 				if err != nil {
 					return err
 				}
-				ids = make([]string, len(numbers))
-				for i, n := range numbers {
-					ids[i] = l.nodes.ID(n)
-				}
+				ids = l.idsOf(numbers)
 			}
 			if active && len(ids) > 0 {
 				metrics, nodes = append(metrics, m.nameWithLabels()), append(nodes, ids)

@@ -216,9 +216,7 @@ type familyLister struct {
 	*listingEvaluator
 	familySnapshot // includes every metric of the view
 
-	// matchingMetricBitmap has bit i set if metrics[i] meets the label conditions. It is nil if all
-	// metrics do.
-	matchingMetricBitmap []uint64
+	labelMatches *rows.NodeSet // positions of the metrics that meet the label conditions; nil if all do
 	// matchCache caches the results of hasValuesMatchingFilter, keyed by index in metrics.
 	matchCache map[int]bool
 	// nodeFilterApplied is true once applyNodeFilter has run.
@@ -249,40 +247,37 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	return nil
 }
 
-// computeLabelMatches sets l.matchingMetricBitmap, and reports whether any metric meets the label
+// computeLabelMatches sets l.labelMatches, and reports whether any metric meets the label
 // conditions.
 func (l *familyLister) computeLabelMatches() (some bool, err error) {
 	conditions := l.filter.Labels
 	if len(conditions) == 0 {
 		return true, nil
 	}
-	pass := func(p int) {
-		if !some {
-			some, l.matchingMetricBitmap = true, make([]uint64, (len(l.metrics)+63)/64)
-		}
-		l.matchingMetricBitmap[p/64] |= 1 << (p % 64)
-	}
+	matches := new(rows.NodeSet)
 	if !l.hasLabelIndex {
 		for p, m := range l.metrics {
 			if meetsAllConditions(m.nameWithLabels(), conditions) {
-				pass(p)
+				matches.Add(uint32(p))
 			}
 		}
-		return some, nil
+		l.labelMatches = matches
+		return matches.Count > 0, nil
 	}
 	filters, err := l.catalogue.buildLabelFilters(l.ctx, l.family, conditions)
 	if err != nil || len(filters) == 0 {
 		return true, err
 	}
 	for p := range l.catalogue.matchingMetricIndexes(filters, len(l.metrics)) {
-		pass(p)
+		matches.Add(uint32(p))
 	}
-	return some, nil
+	l.labelMatches = matches
+	return matches.Count > 0, nil
 }
 
 // meetsLabelConditions reports whether the metric at a position meets the label conditions.
 func (l *familyLister) meetsLabelConditions(p int) bool {
-	return p < len(l.metrics) && (l.matchingMetricBitmap == nil || l.matchingMetricBitmap[p/64]&(1<<(p%64)) != 0)
+	return p < len(l.metrics) && (l.labelMatches == nil || l.labelMatches.Has(uint32(p)))
 }
 
 // isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
@@ -294,7 +289,7 @@ func (l *familyLister) isSelectedAndVisible(p int) bool {
 // matchingInFamily returns the metrics that meet the label conditions and are visible, sorted by
 // number. The caller must not change the slice.
 func (l *familyLister) matchingInFamily() []*metric {
-	if l.matchingMetricBitmap == nil && l.metricVisibility.dependsOnlyOnMetricName {
+	if l.labelMatches == nil && l.metricVisibility.dependsOnlyOnMetricName {
 		return l.metrics
 	}
 	var metrics []*metric

@@ -98,7 +98,7 @@ func (l *familyLister) applyNodeFilter() {
 
 // retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
 func (l *listingEvaluator) retainedLivenessSpan() window.Span {
-	return window.Span{From: max(l.filter.Span.From, l.snapshotState.currentLivenessLogTime().retentionCutoff), To: l.filter.Span.To}
+	return window.Span{From: max(l.filter.Span.From, l.snapshotState.oldestRetainedTime(false)), To: l.filter.Span.To}
 }
 
 // livenessEventIndex finds the unflushed liveness events of a metric. It chains each metric's
@@ -254,10 +254,16 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 	if l.livenessUpdater == nil {
 		l.livenessUpdater = &livenessRowUpdater{baseWidth: l.cluster.Tiers.Base()}
 	}
-	events, rest := plan.eventNumbers, plan.metricNumbers
-	finishRow := func() error {
-		k := rows.LivenessKey{Group: group, Metric: rest[0]}
-		for rest = rest[1:]; len(events) > 0; events = events[1:] {
+	cursor, err := l.livenessCursor()
+	if err != nil {
+		return err
+	}
+	events := plan.eventNumbers
+	return seekLivenessRows(cursor, group, plan.metricNumbers, func(k rows.LivenessKey, key, value []byte) error {
+		if err := l.livenessUpdater.loadRow(key, value); err != nil {
+			return err
+		}
+		for ; len(events) > 0; events = events[1:] {
 			e, clocks := l.livenessEvents.event(events[0])
 			if e.key.Metric > k.Metric {
 				break
@@ -270,41 +276,15 @@ func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, 
 			return nil
 		}
 		return visit(k, &l.livenessUpdater.LivenessRow)
-	}
-	finishUnstored := func(before uint32) (err error) {
-		for err == nil && len(rest) > 0 && rest[0] < before {
-			l.livenessUpdater.Present = 0
-			err = finishRow()
-		}
-		return err
-	}
-	cursor, err := l.livenessCursor()
-	if cursor != nil {
-		err = seekLivenessRows(cursor, group, plan.metricNumbers, func(k rows.LivenessKey, key, value []byte) error {
-			if err := finishUnstored(k.Metric); err != nil {
-				return err
-			}
-			if err := l.livenessUpdater.loadRow(key, value); err != nil {
-				return err
-			}
-			return finishRow()
-		})
-	}
-	if err != nil {
-		return err
-	}
-	return finishUnstored(rows.FirstTotal)
+	})
 }
 
 // quarantineRulesOf returns the active quarantine rules of a metric, in log order.
 func (l *listingEvaluator) quarantineRulesOf(m *metric) []compiledRule {
-	if len(l.snapshotState.quarantineRules) == 0 {
-		return nil
-	}
 	if l.quarantineRuleIndex == nil {
-		l.quarantineRuleIndex = l.snapshotState.quarantineRules.compile()
+		l.quarantineRuleIndex = l.snapshotState.quarantineRules.compile(l.cluster.Format)
 	}
-	if w := l.quarantineRuleIndex.rulesFor(m.name, l.cluster.Format); w != nil {
+	if w := l.quarantineRuleIndex.rulesFor(m.name); w != nil {
 		return w.rules
 	}
 	return nil

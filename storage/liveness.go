@@ -51,7 +51,7 @@ type livenessEvent struct {
 const livenessEventBytes = 24
 
 // livenessLogTime records when a liveness event was applied: the log clock in minutes, and the
-// retention cutoff at that moment.
+// retention cutoff at that moment. Liveness has the same retention as node rows.
 type livenessLogTime struct{ logClockMinute, retentionCutoff int64 }
 
 // liveTimeOfSpan converts a stored live span to a span of time. If its last event is a liveness

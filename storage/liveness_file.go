@@ -36,7 +36,7 @@ func (w *livenessWriter) write(tx *rowTx, log livenessLog) error {
 		return nil
 	}
 	updater := &livenessRowUpdater{baseWidth: tx.tiers.Base()}
-	cutoff := tx.newState.currentLivenessLogTime().retentionCutoff
+	cutoff := tx.newState.oldestRetainedTime(false)
 	for i := 0; len(runs) > 0; i++ {
 		tx.yielder.maybeYield(i, livenessRowsPerYield)
 		key := runs[0].key
@@ -125,7 +125,7 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
 	updater := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
-	cutoff := v.snapshotState.currentLivenessLogTime().retentionCutoff
+	cutoff := v.snapshotState.oldestRetainedTime(false)
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
 			updater.applyEvents(runs[0].eventsIn(logs))
@@ -145,6 +145,9 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 			return err
 		}
 		err := v.eachStoredLivenessRow(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
+			if key == nil {
+				return nil
+			}
 			if nodes != nil {
 				if present, err := nodeMaskOfLivenessRow(key, value); err != nil || present&nodes.Word(group) == 0 {
 					return err
@@ -193,7 +196,7 @@ func (v *view) livenessCursor() (*bbolt.Cursor, error) {
 }
 
 // eachStoredLivenessRow calls fn in key order for the file's liveness rows of a node group. If
-// nodes is not nil, it may skip rows that have none of those nodes.
+// nodes is not nil, it may skip rows that have none of those nodes, and pass a nil key for absent rows.
 func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(k rows.LivenessKey, key, value []byte) error) error {
 	cursor, err := v.livenessCursor()
 	if cursor == nil {
@@ -225,7 +228,8 @@ func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(
 // about as much as ten steps.
 const maxStepsBeforeSeek = 8
 
-// seekLivenessRows calls fn for the liveness rows of a node group and the given ascending metrics.
+// seekLivenessRows calls fn for the liveness rows of a node group and the given ascending metrics. Key and value
+// are nil for a row that the file lacks. The cursor is nil if the file has no liveness rows.
 func seekLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
 	var wanted, key, value []byte
 	for _, metric := range metrics {
@@ -235,17 +239,16 @@ func seekLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn f
 		for i := 0; i < maxStepsBeforeSeek && key != nil && bytes.Compare(key, wanted) < 0; i++ {
 			key, value = cursor.Next()
 		}
-		if !bytes.Equal(key, wanted) {
+		if cursor != nil && !bytes.Equal(key, wanted) {
 			key, value = cursor.Seek(wanted)
 		}
-		var err error
-		if bytes.Equal(key, wanted) {
-			err = fn(k, key, value)
-		} else {
-			err = verifyNeighbourRows(cursor, key, value)
-			key = nil
+		if cursor != nil && !bytes.Equal(key, wanted) {
+			if err := verifyNeighbourRows(cursor, key, value); err != nil {
+				return err
+			}
+			key, value = nil, nil
 		}
-		if err != nil {
+		if err := fn(k, key, value); err != nil {
 			return err
 		}
 	}

@@ -191,7 +191,7 @@ func unquarantined(db *DB, s seriesName, span window.Span) (parts []window.Span)
 		cuts = append(cuts, r.Span.From, r.Span.To)
 	}
 	slices.Sort(cuts)
-	w := quarantineRuleList(list).compile().rulesFor(s.metric, ClusterFormat2)
+	w := quarantineRuleList(list).compile(ClusterFormat2).rulesFor(s.metric)
 	for i, at := range cuts[:len(cuts)-1] {
 		if span.Contains(at) && at < cuts[i+1] && !w.isQuarantined(s.node, at) {
 			parts = append(parts, window.Span{From: at, To: cuts[i+1]})

@@ -17,13 +17,14 @@ import (
 
 // loadedFile is the part of a state file that Open reads into memory.
 type loadedFile struct {
-	state           state
-	cluster         Cluster
-	raftConfig      raftConfiguration
-	catalogue       *catalogue
-	storedProducers *dedup.Stored
-	marks           *marks.Table
-	totalSets       []storedTotalSet
+	state                 state
+	cluster               Cluster
+	raftConfig            raftConfiguration
+	catalogue             *catalogue
+	storedProducers       *dedup.Stored
+	marks                 *marks.Table
+	totalSets             []storedTotalSet
+	lowResolutionByMetric map[uint32][]rows.LowResolutionSpan // for verification
 }
 
 // loadFile loads a state file. It first creates the tables if the file is empty.
@@ -82,10 +83,7 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 		return err
 	}
 	l.raftConfig.encoded = append([]byte(nil), l.raftConfig.encoded...)
-	if l.catalogue, err = readCatalogue(tx, l.state); err != nil {
-		return err
-	}
-	for _, read := range []func(*bbolt.Tx) error{l.readTotals, l.readLiveness, l.readGaps} {
+	for _, read := range []func(*bbolt.Tx) error{l.readCatalogue, l.readTotals, l.readLiveness, l.readGaps} {
 		if err := read(tx); err != nil {
 			return err
 		}
@@ -103,11 +101,12 @@ func readProducers(tx *bbolt.Tx) (*dedup.Stored, error) {
 }
 
 // readCatalogue reads the metric names and node IDs, which are numbered without gaps.
-func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
-	c := newCatalogue()
+func (l *loadedFile) readCatalogue(tx *bbolt.Tx) error {
+	c, s := newCatalogue(), &l.state
+	l.catalogue, l.lowResolutionByMetric = c, make(map[uint32][]rows.LowResolutionSpan)
 	for _, table := range []string{rows.TableMetrics, rows.TableNodes, rows.TableSeries, rows.TableProducers} {
 		if tx.Bucket([]byte(table)) == nil {
-			return nil, newDamagedError(table, "all", rows.ErrNoTable)
+			return newDamagedError(table, "all", rows.ErrNoTable)
 		}
 	}
 	var key []byte
@@ -115,7 +114,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 	for n := range s.metricCount {
 		row, err := readMetricRow(tx, n)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		m, isNew := c.ensureMetric(row.Name)
 		series += int(row.Nodes)
@@ -125,9 +124,10 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		for _, h := range row.LowResolutionSpans {
 			m.extendValueSpan(h.Span)
 			c.markLowResolution(m)
+			l.lowResolutionByMetric[n] = row.LowResolutionSpans
 		}
 		if !isNew {
-			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
+			return newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
 		}
 	}
 	for n := range s.nodeCount {
@@ -138,10 +138,10 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			id, err = rows.ParseNodeRow(b)
 		}
 		if err != nil {
-			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), err)
+			return newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), err)
 		}
 		if _, isNew := c.ensureNode(id); !isNew {
-			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
+			return newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
 		}
 	}
 	// Widen the bounds for rows that a pending quarantine or release will move. The stored counters
@@ -155,7 +155,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		}
 	}
 	c.loadSeries(tx, series)
-	return c, nil
+	return nil
 }
 
 // loadSeries reads from the file which nodes each metric has, and when each node has data. missing

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 
@@ -38,12 +39,7 @@ func addLowResolutionSpan(spans []rows.LowResolutionSpan, h rows.LowResolutionSp
 		}
 	}
 	out = append(out, h)
-	slices.SortFunc(out, func(a, b rows.LowResolutionSpan) int {
-		if a.Span.From < b.Span.From {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(out, func(a, b rows.LowResolutionSpan) int { return cmp.Compare(a.Span.From, b.Span.From) })
 	return out
 }
 

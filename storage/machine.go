@@ -33,7 +33,7 @@ func (sm *stateMachine) restore(l *loadedFile) {
 	sm.appliedState, sm.cluster, sm.raftConfig = l.state, l.cluster, l.raftConfig
 	sm.catalogue, sm.producers, sm.marks = l.catalogue, l.storedProducers.CloneTable(), l.marks
 	sm.catalogue.appliedIndexAtOpen, sm.catalogue.lastChangeLogIndex = l.state.index, l.state.index
-	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile()
+	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile(l.cluster.Format)
 }
 
 // freeze begins a new head. It returns the old one, together with the state as of its last entry and
@@ -200,6 +200,7 @@ func (sm *stateMachine) enableFormat(f ClusterFormat) {
 		// drop them now: from format 2 on, an expired mark in the file would become valid again
 		sm.dropExpiredMarks()
 		sm.cluster.Format = f
+		sm.quarantineRuleIndex = sm.appliedState.quarantineRules.compile(f)
 		sm.currentHead.needsFlush = true
 	}
 }
@@ -217,12 +218,8 @@ func (sm *stateMachine) changeRetention(tiers window.Tiers) {
 // advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move
 // back, because older rows may already be deleted.
 func (sm *stateMachine) advanceRetentionCutoffs() {
-	if sm.cluster.ID == "" {
-		return
-	}
-	cutoffs, moved := sm.appliedState.cutoffs, sm.appliedState.cutoffsFor(sm.cluster.Tiers)
-	if !slices.Equal(moved.nodeRows, cutoffs.nodeRows) || !slices.Equal(moved.fleetRows, cutoffs.fleetRows) {
-		sm.appliedState.cutoffs = moved
+	if sm.cluster.ID != "" {
+		sm.appliedState.cutoffs = sm.appliedState.cutoffsFor(sm.cluster.Tiers)
 	}
 }
 
@@ -280,7 +277,7 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
 	sm.currentHead.producerChanges = appendDoubling(sm.currentHead.producerChanges, change)
 	sm.currentHead.sizeBytes += deltaOverheadBytes
 	for i := range b.Sums {
-		if sm.quarantineRulesFor(b.Sums[i].Metric) != nil {
+		if sm.quarantineRuleIndex.rulesFor(b.Sums[i].Metric) != nil {
 			continue // the leader's merge of the batch may include deltas that are now quarantined
 		}
 		m, _ := sm.catalogue.ensureMetric(b.Sums[i].Metric)
@@ -368,7 +365,7 @@ func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64) *metric {
 		return m
 	}
 	start, name := sm.cluster.Tiers.Base().Floor(d.Start), d.Metric
-	if w := sm.quarantineRulesFor(name); w.isQuarantined(d.Node, start) {
+	if w := sm.quarantineRuleIndex.rulesFor(name); w.isQuarantined(d.Node, start) {
 		name = w.quarantineMetricName
 	}
 	if m == nil || m.name != name {
@@ -420,11 +417,6 @@ func (sm *stateMachine) applyGap(m *metric, d *Delta) {
 	m.addGapSpans(g.Span)
 }
 
-// quarantineRulesFor returns the active rules that select a metric, or nil if there are none.
-func (sm *stateMachine) quarantineRulesFor(metric string) *metricQuarantineRules {
-	return sm.quarantineRuleIndex.rulesFor(metric, sm.cluster.Format)
-}
-
 // applyLivenessReports applies the liveness reports of a log entry.
 func (sm *stateMachine) applyLivenessReports(list []SeriesReport) {
 	if sm.cluster.Format < ClusterFormat2 {
@@ -469,7 +461,7 @@ func (sm *stateMachine) appendLivenessEvent(e livenessEvent) {
 	if sm.cluster.Format < ClusterFormat2 {
 		return
 	}
-	h, clock := sm.currentHead, sm.appliedState.currentLivenessLogTime()
+	h, clock := sm.currentHead, livenessLogTime{sm.appliedState.clockMs / 60_000, sm.appliedState.oldestRetainedTime(false)}
 	l := &h.liveness
 	if n := len(l.logTimes); n == 0 || l.logTimes[n-1] != clock {
 		l.logTimes = append(l.logTimes, clock)

@@ -58,9 +58,6 @@ func (sm *stateMachine) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 // open.
 func (sm *stateMachine) deletableSpan(metric string, s window.Span) window.Span {
 	cutoffs := sm.appliedState.cutoffs.nodeRows
-	if len(cutoffs) == 0 {
-		return s
-	}
 	resolution := finestTierFinder{tiers: sm.cluster.Tiers, cutoffs: cutoffs, coarseSpans: sm.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
 	if s = resolution.alignOutward(s); s.Empty() {
@@ -89,7 +86,7 @@ func (sm *stateMachine) queueRemovals(metrics []*metric, d *Deletion, index uint
 	list := make([]*removal, len(metrics))
 	for i, m := range metrics {
 		list[i] = &removal{
-			logIndex: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodeRowCutoffs: cutoffs.nodeRows,
+			logIndex: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs,
 			removesWholeMetric: whole, result: results.add(),
 		}
 		m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
@@ -185,7 +182,7 @@ func (sm *stateMachine) applyQuarantine(q *Quarantine, index uint64) *Removal {
 
 // setQuarantineRules replaces the quarantine rules and recompiles them.
 func (sm *stateMachine) setQuarantineRules(l quarantineRuleList) {
-	sm.appliedState.quarantineRules, sm.quarantineRuleIndex = l, l.compile()
+	sm.appliedState.quarantineRules, sm.quarantineRuleIndex = l, l.compile(sm.cluster.Format)
 	sm.currentHead.needsFlush = true
 }
 

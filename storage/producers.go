@@ -73,14 +73,7 @@ func (db *DB) ProducersOf(ids []ProducerID) (map[ProducerID]ProducerState, uint6
 func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	s, _ := db.producers.State(id, db.appliedState.expiryClockMs)
-	missing := upTo - min(upTo, s.Low)
-	for _, seq := range s.Ahead {
-		if seq <= upTo {
-			missing--
-		}
-	}
-	return missing
+	return db.producers.CountMissing(id, upTo, db.appliedState.expiryClockMs)
 }
 
 // RequestName identifies a request by hashes of its idempotency key and its body. Ring and ID

@@ -315,10 +315,9 @@ func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 type quarantineRuleIndex struct {
 	rulesByMetricName map[string][]compiledRule // keyed by metric name without labels; each list is in log order
 
-	// cachedRulesByMetric caches the results of rulesFor for metrics whose name has rules. The
-	// cache is valid only for the cluster format in clusterFormatOfCache.
-	cachedRulesByMetric  map[string]*metricQuarantineRules
-	clusterFormatOfCache ClusterFormat
+	// cachedRulesByMetric caches the results of rulesFor for metrics whose name has rules.
+	cachedRulesByMetric map[string]*metricQuarantineRules
+	format              ClusterFormat
 }
 
 // metricQuarantineRules holds the active quarantine rules of one metric. Quarantined values are
@@ -337,8 +336,10 @@ type compiledRule struct {
 }
 
 // compile parses the active quarantine rules, for matching against arriving values.
-func (l quarantineRuleList) compile() *quarantineRuleIndex {
-	s := &quarantineRuleIndex{rulesByMetricName: make(map[string][]compiledRule), cachedRulesByMetric: make(map[string]*metricQuarantineRules)}
+func (l quarantineRuleList) compile(format ClusterFormat) *quarantineRuleIndex {
+	s := &quarantineRuleIndex{
+		format: format, rulesByMetricName: make(map[string][]compiledRule), cachedRulesByMetric: make(map[string]*metricQuarantineRules),
+	}
 	for i := range l {
 		r := &l[i]
 		nodes, err := window.CompileNodes(r.Nodes)
@@ -352,7 +353,7 @@ func (l quarantineRuleList) compile() *quarantineRuleIndex {
 }
 
 // rulesFor returns the active rules that select a metric, or nil if there are none.
-func (s *quarantineRuleIndex) rulesFor(metric string, format ClusterFormat) *metricQuarantineRules {
+func (s *quarantineRuleIndex) rulesFor(metric string) *metricQuarantineRules {
 	if len(s.rulesByMetricName) == 0 {
 		return nil
 	}
@@ -360,16 +361,12 @@ func (s *quarantineRuleIndex) rulesFor(metric string, format ClusterFormat) *met
 	if rules == nil {
 		return nil
 	}
-	if format != s.clusterFormatOfCache {
-		clear(s.cachedRulesByMetric)
-		s.clusterFormatOfCache = format
-	}
 	w, ok := s.cachedRulesByMetric[metric]
 	if ok {
 		return w
 	}
 	for _, r := range rules {
-		if r.metricSelector.String() != metric && (format < ClusterFormat2 || !r.metricSelector.Match(window.Metric(metric))) {
+		if r.metricSelector.String() != metric && (s.format < ClusterFormat2 || !r.metricSelector.Match(window.Metric(metric))) {
 			continue
 		}
 		if w == nil {

@@ -314,7 +314,7 @@ func TestQuarantineRules_LastMatchWins(t *testing.T) {
 	f(true, 0, 300, "a", true, 12) // does not overlap rule 12
 	f(true, 300, 400, "a", false, 12, 14)
 	f(false, 350, 360, "a", false, 12, 14, 15)
-	w := l.compile().rulesFor("m", 0)
+	w := l.compile(0).rulesFor("m")
 	for at, want := range map[int64]bool{299: false, 300: false, 350: true, 359: true, 360: false, 400: false} {
 		if w.isQuarantined("a", at) != want || !w.isQuarantined("b", 300) || w.isQuarantined("b", 400) {
 			t.Errorf("a at %d is quarantined: %v, want %v", at, !want, want)

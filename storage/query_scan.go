@@ -111,14 +111,6 @@ func (s *scanner) RowError(r evaluate.Row, cause error) error {
 	return newDamagedError(table, describeRow(r.Metric, node, r.Bucket), cause)
 }
 
-func (s *scanner) idsOf(nodes []uint32) []string {
-	ids := make([]string, len(nodes))
-	for i, n := range nodes {
-		ids[i] = s.nodes.ID(n)
-	}
-	return ids
-}
-
 // sortedByID returns a copy of the nodes in the order of their IDs.
 func (s *scanner) sortedByID(nodes []uint32) []uint32 {
 	nodes = slices.Clone(nodes)

@@ -43,9 +43,9 @@ type removal struct {
 	metric   uint32
 	span     window.Span
 	nodeSet  []byte // encoded set of the selected nodes; empty means all nodes
-	// nodeRowCutoffs holds each tier's retention cutoff for node rows. No expired rows are dropped
-	// until the delete or quarantine is done.
-	nodeRowCutoffs []int64
+	// cutoffs holds the retention cutoffs as of the log entry. No expired rows are dropped until the
+	// removal is done. A delete needs those of fleet rows only in planRemoval, and does not store them.
+	cutoffs retentionCutoffs
 
 	// affectedRowsEnd is the end of the metric's newest row at the time of the delete or
 	// quarantine. Rows that start at or after it were written later, and are kept.
@@ -58,12 +58,9 @@ type removal struct {
 	rewrittenUntil        int64
 	bucketsRewrittenEarly []tierBucket
 
-	// A quarantine or release moves the values to destinationMetric instead of discarding them. It
-	// needs the retention cutoffs as of its log entry until it is done, so they are stored in the
-	// file. A delete needs the cutoffs only in planRemoval, and does not store them.
+	// A quarantine or release moves the values to destinationMetric instead of discarding them.
 	isQuarantineOrRelease bool
 	destinationMetric     uint32
-	cutoffs               retentionCutoffs
 
 	// These fields are not stored, because only planRemoval needs them.
 	removesWholeMetric bool
@@ -88,7 +85,7 @@ func (r *removal) reportPlanned(log *slog.Logger, metric string) {
 	log.Info(message, "metric", metric, "index", r.logIndex, "from", window.FormatTime(r.span.From), "to", window.FormatTime(r.span.To),
 		"whole", r.removesWholeMetric, "nodes", removed.Nodes, "values", removed.Values, "rows", removed.Rows,
 		"coarser_spans", len(removed.Lost))
-	close(r.result.done)
+	r.result.done = true
 }
 
 // tierBucket names a bucket of a tier.
@@ -98,16 +95,7 @@ type tierBucket struct {
 }
 
 func compareBuckets(a, b tierBucket) int {
-	if a.tier != b.tier {
-		return a.tier - b.tier
-	}
-	switch {
-	case a.start < b.start:
-		return -1
-	case a.start > b.start:
-		return 1
-	}
-	return 0
+	return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.start, b.start))
 }
 
 // selectsAllNodes reports whether the removal selects every node.
@@ -162,8 +150,8 @@ func (r *removal) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(r.currentTier))
 	b = binary.AppendVarint(b, r.rewrittenUntil)
 	b = rows.AppendBytes(b, r.nodeSet)
-	b = binary.AppendUvarint(b, uint64(len(r.nodeRowCutoffs)))
-	for _, t := range r.nodeRowCutoffs {
+	b = binary.AppendUvarint(b, uint64(len(r.cutoffs.nodeRows)))
+	for _, t := range r.cutoffs.nodeRows {
 		b = binary.AppendVarint(b, t)
 	}
 	b = binary.AppendUvarint(b, uint64(len(r.bucketsRewrittenEarly)))
@@ -201,7 +189,7 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 		r.Fail("delete record has %d tiers, want %d", n, tiers)
 	}
 	for range tiers {
-		m.nodeRowCutoffs = append(m.nodeRowCutoffs, r.Varint("retention cutoff"))
+		m.cutoffs.nodeRows = append(m.cutoffs.nodeRows, r.Varint("retention cutoff"))
 	}
 	if r.Err == nil && (m.metric >= metrics || m.currentTier >= tiers) {
 		r.Fail("delete record is out of range: metric %d of %d, tier %d of %d", m.metric, metrics, m.currentTier, tiers)
@@ -226,8 +214,8 @@ func readQuarantineFields(r *binread.Reader, m *removal, metrics uint32) {
 	if r.Err != nil || into == 0 {
 		return
 	}
-	m.isQuarantineOrRelease, m.destinationMetric, m.cutoffs.nodeRows = true, uint32(into-1), m.nodeRowCutoffs
-	for range m.nodeRowCutoffs {
+	m.isQuarantineOrRelease, m.destinationMetric = true, uint32(into-1)
+	for range m.cutoffs.nodeRows {
 		m.cutoffs.fleetRows = append(m.cutoffs.fleetRows, r.Varint("retention cutoff"))
 	}
 }
@@ -261,12 +249,12 @@ type removalResults struct {
 // removalResult is the result of a delete, quarantine or release for one metric.
 type removalResult struct {
 	entryResults *removalResults
-	done         chan struct{} // closed once the removed field is set
+	done         bool // set with removed, under DB.writeLock
 	removed      Removed
 }
 
 func (l *removalResults) add() *removalResult {
-	r := &removalResult{entryResults: l, done: make(chan struct{})}
+	r := &removalResult{entryResults: l}
 	l.perMetric = append(l.perMetric, r)
 	return r
 }
@@ -274,9 +262,7 @@ func (l *removalResults) add() *removalResult {
 // sum adds up the results. The caller has waited for the flush that follows the entry.
 func (l *removalResults) sum() (sum Removed, err error) {
 	for _, r := range l.perMetric {
-		select {
-		case <-r.done:
-		default:
+		if !r.done {
 			return Removed{}, errStateReplaced
 		}
 		sum.Values += r.removed.Values

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 
@@ -341,11 +342,7 @@ func (p *removalPlanner) countRemovedBuckets() (whole uint64, err error) {
 // decrementCounters applies the decrements to the counters of the series and of the metric.
 func (p *removalPlanner) decrementCounters(buckets uint64) error {
 	removed := &p.removal.result.removed
-	nodes := make([]uint32, 0, len(p.decrementsByNode))
-	for n := range p.decrementsByNode {
-		nodes = append(nodes, n)
-	}
-	slices.Sort(nodes)
+	nodes := slices.Sorted(maps.Keys(p.decrementsByNode))
 	left := make(map[uint32]*rows.Counters)
 	for _, n := range nodes {
 		l := p.decrementsByNode[n]
@@ -402,10 +399,10 @@ func (p *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
 	series, key := p.writer.Series(p.newState.nodeCount), rows.SeriesKey{Metric: p.removal.metric, Node: node}
 	if c.Count > 0 {
 		series.Put(key, *c)
-		return p.writer.Err
+	} else {
+		p.metricRecord.Nodes--
+		series.Delete(key)
 	}
-	p.metricRecord.Nodes--
-	series.Delete(key)
 	return p.writer.Err
 }
 
@@ -634,7 +631,7 @@ func (rm *remover) applyRemovalToBucket(r *removal, m *metric, tier int, start i
 	}
 	rm.rowsScanned += len(nodes)
 	inside := r.span.From <= start && start+int64(w) <= r.span.To
-	if start < r.nodeRowCutoffs[tier] {
+	if start < r.cutoffs.nodeRows[tier] {
 		stored, err := rm.metricRow(m)
 		if err == nil && (r.selectsAllNodes() && inside || finestTierAfterDeletes(stored.LowResolutionSpans, start) > tier) {
 			err = rm.deleteFleetRow(tier, m, start)

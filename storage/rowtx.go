@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
@@ -218,12 +219,12 @@ func (tx *rowTx) metricRow(m *metric) (*rows.MetricRow, error) {
 	if row := tx.metricRows[m]; row != nil {
 		return row, nil
 	}
-	if m.asTotal != nil {
-		row, err := tx.totalRow(m.asTotal)
+	if m.asTotal != nil && tx.fileState.hasMetricRecord(m.number) {
+		row, err := readMetricRow(tx.writer.Tx, m.number)
 		if err == nil {
-			tx.metricRows[m] = row
+			tx.metricRows[m] = &row
 		}
-		return row, err
+		return &row, err
 	}
 	row := &rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(tx.tiers))}
 	key := rows.NumberKey(nil, m.number)
@@ -242,15 +243,6 @@ func (tx *rowTx) metricRow(m *metric) (*rows.MetricRow, error) {
 	return row, nil
 }
 
-// totalRow returns the stored record of a total as a MetricRow in which only Ends is set.
-func (tx *rowTx) totalRow(t *total) (*rows.MetricRow, error) {
-	if !tx.fileState.hasMetricRecord(t.number) {
-		return &rows.MetricRow{Ends: make([]rows.Ends, len(tx.tiers))}, nil
-	}
-	row, err := readMetricRow(tx.writer.Tx, t.number)
-	return &row, err
-}
-
 // seriesChange is a flush's increment to the counters of a series in one bucket.
 type seriesChange struct {
 	rows.SeriesKey
@@ -264,13 +256,8 @@ func (tx *rowTx) writeCounters() error {
 	slices.SortFunc(tx.seriesChanges, func(a, b seriesChange) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
 	})
-	metrics := make([]*metric, 0, len(tx.metricRows))
-	for m := range tx.metricRows {
-		metrics = append(metrics, m)
-	}
-	slices.SortFunc(metrics, func(a, b *metric) int { return cmp.Compare(a.number, b.number) })
 	rest := tx.seriesChanges
-	for _, m := range metrics {
+	for _, m := range slices.SortedFunc(maps.Keys(tx.metricRows), compareMetricNumbers) {
 		row := tx.metricRows[m]
 		if t := m.asTotal; t != nil {
 			record := rows.TotalRow{TotalSet: t.totalSet.number, Value: t.labelValue, Ends: row.Ends}

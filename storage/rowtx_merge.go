@@ -320,9 +320,10 @@ func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
 		}
 		var isStored bool
 		if stored, isStored = seekInSortedSet(stored, node); p.firstNodeNotRolledUp > 0 {
-			var err error
-			if isStored, err = tx.hasNodeRow(p, node); err != nil {
-				return err
+			// The bucket has no fleet row yet that could list the node.
+			value, err := tx.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
+			if isStored = value != nil; err != nil {
+				return tx.rowError(p.tier, p.metric, node, p.start, err)
 			}
 		}
 		d, err := tx.writeNodeRow(p, deltas[:n], isStored)
@@ -333,15 +334,6 @@ func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
 	}
 	p.pendingBuckets[0].deltas = merged
 	return tx.writer.Err
-}
-
-// hasNodeRow reports whether a node row exists, for a bucket that has no fleet row yet.
-func (tx *rowTx) hasNodeRow(p *bucketWrite, node uint32) (bool, error) {
-	value, err := tx.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
-	if err != nil {
-		return false, tx.rowError(p.tier, p.metric, node, p.start, err)
-	}
-	return value != nil, nil
 }
 
 // writeNodeRow merges the deltas of one node into its row, and returns the merge of the deltas

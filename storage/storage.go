@@ -100,7 +100,8 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 // publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.
 func (db *DB) publishFlushedState() {
 	db.frozenHead, db.maintenanceRunning = nil, false
-	db.flushedState, db.nextRollupAt, db.unbuiltTotalSetCount = db.flusher.state, db.flusher.nextRollupAt, db.flusher.totalSets.countUnbuilt()
+	db.flushedState, db.nextRollupAt = db.flusher.state, db.flusher.nextRollupAt
+	db.unbuiltTotalSetCount = db.flusher.totalSets.countUnbuilt()
 }
 
 // lockWriter takes writeLock, unless ctx ends or the DB has stopped.

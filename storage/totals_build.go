@@ -85,6 +85,7 @@ func (b *totalsBuilder) build() error {
 // Metrics without rows in that time are left out.
 type unbuiltTotal struct {
 	*total
+	row             *rows.MetricRow // catalogue record, including the changes of this transaction
 	sourceSnapshots []*metricSnapshot
 }
 
@@ -139,12 +140,12 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, e
 			break // this total and the later ones are not flushed yet
 		}
 		values, _ := b.catalogue.timeBounds(&t.metric)
-		totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, values)
 		members := b.catalogue.keepMetricsIn(slices.Clone(sources[i]), wide, nil)
 		row, err := b.metricRow(&t.metric)
 		if err != nil {
 			return nil, err
 		}
+		totals, used = append(totals, unbuiltTotal{total: t, row: row}), enclosingSpan(used, values)
 		for _, c := range row.Ends {
 			if c.Exists {
 				used = enclosingSpan(used, window.Span{From: c.First, To: c.Last + 1})
@@ -191,14 +192,9 @@ func (b *totalsBuilder) eachRow(t *metricSnapshot, run window.Run, fn func(bucke
 	return b.view.eachBucket([]*metricSnapshot{t}, []window.Run{run}, fn)
 }
 
-// metricSnapshotOfTotal wraps a total so that the query code can read it. It includes this
-// transaction's changes to the total's catalogue record.
-func (b *totalsBuilder) metricSnapshotOfTotal(t *total) (*metricSnapshot, error) {
-	row, err := b.metricRow(&t.metric)
-	if err != nil {
-		return nil, err
-	}
-	return &metricSnapshot{metric: &t.metric, row: *row}, nil
+// snapshot wraps the total so that the query code can read it.
+func (t unbuiltTotal) snapshot() *metricSnapshot {
+	return &metricSnapshot{metric: &t.metric, row: *t.row}
 }
 
 // countRows returns how many rows must be read or deleted to rebuild the totals in the given
@@ -215,11 +211,7 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 		return err
 	}
 	for _, t := range totals {
-		stored, err := b.metricSnapshotOfTotal(t.total)
-		if err != nil {
-			return 0, err
-		}
-		for _, source := range append(slices.Clip(t.sourceSnapshots), stored) {
+		for _, source := range append(slices.Clip(t.sourceSnapshots), t.snapshot()) {
 			for _, run := range runs {
 				if err := b.eachRow(source, run, count); errors.Is(err, errFound) {
 					return n, nil
@@ -261,7 +253,7 @@ func (b *totalsBuilder) rebuildTotalInBuckets(t unbuiltTotal, tier int, run wind
 	if err != nil {
 		return err
 	}
-	if err := b.deleteRows(t.total, tier, run, nodesFrom); err != nil {
+	if err := b.deleteRows(t, tier, run, nodesFrom); err != nil {
 		return err
 	}
 	for _, start := range slices.Sorted(maps.Keys(buckets)) {
@@ -314,13 +306,9 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 
 // deleteRows deletes a total's rows in consecutive buckets of one tier. It deletes node rows only
 // for buckets that start at or after nodesFrom.
-func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom int64) error {
-	stored, err := b.metricSnapshotOfTotal(t)
-	if err != nil {
-		return err
-	}
+func (b *totalsBuilder) deleteRows(t unbuiltTotal, tier int, run window.Run, nodesFrom int64) (err error) {
 	var old []bucketRows
-	if err := b.eachRow(stored, run, func(src bucketRows) error { old = append(old, src); return nil }); err != nil {
+	if err := b.eachRow(t.snapshot(), run, func(src bucketRows) error { old = append(old, src); return nil }); err != nil {
 		return err
 	}
 	for _, src := range old {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -56,7 +57,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		}
 		m.begin(ClusterFormat6)
 		defer func() { _ = m.db.Kill() }()
-		for len(m.db.catalogue.metricsNamed("m")) < minMetricsForLabelIndex {
+		for !slices.ContainsFunc(m.db.catalogue.families([]string{"m"}), func(f familySnapshot) bool { return f.hasLabelIndex }) {
 			m.ingest()
 		}
 		actions := m.actions()

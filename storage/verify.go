@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"maps"
 	"os"
 	"strings"
 
@@ -120,14 +121,13 @@ type verifier struct {
 
 	loadedFile
 	tx                       *bbolt.Tx
-	recomputedSeriesCounters map[rows.SeriesKey]*rows.Counters // counters recomputed from the base tier's node rows
-	recomputedMetricRows     map[uint32]*rows.MetricRow        // counters recomputed from the base tier's fleet rows
-	seriesCountByMetric      map[uint32]uint32                 // number of series per metric
+	recomputedSeriesCounters map[rows.SeriesKey]rows.Counters // counters recomputed from the base tier's node rows
+	recomputedMetricRows     map[uint32]rows.Counters         // counters recomputed from the base tier's fleet rows
+	seriesCountByMetric      map[uint32]uint32                // number of series per metric
 	totalChecks              []totalCheck
 	rowReader                *rows.Reader
-	fleetDropCutoffs         []int64                   // per tier, the time from which fleet rows must exist
-	rollupChecks             []map[uint32]*rollupCheck // indexed by tier, then keyed by metric number
-	lowResolutionByMetric    map[uint32][]rows.LowResolutionSpan
+	fleetDropCutoffs         []int64 // per tier, the time from which fleet rows must exist
+	rollupChecks             map[tierAndMetric]*rollupCheck
 
 	// The fields below describe the tier being checked.
 	tier                    int
@@ -148,6 +148,11 @@ type verifier struct {
 // rollupCheck counts a metric's values in a tier and in the next finer one, over the time for which
 // both have rows.
 type rollupCheck struct{ valuesInTier, valuesInFinerTier uint64 }
+
+type tierAndMetric struct {
+	tier   int
+	metric uint32
+}
 
 // recordsPerProgressReport is the number of records between two progress reports and checks for
 // cancellation.
@@ -240,9 +245,10 @@ func (v *verifier) checkTables() {
 		v.State, err = readFlushedState(v.tx)
 		return err
 	})
-	v.recomputedSeriesCounters, v.recomputedMetricRows, v.seriesCountByMetric = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
+	v.recomputedSeriesCounters, v.recomputedMetricRows = make(map[rows.SeriesKey]rows.Counters), make(map[uint32]rows.Counters)
+	v.seriesCountByMetric = make(map[uint32]uint32)
 	v.fleetDropCutoffs = v.state.rowDropCutoffs(true)
-	v.checkConsistency(v.prepareRollupChecks)
+	v.rollupChecks = make(map[tierAndMetric]*rollupCheck)
 	v.prepareTotalChecks()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
@@ -298,7 +304,8 @@ func (v *verifier) finishTierChecks() error {
 			return newDamagedError(table, fmt.Sprintf("metric %q", v.catalogue.metricOrTotalByNumber(n).name), errFirstOrLastRowMissing)
 		}
 		// While a delete is pending, it may have reached only some of the tiers.
-		if c := v.rollupChecks[v.tier][n]; c != nil && c.valuesInTier != c.valuesInFinerTier && !v.hasPendingRemoval(n) {
+		c := v.rollupChecks[tierAndMetric{v.tier, n}]
+		if c != nil && c.valuesInTier != c.valuesInFinerTier && !v.hasPendingRemoval(n) {
 			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("tier holds %d values, but the finer tier holds %d", c.valuesInTier, c.valuesInFinerTier))
 		}
 	}
@@ -317,37 +324,18 @@ func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
 	return !named.Exists || named.Last < from
 }
 
-// prepareRollupChecks prepares to compare each tier with the next finer one. It loads the spans
-// that the comparison must skip, because a delete or quarantine made their finer fleet rows
-// unusable.
-func (v *verifier) prepareRollupChecks() error {
-	for range v.cluster.Tiers {
-		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollupCheck))
-	}
-	v.lowResolutionByMetric = make(map[uint32][]rows.LowResolutionSpan)
-	for _, m := range v.catalogue.metrics {
-		if m.hasLowResolutionSpans {
-			row, err := readMetricRow(v.tx, m.number)
-			if err != nil {
-				return err
-			}
-			v.lowResolutionByMetric[m.number] = row.LowResolutionSpans
-		}
-	}
-	return nil
-}
-
 // rollupCheckOf returns the counters that compare a metric's values in a tier and in the next finer
 // one. It returns nil if the two tiers cannot be compared at the given time, because one of them
 // need not have rows there.
 func (v *verifier) rollupCheckOf(tier int, metric uint32, start int64) *rollupCheck {
-	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] || finestTierAfterDeletes(v.lowResolutionByMetric[metric], start) >= tier {
+	if tier == 0 || tier == len(v.cluster.Tiers) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] ||
+		finestTierAfterDeletes(v.lowResolutionByMetric[metric], start) >= tier {
 		return nil
 	}
-	c := v.rollupChecks[tier][metric]
+	c := v.rollupChecks[tierAndMetric{tier, metric}]
 	if c == nil {
 		c = new(rollupCheck)
-		v.rollupChecks[tier][metric] = c
+		v.rollupChecks[tierAndMetric{tier, metric}] = c
 	}
 	return c
 }
@@ -483,11 +471,8 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 		return nil
 	}
 	m := v.recomputedMetricRows[k.Metric]
-	if m == nil {
-		m = &rows.MetricRow{Name: v.catalogue.metrics[k.Metric].name}
-		v.recomputedMetricRows[k.Metric] = m
-	}
 	m.Add(count, k.Start, false)
+	v.recomputedMetricRows[k.Metric] = m
 	return nil
 }
 
@@ -520,11 +505,8 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 		return nil
 	}
 	s := v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}]
-	if s == nil {
-		s = new(rows.Counters)
-		v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}] = s
-	}
 	s.Add(count, k.Start, false)
+	v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}] = s
 	return nil
 }
 
@@ -569,13 +551,11 @@ func (v *verifier) baseTierHasAllValues() bool {
 	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.nodeRows[0] == window.MinTime && v.state.cutoffs.fleetRows[0] == window.MinTime
 }
 
-// checkCounters compares stored counters with the counters recomputed from the retained rows. rows
-// is nil if there are no rows.
-func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
-	switch {
-	case rows == nil && v.baseTierHasAllValues(), rows != nil && v.baseTierHasAllValues() && *rows != c:
-	case rows != nil && (rows.Count > c.Count || rows.First < c.First || rows.Last > c.Last):
-	default:
+// checkCounters compares stored counters with the counters recomputed from the retained rows. They
+// are zero if there are no rows.
+func (v *verifier) checkCounters(c, found rows.Counters) error {
+	within := found.Count == 0 || found.Count <= c.Count && c.First <= found.First && found.Last <= c.Last
+	if found == c || within && !v.baseTierHasAllValues() {
 		return nil
 	}
 	return errors.New("the catalogue's value count or time range does not match the stored sketch rows")
@@ -597,11 +577,7 @@ func (v *verifier) checkSeriesRow(r rows.Record) error {
 
 // checkAllSeriesHaveCounters checks that every series with rows has counters.
 func (v *verifier) checkAllSeriesHaveCounters() error {
-	for k := range v.recomputedSeriesCounters {
-		if v.hasPendingRemoval(k.Metric) {
-			delete(v.recomputedSeriesCounters, k)
-		}
-	}
+	maps.DeleteFunc(v.recomputedSeriesCounters, func(k rows.SeriesKey, _ rows.Counters) bool { return v.hasPendingRemoval(k.Metric) })
 	if len(v.recomputedSeriesCounters) > 0 {
 		return newDamagedError(rows.TableSeries, "counters", fmt.Errorf("%d series have sketch rows but no catalogue record", len(v.recomputedSeriesCounters)))
 	}
@@ -621,17 +597,14 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 		return err
 	}
 	n := binary.BigEndian.Uint32(key)
-	var rows *rows.Counters
-	if m := v.recomputedMetricRows[n]; m != nil {
-		rows = &m.Counters
-	}
+	found := v.recomputedMetricRows[n]
 	if row.Nodes != v.seriesCountByMetric[n] {
 		return fmt.Errorf("found %d series of the metric, but its record counts %d", v.seriesCountByMetric[n], row.Nodes)
 	}
-	if row.Count == 0 && rows == nil || v.hasPendingRemoval(n) {
+	if row.Count == 0 && found.Count == 0 || v.hasPendingRemoval(n) {
 		return nil // the metric was deleted, or a delete is pending
 	}
-	return v.checkCounters(row.Counters, rows)
+	return v.checkCounters(row.Counters, found)
 }
 
 // checkTableNamesAndCounts looks for unknown tables and wrong record counts.
@@ -648,9 +621,7 @@ func (v *verifier) checkTableNamesAndCounts() error {
 	}
 	known[rows.TableGaps] = v.state.gapRowCount > 0
 	known[rows.TableLiveness] = v.state.livenessRowCount > 0
-	if v.state.markCount > 0 {
-		known[rows.TableMarks] = true
-	}
+	known[rows.TableMarks] = v.state.markCount > 0
 	return v.tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
 		n, counted := want[string(name)]
 		if !counted && !known[string(name)] {

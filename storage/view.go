@@ -130,6 +130,14 @@ func (v *view) headBuckets(number uint32) []bucketView {
 // seriesTable returns the counters of the series in the file.
 func (v *view) seriesTable() rows.Series { return v.rowReader.Series(v.fileState.nodeCount) }
 
+func (v *view) idsOf(nodes []uint32) []string {
+	ids := make([]string, len(nodes))
+	for i, n := range nodes {
+		ids[i] = v.nodes.ID(n)
+	}
+	return ids
+}
+
 // baseFleetRow returns the stored fleet row of a base bucket; its sketch is nil if there is no row.
 // record is the metric's stored catalogue record.
 func (v *view) baseFleetRow(m *metric, record *rows.MetricRow, start int64) (rows.FleetRow, error) {
@@ -267,14 +275,9 @@ func (v *view) nodesActiveIn(span window.Span) *rows.NodeSet {
 
 // metricsWithSelectedNodes filters the given metrics or totals, keeping those that may have values
 // from one of the nodes.
-func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) (some []*metricSnapshot) {
+func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) []*metricSnapshot {
 	set := newNodeSet(nodes)
-	for _, t := range targets {
-		if v.catalogue.mayHaveAnyNode(t.metric, set) {
-			some = append(some, t)
-		}
-	}
-	return some
+	return slices.DeleteFunc(slices.Clone(targets), func(t *metricSnapshot) bool { return !v.catalogue.mayHaveAnyNode(t.metric, set) })
 }
 
 // lookUpSeries calls add with the stored counters of each given node that has values.

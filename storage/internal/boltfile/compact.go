@@ -47,7 +47,7 @@ func RemoveCompacted(path string) error { return RemoveCopy(path + compactSuffix
 
 // RemoveCopy removes a temporary file, if there is one. The name may be empty.
 func RemoveCopy(temporary string) error {
-	if err := os.Remove(temporary); !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(temporary); temporary != "" && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
@@ -83,7 +84,7 @@ func (p *producer) lookUpSequenceNumber(seq uint64) (r batchRecord, resolved, kn
 // recordApplied records that a new sequence number has been applied.
 func (p *producer) recordApplied(seq uint64, r batchRecord) {
 	if seq > p.lastContiguousSeq+1 {
-		at, _ := slices.BinarySearchFunc(p.outOfOrderBatches, seq, func(a outOfOrderRecord, seq uint64) int { return cmp.Compare(a.seq, seq) })
+		at := sort.Search(len(p.outOfOrderBatches), func(i int) bool { return p.outOfOrderBatches[i].seq >= seq })
 		p.outOfOrderBatches = slices.Insert(p.outOfOrderBatches, at, outOfOrderRecord{seq, r})
 		return
 	}
@@ -106,23 +107,23 @@ func (p *producer) advanceContiguousSeq(r batchRecord) {
 // countBatchesMissingIn returns how many batches are applied in p but not in o. o is the same
 // producer in another deduplication table, or nil if that table lacks it.
 func (p *producer) countBatchesMissingIn(o *producer) (missing uint64) {
-	if o == nil {
-		return p.lastContiguousSeq + uint64(len(p.outOfOrderBatches))
-	}
-	unknown := func(seq uint64) uint64 {
-		if _, resolved, _ := o.lookUpSequenceNumber(seq); resolved {
-			return 0
-		}
-		return 1
-	}
-	for seq := o.lastContiguousSeq + 1; seq <= p.lastContiguousSeq && seq <= o.lastContiguousSeq+WindowSize; seq++ {
-		missing += unknown(seq)
-	}
-	if p.lastContiguousSeq > o.lastContiguousSeq+WindowSize {
-		missing += p.lastContiguousSeq - o.lastContiguousSeq - WindowSize
-	}
+	o = cmp.Or(o, &producer{})
+	missing = o.countMissingUpTo(p.lastContiguousSeq)
 	for _, a := range p.outOfOrderBatches {
-		missing += unknown(a.seq)
+		if _, resolved, _ := o.lookUpSequenceNumber(a.seq); !resolved {
+			missing++
+		}
+	}
+	return missing
+}
+
+// countMissingUpTo returns how many sequence numbers up to last have not been applied.
+func (p *producer) countMissingUpTo(last uint64) uint64 {
+	missing := last - min(last, p.lastContiguousSeq)
+	for _, a := range p.outOfOrderBatches {
+		if a.seq <= last {
+			missing--
+		}
 	}
 	return missing
 }
@@ -221,6 +222,14 @@ func (t *Table) State(id ProducerID, clockMs int64) (ProducerState, bool) {
 		return p.state(), true
 	}
 	return ProducerState{}, false
+}
+
+// CountMissing returns how many of a producer's batches up to last are not known to be applied at clockMs.
+func (t *Table) CountMissing(id ProducerID, last uint64, clockMs int64) uint64 {
+	if p := t.producers[id]; p != nil && !p.isExpired(clockMs) {
+		return p.countMissingUpTo(last)
+	}
+	return last
 }
 
 // Each calls fn for the producers that have not expired at clockMs, in no order.
