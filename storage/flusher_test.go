@@ -2,11 +2,14 @@ package storage
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -142,5 +145,35 @@ func wantPremerged(t *testing.T, db *DB, deltas int) {
 	}
 	if n := mustQuery(t, db, window.Query{Metric: "m"}).Count(); n != uint64(deltas) {
 		t.Errorf("%d values, want %d", n, deltas)
+	}
+}
+
+// Each transaction of a delete and a rollup must leave a file that passes verification.
+func TestFlusher_MaintainsInValidSteps(t *testing.T) {
+	sm, f, file := newParts(t)
+	var deltas []Delta
+	for i := range 60 {
+		deltas = append(deltas, newDelta("m", fmt.Sprint(i%3), int64(i/3*10), 1))
+	}
+	sm.mustApply(t, batches(2, 1000, batch(1, 1, 0, deltas...)))
+	if _, err := f.writeHead(file, sm.freeze(nil), 0, nil); err != nil {
+		t.Fatal(err)
+	}
+	sm.mustApply(t, deletion(3, 600_000, "m", allTime, "1"))
+	counts, err := f.writeHead(file, sm.freeze(nil), 0, nil)
+	if err != nil || f.canMaintain() {
+		t.Fatalf("writeHead without a budget = %v, and canMaintain = %v, want nil and false", err, f.canMaintain())
+	}
+	steps, dropped := 0, counts.rowsDropped
+	for f.rowBudget = 1000; f.canMaintain(); steps++ {
+		counts, err := f.maintain(file, 5)
+		v := verifier{ctx: ctx, stopSignal: new(stopSignal)}
+		err = errors.Join(err, file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }))
+		if dropped += counts.rowsDropped; err != nil || len(v.Damaged) > 0 {
+			t.Fatalf("step %d: %v, damaged %v", steps, err, v.Damaged)
+		}
+	}
+	if steps < 10 || dropped != 20 || !f.isUpToDate(3, 0) {
+		t.Errorf("%d steps dropped %d rows, up to date: %v, want at least 10 steps, 20 rows and true", steps, dropped, f.isUpToDate(3, 0))
 	}
 }
