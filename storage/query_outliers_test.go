@@ -67,7 +67,13 @@ func (m *tierMachine) outliers(q window.Query) {
 	ids, parts, span := m.nodeSketches(q)
 	want := window.FindOutliers(o, testPrecision, ids, parts)
 	want.Metric, want.Asked, want.Span, want.Read, want.AppliedIndex = o.Metric, o.Span, span, o.Read, m.index
-	got.BucketsMerged = 0
+	byNode := o.Query
+	byNode.ByNode = true
+	answer, err := m.expectedResult(byNode)
+	if err != nil {
+		m.t.Fatalf("Outliers(%+v) succeeded, want %v", o, err)
+	}
+	want.Units, got.BucketsMerged = answer.Units, 0
 	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) { // compare as text, so that NaN equals NaN
 		m.t.Fatalf("Outliers(%+v) at clock %d, kept %v\n got %+v\nwant %+v", o, m.clockMs/1000, m.kept, got, want)
 	}
