@@ -65,7 +65,12 @@ func Migrate(ctx context.Context, dir, id string, log *slog.Logger) error {
 			return err
 		}
 	}
-	if err := removeTempFiles(StatePath(dir)); err != nil {
+	// Free disk space for the converted copy. Storage removes its own temporary files.
+	release, err := storage.Hold(StatePath(dir))
+	if err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
+	if err := errors.Join(RemoveReceivedSnapshots(GroupDir(dir)), release()); err != nil {
 		return err
 	}
 	if err := storage.Migrate(ctx, StatePath(dir), log); err != nil {
@@ -74,19 +79,13 @@ func Migrate(ctx context.Context, dir, id string, log *slog.Logger) error {
 	return nil
 }
 
-// removeTempFiles deletes the temporary files that a killed process left next to the state file:
-// received snapshots, and converted copies made by read-only commands.
-func removeTempFiles(state string) error {
-	release, err := storage.Hold(state)
-	if err != nil {
-		return fmt.Errorf("raftfsm: %w", err)
-	}
-	defer func() { _ = release() }() // nothing was written, so a failed unlock loses no data
-	dir := filepath.Dir(state)
-	files, err := os.ReadDir(dir)
+// RemoveReceivedSnapshots deletes the snapshots that a killed process has left in the GroupDir group.
+// The caller holds the lock on the state file.
+func RemoveReceivedSnapshots(group string) error {
+	files, err := os.ReadDir(group)
 	for _, f := range files {
-		if name := f.Name(); err == nil && (strings.HasPrefix(name, ReceivedSnapshotPrefix) || strings.HasSuffix(name, ".migrate")) {
-			err = os.Remove(filepath.Join(dir, name))
+		if strings.HasPrefix(f.Name(), ReceivedSnapshotPrefix) {
+			err = errors.Join(err, os.Remove(filepath.Join(group, f.Name())))
 		}
 	}
 	if err != nil {

@@ -59,14 +59,8 @@ type Store struct {
 // NewStore returns the store for dir, after removing the temporary files of interrupted
 // installs.
 func NewStore(dir string, db *storage.DB, hooks Hooks) (*Store, error) {
-	names, err := filepath.Glob(filepath.Join(dir, datadir.ReceivedSnapshotPrefix+"*"))
-	if err != nil {
-		return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
-	}
-	for _, name := range names {
-		if err := os.Remove(name); err != nil {
-			return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
-		}
+	if err := datadir.RemoveReceivedSnapshots(dir); err != nil {
+		return nil, err
 	}
 	return &Store{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), hooks: hooks}, nil
 }

@@ -106,3 +106,17 @@ func TestStore_ReceivingLeavesNoFile(t *testing.T) {
 		}
 	}
 }
+
+func TestNewStore_RemovesLeftoversWhateverThePath(t *testing.T) {
+	for _, name := range []string{"data", "data[1]", "data["} {
+		dir := filepath.Join(t.TempDir(), name)
+		must(t, os.Mkdir(dir, 0o700))
+		for _, file := range []string{"state.db", "install-9-1.tmp", "install-9-1.tmp.migrate"} {
+			must(t, os.WriteFile(filepath.Join(dir, file), nil, 0o600))
+		}
+		_, err := NewStore(dir, nil, Hooks{})
+		if files, _ := os.ReadDir(dir); err != nil || len(files) != 1 {
+			t.Errorf("NewStore in %s = %v and leaves %v, want only the state file", name, err, files)
+		}
+	}
+}
