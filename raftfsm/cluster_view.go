@@ -62,11 +62,13 @@ func (v *clusterView) currentAddress(s raft.Server) raft.ServerAddress {
 	return v.addresses.resolve(s.ID, s.Address)
 }
 
-func (v *clusterView) otherVoters() []raft.Server {
-	return slices.DeleteFunc(v.currentServers(), func(s raft.Server) bool { return s.Suffrage != raft.Voter || s.ID == v.localID })
+func (v *clusterView) voters() []raft.Server {
+	return slices.DeleteFunc(v.currentServers(), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 }
 
-func (v *clusterView) otherVoterCount() int { return len(v.otherVoters()) }
+func (v *clusterView) otherVoters() []raft.Server {
+	return slices.DeleteFunc(v.voters(), func(s raft.Server) bool { return s.ID == v.localID })
+}
 
 // otherVoterIDs returns the server IDs of the other voters, whose clocks count towards the median.
 func (v *clusterView) otherVoterIDs() []string {
@@ -78,10 +80,7 @@ func (v *clusterView) otherVoterIDs() []string {
 }
 
 // isVoter reports whether this member has a vote.
-func (v *clusterView) isVoter() bool {
-	s, ok := v.storedServer(v.localID)
-	return ok && s.Suffrage == raft.Voter
-}
+func (v *clusterView) isVoter() bool { return roster.Contains(v.voters(), v.localID) }
 
 // isMember reports whether the latest configuration includes this member.
 func (v *clusterView) isMember() bool { return roster.Contains(v.currentServers(), v.localID) }

@@ -56,7 +56,7 @@ func (n *Node) Clock() Clock {
 	s := n.db.Stats()
 	c := Clock{LogMs: s.ClockMs, ExpiryMs: s.ExpiryMs, Held: s.ClockHeld}
 	own := n.o.Now().UnixMilli()
-	if skew, _, ok := n.clock.skewFromMedian(n.otherVoterIDs()); ok && n.isActiveLeader() {
+	if skew, _, ok := n.clock.skewFromMedian(n.otherVoterIDs()); ok && n.IsLeader() {
 		c.QuorumMs, c.Known = own-skew.Milliseconds(), true
 	}
 	return c
@@ -72,7 +72,7 @@ const maxClockSetOffset = 10 * time.Minute
 // SetClock returns a *ClockError if toMs is not acceptable. Its other errors are the same as for
 // SetRetention.
 func (n *Node) SetClock(ctx context.Context, toMs int64) error {
-	if !n.isActiveLeader() || !n.isInitialised() {
+	if !n.IsLeader() || !n.isInitialised() {
 		return n.notLeaderError()
 	}
 	c := n.Clock()
@@ -155,7 +155,7 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	case <-ctx.Done():
 		return VerificationID{}, 0, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
-	if id, found, ok := n.verifier.latestResult(); ok && found.Phase.isRunning() && n.isActiveLeader() {
+	if id, found, ok := n.verifier.latestResult(); ok && found.Phase.isRunning() && n.IsLeader() {
 		return id, found.Index, nil
 	}
 	var id VerificationID

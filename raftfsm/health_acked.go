@@ -40,9 +40,6 @@ func (f *missingBatchTable) checkProducer(id storage.ProducerID, upTo uint64) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.ackedSeqByProducer == nil {
-		f.ackedSeqByProducer = make(map[storage.ProducerID]acknowledgedSeqReport)
-	}
 	if _, ok := f.ackedSeqByProducer[id]; !ok && len(f.ackedSeqByProducer) >= maxMissingProducers {
 		return
 	}

@@ -53,7 +53,7 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 	if err := n.commitAddresses(); err != nil && n.ctx.Err() == nil {
 		n.log.Info("new addresses not stored, will retry", "error", err)
 	}
-	servers := n.currentServers()
+	servers, voters := n.currentServers(), n.voters()
 	commit := n.raft.CommitIndex()
 	n.memberHealth.recordCommitIndex(commit)
 	n.pollMembers(servers)
@@ -62,8 +62,8 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 		// reported
 		n.proposer.RequestTick()
 	}
-	n.checkDiskSpace(servers)
-	n.checkDiskLatency(servers)
+	n.checkDiskSpace(voters)
+	n.checkDiskLatency(voters)
 	n.checkClockSkew()
 	if err := n.promoteNonvoter(commit); err != nil && n.ctx.Err() == nil {
 		n.log.Debug("promotion failed, will retry", "error", err)
@@ -86,19 +86,15 @@ const lowDiskAdvice = "free disk space there, or start the member with a lower -
 //
 // If too few voters have enough space to form a quorum, replication continues and the leader
 // rejects new values instead. Commands that free disk space must still pass through the log.
-func (n *Node) checkDiskSpace(servers []raft.Server) {
+func (n *Node) checkDiskSpace(voters []raft.Server) {
 	first, err := n.logStore.FirstIndex()
 	if err != nil {
 		return // logStore stops the process when it cannot read the log
 	}
 	short := make(map[raft.ServerID]string)
 	var shortages []string
-	voters, withSpace := 0, 0
-	for _, s := range servers {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		voters++
+	withSpace := 0
+	for _, s := range voters {
 		h, responding := n.memberHealth.healthOf(s.ID)
 		if s.ID == n.localID {
 			h.Heartbeat, responding = n.HandleHeartbeat(), true
@@ -119,7 +115,7 @@ func (n *Node) checkDiskSpace(servers []raft.Server) {
 		}
 	}
 	var full error
-	if len(short) > 0 && withSpace < voters/2+1 {
+	if len(short) > 0 && withSpace < len(voters)/2+1 {
 		full = fmt.Errorf("%w: %s; %s", ErrDiskFull, strings.Join(shortages, ", "), lowDiskAdvice)
 	}
 	if n.memberHealth.setLowDisk(short, full) {
@@ -141,16 +137,12 @@ const (
 
 // checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
 // quorum.
-func (n *Node) checkDiskLatency(servers []raft.Server) {
+func (n *Node) checkDiskLatency(voters []raft.Server) {
 	own := n.logStore.AppendLatency()
-	voters, faster := 0, 0
+	faster := 0
 	var fastest raft.ServerID
 	least := own / minSpeedup
-	for _, s := range servers {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		voters++
+	for _, s := range voters {
 		h, responding := n.memberHealth.healthOf(s.ID)
 		if !responding || h.DiskStalled || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
 			continue
@@ -160,7 +152,7 @@ func (n *Node) checkDiskLatency(servers []raft.Server) {
 			fastest, least = s.ID, h.AppendTakes
 		}
 	}
-	if own < slowAppendThreshold || faster < voters/2+1 {
+	if own < slowAppendThreshold || faster < len(voters)/2+1 {
 		return
 	}
 	id := roster.MemberID(fastest)

@@ -1,7 +1,6 @@
 package raftfsm
 
 import (
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -45,8 +44,7 @@ type eventCounters struct {
 	committedEntryCount, committedBatchCount, committedBytes atomic.Uint64
 	snapshotsTaken, snapshotsInstalled                       atomic.Uint64
 
-	mu             sync.Mutex
-	lastSeenLeader raft.ServerID
+	lastSeenLeader atomic.Value // a raft.ServerID
 }
 
 // observe counts elections and leader changes. Raft calls it from its own goroutines.
@@ -60,10 +58,7 @@ func (c *eventCounters) observe(data any) {
 			c.electionsWon.Add(1)
 		}
 	case raft.LeaderObservation:
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if o.LeaderID != "" && o.LeaderID != c.lastSeenLeader {
-			c.lastSeenLeader = o.LeaderID
+		if o.LeaderID != "" && c.lastSeenLeader.Swap(o.LeaderID) != o.LeaderID {
 			c.leaderChanges.Add(1)
 		}
 	}

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -59,7 +60,7 @@ func (n *Node) Status() Status {
 	leaderID, leaderAddr := n.Leader()
 	s := Status{
 		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.id, UUID: n.uuid, Address: n.o.Address,
-		LeaderID: leaderID, LeaderAddress: leaderAddr, State: raftStateName(n.raft.State()),
+		LeaderID: leaderID, LeaderAddress: leaderAddr, State: strings.ToLower(n.raft.State().String()),
 		// Raft's commit index is 0 after a restart, so report at least the applied index.
 		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()),
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
@@ -88,19 +89,6 @@ func (n *Node) Status() Status {
 		}
 	}
 	return s
-}
-
-func raftStateName(s raft.RaftState) string {
-	switch s {
-	case raft.Leader:
-		return "leader"
-	case raft.Candidate:
-		return "candidate"
-	case raft.Shutdown:
-		return "shutdown"
-	default:
-		return "follower"
-	}
 }
 
 // Stats returns the current statistics. It does not block.

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -10,12 +11,13 @@ import (
 
 // memberHealthTable holds the results of this member's health checks of its peers.
 type memberHealthTable struct {
+	clockSkewed atomic.Bool // this leader's wall clock is more than maxLeaderClockSkew off the median
+
 	mu                 sync.Mutex // guards the fields below
 	healthByID         map[raft.ServerID]peerHealth
 	commitIndexHistory []commitIndexSample      // recent commit indices of this term, oldest first
 	lowDiskMessages    map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
 	diskFullErr        error                    // error for writes while no quorum has disk space; otherwise nil
-	clockSkewed        bool                     // this leader's wall clock is more than maxLeaderClockSkew off the median
 }
 
 // peerHealth holds a member's last response to a health check, and counts the checks that have
@@ -88,7 +90,8 @@ func (t *memberHealthTable) reset() {
 		// changes.
 		t.healthByID[id] = peerHealth{roundTrip: h.roundTrip}
 	}
-	t.commitIndexHistory, t.lowDiskMessages, t.diskFullErr, t.clockSkewed = nil, nil, nil, false
+	t.commitIndexHistory, t.lowDiskMessages, t.diskFullErr = nil, nil, nil
+	t.clockSkewed.Store(false)
 }
 
 // maxApplyLag is how long a voter may take to apply a committed entry before the alarm "behind" is
@@ -163,50 +166,14 @@ func (t *memberHealthTable) isReplicationSuspended(id raft.ServerID) bool {
 	return t.diskFullErr == nil && t.lowDiskMessages[id] != ""
 }
 
-func (t *memberHealthTable) isClockSkewed() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.clockSkewed
-}
+func (t *memberHealthTable) isClockSkewed() bool { return t.clockSkewed.Load() }
 
 func (t *memberHealthTable) setClockSkewed(skewed bool) (changed bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	changed = t.clockSkewed != skewed
-	t.clockSkewed = skewed
-	return changed
+	return t.clockSkewed.Swap(skewed) != skewed
 }
 
-// outdatedPeerSet records the members that need a snapshot and are too old to read it.
-type outdatedPeerSet struct {
-	mu           sync.Mutex               // guards termByMember
-	termByMember map[raft.ServerID]uint64 // term in which this leader found each member to be too old
-}
-
-// add records that a member was found too old in the given term, and reports whether the record is
-// new.
-func (w *outdatedPeerSet) add(id raft.ServerID, term uint64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.termByMember[id] >= term {
-		return false
-	}
-	if w.termByMember == nil {
-		w.termByMember = make(map[raft.ServerID]uint64)
-	}
-	w.termByMember[id] = term
-	return true
-}
-
-func (w *outdatedPeerSet) remove(id raft.ServerID) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	delete(w.termByMember, id)
-}
-
-func (w *outdatedPeerSet) has(id raft.ServerID, term uint64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	found, ok := w.termByMember[id]
-	return ok && found == term
+// peerInTerm is the key for a fact about a peer that holds for one term.
+type peerInTerm struct {
+	id   raft.ServerID
+	term uint64
 }

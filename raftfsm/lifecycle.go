@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -102,7 +103,7 @@ func (n *Node) buildParts() (err error) {
 	n.divergence = divergenceDetector{
 		id: n.id, log: n.log, db: n.db, logStore: n.logStore, disconnect: n.disconnect, alarmTextByMember: make(map[raft.ServerID]string),
 	}
-	n.missingBatches = missingBatchTable{db: n.db, log: n.log}
+	n.missingBatches = missingBatchTable{db: n.db, log: n.log, ackedSeqByProducer: make(map[storage.ProducerID]acknowledgedSeqReport)}
 	n.readIndexBatcher = readIndexBatcher{goroutines: &n.goroutinesUsingRaft, confirm: n.confirmReadIndex}
 	n.commandCache = commandCache{clockMs: n.db.ClockMs, recordingStartedAt: time.Now()}
 	n.fsm = &fsm{
@@ -124,13 +125,10 @@ func (n *Node) storageOptions() storage.Options {
 	so := n.o.Storage
 	so.DiskLow = n.isDiskTooFullToBuildTotals
 	so.OnFatal = n.stopProcess
-	if so.Logger == nil {
-		so.Logger = n.o.Logger
-	}
+	so.Logger = cmp.Or(so.Logger, n.o.Logger)
 	if so.Stagger == 0 && so.FlushEvery >= 0 {
 		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
-		every := so.FlushEvery
-		setDefault(&every, 5*time.Second)
+		every := cmp.Or(so.FlushEvery, 5*time.Second)
 		so.Stagger = time.Duration(crc32.ChecksumIEEE([]byte(n.o.Address))) % every
 	}
 	return so
@@ -291,7 +289,7 @@ func (n *Node) onApplied(configuration bool) {
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.stopOnce.Do(func() {
 		n.closing.Store(true)
-		if n.raft.State() == raft.Leader && n.otherVoterCount() > 0 {
+		if n.raft.State() == raft.Leader && len(n.otherVoters()) > 0 {
 			if err := n.Transfer(ctx, ""); err != nil {
 				n.log.Warn("leadership transfer failed", "error", err)
 			}

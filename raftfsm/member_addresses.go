@@ -58,7 +58,7 @@ func (n *Node) discoverAddresses() {
 			}
 		case n.hasLeader():
 			n.addresses.reset()
-		case n.otherVoterCount() > 0:
+		case len(n.otherVoters()) > 0:
 			rounds = make(map[discoveredPeerAddress]int)
 			seen := n.peersWithConfirmedAddress(n.sendHelloToPeers())
 			for _, s := range seen {

@@ -52,7 +52,7 @@ func (n *Node) attemptJoin(startedEmpty bool) string {
 		return n.attemptJoinWithEmptyDir()
 	}
 	if s, ok := n.storedServer(n.localID); ok {
-		if string(s.Address) == n.o.Address || n.otherVoterCount() == 0 {
+		if string(s.Address) == n.o.Address || len(n.otherVoters()) == 0 {
 			// Nothing is left to do. The configured address is correct, or this member is the only
 			// voter and will correct the address as leader.
 			return ""
@@ -106,7 +106,7 @@ func (n *Node) attemptJoinWithEmptyDir() string {
 // reasonNotToBootstrap returns "" if this member may bootstrap the cluster now. Otherwise it
 // describes the condition to wait for.
 func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
-	ours, replies := sortedCopy(n.o.Join), n.repliesFromOthers(byAddress)
+	ours, replies := slices.Sorted(slices.Values(n.o.Join)), n.repliesFromOthers(byAddress)
 	for _, r := range replies {
 		switch {
 		case !r.Empty:
@@ -115,7 +115,7 @@ func (n *Node) reasonNotToBootstrap(byAddress map[string]Hello) string {
 			return fmt.Sprintf("another id: the member at %s is called %q too", r.Address, r.ID)
 		case r.Precision != n.o.Precision:
 			return fmt.Sprintf("the same precision everywhere: %d at %s, %d here", r.Precision, r.Address, n.o.Precision)
-		case r.BootstrapExpect != n.o.BootstrapExpect || !slices.Equal(sortedCopy(r.JoinList), ours):
+		case r.BootstrapExpect != n.o.BootstrapExpect || !slices.Equal(slices.Sorted(slices.Values(r.JoinList)), ours):
 			return fmt.Sprintf("the same join list and bootstrap-expect everywhere: the member at %s has %d of %s", r.Address, r.BootstrapExpect, strings.Join(r.JoinList, ","))
 		}
 	}
@@ -137,7 +137,7 @@ func (n *Node) checkJoinList(replies map[string]Hello) string {
 	var silent []string
 	listed := make(map[string]string) // maps the UUID of each server that replied to its address in the join list
 	self := false
-	for _, addr := range sortedCopy(n.o.Join) {
+	for _, addr := range slices.Sorted(slices.Values(n.o.Join)) {
 		r, responded := replies[addr]
 		if addr == n.o.Address {
 			r, responded = n.newHello(), true
@@ -158,12 +158,6 @@ func (n *Node) checkJoinList(replies map[string]Hello) string {
 		return fmt.Sprintf("a cluster to join: the address %s of this member is not in its own join list, so it does not form one", n.o.Address)
 	}
 	return ""
-}
-
-func sortedCopy(list []string) []string {
-	c := slices.Clone(list)
-	slices.Sort(c)
-	return c
 }
 
 // bootstrapCluster creates a single-member cluster. It returns a text for the status that names the
@@ -294,7 +288,7 @@ func (n *Node) signalIfReady() {
 	if !n.hasLeader() || !n.isInitialised() || !n.isVoter() {
 		return
 	}
-	if n.bootstrapped.Load() && n.otherVoterCount()+1 < n.o.BootstrapExpect {
+	if n.bootstrapped.Load() && len(n.otherVoters())+1 < n.o.BootstrapExpect {
 		return
 	}
 	n.readyOnce.Do(func() { close(n.ready) })

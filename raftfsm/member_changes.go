@@ -93,12 +93,10 @@ func (n *Node) admitMemberWithRetries(ctx context.Context, j Join) error {
 		if !errors.Is(err, errInvitationPending) || try == maxAdmitAttempts {
 			return err
 		}
-		select {
-		case <-time.After(joinRetryInterval):
-		case <-ctx.Done():
+		if ended := n.pause(ctx, joinRetryInterval, nil); errors.Is(ended, ErrClosed) {
+			return ended
+		} else if ended != nil {
 			return err
-		case <-n.ctx.Done():
-			return ErrClosed
 		}
 	}
 }

@@ -29,15 +29,8 @@ const (
 
 // stopWhenEvicted stops the process once the cluster has continued without this member.
 func (n *Node) stopWhenEvicted() {
-	ticker := time.NewTicker(evictionCheckInterval)
-	defer ticker.Stop()
 	began := time.Now()
-	for {
-		select {
-		case <-n.ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for n.pause(n.ctx, evictionCheckInterval-time.Since(began)%evictionCheckInterval, nil) == nil {
 		lastContact := n.raft.LastContact()
 		if lastContact.Before(began) {
 			lastContact = began
@@ -69,7 +62,7 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		return nil
 	}
 	contacted := make(map[string]bool)
-	for _, r := range n.sendHelloToOthers(addrs) {
+	for _, r := range n.repliesFromOthers(n.sendHellos(addrs, n.newHello())) {
 		if r.LeaderAddress == "" || r.LeaderAddress == n.o.Address || r.ClusterID != n.ClusterID() || contacted[r.LeaderAddress] {
 			continue
 		}

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -236,22 +237,6 @@ func (n *Node) CheckMetric(metric string) error {
 	return n.checkMembersSupportEntryKind(extendedMetric)
 }
 
-// checkBatchMetricFormats returns a *FormatError if a metric in the batches may not enter the log
-// until all members are upgraded; see CheckMetric.
-func (n *Node) checkBatchMetricFormats(batches []storage.Batch) error {
-	if n.FormatEnabled(extendedMetric.minFormat) {
-		return nil
-	}
-	for i := range batches {
-		for j := range batches[i].Deltas {
-			if err := n.CheckMetric(batches[i].Deltas[j].Metric); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
 // layeredSketch requires cluster format 3 for log entries that contain a layered sketch. Some
 // stream checkpoints have the same requirement; see stream.NeedsFormat3.
 var layeredSketch = formatGatedEntryKind{"layered_sketch", storage.ClusterFormat3}
@@ -279,30 +264,34 @@ func (n *Node) CheckCheckpoint(checkpoint []byte) error {
 	return n.checkMembersSupportEntryKind(layeredSketch)
 }
 
-// checkBatchSketchFormats returns a *FormatError if a delta is a layered sketch and some member is
-// too old to read it. Batch.Sums needs no check, because its sketches are merged from the same
-// deltas.
-func (n *Node) checkBatchSketchFormats(batches []storage.Batch) error {
-	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayeredSketch(b.Deltas) }) {
+// checkBatchFormats returns the first error of CheckMetric for the batches, or else of CheckSketch.
+// Batch.Sums needs no check, because its sketches are merged from the same deltas.
+func (n *Node) checkBatchFormats(batches []storage.Batch) (sketchErr error) {
+	if n.FormatEnabled(max(extendedMetric.minFormat, layeredSketch.minFormat)) {
 		return nil
 	}
-	return n.checkMembersSupportEntryKind(layeredSketch)
+	for i := range batches {
+		for _, d := range batches[i].Deltas {
+			if err := n.CheckMetric(d.Metric); err != nil {
+				return err
+			}
+			sketchErr = cmp.Or(sketchErr, n.CheckSketch(d.Sketch))
+		}
+	}
+	return sketchErr
 }
 
 // checkStreamSketchFormats returns a *FormatError if a delta or checkpoint in list needs cluster
 // format 3 and not all members are upgraded yet.
 func (n *Node) checkStreamSketchFormats(list []storage.Marked) error {
 	needsLayers := func(m storage.Marked) bool {
-		return hasLayeredSketch(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.NeedsFormat3(c.Value) })
+		return slices.ContainsFunc(m.Deltas, func(d storage.Delta) bool { return isLayeredSketch(d.Sketch) }) ||
+			slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.NeedsFormat3(c.Value) })
 	}
 	if n.FormatEnabled(layeredSketch.minFormat) || !slices.ContainsFunc(list, needsLayers) {
 		return nil
 	}
 	return n.checkMembersSupportEntryKind(layeredSketch)
-}
-
-func hasLayeredSketch(deltas []storage.Delta) bool {
-	return slices.ContainsFunc(deltas, func(d storage.Delta) bool { return isLayeredSketch(d.Sketch) })
 }
 
 // isLayeredSketch reports whether encoded is a layered sketch. It is false for invalid input.
@@ -317,7 +306,8 @@ const snapshotFormat = storage.ClusterFormat5
 // needsUpgrade reports whether a member needs a snapshot from this leader but is too old to read
 // it.
 func (n *Node) needsUpgrade(id raft.ServerID) bool {
-	return n.peersTooOldForSnapshot.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
+	_, tooOld := n.peersTooOldForSnapshot.Load(peerInTerm{id, n.raft.CurrentTerm()})
+	return tooOld && !n.FormatEnabled(snapshotFormat)
 }
 
 // The rest of this file supports upgrades from versions 0.1.0 and 0.2.0, which predate cluster

@@ -50,14 +50,9 @@ func (n *Node) newHello() Hello {
 	return Hello{
 		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
 		ID: n.id, UUID: n.uuid, Address: n.o.Address,
-		ClusterID: n.ClusterID(), Empty: n.hasEmptyDataDir(), LeaderAddress: string(addr),
+		ClusterID: n.ClusterID(), Empty: n.raft.LastIndex() == 0 && n.ClusterID() == "", LeaderAddress: string(addr),
 		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
 	}
-}
-
-// hasEmptyDataDir reports whether the directory has no log and is not bound to a cluster.
-func (n *Node) hasEmptyDataDir() bool {
-	return n.raft.LastIndex() == 0 && n.ClusterID() == ""
 }
 
 // sendHellos sends the Hello me to all addresses concurrently, and returns the replies keyed by
@@ -85,11 +80,6 @@ func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	}
 	wg.Wait()
 	return replies
-}
-
-// sendHelloToOthers sends a Hello to each address and returns the replies of other servers.
-func (n *Node) sendHelloToOthers(addrs []string) []Hello {
-	return n.repliesFromOthers(n.sendHellos(addrs, n.newHello()))
 }
 
 // repliesFromOthers returns the replies sorted by advertised address. It omits this member's own

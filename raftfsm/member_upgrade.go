@@ -25,7 +25,7 @@ const formatPollInterval = 500 * time.Millisecond
 func (n *Node) upgradeFormatLoop() {
 	for !n.FormatEnabled(storage.LatestClusterFormat()) {
 		changed := n.stateChanged.wait()
-		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.isActiveLeader() {
+		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.IsLeader() {
 			if err := n.raiseClusterFormat(); err != nil && n.ctx.Err() == nil {
 				n.log.Info("cluster format not enabled, will retry", "error", err)
 			}
@@ -136,11 +136,12 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	case err != nil:
 		return false
 	case n.canInstallOurSnapshots(h.Formats):
-		n.peersTooOldForSnapshot.remove(s.ID)
+		n.peersTooOldForSnapshot.Delete(peerInTerm{s.ID, term})
 		return true
-	case n.peersTooOldForSnapshot.add(s.ID, term):
-		id := roster.MemberID(s.ID)
-		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", h.Version)
+	}
+	if _, logged := n.peersTooOldForSnapshot.LoadOrStore(peerInTerm{s.ID, term}, nil); !logged {
+		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it",
+			"id", roster.MemberID(s.ID), "address", string(s.Address), "version", h.Version)
 	}
 	return false
 }

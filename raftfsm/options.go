@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -204,17 +205,15 @@ func (o Options) validateAndSetDefaults() (Options, error) {
 }
 
 func (o Options) withDefaults() Options {
-	setDefault(&o.TimeoutScale, DefaultTimeoutScale)
-	setDefault(&o.SnapshotEntries, DefaultSnapshotEntries)
-	setDefault(&o.SnapshotBytes, DefaultSnapshotBytes)
-	setDefault(&o.TrailingLogs, DefaultTrailingLogs)
-	setDefault(&o.SnapshotInterval, DefaultSnapshotInterval)
-	setDefault(&o.sharedEntryBytes, proposer.DefaultSharedEntryBytes)
-	setDefault(&o.HoldLog, DefaultHoldLog)
-	setDefault(&o.maxUnappliedBytes, defaultMaxUnappliedBytes)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.TimeoutScale = cmp.Or(o.TimeoutScale, DefaultTimeoutScale)
+	o.SnapshotEntries = cmp.Or(o.SnapshotEntries, DefaultSnapshotEntries)
+	o.SnapshotBytes = cmp.Or(o.SnapshotBytes, DefaultSnapshotBytes)
+	o.TrailingLogs = cmp.Or(o.TrailingLogs, DefaultTrailingLogs)
+	o.SnapshotInterval = cmp.Or(o.SnapshotInterval, DefaultSnapshotInterval)
+	o.sharedEntryBytes = cmp.Or(o.sharedEntryBytes, proposer.DefaultSharedEntryBytes)
+	o.HoldLog = cmp.Or(o.HoldLog, DefaultHoldLog)
+	o.maxUnappliedBytes = cmp.Or(o.maxUnappliedBytes, defaultMaxUnappliedBytes)
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.freeDiskBytes == nil {
 		o.freeDiskBytes = freeDiskBytes
 	}
@@ -242,20 +241,11 @@ func (o Options) maxRoundTrip() time.Duration {
 	return time.Duration(float64(RoundTrip) * o.TimeoutScale).Round(time.Millisecond)
 }
 
-func setDefault[T comparable](v *T, d T) {
-	var zero T
-	if *v == zero {
-		*v = d
-	}
-}
-
 // normaliseJoinAddresses drops empty and repeated addresses and keeps the order.
 func normaliseJoinAddresses(addrs []string) []string {
-	seen := make(map[string]bool, len(addrs))
 	var list []string
 	for _, a := range addrs {
-		if a = strings.TrimSpace(a); a != "" && !seen[a] {
-			seen[a] = true
+		if a = strings.TrimSpace(a); a != "" && !slices.Contains(list, a) {
 			list = append(list, a)
 		}
 	}

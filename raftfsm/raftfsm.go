@@ -116,7 +116,7 @@ type membership struct {
 	peerFormats            atomic.Pointer[supportedFormatsByMember] // formats that the peers support; updated only during an upgrade
 	membershipChangeSem    chan struct{}                            // semaphore for changes of membership; see lockMembershipChanges
 	divergence             divergenceDetector
-	peersTooOldForSnapshot outdatedPeerSet
+	peersTooOldForSnapshot sync.Map // set of peerInTerm; see needsUpgrade
 	// migrationDiskRequirement is nil unless this member lacked the disk space to convert the
 	// leader's last snapshot to the current file layout; see migrateSnapshot.
 	migrationDiskRequirement atomic.Pointer[migrationDiskRequirement]
@@ -181,12 +181,7 @@ func (n *Node) Leader() (id, address string) {
 func (n *Node) Changed() <-chan struct{} { return n.stateChanged.wait() }
 
 // IsLeader reports whether this member considers itself the leader and its disk is not stalled.
-func (n *Node) IsLeader() bool { return n.isActiveLeader() }
-
-// isActiveLeader reports whether this member is the leader and its disk is not stalled.
-func (n *Node) isActiveLeader() bool {
-	return n.raft.State() == raft.Leader && !n.logStore.IsAppendStalled()
-}
+func (n *Node) IsLeader() bool { return n.raft.State() == raft.Leader && !n.logStore.IsAppendStalled() }
 
 // notLeaderError returns the error for an operation that needs the leader: a NotLeaderError, or
 // ErrClosed during shutdown.

@@ -60,42 +60,38 @@ func (vf *verifier) beginVerification(id VerificationID, index uint64) {
 	}
 	vf.latest = v
 	vf.mu.Unlock()
+	finish := func(err error) {
+		if err != nil {
+			vf.updateResult(v, func(m *MemberVerification) { m.Phase, m.Error = PhaseFailed, err.Error() })
+		}
+		cancel()
+	}
 	pin, err := vf.db.Pin(ctx)
 	if err == nil && pin.Index() != index {
 		pin.Close()
 		err = fmt.Errorf("raftfsm: cannot verify the state as of the Verify entry: the state is at index %d instead", pin.Index())
 	}
 	if err != nil {
-		vf.updateResult(v, markFailedWith(err))
-		cancel()
+		finish(err)
 		return
 	}
 	vf.log.Info("verification begins", "verification", id.String(), "index", index)
-	started := vf.goroutinesUsingRaft.start(func() {
-		defer cancel()
-		vf.runVerification(ctx, v, pin)
-	})
-	if !started { // the member is shutting down
+	if !vf.goroutinesUsingRaft.start(func() { finish(vf.runVerification(ctx, v, pin)) }) { // the member is shutting down
 		cancel()
 		pin.Close()
 	}
 }
 
-func markFailedWith(err error) func(*MemberVerification) {
-	return func(m *MemberVerification) { m.Phase, m.Error = PhaseFailed, err.Error() }
-}
-
 // runVerification performs this member's part of a verification. It hashes the state as of the
 // Verify entry, which it reads through pin. Then it checks the state file for corruption.
-func (vf *verifier) runVerification(ctx context.Context, v *verification, pin *storage.Pin) {
+func (vf *verifier) runVerification(ctx context.Context, v *verification, pin *storage.Pin) error {
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
 		vf.updateResult(v, func(m *MemberVerification) { m.Rows = rows })
 	})
 	pin.Close()
 	var damaged *storage.DamagedError
 	if err != nil && !errors.As(err, &damaged) {
-		vf.updateResult(v, markFailedWith(err))
-		return
+		return err
 	}
 	vf.updateResult(v, func(m *MemberVerification) {
 		m.Phase, m.Rows = PhaseChecking, rows
@@ -109,8 +105,7 @@ func (vf *verifier) runVerification(ctx context.Context, v *verification, pin *s
 		vf.updateResult(v, func(m *MemberVerification) { m.Records = records })
 	})
 	if err != nil {
-		vf.updateResult(v, markFailedWith(err))
-		return
+		return err
 	}
 	if damaged != nil && len(report.Damaged) == 0 {
 		report.Damaged = append(report.Damaged, damaged)
@@ -124,7 +119,9 @@ func (vf *verifier) runVerification(ctx context.Context, v *verification, pin *s
 	for _, d := range report.Damaged {
 		vf.log.Error("damaged record", "verification", v.id.String(), "error", d)
 	}
-	vf.log.Info("verification done", "verification", v.id.String(), "rows", rows, "records", report.Records, "damaged", len(report.Damaged)+report.More)
+	vf.log.Info("verification done", "verification", v.id.String(), "rows", rows, "records", report.Records,
+		"damaged", len(report.Damaged)+report.More)
+	return nil
 }
 
 func (vf *verifier) updateResult(v *verification, change func(*MemberVerification)) {

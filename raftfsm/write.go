@@ -28,10 +28,7 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 	if err := n.Admits(); err != nil || len(batches) == 0 {
 		return nil, err
 	}
-	if err := n.checkBatchMetricFormats(batches); err != nil {
-		return nil, err
-	}
-	if err := n.checkBatchSketchFormats(batches); err != nil {
+	if err := n.checkBatchFormats(batches); err != nil {
 		return nil, err
 	}
 	payload, err := codec.BatchPayload(batches)
@@ -84,7 +81,7 @@ func (n *Node) Admits() error {
 	switch {
 	case n.closing.Load():
 		return ErrClosed
-	case !n.isActiveLeader() || !n.isInitialised():
+	case !n.IsLeader() || !n.isInitialised():
 		return n.notLeaderError()
 	case full != nil:
 		return full

@@ -180,9 +180,7 @@ func (t *Transport) sendCommitIndexLocked(id raft.ServerID, p *followerState) {
 				t.recordAcceptedRequest(id, &req)
 			}
 		}
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		p.commitIndexInFlight = false
+		t.updateFollower(id, func(p *followerState) { p.commitIndexInFlight = false })
 	})
 }
 
