@@ -8,8 +8,6 @@ package hclogslog
 import (
 	"context"
 	"fmt"
-	"io"
-	"log"
 	"log/slog"
 	"time"
 
@@ -18,11 +16,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/throttle"
 )
 
-// slogAdapter implements hclog.Logger. Derived loggers share one rate limiter.
+// slogAdapter implements the methods of hclog.Logger that Raft calls. Derived loggers share one rate
+// limiter.
 type slogAdapter struct {
+	hclog.Logger // a null logger, for the other methods
+
 	log         *slog.Logger
-	name        string
-	impliedArgs []any
 	rateLimiter *throttle.Limiter[string] // Raft's messages are constants, so there are few keys
 }
 
@@ -31,7 +30,7 @@ const repeatInterval = 10 * time.Second
 
 // New returns a logger that writes to l and adds the attribute from=name.
 func New(l *slog.Logger, name string) hclog.Logger {
-	return &slogAdapter{log: l.With("from", name), name: name, rateLimiter: new(throttle.Limiter[string])}
+	return &slogAdapter{Logger: hclog.NewNullLogger(), log: l.With("from", name), rateLimiter: new(throttle.Limiter[string])}
 }
 
 func slogLevel(level hclog.Level) slog.Level {
@@ -85,51 +84,6 @@ func (a *slogAdapter) Info(msg string, args ...any)  { a.Log(hclog.Info, msg, ar
 func (a *slogAdapter) Warn(msg string, args ...any)  { a.Log(hclog.Warn, msg, args...) }
 func (a *slogAdapter) Error(msg string, args ...any) { a.Log(hclog.Error, msg, args...) }
 
-func (a *slogAdapter) isEnabled(level hclog.Level) bool {
-	return a.log.Enabled(context.Background(), slogLevel(level))
-}
-
-func (a *slogAdapter) IsTrace() bool { return a.isEnabled(hclog.Trace) }
-func (a *slogAdapter) IsDebug() bool { return a.isEnabled(hclog.Debug) }
-func (a *slogAdapter) IsInfo() bool  { return a.isEnabled(hclog.Info) }
-func (a *slogAdapter) IsWarn() bool  { return a.isEnabled(hclog.Warn) }
-func (a *slogAdapter) IsError() bool { return a.isEnabled(hclog.Error) }
-
-func (a *slogAdapter) ImpliedArgs() []any { return a.impliedArgs }
-func (a *slogAdapter) Name() string       { return a.name }
-
 func (a *slogAdapter) With(args ...any) hclog.Logger {
-	implied := append(append([]any(nil), a.impliedArgs...), args...)
-	return &slogAdapter{log: a.log.With(formatArgs(args)...), name: a.name, impliedArgs: implied, rateLimiter: a.rateLimiter}
-}
-
-func (a *slogAdapter) Named(name string) hclog.Logger {
-	if a.name != "" {
-		name = a.name + "." + name
-	}
-	return a.ResetNamed(name)
-}
-
-func (a *slogAdapter) ResetNamed(name string) hclog.Logger {
-	return &slogAdapter{log: a.log, name: name, impliedArgs: a.impliedArgs, rateLimiter: a.rateLimiter}
-}
-
-// SetLevel does nothing, because the slog handler determines the level.
-func (a *slogAdapter) SetLevel(hclog.Level) {}
-
-func (a *slogAdapter) GetLevel() hclog.Level {
-	for _, level := range []hclog.Level{hclog.Trace, hclog.Info} {
-		if a.isEnabled(level) {
-			return level
-		}
-	}
-	return hclog.Error
-}
-
-func (a *slogAdapter) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return slog.NewLogLogger(a.log.Handler(), slog.LevelInfo)
-}
-
-func (a *slogAdapter) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
-	return slog.NewLogLogger(a.log.Handler(), slog.LevelInfo).Writer()
+	return &slogAdapter{Logger: a.Logger, log: a.log.With(formatArgs(args)...), rateLimiter: a.rateLimiter}
 }

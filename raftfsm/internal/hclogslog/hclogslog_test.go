@@ -43,20 +43,10 @@ func TestLogger_MapsLevelsAndLimitsRepeats(t *testing.T) {
 		if got := lines(); len(got) != 1 {
 			t.Errorf("after %v: %v, want the error again", repeatInterval, got)
 		}
-		if l.IsDebug() || !l.IsError() || l.GetLevel() != hclog.Error {
-			t.Errorf("at info: debug %v, error %v, level %v", l.IsDebug(), l.IsError(), l.GetLevel())
-		}
 		level.Set(slog.LevelDebug)
-		l.Named("fsm").With("term", 7).Info("now they are")
+		l.With("term", 7).Info("now they are")
 		if got := lines(); len(got) != 1 || got[0]["level"] != "DEBUG" || got[0]["term"] != 7.0 {
 			t.Errorf("at debug: %v", got)
-		}
-		if l.GetLevel() != hclog.Info {
-			t.Errorf("level %v at debug, want info", l.GetLevel())
-		}
-		l.StandardLogger(nil).Print("by way of log")
-		if got := lines(); len(got) != 1 || got[0]["msg"] != "by way of log" {
-			t.Errorf("through package log: %v", got)
 		}
 	})
 }
