@@ -42,7 +42,7 @@ func TestImports_PointOneWay(t *testing.T) {
 			}
 		}
 	}
-	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm", "raftfsm/internal/raftlog", "client/spool")
+	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm/internal/logstore", "raftfsm/internal/raftlog", "client/spool")
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
 	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest",
