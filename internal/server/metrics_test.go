@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	dto "github.com/prometheus/client_model/go"
 
@@ -63,15 +65,7 @@ func TestMetrics_MatchTheDocumentation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var table strings.Builder
-		table.WriteString("| name | type | labels | what |\n| --- | --- | --- | --- |\n")
-		for _, f := range families {
-			if !strings.HasPrefix(f.GetName(), "dmt_") {
-				continue // skip the metrics of the Go runtime and the process
-			}
-			kind := strings.ToLower(f.GetType().String())
-			fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.GetName(), kind, strings.Join(labelNames(f), ", "), f.GetHelp())
-		}
+		table := metricsTable(t, server.MetricsGatherer(leader).(prometheus.Collector), families)
 		b, err := os.ReadFile(metricsFile)
 		if err != nil {
 			t.Fatal(err)
@@ -83,28 +77,49 @@ func TestMetrics_MatchTheDocumentation(t *testing.T) {
 			t.Fatalf("%s has no table", metricsFile)
 		}
 		if *update {
-			if err := os.WriteFile(metricsFile, []byte(before+begin+table.String()+end+after), 0o644); err != nil {
+			if err := os.WriteFile(metricsFile, []byte(before+begin+table+end+after), 0o644); err != nil {
 				t.Fatal(err)
 			}
 			return
 		}
-		if listed != table.String() {
-			t.Errorf("%s lists\n%s\nthe server exports\n%s\nrun go test ./internal/server -run TestMetrics_ -update", metricsFile, listed, table.String())
+		if listed != table {
+			t.Errorf("%s lists\n%s\nthe server exports\n%s\nrun go test ./internal/server -run TestMetrics_ -update", metricsFile, listed, table)
 		}
 	})
 }
 
-func labelNames(f *dto.MetricFamily) []string {
-	var names []string
-	for _, m := range f.GetMetric() {
-		for _, l := range m.GetLabel() {
-			if !slices.Contains(names, l.GetName()) {
-				names = append(names, l.GetName())
-			}
+// metricsTable lists all registered metrics of dmt, including those that are not among the emitted ones.
+func metricsTable(t *testing.T, registry prometheus.Collector, emitted []*dto.MetricFamily) string {
+	descs := make(chan *prometheus.Desc)
+	go func() {
+		defer close(descs)
+		registry.Describe(descs)
+	}()
+	rows := make(map[string]string)
+	for d := range descs {
+		var name, help string
+		if _, err := fmt.Sscanf(d.String(), "Desc{fqName: %q, help: %q", &name, &help); err != nil {
+			t.Errorf("parse %v: %v", d, err)
 		}
+		if !strings.HasPrefix(name, "dmt_") {
+			continue // skip the metrics of the Go runtime and the process
+		}
+		_, labelList, _ := strings.Cut(d.String(), "variableLabels: {")
+		labels := slices.Sorted(strings.SplitSeq(strings.TrimRight(labelList, "}"), ","))
+		// A description has no type, so that of an absent metric follows from its name.
+		kind := "gauge"
+		if i := slices.IndexFunc(emitted, func(f *dto.MetricFamily) bool { return f.GetName() == name }); i >= 0 {
+			kind = strings.ToLower(emitted[i].GetType().String())
+		} else if strings.HasSuffix(name, "_total") {
+			kind = "counter"
+		}
+		rows[name] = fmt.Sprintf("| `%s` | %s | %s | %s |\n", name, kind, strings.Join(labels, ", "), help)
 	}
-	slices.Sort(names)
-	return names
+	table := "| name | type | labels | what |\n| --- | --- | --- | --- |\n"
+	for _, name := range slices.Sorted(maps.Keys(rows)) {
+		table += rows[name]
+	}
+	return table
 }
 
 func TestMetrics_FollowTheConventions(t *testing.T) {

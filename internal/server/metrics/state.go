@@ -37,6 +37,7 @@ type State struct {
 type stateCollector struct {
 	readState         func() *State
 	unlabelledMetrics []stateMetric
+	allDescs          []*prometheus.Desc
 
 	certificateExpiryDesc, credentialExpiryDesc, buildInfoDesc, lastLeaderContactDesc, alarmDesc, rolledUpUntilDesc, cardinalityLimitDesc, openConnsDesc, evictedConnsDesc, rejectedConnsDesc *prometheus.Desc
 	memberReachableDesc, memberLagDesc, memberClockSkewDesc, memberFreeDiskDesc, ownClockSkewDesc, failuresToleratedDesc, retainedLogBytesDesc, retainedLogLimitDesc                          *prometheus.Desc
@@ -48,7 +49,9 @@ func (m *Metrics) RegisterState(read func() *State) { m.registry.MustRegister(ne
 func newStateCollector(read func() *State) *stateCollector {
 	st := &stateCollector{readState: read}
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc(name, help, labels, nil)
+		d := prometheus.NewDesc(name, help, labels, nil)
+		st.allDescs = append(st.allDescs, d)
+		return d
 	}
 	add := func(kind prometheus.ValueType) func(name, help string, read func(*State) float64) {
 		return func(name, help string, read func(*State) float64) {
@@ -146,10 +149,7 @@ func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string,
 
 // Describe implements prometheus.Collector.
 func (st *stateCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, g := range st.unlabelledMetrics {
-		ch <- g.desc
-	}
-	for _, d := range []*prometheus.Desc{st.certificateExpiryDesc, st.credentialExpiryDesc, st.buildInfoDesc, st.lastLeaderContactDesc, st.alarmDesc, st.cardinalityLimitDesc, st.openConnsDesc, st.evictedConnsDesc, st.rejectedConnsDesc, st.rolledUpUntilDesc, st.ownClockSkewDesc, st.failuresToleratedDesc, st.memberReachableDesc, st.memberLagDesc, st.memberClockSkewDesc, st.memberFreeDiskDesc, st.retainedLogBytesDesc, st.retainedLogLimitDesc} {
+	for _, d := range st.allDescs {
 		ch <- d
 	}
 }
