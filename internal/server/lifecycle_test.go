@@ -100,10 +100,6 @@ func TestHealth_ReadinessNeedsALeader(t *testing.T) {
 		f("/healthz", 200, "ok")
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		defer cancel()
-		waitFor(ctx, t, "the member to sync its tokens", func() bool {
-			_, body := c.get("/readyz")
-			return !strings.Contains(body, "tokens")
-		})
 		f("/readyz", 200, "ok")
 		f("/readyz?noleader", 200, "ok")
 		if got := grpc(""); !strings.Contains(got, `"SERVING_STATUS_SERVING"`) {

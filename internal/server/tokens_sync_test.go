@@ -2,10 +2,12 @@ package server_test
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -205,5 +207,50 @@ func TestToken_DiagnosticsWithoutQuorum(t *testing.T) {
 		}
 		f(a, "/metrics", 401)
 		f(a.withToken("dmt_wrong"), "/dmt.v1.Tracker/Status", 401)
+	})
+}
+
+// The leader reaches a restarted follower, but the follower cannot ask the leader for the tokens.
+func TestWaitReady_WaitsForTheTokens(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		var blocked atomic.Bool
+		o := server.Options{
+			Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Join: []string{c.Addr(c.Leader())}},
+			Dial: func(ctx context.Context, address string) (net.Conn, error) {
+				if blocked.Load() {
+					return nil, errors.New("blocked")
+				}
+				return networkOf(t).DialContext(ctx, "tcp", address)
+			},
+		}
+		start := func() *server.Server {
+			srv, err := startServer(t, o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			o.Listen = srv.Addr()
+			if err := srv.Node().WaitReady(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			return srv
+		}
+		start().Kill()
+		blocked.Store(true)
+		srv := start()
+		defer srv.Kill()
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if err := srv.WaitReady(ctx); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "tokens") {
+			t.Errorf("WaitReady without the tokens = %v, want a timeout that names them", err)
+		}
+		blocked.Store(false)
+		if err := srv.WaitReady(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if status, body := dial(t, srv.Addr()).get("/readyz"); status != http.StatusOK {
+			t.Errorf("GET /readyz after WaitReady = %d %q, want 200", status, body)
+		}
 	})
 }

@@ -49,6 +49,9 @@ func (a *Authorizer) leaderHasNoTokens(ctx context.Context, leader string) bool 
 	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented
 }
 
+// SyncDone returns a channel that is closed once TokensSynced is true.
+func (a *Authorizer) SyncDone() <-chan struct{} { return a.tokensSynced }
+
 // TokensSynced reports whether this member has synchronised its tokens with the cluster since it
 // started.
 func (a *Authorizer) TokensSynced() bool {
