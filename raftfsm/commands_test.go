@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -142,6 +143,22 @@ func TestSetClock_AfterWrongClocks(t *testing.T) {
 			if err != nil || len(infos) != 1 || infos[0].Count != seq {
 				t.Errorf("%s: %v, %v, want %d values", m.id, infos, err, seq)
 			}
+		}
+	})
+}
+
+func TestSetClock_Boundaries(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n, limit := c.leader().running(), maxClockSetOffset.Milliseconds()
+		c.ingest(testBatch(t, 1, 1, "n", 1)) // the log clock now equals the wall clock
+		now := n.ClockMs()
+		for offsetMs, want := range map[int64]string{0: "not earlier", limit: "not earlier", limit + 1: "more than", -limit - 1: "more than"} {
+			if err := n.SetClock(t.Context(), now+offsetMs); !errors.As(err, new(*ClockError)) || !strings.Contains(err.Error(), want) {
+				t.Errorf("SetClock(now%+d ms) = %v, want a ClockError with %q", offsetMs, err, want)
+			}
+		}
+		if err := n.SetClock(t.Context(), now-1); err != nil {
+			t.Errorf("SetClock(now-1 ms) = %v, want nil", err)
 		}
 	})
 }

@@ -61,6 +61,9 @@ func TestJoin_PromotionWaitsForTheLatestConfiguration(t *testing.T) {
 		d := c.add("d")
 		waitUntilStalled(t, d.start(joinVia(b)))
 		time.Sleep(2 * healthCheckInterval)
+		if s, ok := b.running().storedServer(d.running().localID); !ok || s.Suffrage != raft.Nonvoter {
+			t.Errorf("the leader lists the stalled member as %+v, want a non-voter", s)
+		}
 		b.kill()
 		d.kill()
 		d.start(joinVia(b))
@@ -71,10 +74,6 @@ func TestJoin_PromotionWaitsForTheLatestConfiguration(t *testing.T) {
 		c.ready()
 		c.ingest(testBatch(t, 1, stalledLogLength+1, "n", 1))
 		c.awaitCounts(map[string]uint64{"n": stalledLogLength + 1})
-		time.Sleep(2 * joinRetryInterval)
-		if alarms := d.running().Status().Alarms; slices.Contains(alarms, "removed") {
-			t.Errorf("alarms of the new member = %v, want none about a removal", alarms)
-		}
 	})
 }
 

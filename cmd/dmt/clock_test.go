@@ -71,8 +71,10 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	ahead.Store(0)
 	want(cli.ExitOK, "held at", "clock") // the log clock does not move backwards on its own
 	want(cli.ExitOK, "goes by the log clock", "clock", "set", "now")
-	// Times are truncated to seconds, so a tick could put the log clock ahead of "now".
-	want(cli.ExitRefused, "is not earlier", "clock", "set", time.Now().Add(50*time.Second).UTC().Format(time.RFC3339))
+	// While the member's clock is behind, the log clock stands still, however slowly this test runs.
+	ahead.Store(int64(-5 * time.Minute))
+	want(cli.ExitRefused, "is not earlier", "clock", "set", time.Now().Add(time.Second).UTC().Format(time.RFC3339))
+	ahead.Store(0)
 	want(cli.ExitOK, "counted 1", "add", "m", "4", "--node", "a")
 	want(cli.ExitOK, ",4,1,4,", "query", "m", "-o", "csv")
 	want(cli.ExitOK, "alarms     none", "status")
