@@ -110,10 +110,12 @@ func (b *tab) await(condition string) {
 }
 
 // awaitRefresh waits until the periodic refresh makes a condition true. It
-// shortens the interval, which every response resets to between 10 and 60 s.
+// shortens the interval, which every response resets to between 10 and 60 s. It replaces only a
+// timer that the page has started, so a page that stops refreshing fails the test.
 func (b *tab) awaitRefresh(condition string) {
 	b.t.Helper()
-	const shorten = "!pendingRequest && main.dataset.refresh > 1 && (main.dataset.refresh = 0.2, scheduleRefresh(), false)"
+	const shorten = "!pendingRequest && main.dataset.refresh > 1 && refreshTimer > (window.testTimer ?? 0) && " +
+		"(main.dataset.refresh = 0.2, scheduleRefresh(), window.testTimer = refreshTimer, false)"
 	b.await("(" + condition + ") || (" + shorten + ")")
 }
 
