@@ -126,20 +126,7 @@ func isBenchmark(t testing.TB) bool {
 	return ok
 }
 
-// tempDir is like t.TempDir, but uses /dev/shm if that has enough space. A simulated crash does not
-// lose the page cache, so no test depends on fsync. Benchmarks use the disk.
-func tempDir(t testing.TB) string {
-	const shm = "/dev/shm"
-	if isBenchmark(t) || freeDiskBytes(shm) < 2<<30 {
-		return t.TempDir()
-	}
-	dir, err := os.MkdirTemp(shm, "dmt-raftfsm-*")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
-}
+func tempDir(t testing.TB) string { return testenv.MemoryDir(t) }
 
 // startCluster is newCluster with all members started and ready.
 func startCluster(t testing.TB, n int, tune func(*Options)) *testCluster {

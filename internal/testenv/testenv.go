@@ -1,7 +1,12 @@
 // Package testenv holds the settings that the tests of all packages share.
 package testenv
 
-import "os"
+import (
+	"os"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+)
 
 // Full reports whether long randomised tests should run all their rounds. This is requested with
 // DMT_TEST_FULL=1, which .ci/run sets.
@@ -14,4 +19,18 @@ func Rounds(quick, full int) int {
 		return full
 	}
 	return quick
+}
+
+// MemoryDir is like t.TempDir, but uses /dev/shm if that has enough space. A simulated crash does not
+// lose the page cache, so no test depends on fsync. Benchmarks use the disk.
+func MemoryDir(t testing.TB) string {
+	const shm = "/dev/shm"
+	_, isBenchmark := t.(*testing.B)
+	if free, _ := fileops.DiskSpace(shm); !isBenchmark && free >= 2<<30 {
+		if dir, err := os.MkdirTemp(shm, "dmt-raftfsm-*"); err == nil {
+			t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover only takes space
+			return dir
+		}
+	}
+	return t.TempDir()
 }

@@ -10,13 +10,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 func TestIdentity_IsKept(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.MemoryDir(t)
 	first, err := loadOrCreateMemberFile(dir, "")
 	if err != nil || !roster.ValidID(first.ID) || !roster.ValidUUID(first.UUID) {
 		t.Fatalf("loadMember = %+v, %v", first, err)
@@ -36,7 +37,7 @@ func TestIdentity_IsKept(t *testing.T) {
 
 func TestIdentity_DamagedIsRejected(t *testing.T) {
 	for _, text := range []string{"", "{", `{"id":"","uuid":"00"}`, `{"id":"a b","uuid":"000102030405060708090a0b0c0d0e0f"}`, `{"id":"a"}`} {
-		dir := t.TempDir()
+		dir := testenv.MemoryDir(t)
 		if err := os.WriteFile(filepath.Join(dir, identityFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +51,7 @@ func TestVolumeSize_OfADirectoryThatDoesNotExistYet(t *testing.T) {
 	if free, _ := fileops.DiskSpace("."); free < 0 {
 		t.Skip("this system does not report disk space")
 	}
-	for _, dir := range []string{filepath.Join(t.TempDir(), "a", "b"), "missing/relative/"} {
+	for _, dir := range []string{filepath.Join(testenv.MemoryDir(t), "a", "b"), "missing/relative/"} {
 		if got := VolumeSizeBytes(dir); got <= 0 {
 			t.Errorf("volumeSize(%q) = %d, want the size of its parent's volume", dir, got)
 		}
@@ -66,7 +67,7 @@ func must(t testing.TB, errs ...error) {
 
 // A log may end before the state file only between a snapshot install and the next append.
 func TestMemberFile_ShortLogNeedsARecord(t *testing.T) {
-	dir, log := t.TempDir(), raft.NewInmemStore()
+	dir, log := testenv.MemoryDir(t), raft.NewInmemStore()
 	old, installed := storage.FlushedState{}, storage.FlushedState{Index: 9, Term: 2}
 	f, err := OpenMemberFile(dir, "a", old)
 	must(t, err)

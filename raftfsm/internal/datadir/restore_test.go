@@ -7,13 +7,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // writeBackup returns the path of a state file that ends at the given index.
 func writeBackup(t *testing.T, index uint64) string {
-	path := filepath.Join(t.TempDir(), "backup.db")
+	path := filepath.Join(testenv.MemoryDir(t), "backup.db")
 	db, err := storage.Open(path, storage.Options{FlushEvery: -1})
 	must(t, err)
 	cluster := &storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}
@@ -24,7 +25,7 @@ func writeBackup(t *testing.T, index uint64) string {
 
 // newMember returns the directory of a member whose state ends at the given index.
 func newMember(t *testing.T, index uint64) string {
-	dir := t.TempDir()
+	dir := testenv.MemoryDir(t)
 	_, err := Restore(t.Context(), writeBackup(t, index), dir, RestoreOptions{ID: "a"})
 	must(t, err)
 	return dir
@@ -97,7 +98,7 @@ func TestRestore_Interrupted(t *testing.T) {
 	f := func(desc string, over bool, steps int, within func(*restoreJob) error, index uint64) {
 		t.Helper()
 		for _, again := range []bool{false, true} {
-			dir := filepath.Join(t.TempDir(), "data")
+			dir := filepath.Join(testenv.MemoryDir(t), "data")
 			if over {
 				if err := os.CopyFS(dir, os.DirFS(source)); err != nil {
 					t.Fatal(err)
@@ -130,7 +131,7 @@ func TestRestore_Interrupted(t *testing.T) {
 	f("over a member, half moved", true, steps-1, move("restoring", "group-0"), 5)
 
 	// Concurrent restores do not write to each other's files.
-	first := &restoreJob{backupPath: path, dir: filepath.Join(t.TempDir(), "data"), o: RestoreOptions{ID: "a"}}
+	first := &restoreJob{backupPath: path, dir: filepath.Join(testenv.MemoryDir(t), "data"), o: RestoreOptions{ID: "a"}}
 	if err := first.createStagingDir(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +149,7 @@ func TestRestore_Interrupted(t *testing.T) {
 	checkStartsAt(t, "the first of two", first.dir, 5)
 
 	// A repeated restore that fails leaves the interrupted one unchanged.
-	dir := filepath.Join(t.TempDir(), "data")
+	dir := filepath.Join(testenv.MemoryDir(t), "data")
 	killed(dir, false, 3, nil)
 	if _, err := Restore(t.Context(), path+".gone", dir, RestoreOptions{}); err == nil {
 		t.Error("a backup that is gone was restored")

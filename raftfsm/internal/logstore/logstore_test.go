@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
@@ -36,7 +37,7 @@ func appendLogs(t *testing.T, l *Store, term uint64, indexes ...uint64) {
 }
 
 func TestLogStore_TracksItsSize(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.MemoryDir(t)
 	l := testLog(t, dir)
 	f := func(entries uint64) {
 		t.Helper()
@@ -75,7 +76,7 @@ func TestLogStore_TracksItsSize(t *testing.T) {
 func TestLogStore_AfterAnInstall(t *testing.T) {
 	f := func(desc string, terms map[uint64]uint64, index, term uint64, want ...uint64) {
 		t.Helper()
-		l := testLog(t, t.TempDir())
+		l := testLog(t, testenv.MemoryDir(t))
 		defer l.Close()
 		for i := uint64(1); i < 100; i++ {
 			if terms[i] != 0 {
@@ -119,7 +120,7 @@ var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
 func openWithFiles(t *testing.T, fatal func(error)) (*Store, map[string]*os.File) {
 	t.Helper()
 	files := make(map[string]*os.File)
-	store, err := raftlog.Open(t.TempDir(), raftlog.Options{
+	store, err := raftlog.Open(testenv.MemoryDir(t), raftlog.Options{
 		OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
 			f, err := os.OpenFile(name, flag, perm)
 			files[filepath.Base(name)] = f
@@ -133,7 +134,7 @@ func openWithFiles(t *testing.T, fatal func(error)) (*Store, map[string]*os.File
 }
 
 func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
-	dir := t.TempDir()
+	dir := testenv.MemoryDir(t)
 	l := testLog(t, dir)
 	defer func() { l.Close() }()
 	random := rand.New(rand.NewPCG(3, 4))
@@ -289,7 +290,7 @@ func (m *recordingMember) BeforeDelete(lo, hi uint64) error {
 }
 
 func logWithTenEntries(t *testing.T) (*Store, *recordingMember) {
-	l, m := testLog(t, t.TempDir()), &recordingMember{}
+	l, m := testLog(t, testenv.MemoryDir(t)), &recordingMember{}
 	t.Cleanup(func() { l.Close() })
 	l.Attach(m)
 	appendLogs(t, l, 1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -100,7 +101,7 @@ type salvageSent struct {
 }
 
 func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
-	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: t.TempDir()}
+	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: testenv.MemoryDir(t)}
 	open := func(path string) *storage.DB {
 		db, err := storage.Open(path, storage.Options{FlushEvery: -1})
 		if err != nil {
@@ -120,7 +121,7 @@ func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
 		t.Fatal(err)
 	}
 	w.old = clusterFork{db: open(filepath.Join(group, "state.db")), logs: testLog(t, group)}
-	w.now = clusterFork{db: open(filepath.Join(t.TempDir(), "state.db"))}
+	w.now = clusterFork{db: open(filepath.Join(testenv.MemoryDir(t), "state.db"))}
 	t.Cleanup(func() { _ = w.now.db.Kill() }) // only its memory was of interest
 	cluster := storage.Cluster{ID: "c1", Precision: 7, Tiers: window.ForeverTiers()}
 	for _, h := range []*clusterFork{&w.old, &w.now} {
