@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -112,7 +113,7 @@ func (m *tierModel) removeFromVariants(d Deletion, span window.Span, from string
 			names[name] = true
 		}
 	}
-	for name := range names {
+	for _, name := range slices.Sorted(maps.Keys(names)) { // the order affects m.facts, from which later steps draw
 		one, target := d, ""
 		if one.Metric = from + name; into != nil {
 			target = *into + name
