@@ -51,7 +51,8 @@ func (transportAdapter) ValidID(server raft.ServerID) bool {
 }
 
 func (m transportAdapter) Handshake(upTo uint64) transport.Handshake {
-	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.divergence.fingerprintAt(upTo)), Tail: m.divergence.unappliedEntryFingerprints()}
+	committed := transport.Fingerprint(m.divergence.fingerprintAt(upTo))
+	return transport.Handshake{Epoch: m.Identity().History, Committed: committed, Tail: m.divergence.unappliedEntryFingerprints()}
 }
 
 func (m transportAdapter) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {

@@ -111,10 +111,10 @@ func (c *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome)
 
 // recordRemovedMembers compares the member IDs before and after a configuration change. It caches a
 // "remove member" command for each ID that the change removed.
-func (c *commandCache) recordRemovedMembers(before, after []raft.Server, index uint64, clockMs int64) {
+func (c *commandCache) recordRemovedMembers(before, after []raft.Server, index uint64) {
 	for _, s := range before {
 		if id := roster.MemberID(s.ID); roster.Index(after, id) < 0 {
-			c.add(appliedCommand{cacheKey: removeMemberCacheKey(id), index: index, clockMs: clockMs})
+			c.add(appliedCommand{cacheKey: removeMemberCacheKey(id), index: index, clockMs: c.clockMs()})
 		}
 	}
 }

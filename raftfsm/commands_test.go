@@ -152,7 +152,8 @@ func TestSetClock_Boundaries(t *testing.T) {
 		n, limit := c.leader().running(), maxClockSetOffset.Milliseconds()
 		c.ingest(testBatch(t, 1, 1, "n", 1)) // the log clock now equals the wall clock
 		now := n.ClockMs()
-		for offsetMs, want := range map[int64]string{0: "not earlier", limit: "not earlier", limit + 1: "more than", -limit - 1: "more than"} {
+		reasons := map[int64]string{0: "not earlier", limit: "not earlier", limit + 1: "more than", -limit - 1: "more than"}
+		for offsetMs, want := range reasons {
 			if err := n.SetClock(t.Context(), now+offsetMs); !errors.As(err, new(*ClockError)) || !strings.Contains(err.Error(), want) {
 				t.Errorf("SetClock(now%+d ms) = %v, want a ClockError with %q", offsetMs, err, want)
 			}

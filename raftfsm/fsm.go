@@ -67,7 +67,7 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 		case raft.LogConfiguration:
 			// skip an entry that is replayed after a restart
 			if applied, _ := f.db.Applied(); entry.Index > applied {
-				f.commandCache.recordRemovedMembers(roster.Decode(f.db.Configuration()), roster.Decode(entry.Data), entry.Index, f.db.ClockMs())
+				f.commandCache.recordRemovedMembers(roster.Decode(f.db.Configuration()), roster.Decode(entry.Data), entry.Index)
 			}
 			f.db.SetConfiguration(entry.Index, entry.Term, entry.Data)
 			configuration = true

@@ -53,9 +53,6 @@ func (h *peerHealth) isUnreachable() bool {
 func (t *memberHealthTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.healthByID == nil {
-		t.healthByID = make(map[raft.ServerID]peerHealth)
-	}
 	h.roundTrip = min(h.roundTrip, max(t.healthByID[id].roundTrip, time.Millisecond)*3/2)
 	t.healthByID[id] = h
 }
@@ -64,9 +61,6 @@ func (t *memberHealthTable) recordHealthCheck(id raft.ServerID, h peerHealth) {
 func (t *memberHealthTable) recordMissedHealthCheck(id raft.ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.healthByID == nil {
-		t.healthByID = make(map[raft.ServerID]peerHealth)
-	}
 	h := t.healthByID[id]
 	if h.missedCheckCount++; h.missedCheckCount == 1 {
 		h.firstMissAt = time.Now()

@@ -36,6 +36,7 @@ func Open(o Options) (*Node, error) {
 		clock: newQuorumClock(o.Now), clusterView: clusterView{localAddress: o.Address, peers: o.Peers},
 		incarnation: roster.RandomHex(8), lifecycle: lifecycle{ready: make(chan struct{})},
 	}
+	n.memberHealth.healthByID = make(map[raft.ServerID]peerHealth)
 	n.membershipChangeSem = make(chan struct{}, 1)
 	n.verifyStartSem = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -115,8 +116,9 @@ func (n *Node) buildParts() (err error) {
 		NextClockMs: n.nextEntryClockMs, NewClusterSettings: n.newClusterSettings, OnApplied: n.recordAppliedEntry,
 		Log: n.log, Stopping: n.ctx.Done(), TickInterval: tickInterval, SharedEntryBytes: n.o.sharedEntryBytes,
 	})
-	hooks := snapshots.Hooks{AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick}
-	n.snapshots, err = snapshots.NewStore(n.dir, n.db, hooks)
+	n.snapshots, err = snapshots.NewStore(n.dir, n.db, snapshots.Hooks{
+		AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick,
+	})
 	return err
 }
 
@@ -179,8 +181,7 @@ func (n *Node) openRaft() error {
 // connection detect a peer that has lost data. Raft later passes the same entries to the state
 // machine again, which skips them.
 func (n *Node) replayCommittedLog(machine raft.FSM) error {
-	applied, _ := n.db.Applied()
-	for i := applied + 1; i <= n.logStore.Committed(); i++ {
+	for i := appliedIndex(n.db) + 1; i <= n.logStore.Committed(); i++ {
 		var entry raft.Log
 		if err := n.logStore.GetLog(i, &entry); err != nil {
 			return fmt.Errorf("raftfsm: replay entry %d: %w", i, err)

@@ -102,8 +102,7 @@ func (n *Node) peersWithConfirmedAddress(replies map[string]Hello) []discoveredP
 func (n *Node) adoptPeerAddress(found discoveredPeerAddress, seen []discoveredPeerAddress) {
 	for _, s := range n.currentServers() {
 		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
-			id := roster.MemberID(s.ID)
-			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
+			n.log.Info("member found at a new address", "id", roster.MemberID(s.ID), "address", found.address, "previous", string(s.Address))
 			n.stopDialingUnresponsiveMembers(seen)
 			n.addresses.overrideAddress(s.ID, raft.ServerAddress(found.address))
 		}

@@ -24,7 +24,6 @@ import (
 //     and the others join it. The servers must agree on the join list and the precision.
 func (n *Node) bootstrapOrJoin() {
 	startedEmpty := n.raft.LastIndex() == 0
-	var logged string
 	for {
 		waiting := n.attemptJoin(startedEmpty)
 		if waiting == "" {
@@ -33,9 +32,7 @@ func (n *Node) bootstrapOrJoin() {
 			n.stateChanged.fire()
 			return
 		}
-		n.joinStatus.Store(&waiting)
-		if waiting != logged {
-			logged = waiting
+		if previous := n.joinStatus.Swap(&waiting); previous == nil || *previous != waiting {
 			n.log.Info("waiting to become a member", "for", waiting)
 		}
 		if n.pause(n.ctx, joinRetryInterval, nil) != nil {
@@ -252,17 +249,8 @@ func (n *Node) joinViaLeader(replies []Hello) string {
 }
 
 func (n *Node) newJoinRequest(cluster string) Join {
-	return Join{ID: n.id, UUID: n.uuid, Address: n.o.Address, ClusterID: cluster, Precision: n.requiredPrecision(), Life: n.incarnation,
+	return Join{ID: n.id, UUID: n.uuid, Address: n.o.Address, ClusterID: cluster, Precision: n.o.requiredPrecision, Life: n.incarnation,
 		WasMember: roster.Contains(roster.Decode(n.db.Configuration()), n.localID)}
-}
-
-// requiredPrecision returns the precision that this member requires of the cluster, or 0 for any. The
-// default precision applies only at bootstrap.
-func (n *Node) requiredPrecision() int {
-	if n.o.acceptsAnyPrecision {
-		return 0
-	}
-	return n.o.Precision
 }
 
 // notReadyReason describes why the member is not ready yet.

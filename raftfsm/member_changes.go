@@ -368,16 +368,15 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	if n.raft.State() != raft.Leader {
 		return n.notLeaderError()
 	}
-	var target raft.ServerID
-	voters, reachable := 0, 0
 	servers := n.currentServers()
 	responded := n.pollMembers(servers)
+	i := roster.Index(servers, id)
+	if i < 0 {
+		return n.checkAlreadyRemoved(ctx, id)
+	}
+	target, voters, reachable := servers[i].ID, 0, 0
 	for _, s := range servers {
-		if roster.MemberID(s.ID) == id {
-			target = s.ID
-			continue
-		}
-		if s.Suffrage != raft.Voter {
+		if s.Suffrage != raft.Voter || s.ID == target {
 			continue
 		}
 		voters++
@@ -386,8 +385,6 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 		}
 	}
 	switch {
-	case target == "":
-		return n.checkAlreadyRemoved(ctx, id)
 	case reachable < voters/2+1 || voters == 0:
 		return fmt.Errorf("%w: %d of the %d remaining voters respond and can store log entries", ErrQuorum, reachable, voters)
 	case target == n.localID:

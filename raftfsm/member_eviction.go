@@ -82,7 +82,8 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		case leader.History > ours:
 			return &HistoryError{Ours: leader.History, Theirs: ours}
 		case leader.History < ours:
-		case leader.Differs || n.divergence.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
+		case leader.Differs || n.divergence.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) ||
+			index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
 				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
 				ErrForgotten, leader.ID, index.Index, n.id, applied, shell.Quote(n.o.Dir))

@@ -134,10 +134,7 @@ func (n *Node) membersBlockingEntryKind(g formatGatedEntryKind) []*FormatError {
 
 // checkEntryKindAllowed returns a *FormatError if a kind of entry cannot be written now.
 func (n *Node) checkEntryKindAllowed(kind byte) error {
-	if g, gated := gatedKinds[kind]; gated {
-		return n.checkMembersSupportEntryKind(g)
-	}
-	return nil
+	return n.checkMembersSupportEntryKind(gatedKinds[kind]) // an unlisted kind needs format 0
 }
 
 // CheckStreams returns a *FormatError until storage.ClusterFormat2 is enabled. Stream updates need

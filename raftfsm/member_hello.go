@@ -46,10 +46,9 @@ func (n *Node) HandleHello(h Hello) Hello {
 // newHello returns the Hello that describes this member.
 func (n *Node) newHello() Hello {
 	addr, _ := n.raft.LeaderWithID()
-	applied, _ := n.db.Applied()
 	return Hello{
-		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
-		ID: n.id, UUID: n.uuid, Address: n.o.Address,
+		History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
+		ID: n.id, UUID: n.uuid, Address: n.o.Address, HoldsData: appliedIndex(n.db) > 0 || n.raft.LastIndex() > 0,
 		ClusterID: n.ClusterID(), Empty: n.raft.LastIndex() == 0 && n.ClusterID() == "", LeaderAddress: string(addr),
 		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
 	}
@@ -115,10 +114,9 @@ func (n *Node) knownAddresses() []string {
 
 // HandleHeartbeat responds to a health check.
 func (n *Node) HandleHeartbeat() Heartbeat {
-	applied, _ := n.db.Applied()
 	return Heartbeat{
 		ID: n.id, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDiskBytes(n.dir),
-		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logStore.IsAppendStalled(), Formats: n.reportedFormats(),
+		AppliedIndex: appliedIndex(n.db), Version: n.o.Version, DiskStalled: n.logStore.IsAppendStalled(), Formats: n.reportedFormats(),
 		MinFreeDisk: n.requiredFreeDiskBytes(), AppendTakes: n.logStore.AppendLatency(),
 		UUID: n.uuid, History: n.Identity().History, Life: n.incarnation, Committed: n.divergence.fingerprintAt(math.MaxUint64),
 	}
@@ -183,8 +181,8 @@ func (n *Node) checkPeerAheadOfLeader(ctx context.Context, server raft.ServerID,
 	if r, err := n.ReadIndex(ctx); err != nil || r.Term != term {
 		return false
 	}
-	id := roster.MemberID(server)
-	n.divergence.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.id, last))
+	n.divergence.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d",
+		roster.MemberID(server), applied, n.id, last))
 	return true
 }
 

@@ -157,9 +157,9 @@ type Options struct {
 	// Node. The default panics.
 	OnFatal func(error)
 
-	acceptsAnyPrecision bool              // the caller left Precision at 0, so the member may join a cluster of any precision
-	reportedFormats     map[string]uint32 // test hook: the formats to report; nil reports all supported formats
-	onOpened            func(*storage.DB) // test hook: called before any entry is applied, to inject faults
+	requiredPrecision int               // Precision before its default is applied; with 0, the member may join any cluster
+	reportedFormats   map[string]uint32 // test hook: the formats to report; nil reports all supported formats
+	onOpened          func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 
 	wrapFSM          func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
 	beforeAppend     func()                  // test hook: called before every log append, to simulate a slow disk
@@ -188,10 +188,7 @@ func (o Options) validateAndSetDefaults() (Options, error) {
 	if len(o.Join) > 0 && o.Peers == nil {
 		return o, fmt.Errorf("raftfsm: join: Options.Peers is not set")
 	}
-	if o.Precision == 0 {
-		o.acceptsAnyPrecision = true
-		o.Precision = defaultPrecision
-	}
+	o.requiredPrecision, o.Precision = o.Precision, cmp.Or(o.Precision, defaultPrecision)
 	if o.Precision < 5 || o.Precision > 8 {
 		return o, fmt.Errorf("raftfsm: precision %d: want 5 to 8", o.Precision)
 	}

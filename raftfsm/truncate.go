@@ -236,9 +236,8 @@ func (t *truncator) listLogHolds() []LogHold {
 func (t *truncator) firstIndexNeededByPeers() (keep uint64) {
 	t.pollPeerProgress()
 	first := t.logStore.CachedFirstIndex()
-	applied, _ := t.db.Applied()
 	last := t.raft.LastIndex()
-	cut := min(applied, last-min(last, t.trailingEntryCount()))
+	cut := min(appliedIndex(t.db), last-min(last, t.trailingEntryCount()))
 	var holds []LogHold
 	for server, p := range t.progressByPeer {
 		// Keep the entry at the member's applied index too: Raft sends its term with the next

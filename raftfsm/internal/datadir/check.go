@@ -24,7 +24,7 @@ type Report struct {
 	LogDamaged        []codec.EntryError // corrupt entries, at most storage.MaxDamaged
 	LogMore           int                // number of corrupt entries not listed in LogDamaged
 
-	// Incomplete wraps ErrIncomplete if every file is intact, but Open would reject the directory
+	// Incomplete wraps ErrIncomplete if every file is intact, but raftfsm.Open would reject the directory
 	// because the files are inconsistent.
 	Incomplete error
 
@@ -65,7 +65,7 @@ func Check(ctx context.Context, dir string, progress func(uint64)) (Report, erro
 }
 
 // checkLogFile checks the Raft log and adds its findings to r. It decodes every entry, and runs the
-// same consistency checks as Open. The argument group is the path of the log's directory.
+// same consistency checks as raftfsm.Open. The argument group is the path of the log's directory.
 func checkLogFile(ctx context.Context, group string, member memberFile, r *Report, progress func(uint64)) error {
 	check := func(log raftlog.Reader, damage error) error {
 		if err := checkLogEntries(ctx, log, r, progress); err != nil {

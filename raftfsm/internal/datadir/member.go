@@ -201,7 +201,7 @@ func (e logBoundsAndTerm) isHalfBootstrapped(m memberFile, state storage.Flushed
 }
 
 // checkDataDirConsistent returns ErrIncomplete if the log, member.json and the state do not fit
-// together. It writes nothing, so that Open and Check can share it.
+// together. It writes nothing, so that raftfsm.Open and Check can share it.
 func checkDataDirConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logBoundsAndTerm, err error) {
 	if p.firstIndex, p.lastIndex, err = raftlog.Bounds(log); err != nil {
 		return p, err

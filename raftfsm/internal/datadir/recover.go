@@ -88,10 +88,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	}
 	ident.UUID = roster.RandomHex(16)
 	ident.ClusterID, ident.History = r.ClusterID, newEpoch(ident.History)
-	alone := raft.Configuration{Servers: []raft.Server{{
-		Suffrage: raft.Voter, ID: ident.ServerID(), Address: raft.ServerAddress(r.Address),
-	}}}
-	if err := appendConfiguration(GroupDir(dir), &r, alone); err != nil {
+	if err := appendConfiguration(GroupDir(dir), &r, ident); err != nil {
 		return r, err
 	}
 	// A crash before this save is safe. The log then has the new UUID, but member.json has the old
@@ -160,8 +157,9 @@ func (r *Report) firstProblem() string {
 	return r.LogDamaged[0].Error()
 }
 
-// appendConfiguration truncates the log after r.LogLast and appends a configuration entry.
-func appendConfiguration(group string, r *Recovery, conf raft.Configuration) error {
+// appendConfiguration truncates the log after r.LogLast and appends a configuration in which
+// member, at r.Address, is the only voter.
+func appendConfiguration(group string, r *Recovery, member Identity) error {
 	// The lock keeps the member from starting meanwhile. storage.Open is avoided, because it would
 	// migrate the file.
 	release, err := storage.Hold(filepath.Join(group, "state.db"))
@@ -192,6 +190,8 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 				return err
 			}
 		}
+		voter := raft.Server{Suffrage: raft.Voter, ID: member.ServerID(), Address: raft.ServerAddress(r.Address)}
+		conf := raft.Configuration{Servers: []raft.Server{voter}}
 		return store.StoreLogs([]*raft.Log{{
 			Index: r.LogLast + 1, Term: r.LogTerm, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf),
 		}})

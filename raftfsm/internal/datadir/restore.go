@@ -11,8 +11,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -232,11 +230,9 @@ func (r *restoreJob) writeRaftFiles(ctx context.Context, ident Identity) (err er
 	if err := storage.SetClusterID(path, ident.ClusterID); err != nil {
 		return err
 	}
-	alone := raft.Configuration{Servers: []raft.Server{{
-		// The only member replaces this placeholder address with its own once it is the leader.
-		Suffrage: raft.Voter, ID: ident.ServerID(), Address: "127.0.0.1:7171",
-	}}}
-	if err := appendConfiguration(r.stagingDir(), &Recovery{LogLast: r.State.Index, LogTerm: r.State.Term}, alone); err != nil {
+	// The only member replaces this placeholder address with its own once it is the leader.
+	plan := &Recovery{LogLast: r.State.Index, LogTerm: r.State.Term, Address: "127.0.0.1:7171"}
+	if err := appendConfiguration(r.stagingDir(), plan, ident); err != nil {
 		return err
 	}
 	if err := errors.Join(os.Remove(filepath.Join(r.stagingDir(), restoreLockName)), fileops.SyncDir(r.stagingDir())); err != nil {
@@ -289,7 +285,7 @@ func (r *restoreJob) moveIntoPlace(context.Context) error {
 	return finishRestore(r.dir)
 }
 
-// ResumeRestore completes or discards an interrupted restore. Open calls it before it creates any
+// ResumeRestore completes or discards an interrupted restore. raftfsm.Open calls it before it creates any
 // file.
 func ResumeRestore(dir string) error {
 	group, staging := GroupDir(dir), filepath.Join(dir, stagingDirName)
@@ -315,7 +311,7 @@ func ResumeRestore(dir string) error {
 	return finishRestore(dir)
 }
 
-// finishRestore moves member.json from group-0 to dir, the last step of a restore. Restore and Open
+// finishRestore moves member.json from group-0 to dir, the last step of a restore. Restore and raftfsm.Open
 // may call it concurrently.
 func finishRestore(dir string) error {
 	group := GroupDir(dir)

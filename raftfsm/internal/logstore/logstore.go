@@ -126,9 +126,7 @@ func (l *Store) recordEntrySize(entry *raft.Log) {
 	case len(l.entrySizes) == 0:
 		l.firstIndex = entry.Index
 	case entry.Index > next:
-		for range entry.Index - next {
-			l.entrySizes = append(l.entrySizes, 0)
-		}
+		l.entrySizes = append(l.entrySizes, make([]int64, entry.Index-next)...)
 	case entry.Index < next: // the entry overwrites the end of the log
 		l.forgetEntrySizes(entry.Index, next-1)
 	}

@@ -236,12 +236,10 @@ func (t *Transport) MatchIndex(id raft.ServerID, term uint64) uint64 {
 
 // followerStateLocked returns the state of a follower, creating it if necessary. The caller holds t.mu.
 func (t *Transport) followerStateLocked(id raft.ServerID) *followerState {
-	p := t.followerByID[id]
-	if p == nil {
-		p = &followerState{}
-		t.followerByID[id] = p
+	if t.followerByID[id] == nil {
+		t.followerByID[id] = &followerState{}
 	}
-	return p
+	return t.followerByID[id]
 }
 
 // follower returns a copy of a follower's state.

@@ -167,7 +167,9 @@ func (r *resubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) e
 
 // submitBatch resubmits one batch. It retries if the cluster rejects the sequence number as already
 // used or as too far ahead. A retry may use a different producer ID; see submitOnce.
-func (r *resubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+func (r *resubmitter) submitBatch(
+	ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch,
+) (map[int]string, error) {
 	var refused *BatchRefusedError
 	for range maxResubmitAttempts {
 		state, ok := states[b.Producer]

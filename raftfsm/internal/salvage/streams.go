@@ -197,7 +197,8 @@ func (r *resubmitter) resubmitStreams(ctx context.Context) error {
 			if !ok {
 				continue
 			}
-			if size > salvageStreamBytes || len(list) == MaxStreams || slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
+			if size > salvageStreamBytes || len(list) == MaxStreams ||
+				slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
 				if err := r.submitStreams(ctx, c, list, unclear); err != nil {
 					return err
 				}

@@ -243,7 +243,8 @@ func TestSalvage_ReportsUnclearStreams(t *testing.T) {
 		s.unacked = []stream.Point{{Start: s.start, At: w.clock.UnixNano(), Cumulative: true, Histogram: sketch.Exponential{Scale: 3, Positive: s.counts}}}
 		w.send(s)
 	}, 1)
-	f("the cluster may have forgotten it", func(w *streamWorld) Cluster { return quietStreams{w, 1 << 50} }, func(*streamWorld, *streamSender) {}, 1)
+	f("the cluster may have forgotten it", func(w *streamWorld) Cluster { return quietStreams{w, 1 << 50} },
+		func(*streamWorld, *streamSender) {}, 1)
 	f("a cluster that takes no streams", func(w *streamWorld) Cluster { return w.salvageWorld }, func(*streamWorld, *streamSender) {}, 1)
 }
 

@@ -48,12 +48,12 @@ type Store struct {
 	db    *storage.DB
 	hooks Hooks
 
+	sinkCount     atomic.Uint64
 	sentCount     atomic.Uint64 // number of outgoing snapshots started
 	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot
 
-	mu           sync.Mutex // guards the fields below
+	mu           sync.Mutex // guards receivedByID
 	receivedByID map[string]*receivedSnapshot
-	sinkCount    int
 }
 
 // NewStore returns the store for dir, after removing the temporary files of interrupted
@@ -73,11 +73,7 @@ func (s *Store) SentCount() uint64 { return s.sentCount.Load() }
 // state machine.
 func (s *Store) Create(version raft.SnapshotVersion, index, term uint64,
 	conf raft.Configuration, confIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
-	s.mu.Lock()
-	s.sinkCount++
-	number := s.sinkCount
-	s.mu.Unlock()
-	return &snapshotSink{store: s, sinkNumber: number, meta: raft.SnapshotMeta{
+	return &snapshotSink{store: s, sinkNumber: s.sinkCount.Add(1), meta: raft.SnapshotMeta{
 		Version: version, Index: index, Term: term, Configuration: conf, ConfigurationIndex: confIndex,
 	}}, nil
 }
@@ -215,7 +211,7 @@ func (r *receivedSnapshot) discard() {
 // leader (Write).
 type snapshotSink struct {
 	store      *Store
-	sinkNumber int
+	sinkNumber uint64
 	meta       raft.SnapshotMeta
 
 	flushed bool
