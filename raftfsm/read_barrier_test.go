@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -349,6 +350,21 @@ func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
 				})
 			}
 			wg.Wait()
+		}
+	})
+}
+
+// raft.VerifyLeader would count the non-voter towards the quorum.
+func TestReadIndex_NonvoterDoesNotConfirmTheLeader(t *testing.T) {
+	tune, _ := stallMemberD()
+	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+		c.ingestMany(1, 1, stalledLogLength, "n", 1)
+		leader, d := c.leader(), c.add("d")
+		waitUntilStalled(t, d.start(joinVia(leader)))
+		synctest.Wait()
+		c.partition(leader, d)
+		if r, err := leader.running().ReadIndex(t.Context()); !errors.Is(err, ErrNoLeader) {
+			t.Errorf("ReadIndex with only a non-voter in reach = %+v, %v; want ErrNoLeader", r, err)
 		}
 	})
 }
