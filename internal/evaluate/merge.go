@@ -75,7 +75,7 @@ func (m *merger) close() {
 	for _, w := range m.workers {
 		accpool.Put(w.acc)
 	}
-	m.workers = nil
+	m.workers, m.rows, m.nextRow = nil, nil, nil
 }
 
 // add appends a row to a part, and returns the number of buffered rows.
