@@ -83,6 +83,11 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 	for _, edges := range e.byLabels {
 		isComplete = isComplete && len(edges) > 0
 	}
+	if r.warningForOtherEdges != "" && err == nil && fewestEdges == len(e.all) && len(plan.nodeLabelNames) == 0 {
+		// The edges of a metric are the union over its nodes, which may still differ.
+		filter.Labels = append(filter.Labels, match.Present(match.Node))
+		err = v.Source.BucketEdges(v.ctx, filter, func(_ storage.Series, edges []float64) { fewestEdges = min(fewestEdges, len(edges)) })
+	}
 	if r.warningForOtherEdges != "" && (!isComplete || fewestEdges < len(e.all)) {
 		v.Warn("%s", r.warningForOtherEdges)
 	}

@@ -37,3 +37,15 @@ func TestBuckets_AggregateOverLeWithoutAWarningIfAllSendersAgree(t *testing.T) {
 	send(`lat{route="b"}`, 1, 5)
 	s.wantNoted(expression, instant(60), "{} 4", "differs from the result of Prometheus")
 }
+
+func TestBuckets_AggregateOverLeWarnsIfTheNodesOfOneMetricDisagree(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	var record layout.Record
+	record.Add("a", begin, []float64{1, 2})
+	record.Add("b", begin, []float64{1, 5})
+	s.add("lat", "a", begin, 1)
+	s.add("lat", "b", begin, 1)
+	s.pending.Marks = []storage.Mark{{Key: layout.Key("lat"), Value: record.Encode()}}
+	// In Prometheus, le 2 and le 5 have the value of one node each, so the result is 1.
+	s.wantNoted("min(sum by (le) (increase(lat_bucket[1m])))", instant(60), "{} 2", "differs from the result of Prometheus")
+}
