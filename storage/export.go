@@ -182,11 +182,11 @@ func (e *sketchExporter) run(p *planner) error {
 					return err
 				}
 			}
-			if time.Since(e.lastSentAt) < exportKeepAlive {
-				return nil
-			}
-			return e.sendPendingRows()
+			return e.keepAlive()
 		})
+		if err == nil {
+			err = e.keepAlive() // the metric may have no buckets in the span
+		}
 		if err != nil {
 			return err
 		}
@@ -235,6 +235,14 @@ func (e *sketchExporter) exportBatch(batch nodeBatch, b window.Bucket, finer []b
 		}
 	}
 	return nil
+}
+
+// keepAlive sends a message if one is due.
+func (e *sketchExporter) keepAlive() error {
+	if time.Since(e.lastSentAt) < exportKeepAlive {
+		return nil
+	}
+	return e.sendPendingRows()
 }
 
 // sendPendingRows sends the buffered rows to the consumer.

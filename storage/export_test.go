@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -64,4 +65,18 @@ func TestSketches_CoarseTimes(t *testing.T) {
 	}
 	f("m", window.Hour, window.TenSeconds) // the window is widened to the hour
 	f("other", window.TenSeconds)
+}
+
+func TestSketches_SendsKeepAliveWhileMetricsHaveNoRows(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	db.add(newDelta("lat", "a", 0, 1), newDelta("lat", "a", 1000, 1))
+	req, parts := queryRequest{query: checkedQuery(t, window.Query{Metric: "lat", Span: spanOf(100, 200)})}, 0
+	err := db.withPlanner(ctx, req, db.queryLimits, func(p *planner) error {
+		e := &sketchExporter{rowMerger: newRowMerger(p.scanner), lastSentAt: time.Now().Add(-exportKeepAlive)}
+		e.send = func([]Row, time.Duration) error { parts++; return nil }
+		return e.run(p)
+	})
+	if err != nil || parts != 2 {
+		t.Errorf("run() = %v after %d parts, want a keep-alive and the final part", err, parts)
+	}
 }
