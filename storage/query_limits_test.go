@@ -62,6 +62,25 @@ func TestQuery_ProbesStopAtTheRowLimit(t *testing.T) {
 	f(byPattern, 30, 2, 0) // in doubt, the units conflict
 }
 
+// A list for each group would take memory in proportion to groups times nodes.
+func TestQuery_GroupsShareTheirNodesBeyondTheRowLimit(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	for at := int64(0); at < 1000; at += 10 {
+		db.add(newDelta(`lat{route="a"}`, "a", at, 1), newDelta(`lat{route="b"}`, "b", at, 1))
+	}
+	db.queryLimits.maxRows = 30
+	q := checkedQuery(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 1000), GroupBy: []string{"route"}, ByNode: true})
+	_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error {
+		if a, b := r.plan.groups[0].nodes, r.plan.groups[1].nodes; len(a) != 2 || len(b) != 2 || &a[0] != &b[0] {
+			t.Errorf("the groups have the nodes %v at %p and %v at %p, want one list of both nodes", a, a, b, b)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestQuery_MergesMoreThan20000LabelSets(t *testing.T) {
 	db := variantsDB{newDB(t), t}
 	const day, sets = 86400, 20_001

@@ -80,8 +80,9 @@ type planner struct {
 	*scanner
 	// probe reads the rows that only show nodes and units. They have a limit of their own, at which
 	// the query continues with less information.
-	probe      *scanner
-	nodeFilter *nodeFilter
+	probe         *scanner
+	nodeFilter    *nodeFilter
+	fallbackNodes []uint32 // the selected nodes of any metric, which all groups share beyond that limit
 }
 
 func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
@@ -383,14 +384,17 @@ func labelValuesKey(labels []window.Label) string {
 }
 
 // selectNodes returns the selected nodes that may have values of the metrics in a span, ascending.
-// It does no work for nodes that stopped before the span.
+// It does no work for nodes that stopped before the span, which must be the same in every call.
 func (p *planner) selectNodes(metrics []*metricSnapshot, grid *rowGrid, span window.Span) ([]uint32, error) {
 	if p.nodeFilter.listedSet != nil {
 		return p.nodeFilter.listed, nil
 	}
 	nodes, err := p.probe.findNodes(metrics, grid.cover(grid.alignOutward(span)))
 	if p.probe.reachedRowLimit(err) {
-		nodes, err = p.nodesActiveIn(span), nil
+		if p.fallbackNodes == nil {
+			p.fallbackNodes = p.nodeFilter.filter(p.nodesActiveIn(span).AppendTo(nil))
+		}
+		return p.fallbackNodes, nil
 	}
 	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
 }
