@@ -78,11 +78,16 @@ func (c *catalogue) keepMetricsIn(metrics []*metric, span window.Span, nodes *ro
 	})
 }
 
-// mayHaveAnyNode returns false only if a metric has no values from any of the nodes.
-func (c *catalogue) mayHaveAnyNode(m *metric, nodes *rows.NodeSet) bool {
+// findMetricsOfNodes searches a list of n metrics for those that may have values from one of the nodes.
+func (c *catalogue) findMetricsOfNodes(n int, metricAt func(int) *metric, nodes *rows.NodeSet) (positions []int) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return m.mayHaveAnyNode(nodes)
+	for i := range n {
+		if metricAt(i).mayHaveAnyNode(nodes) {
+			positions = append(positions, i)
+		}
+	}
+	return positions
 }
 
 // timeFilter accepts data whose first bucket starts before firstBefore, and whose last bucket starts at

@@ -275,9 +275,11 @@ func (v *view) nodesActiveIn(span window.Span) *rows.NodeSet {
 
 // metricsWithSelectedNodes filters the given metrics or totals, keeping those that may have values
 // from one of the nodes.
-func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) []*metricSnapshot {
-	set := newNodeSet(nodes)
-	return slices.DeleteFunc(slices.Clone(targets), func(t *metricSnapshot) bool { return !v.catalogue.mayHaveAnyNode(t.metric, set) })
+func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) (some []*metricSnapshot) {
+	for _, i := range v.catalogue.findMetricsOfNodes(len(targets), func(i int) *metric { return targets[i].metric }, newNodeSet(nodes)) {
+		some = append(some, targets[i])
+	}
+	return some
 }
 
 // lookUpSeries calls add with the stored counters of each given node that has values.
