@@ -20,6 +20,7 @@
 // Package storage stores and merges rows. The caller provides the RPCs between members outside Raft
 // (Peers).
 //
+// The fields and methods of an alias are documented at its target, as in "go doc datadir.Report".
 // DESIGN.md describes the log entry, the protocols and the crash cases.
 package raftfsm
 

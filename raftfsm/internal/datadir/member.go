@@ -32,8 +32,7 @@ type Identity struct {
 	// directory cannot join another cluster. An initialised state file has the same ID.
 	ClusterID string `json:"cluster_id,omitempty"`
 
-	// History is the cluster epoch, empty for the first. Recover and Restore start a new epoch; see
-	// recover.go.
+	// History is the cluster epoch, empty for the first. Recover and Restore start a new epoch.
 	History string `json:"history,omitempty"`
 }
 

@@ -92,7 +92,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 		return r, err
 	}
 	// A crash before this save is safe. The log then has the new UUID, but member.json has the old
-	// one. So the member cannot become the leader until the recovery is repeated.
+	// one. So the member cannot become the leader until the recovery is repeated. The next start sets LogEnds.
 	return r, memberFile{Identity: ident}.save(dir)
 }
 
