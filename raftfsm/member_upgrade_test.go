@@ -13,9 +13,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// Raft finds these methods by type assertion, and would run without them.
+var (
+	_ raft.WithPreVote = snapshotGate{}
+	_ raft.WithClose   = snapshotGate{}
 )
 
 // beforePacking makes a member report the last format of the unpacked layout.
