@@ -186,7 +186,7 @@ func (n *Node) HearClockSkew(ms int64) { n.clock.recordReportedSkew(ms) }
 func (n *Node) checkClockSkew() {
 	own, closest, ok := n.clock.skewFromMedian(n.otherVoterIDs())
 	off := ok && own.Abs() > maxLeaderClockSkew
-	if n.memberHealth.setClockSkewed(off) {
+	if n.memberHealth.clockSkewed.Swap(off) != off {
 		n.log.Warn("leader's clock skew crossed the limit", "skew", own, "refuses_values", off)
 	}
 	if !off || closest == "" {

@@ -344,7 +344,7 @@ func TestSkew_RejectsWrites(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		n := c.members[0].running()
 		synctest.Wait()
-		n.memberHealth.setClockSkewed(true)
+		n.memberHealth.clockSkewed.Store(true)
 		_, err := n.Ingest(t.Context(), []storage.Batch{testBatch(t, 1, 1, "n", 1)})
 		if !errors.Is(err, ErrClockSkew) || !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Ingest at a leader with a wrong clock = %v, want ErrClockSkew", err)

@@ -158,7 +158,7 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 	if n.memberHealth.diskFullError() != nil {
 		raise("disk_full", "writes are rejected: no quorum of voters has enough free disk space")
 	}
-	if n.memberHealth.isClockSkewed() {
+	if n.memberHealth.clockSkewed.Load() {
 		raise("clock_skew", "")
 	}
 	for _, m := range s.Members {

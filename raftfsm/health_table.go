@@ -160,12 +160,6 @@ func (t *memberHealthTable) isReplicationSuspended(id raft.ServerID) bool {
 	return t.diskFullErr == nil && t.lowDiskMessages[id] != ""
 }
 
-func (t *memberHealthTable) isClockSkewed() bool { return t.clockSkewed.Load() }
-
-func (t *memberHealthTable) setClockSkewed(skewed bool) (changed bool) {
-	return t.clockSkewed.Swap(skewed) != skewed
-}
-
 // peerInTerm is the key for a fact about a peer that holds for one term.
 type peerInTerm struct {
 	id   raft.ServerID

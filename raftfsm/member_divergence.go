@@ -116,8 +116,6 @@ func (d *divergenceDetector) has(server raft.ServerID) bool {
 func (d *divergenceDetector) alarmTexts(servers []raft.Server) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(d.alarmTextByMember, func(id raft.ServerID, _ string) bool {
-		return !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
-	})
+	maps.DeleteFunc(d.alarmTextByMember, func(id raft.ServerID, _ string) bool { return !roster.Contains(servers, id) })
 	return slices.Sorted(maps.Values(d.alarmTextByMember))
 }

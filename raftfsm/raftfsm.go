@@ -173,8 +173,7 @@ func (n *Node) clockSkewMsOf(server raft.ServerID) (ms int64, known bool) {
 // Leader returns the ID and address of the leader, or empty strings if it is unknown.
 func (n *Node) Leader() (id, address string) {
 	addr, server := n.raft.LeaderWithID()
-	id = roster.MemberID(server)
-	return id, string(addr)
+	return roster.MemberID(server), string(addr)
 }
 
 // Changed returns a channel that is closed at the next change of the leader, the membership or this

@@ -85,7 +85,7 @@ func (n *Node) Admits() error {
 		return n.notLeaderError()
 	case full != nil:
 		return full
-	case n.memberHealth.isClockSkewed():
+	case n.memberHealth.clockSkewed.Load():
 		return ErrClockSkew
 	case n.db.Overloaded():
 		return ErrOverloaded

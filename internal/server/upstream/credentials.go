@@ -19,7 +19,6 @@ import (
 )
 
 const (
-
 	// connectTimeout limits a dial and a TLS handshake. A smaller value reports a dead upstream
 	// sooner, but may fail on a lossy network.
 	connectTimeout = 5 * time.Second

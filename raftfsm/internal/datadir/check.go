@@ -56,11 +56,10 @@ func Check(ctx context.Context, dir string, progress func(uint64)) (Report, erro
 		return r, err
 	}
 	r.ID, r.UUID, r.clusterID = member.ID, member.UUID, member.ClusterID
-	group := GroupDir(dir)
-	if r.File, err = storage.CheckFile(ctx, filepath.Join(group, "state.db"), progress); err != nil {
+	if r.File, err = storage.CheckFile(ctx, StatePath(dir), progress); err != nil {
 		return r, fmt.Errorf("raftfsm: %w", err)
 	}
-	err = checkLogFile(ctx, group, member, &r, progress)
+	err = checkLogFile(ctx, GroupDir(dir), member, &r, progress)
 	return r, err
 }
 

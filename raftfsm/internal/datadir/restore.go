@@ -108,7 +108,7 @@ func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	ident, identErr := ReadIdentity(r.dir)
 	// default to the old member's ID, which its command-line flags may name
 	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+roster.RandomHex(4))
-	state := filepath.Join(GroupDir(r.dir), "state.db")
+	state := StatePath(r.dir)
 	some := pathExists(state)
 	r.Again = pathExists(filepath.Join(GroupDir(r.dir), identityFile)) || !some && pathExists(r.stagingDir())
 	r.dirHasMember = some || identErr == nil && !r.Again

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -136,7 +135,7 @@ func Open(ctx context.Context, dir string, progress func(entries uint64)) (*Salv
 	} else {
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
 	}
-	db, err := storage.OpenReadOnly(filepath.Join(s.raftDir, "state.db"))
+	db, err := storage.OpenReadOnly(datadir.StatePath(dir))
 	// These errors do not mean that the file is corrupt, so do not continue without it.
 	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) {
 		return nil, fmt.Errorf("raftfsm: %w", err)
