@@ -70,7 +70,7 @@ func newServeCmd(s cli.Streams) *cobra.Command {
 		Use:   "serve",
 		Short: "Run a cluster member",
 		Long: `Serve runs one member of a cluster until it is interrupted. It prints "ready" and its
-address once it belongs to a cluster with a leader.
+address once it belongs to a cluster with a leader and can check access tokens.
 
 With an empty directory and no --join, it creates a one-member cluster. Three servers
 started with the same --join and --bootstrap-expect 3, in any order, bootstrap one
