@@ -57,6 +57,10 @@ func (c *simSafety) checkRPC(receiver *Node, request, response any) {
 				c.fail("member %s has stored an entry of term %d in term %d", receiver.ID(), e.Term, resp.Term)
 			}
 		}
+	case *raft.InstallSnapshotRequest:
+		if resp := response.(*raft.InstallSnapshotResponse); resp.Success && req.LastLogTerm > resp.Term {
+			c.fail("member %s has installed a snapshot of term %d in term %d", receiver.ID(), req.LastLogTerm, resp.Term)
+		}
 	}
 	// These entries may never be sent or applied. Reading fails after a truncation or a crash.
 	var last, committed raft.Log

@@ -197,12 +197,19 @@ func (t *Transport) recordAcceptedRequest(id raft.ServerID, req *raft.AppendEntr
 	p.commitIndex = min(req.LeaderCommitIndex, lastIndex)
 }
 
+var errSnapshotFromLaterTerm = errors.New("raftfsm: snapshot not sent: it has a later term than the request")
+
 // InstallSnapshot implements raft.Transport.
 func (t *Transport) InstallSnapshot(
 	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
 	if err := t.cfg.Member.CheckSend(id, true); err != nil {
 		return err
+	}
+	// A deposed leader's state may be ahead of the index at which its successor probes the follower.
+	// After installing it, the follower would reject that index and every earlier one.
+	if req.LastLogTerm > req.Term {
+		return errSnapshotFromLaterTerm
 	}
 	err := t.Network.InstallSnapshot(id, to, req, resp, data)
 	if err == nil && resp.Success {

@@ -22,6 +22,15 @@ func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
 	})
 }
 
+func TestTransport_SendsNoSnapshotOfALaterTerm(t *testing.T) {
+	withFake(t, raft.Leader, func(t *testing.T, _ *fake, shim *Transport) {
+		req := &raft.InstallSnapshotRequest{Term: term, LastLogTerm: term + 1}
+		if err := shim.InstallSnapshot("f", "", req, nil, nil); !errors.Is(err, errSnapshotFromLaterTerm) {
+			t.Errorf("InstallSnapshot = %v, want errSnapshotFromLaterTerm", err)
+		}
+	})
+}
+
 func TestTransport_HasNoPipeline(t *testing.T) {
 	withFake(t, raft.Leader, func(t *testing.T, _ *fake, shim *Transport) {
 		if _, err := shim.AppendEntriesPipeline("f", ""); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
