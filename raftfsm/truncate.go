@@ -99,7 +99,9 @@ func (t *truncator) isLogTooLong() bool {
 // wouldTruncationFreeEnough reports whether a truncation is worth the flush that it needs. The
 // argument keep is the first log index that other members still need, or 0 if they need none.
 func (t *truncator) wouldTruncationFreeEnough(keep uint64) bool {
-	if keep == 0 {
+	// Deleting entry 1 is always worthwhile. Until then, Raft sends no snapshot to a follower that
+	// rejects every append because it has truncated the preceding entry.
+	if keep == 0 || keep > 1 && t.logStore.CachedFirstIndex() == 1 {
 		return true
 	}
 	entries, bytes := t.logStore.Size()

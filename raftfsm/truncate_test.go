@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -178,5 +179,46 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 		}
 		paused.Store(false)
 		c.awaitCounts(map[string]uint64{"n": 41})
+	})
+}
+
+// responseDroppingTransport delivers appends to one address, but loses their responses.
+type responseDroppingTransport struct {
+	*raft.InmemTransport
+	target *atomic.Value
+}
+
+func (d responseDroppingTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	err := d.InmemTransport.AppendEntries(id, to, req, resp)
+	if len(req.Entries) > 0 && d.target.Load() == string(to) {
+		return errors.New("response lost")
+	}
+	return err
+}
+
+// A follower truncates entries that the leader believes it lacks. It then rejects every append, and
+// Raft sends no snapshot while the leader has the first entry of the log.
+func TestHold_FirstEntryIsNotKeptForAStuckFollower(t *testing.T) {
+	var target atomic.Value
+	tune := func(o *Options) {
+		o.TrailingLogs, o.SnapshotEntries = 1, 100
+		open := o.Transport
+		o.Transport = func(id Identity) (raft.Transport, error) {
+			inner, err := open(id)
+			return responseDroppingTransport{inner.(*raft.InmemTransport), &target}, err
+		}
+	}
+	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+		follower := c.followers()[0]
+		target.Store(follower.addr)
+		c.ingestMany(1, 1, 5, "n", 1)
+		c.awaitCounts(map[string]uint64{"n": 5})
+		snapshot(t, follower)
+		target.Store("")
+		c.ingestMany(1, 6, 120, "n", 1)
+		time.Sleep(time.Minute)
+		c.awaitCounts(map[string]uint64{"n": 120})
 	})
 }
