@@ -8,10 +8,12 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
 func TestReportLoadWait_WritesALineEveryFewSeconds(t *testing.T) {
-	t.Parallel()
+	defer func(d time.Duration) { cli.ProgressInterval = d }(cli.ProgressInterval)
+	cli.ProgressInterval = 2 * time.Second
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
 		report := reportLoadWait(&out, "a.csv")

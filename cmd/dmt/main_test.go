@@ -20,14 +20,13 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/loopback"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // testTimeout is how long a test waits for an expected event. It is far longer than any step takes
 // on an idle machine.
 const testTimeout = 2 * time.Minute
 
-// testRoundTrip is the --max-round-trip of members in tests. It gives an election timeout
+// testRoundTrip is the --max-round-trip of "dmt serve" in tests. It gives an election timeout
 // of 1.5 s. A larger value tolerates longer pauses of the machine, but every cluster waits
 // for one or two timeouts when it starts.
 const testRoundTrip = 300 * time.Millisecond
@@ -38,7 +37,9 @@ const minParallel = 10
 
 // TestMain lets the test binary act as dmt when scripts and process tests start it under that name.
 func TestMain(m *testing.M) {
-	localTimeoutScale = float64(testRoundTrip) / float64(raftfsm.RoundTrip)
+	// Output must not depend on the speed of the machine. So "dmt local" holds no election for a
+	// pause of less than 5 s, and slow commands print no progress.
+	localTimeoutScale, cli.ProgressInterval = 5, time.Hour
 	cli.Must(flag.Set("test.parallel", strconv.Itoa(max(minParallel, runtime.GOMAXPROCS(0)))))
 	if filepath.Base(os.Args[0]) != "dmt" { // child commands inherit the timeout, unless a test overrides it
 		cli.Must(os.Setenv("DMT_TIMEOUT", testTimeout.String()))
@@ -66,6 +67,7 @@ func TestScripts(t *testing.T) {
 			"ready":     scriptReady,
 			"send":      scriptSend,
 			"waitfor":   scriptWaitFor,
+			"until":     scriptUntil,
 			"up":        scriptUp,
 		},
 	})
@@ -192,6 +194,24 @@ func scriptWaitFor(ts *testscript.TestScript, neg bool, args []string) {
 			err = fmt.Errorf("it contains %q", text)
 		}
 		return err
+	}))
+}
+
+// scriptUntil implements "until PATTERN PROGRAM ARG...": repeats a command until its stdout or stderr
+// matches, and leaves that output for further checks. It is for output that one slow response
+// changes, such as the health of members.
+func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 2 {
+		ts.Fatalf("usage: until PATTERN PROGRAM ARG...")
+	}
+	pattern, err := regexp.Compile("(?m)" + args[0])
+	ts.Check(err)
+	ts.Check(await("a match of "+args[0], func() error {
+		err := ts.Exec(args[1], args[2:]...)
+		if out := ts.ReadFile("stdout") + ts.ReadFile("stderr"); err != nil || !pattern.MatchString(out) {
+			return errors.Join(fmt.Errorf("the command prints %q", out), err)
+		}
+		return nil
 	}))
 }
 

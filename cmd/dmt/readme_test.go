@@ -66,9 +66,28 @@ func (b block) sessions() []session {
 	return list
 }
 
-// progressLine matches the progress lines that "dmt verify" prints for each member every two
-// seconds.
-var progressLine = regexp.MustCompile(`(?m)^member-\d+: .*\n`)
+// healthCommand matches the commands that show the latest health check. One slow response marks a
+// member as unreachable until the next check.
+var healthCommand = regexp.MustCompile(`^dmt (status|members)\b`)
+
+// run runs the command in dir, and returns an error unless it prints the documented output.
+func (s session) run(dir string, members []string) error {
+	cmd := exec.Command("bash", "-c", onCluster(s.command, members))
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "TZ=UTC", "DMT_ADDR="+members[0])
+	var notes lineBuffer
+	cmd.Stderr = &notes
+	out, err := cmd.Output()
+	if err != nil {
+		return fmt.Errorf("%s: %w\n%s", s.command, err, &notes)
+	}
+	// A page may omit stderr.
+	want, now := onCluster(strings.Join(s.want, "\n"), members), time.Now()
+	if !sameOutput(s.command, string(out), want, now) && !sameOutput(s.command, notes.String()+string(out), want, now) {
+		return fmt.Errorf("%s prints\n%s%s\nwant\n%s", s.command, &notes, out, want)
+	}
+	return nil
+}
 
 // pages returns the paths of the README and all pages under docs/.
 func pages(t *testing.T) []string {
@@ -101,21 +120,12 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 				if strings.HasPrefix(s.command, "go ") || s.command == "dmt local" {
 					continue // covered by TestDocs_FromSource and by the cluster above
 				}
-				cmd := exec.Command("bash", "-c", onCluster(s.command, members))
-				cmd.Dir = dir
-				cmd.Env = append(os.Environ(), "TZ=UTC", "DMT_ADDR="+members[0])
-				var notes lineBuffer
-				cmd.Stderr = &notes
-				out, err := cmd.Output()
-				if err != nil {
-					t.Errorf("%s: %s: %v\n%s", page, s.command, err, &notes)
-					continue
+				err := s.run(dir, members)
+				if err != nil && healthCommand.MatchString(s.command) {
+					err = await("a healthy cluster", func() error { return s.run(dir, members) })
 				}
-				// A page may omit stderr. Progress lines appear only on a slow machine.
-				output := progressLine.ReplaceAllString(notes.String(), "")
-				want := onCluster(strings.Join(s.want, "\n"), members)
-				if now := time.Now(); !sameOutput(s.command, string(out), want, now) && !sameOutput(s.command, output+string(out), want, now) {
-					t.Errorf("%s: %s prints\n%s%s\nwant\n%s", page, s.command, &notes, out, want)
+				if err != nil {
+					t.Errorf("%s: %v", page, err)
 				}
 			}
 		}

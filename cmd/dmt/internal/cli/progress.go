@@ -60,7 +60,7 @@ func (b *Bar) Finish() {
 }
 
 // ProgressLines prints the progress of several tasks to stderr. Each task gets at most one line per
-// progressInterval, and no line if it finishes within the first interval.
+// ProgressInterval, and no line if it finishes within the first interval.
 type ProgressLines struct {
 	Streams        Streams
 	startedAt      time.Time
@@ -72,8 +72,8 @@ type progressLine struct {
 	at   time.Time
 }
 
-// progressInterval is the minimum time between two progress lines of one task.
-const progressInterval = 2 * time.Second
+// ProgressInterval is the minimum time between two progress lines of one task. Only tests set it.
+var ProgressInterval = 2 * time.Second
 
 // Update prints the progress of the named task, unless it is unchanged or was printed too recently.
 func (p *ProgressLines) Update(name, text string) {
@@ -85,7 +85,7 @@ func (p *ProgressLines) Update(name, text string) {
 	if !ok {
 		old.at = p.startedAt
 	}
-	if text == old.text || now.Sub(old.at) < progressInterval {
+	if text == old.text || now.Sub(old.at) < ProgressInterval {
 		return
 	}
 	p.lastLineByTask[name] = progressLine{text, now}
