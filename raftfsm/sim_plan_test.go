@@ -57,7 +57,8 @@ const (
 
 var (
 	simNetKinds = []simKind{
-		simSplit, simSplit, simMute, simDeaf, simOneLink, simSplitAll, simHold, simHold, simStormy, simStormy, simOverload, simAway, simAway,
+		simSplit, simSplit, simMute, simDeaf, simOneLink, simSplitAll, simHold, simHold, simStormy, simStormy,
+		simOverload, simAway, simAway,
 	}
 	simMemKinds = []simKind{
 		simCrash, simCrash, simCrashAll, simFlushDie, simFlushDie, simSnapDie, simSnapshot, simTransfer, simTransfer, simStop,

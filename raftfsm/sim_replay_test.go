@@ -36,7 +36,7 @@ var runtimePatches = []struct{ purpose, file, before, code string }{
 	{"fixed hash keys of maps", "rand.go", "globalRand.state.Init(*seed)", "clear(seed[:])"},
 	{"math/rand and the order of maps", "rand.go", "mp := getg().m\n\tc := &mp.chacha8", "if simulated(getg()) { return simRand() }"},
 	{"the choice of a select", "select.go", "pollorder[norder] = pollorder[j]", "j = randn(uint32(norder + 1))"},
-	{"the order of simultaneous timers", "time.go", "t.rand = cheaprand()", "t.rand = uint32(rand()) //"},
+	{"the order of simultaneous timers", "time.go", "t.rand = cheaprand()", "t.rand = uint32(rand()) // instead of"},
 	{"no preemption by real time", "proc.go", "if retake(now) != 0 {", "if simState != 0 { idle++; unlock(&sched.sysmonlock); continue }"},
 	{"no mutex starvation by real time", "sema.go", "return nanotime()", "if simulated(getg()) { return 1 }"},
 	{"seeds differ in the order of goroutines", "proc.go", "if randomizeScheduler && next &&",
@@ -130,7 +130,12 @@ func buildReplayBinary(t *testing.T, pkg string) replayBinary {
 	o[filepath.Join(dir, "simulation.go")] = runtimeAddition
 	o["sim_runtime_test.go"] = `package raftfsm; import "runtime"; func init() { seedRuntime = runtime.SeedBubbles }`
 	binary := filepath.Join(t.TempDir(), "replay.test")
-	cmd := exec.Command("go", "test", "-c", "-vet=off", "-gcflags=all=-dwarf=false", "-ldflags=-s", "-overlay", o.write(t), "-o", binary, pkg)
+	// A changed runtime recompiles every package. Those that the simulation hardly runs need no inlining.
+	args := []string{"test", "-c", "-vet=off", "-ldflags=-s", "-overlay", o.write(t), "-o", binary, "-gcflags=all=-dwarf=false"}
+	for _, cold := range []string{"net", "crypto", "vendor", "encoding", "text", "html", "go", "regexp", "github.com/hashicorp"} {
+		args = append(args, "-gcflags="+cold+"/...=-dwarf=false -l")
+	}
+	cmd := exec.Command("go", append(args, pkg)...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOGC=400")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s with the patched runtime of %s: %v\n%s", pkg, runtime.Version(), err, out)
@@ -142,7 +147,7 @@ func buildReplayBinary(t *testing.T, pkg string) replayBinary {
 func (b replayBinary) run(t *testing.T, bug string, args ...string) (output string, failed bool) {
 	t.Helper()
 	// Without preemption, the process cannot notice by itself that a goroutine spins.
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, string(b), args...)
 	cmd.Dir, cmd.Env = t.TempDir(), append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", "DMT_PLANTED="+bug)

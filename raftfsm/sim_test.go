@@ -100,7 +100,7 @@ func runSim(t *testing.T, seed uint64) {
 		cryptotest.SetGlobalRandom(t, seed)
 		seedRuntime(seed)
 	} else {
-		advice += "\nThis run lacked -dmt.replay, so the replay has the same faults but another history. If it passes, try -dmt.seeds=500."
+		advice += "\nThis run lacked -dmt.replay, so the replay has the same faults but another history. If it passes, try other seeds."
 	}
 	testenv.InFakeTime(t, func(t *testing.T) {
 		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, history: history}
@@ -365,9 +365,8 @@ func TestSim_Seeds(t *testing.T) {
 	var binary replayBinary
 	if *simReplay {
 		binary = buildReplayBinary(t, ".")
-	} else {
-		t.Parallel() // not with child processes, which can hold the file locks of other tests
 	}
+	t.Parallel()
 	for i, seed := range simSeedList() {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
