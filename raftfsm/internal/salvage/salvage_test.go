@@ -22,8 +22,11 @@ const salvageSeeds = 10
 // from the log may be missing, and the salvage must report their number.
 func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	t.Parallel()
-	first := testenv.Seed(t)
-	for seed := first; seed < first+salvageSeeds; seed++ {
+	first, seeds := testenv.Seed(t), uint64(salvageSeeds)
+	if testing.Short() {
+		seeds = 2
+	}
+	for seed := first; seed < first+seeds; seed++ {
 		w := newSalvageWorld(t, seed)
 		w.run(t)
 		if t.Failed() {
