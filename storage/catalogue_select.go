@@ -3,8 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"iter"
-	"math/bits"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
@@ -121,9 +119,9 @@ func (c *catalogue) buildLabelFilters(ctx context.Context, f *metricFamily, cond
 	return filters, nil
 }
 
-// matchingMetricIndexes iterates, in ascending order, over the indexes of the first n metrics of a
-// name that pass all filters.
-func (c *catalogue) matchingMetricIndexes(filters []labelFilter, n int) iter.Seq[int] {
+// matchingMetricIndexes returns the indexes of those of the first n metrics of a name that pass all
+// filters.
+func (c *catalogue) matchingMetricIndexes(filters []labelFilter, n int) *rows.NodeSet {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
@@ -143,15 +141,11 @@ func (c *catalogue) matchingMetricIndexes(filters []labelFilter, n int) iter.Seq
 			passed[i] &= word
 		}
 	}
-	return func(yield func(int) bool) {
-		for i, word := range passed {
-			for ; word != 0; word &= word - 1 {
-				if p := i*64 + bits.TrailingZeros64(word); p >= n || !yield(p) {
-					return
-				}
-			}
-		}
+	indexes := new(rows.NodeSet)
+	for i, word := range passed {
+		indexes.AddWord(uint32(i), word&(1<<(n-64*i)-1))
 	}
+	return indexes
 }
 
 // metricSelection is a selector resolved against the catalogue.

@@ -142,16 +142,10 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		}
 		headBuckets = headBuckets[n:]
 	}
-	for _, node := range headNodes.AppendTo(nil) {
-		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: m.number, Node: node})
-		if err != nil {
-			return row, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
-		}
-		if c.Count == 0 {
-			row.Nodes++
-		}
-	}
-	return row, nil
+	newNodes := headNodes.Count
+	err = v.lookUpSeries(m, headNodes.AppendTo(nil), func(uint32, rows.Counters) { newNodes-- })
+	row.Nodes += uint32(newNodes)
+	return row, err
 }
 
 // Nodes returns the nodes that have unexpired rows of the metric, sorted by ID, and the applied
@@ -538,7 +532,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	if f.Labels, onNode = splitConditions(f.Labels, f.Node); onNode != nil {
 		f.Node = onNode.match
 	}
-	l := &listingEvaluator{view: v, ctx: ctx, filter: f, metricVisibility: metricVisibilityOf(ctx)}
+	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx)}
 	return fileops.Guard(func() error { return fn(l) })
 }
 

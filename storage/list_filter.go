@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -57,30 +56,19 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 
 // listingEvaluator evaluates a filter on one snapshot.
 type listingEvaluator struct {
-	*view
-	ctx              context.Context
+	*scanner
 	filter           Filter
 	metricVisibility metricVisibility
 
 	candidateNodeSet     *rows.NodeSet // nodes that may still be listed; nil until candidateNodes is called
 	candidateNodeGroups  rows.NodeSet  // node number / 64 of every initial candidate node
 	nodesCheckedByFilter rows.NodeSet  // nodes that have already been passed to the filter.Node predicate
-	stepCount            int
-	nodeBuf              []uint32 // reusable buffer of node numbers
+	nodeBuf              []uint32      // reusable buffer of node numbers
 
 	// The following fields are scratch state of eachLiveSeries, created on first use.
 	livenessEvents      *livenessEventIndex
 	livenessUpdater     *livenessRowUpdater
 	quarantineRuleIndex *quarantineRuleIndex
-}
-
-// checkAbortedPeriodically counts one step of work, and checks for cancellation every
-// contextCheckInterval steps.
-func (l *listingEvaluator) checkAbortedPeriodically() error {
-	if l.stepCount++; l.stepCount%contextCheckInterval != 0 {
-		return nil
-	}
-	return l.checkAborted(l.ctx)
 }
 
 // timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.
@@ -108,7 +96,7 @@ func (l *listingEvaluator) hasValuesMatchingFilter(m *metric) (bool, error) {
 			c.Add(1, bucket.start, true)
 		}
 	}
-	return c.Count > 0 && l.timeFilter(true).accepts(c.First, c.Last), l.checkAbortedPeriodically()
+	return c.Count > 0 && l.timeFilter(true).accepts(c.First, c.Last), l.countRow()
 }
 
 // candidateNodes returns the nodes that may still be listed. Initially these are the nodes whose
@@ -152,51 +140,33 @@ func (l *listingEvaluator) activeNodesOf(m *metric) ([]uint32, error) {
 // span. The range runs from the node's first to its last value. The slice is unsorted, and valid
 // until the next call.
 func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
-	counters, err := l.countersOf(m)
+	spans, err := l.valueSpansOf(m)
 	nodes := l.nodeBuf[:0]
-	for node, c := range counters {
-		if c.Count > 0 && l.timeFilter(false).accepts(c.First, c.Last) {
+	for node, s := range spans {
+		if l.timeFilter(false).accepts(s.From, s.To-int64(l.cluster.Tiers.Base())) {
 			nodes = append(nodes, node)
 		}
 	}
 	return nodes, err
 }
 
-// countersOf returns the counters of a metric for the candidate nodes. It may omit nodes without
-// values in the filter's span.
-func (l *listingEvaluator) countersOf(m *metric) (map[uint32]rows.Counters, error) {
+// valueSpansOf returns the time from the first to the last value of each candidate node in a metric.
+// It may omit nodes without values in the filter's span.
+func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, error) {
 	nodes, incomplete := l.catalogue.appendNodesOf(l.nodeBuf[:0], m, l.timeFilter(true), l.candidateNodes())
 	l.nodeBuf = nodes
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.acceptsNode(n) })
-	if err := l.checkAbortedPeriodically(); err != nil || !incomplete && len(nodes) == 0 {
+	if err := l.countRow(); err != nil || !incomplete && len(nodes) == 0 {
 		return nil, err
 	}
-	counters := make(map[uint32]rows.Counters, len(nodes))
-	add := func(node uint32, c rows.Counters) {
+	slices.Sort(nodes)
+	spans := make(map[uint32]window.Span, len(nodes))
+	err := l.eachValueSpan(l.ctx, m, nodes, incomplete, func(node uint32, s window.Span) {
 		if l.acceptsNode(node) {
-			counters[node] = c
+			spans[node] = enclosingSpan(spans[node], s)
 		}
-	}
-	var err error
-	if incomplete {
-		err = l.eachSeries(l.ctx, m, add)
-	} else {
-		slices.Sort(nodes)
-		err = l.lookUpSeries(&metricSnapshot{metric: m}, nodes, add)
-	}
-	if err != nil {
-		return nil, err
-	}
-	for _, bucket := range l.headBuckets(m.number) {
-		for _, d := range bucket.deltas {
-			if l.acceptsNode(d.nodeNumber) {
-				c := counters[d.nodeNumber]
-				c.Add(d.valueCount, bucket.start, true)
-				counters[d.nodeNumber] = c
-			}
-		}
-	}
-	return counters, nil
+	})
+	return spans, err
 }
 
 // matchingMetrics returns, sorted by text, the visible metrics that have the names and
@@ -229,7 +199,7 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 	slices.Sort(names)
 	for _, family := range l.catalogue.families(slices.Compact(names)) {
 		f := familyLister{listingEvaluator: l, familySnapshot: family}
-		if err := l.checkAbortedPeriodically(); err != nil {
+		if err := l.countRow(); err != nil {
 			return err
 		}
 		if l.metricVisibility.dependsOnlyOnMetricName && !l.metricVisibility.includes(f.metrics[0]) {
@@ -254,25 +224,21 @@ func (l *familyLister) computeLabelMatches() (some bool, err error) {
 	if len(conditions) == 0 {
 		return true, nil
 	}
-	matches := new(rows.NodeSet)
 	if !l.hasLabelIndex {
+		l.labelMatches = new(rows.NodeSet)
 		for p, m := range l.metrics {
 			if meetsAllConditions(m.nameWithLabels(), conditions) {
-				matches.Add(uint32(p))
+				l.labelMatches.Add(uint32(p))
 			}
 		}
-		l.labelMatches = matches
-		return matches.Count > 0, nil
+		return l.labelMatches.Count > 0, nil
 	}
 	filters, err := l.catalogue.buildLabelFilters(l.ctx, l.family, conditions)
 	if err != nil || len(filters) == 0 {
 		return true, err
 	}
-	for p := range l.catalogue.matchingMetricIndexes(filters, len(l.metrics)) {
-		matches.Add(uint32(p))
-	}
-	l.labelMatches = matches
-	return matches.Count > 0, nil
+	l.labelMatches = l.catalogue.matchingMetricIndexes(filters, len(l.metrics))
+	return l.labelMatches.Count > 0, nil
 }
 
 // meetsLabelConditions reports whether the metric at a position meets the label conditions.

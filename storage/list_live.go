@@ -237,7 +237,7 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 				}
 			}
 		}
-		return l.checkAbortedPeriodically()
+		return l.countRow()
 	}
 	for _, group := range slices.Sorted(maps.Keys(plan)) {
 		if err := l.scanNodeGroup(group, plan[group], visit); err != nil {
@@ -444,12 +444,12 @@ func (l *listingEvaluator) eachSeriesBeforeFormat2(metrics []*metric, fn func(m 
 		return nil
 	}
 	for _, m := range metrics {
-		counters, err := l.countersOf(m)
+		valueSpans, err := l.valueSpansOf(m)
 		if err != nil {
 			return err
 		}
-		for node, c := range counters {
-			spans := spanset.Add(nil, c.Span(l.cluster.Tiers.Base()).Intersect(within))
+		for node, s := range valueSpans {
+			spans := spanset.Add(nil, s.Intersect(within))
 			if spans = l.subtractQuarantinedTime(l.quarantineRulesOf(m), node, spans); len(spans) == 0 {
 				continue
 			}

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"math"
 	"math/big"
 	"slices"
@@ -117,35 +118,24 @@ func (f missingNodeFinder) listMissingNodes(c *window.Completeness, missing []ui
 	if f.plan.onlyNamesMissingNodes {
 		return nil
 	}
-	last := make(map[uint32]int64, len(missing))
-	for _, node := range missing {
-		last[node] = window.MinTime
-	}
 	// Find each node's last value. It lies in the previous window, or later if the node has
 	// resumed.
-	since := window.Span{From: c.Before.From, To: window.MaxTime}
-	for _, m := range f.matchingMetricsIn(since, newNodeSet(missing)) {
-		t, err := f.readMetric(m)
-		if err == nil {
-			err = f.lookUpSeries(t, missing, func(node uint32, c rows.Counters) {
-				if c.Count > 0 {
-					last[node] = max(last[node], c.Last)
-				}
-			})
-		}
-		if err != nil {
-			return err
-		}
-		for _, bucket := range t.headBuckets {
-			for _, d := range bucket.deltas {
-				if at, ok := last[d.nodeNumber]; ok {
-					last[d.nodeNumber] = max(at, bucket.start)
-				}
+	lastSeen := make(map[uint32]int64, len(missing))
+	for _, node := range missing {
+		lastSeen[node] = window.MinTime + int64(f.cluster.Tiers.Base())
+	}
+	for _, m := range f.matchingMetricsIn(window.Span{From: c.Before.From, To: window.MaxTime}, newNodeSet(missing)) {
+		err := f.eachValueSpan(f.ctx, m, missing, false, func(node uint32, s window.Span) {
+			if at, ok := lastSeen[node]; ok {
+				lastSeen[node] = max(at, s.To)
 			}
+		})
+		if err := cmp.Or(err, f.countRow()); err != nil {
+			return err
 		}
 	}
 	for i, node := range missing {
-		c.MissingNodes[i].LastSeen = last[node] + int64(f.cluster.Tiers.Base())
+		c.MissingNodes[i].LastSeen = lastSeen[node]
 	}
 	return nil
 }

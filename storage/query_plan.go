@@ -170,9 +170,8 @@ func (p *planner) resolveSpan(fleet bool) (grid *rowGrid, span window.Span, err 
 		}
 		return grid, span, err
 	}
-	all, err := p.sumRetainedCounters(fleet)
-	if all.Count > 0 {
-		span = grid.alignOutward(all.Span(p.cluster.Tiers.Base()))
+	if span, err = p.findSpanOfValues(fleet); !span.Empty() {
+		span = grid.alignOutward(span)
 	}
 	return grid, span, err
 }
@@ -243,40 +242,29 @@ func alignmentError(grid *rowGrid, requested, aligned window.Span) error {
 	return e
 }
 
-// sumRetainedCounters returns the value count and time range of the selected metrics and nodes.
-func (p *planner) sumRetainedCounters(fleet bool) (all rows.Counters, _ error) {
+// findSpanOfValues returns the time from the first to the last value of the selected metrics and nodes.
+func (p *planner) findSpanOfValues(fleet bool) (span window.Span, _ error) {
 	filter, retained := p.nodeFilter, p.snapshotState.retainedSpan(fleet)
-	add := func(node uint32, c rows.Counters) {
-		if c.Count > 0 && (fleet || filter.selects(node)) {
-			all.Add(c.Count, c.First, true)
-			all.Add(0, c.Last, true)
-		}
-	}
+	readsAllSeries := !fleet && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
 	for _, m := range p.matchingMetricsIn(retained, filter.listedSet) {
 		t, err := p.readMetric(m)
-		switch {
-		case err != nil:
-		case t.endsBefore(retained.From):
-			// Skip a metric whose values have all expired. Some members may still list it as a
-			// candidate, but all members must give the same result.
-			continue
-		case fleet:
-			add(fleetRowNodeNumber, t.row.Counters)
-		case filter.listedSet != nil && len(filter.listed) <= maxPointLookups:
-			err = p.lookUpSeries(t, filter.listed, add)
-		default:
-			err = p.eachSeries(p.ctx, m, add)
+		// Skip a metric whose values have all expired. Some members may still list it as a candidate,
+		// but all members must give the same result.
+		if err == nil && !t.endsBefore(retained.From) {
+			if fleet && t.row.Count > 0 {
+				span = enclosingSpan(span, t.row.Span(p.cluster.Tiers.Base()))
+			}
+			err = p.eachValueSpan(p.ctx, m, filter.listed, readsAllSeries, func(node uint32, s window.Span) {
+				if filter.selects(node) {
+					span = enclosingSpan(span, s)
+				}
+			})
 		}
 		if err != nil {
-			return all, err
-		}
-		for _, b := range t.headBuckets {
-			for _, d := range b.deltas {
-				add(d.nodeNumber, rows.Counters{Count: d.valueCount, First: b.start, Last: b.start})
-			}
+			return span, err
 		}
 	}
-	return all, nil
+	return span, nil
 }
 
 // resolveWindows maps the listed windows to buckets.

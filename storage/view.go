@@ -225,7 +225,7 @@ func (v *view) matchingMetrics() []*metric {
 	c := v.selection
 	var found []*metric
 	if c.usesLabelIndex {
-		for p := range v.catalogue.matchingMetricIndexes(c.filters, len(c.candidates)) {
+		for _, p := range v.catalogue.matchingMetricIndexes(c.filters, len(c.candidates)).AppendTo(nil) {
 			found = append(found, c.candidates[p])
 		}
 	} else {
@@ -283,17 +283,38 @@ func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint3
 }
 
 // lookUpSeries calls add with the stored counters of each given node that has values.
-func (v *view) lookUpSeries(t *metricSnapshot, chosen []uint32, add func(uint32, rows.Counters)) error {
+func (v *view) lookUpSeries(m *metric, chosen []uint32, add func(uint32, rows.Counters)) error {
 	for _, node := range chosen {
-		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
+		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: m.number, Node: node})
 		if err != nil {
-			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.ID(node)), err)
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", m.name, v.nodes.ID(node)), err)
 		}
 		if c.Count > 0 {
 			add(node, c)
 		}
 	}
 	return nil
+}
+
+// eachValueSpan calls add with spans that together enclose the values of each node of a metric: one
+// for the file, and one for each delta in the head. Unless all is set, it reads the file only for the
+// given nodes.
+func (v *view) eachValueSpan(ctx context.Context, m *metric, nodes []uint32, all bool, add func(uint32, window.Span)) error {
+	base := v.cluster.Tiers.Base()
+	for _, b := range v.headBuckets(m.number) {
+		for _, d := range b.deltas {
+			add(d.nodeNumber, window.Span{From: b.start, To: b.start + int64(base)})
+		}
+	}
+	stored := func(node uint32, c rows.Counters) {
+		if c.Count > 0 {
+			add(node, c.Span(base))
+		}
+	}
+	if all {
+		return v.eachSeries(ctx, m, stored)
+	}
+	return v.lookUpSeries(m, nodes, stored)
 }
 
 // findGapReadSpans returns the selected metrics that may have a gap in span. It maps the number of

@@ -189,8 +189,8 @@ func (s *NodeSet) Words() iter.Seq2[uint32, uint64] {
 	}
 }
 
-// addBitmapWord adds the number 64*i+k to the set for each bit k that is set in x.
-func (s *NodeSet) addBitmapWord(i uint32, x uint64) {
+// AddWord adds the number 64*i+k to the set for each bit k that is set in x.
+func (s *NodeSet) AddWord(i uint32, x uint64) {
 	if x == 0 {
 		return
 	}
@@ -212,7 +212,7 @@ func (s *NodeSet) Add(n uint32) bool {
 	if s.Has(n) {
 		return false
 	}
-	s.addBitmapWord(n/64, 1<<(n%64))
+	s.AddWord(n/64, 1<<(n%64))
 	return true
 }
 
@@ -289,10 +289,10 @@ func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
 			}
 			body = nil
 		}
-		s.addBitmapWord(at, x<<shift|carry)
+		s.AddWord(at, x<<shift|carry)
 		at, carry = at+1, x>>(64-shift)
 	}
-	s.addBitmapWord(at, carry)
+	s.AddWord(at, carry)
 	return nil
 }
 
