@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 )
 
@@ -144,8 +143,13 @@ func clockErrorf(format string, args ...any) error {
 }
 
 // EntryError reports a log entry that cannot be decoded, because it is corrupt or was written by a
-// newer version. A running member stops on this error. Its fields are Index (0 if unknown) and Reason.
-type EntryError = codec.EntryError
+// newer version. A running member stops on this error.
+type EntryError struct {
+	Index  uint64 // log index of the entry; 0 if unknown
+	Reason string
+}
+
+func (e *EntryError) Error() string { return (*datadir.CorruptEntry)(e).Error() }
 
 // Errors about a data directory.
 var (

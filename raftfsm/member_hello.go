@@ -197,7 +197,7 @@ func (n *Node) Members() []Member {
 	_, leader := n.raft.LeaderWithID()
 	var list []Member
 	for _, s := range n.currentServers() {
-		m := roster.Describe(s)
+		m := describeMember(s)
 		m.Leader = s.ID == leader
 		h, ok := n.memberHealth.healthOf(s.ID)
 		if s.ID == n.localID {

@@ -2,15 +2,18 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/salvage"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -22,13 +25,82 @@ import (
 //
 // If Open would reject the content of the directory, CheckDir fails or reports damage.
 func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport, error) {
-	return datadir.Check(ctx, dir, progress)
+	r, err := datadir.Check(ctx, dir, progress)
+	return DirReport{
+		ID: r.ID, UUID: r.UUID, File: r.File, LogFirst: r.LogFirst, LogLast: r.LogLast, LogMore: r.LogMore, Incomplete: r.Incomplete,
+		LogDamaged: convertAll(r.LogDamaged, func(e datadir.CorruptEntry) EntryError { return EntryError(e) }),
+	}, err
+}
+
+// DirReport is the result of CheckDir.
+type DirReport struct {
+	ID, UUID string
+	File     storage.Report // result of checking the state file
+
+	// LogFirst and LogLast are the first and last index of the log, or 0 if it is empty.
+	LogFirst, LogLast uint64
+	LogDamaged        []EntryError // corrupt entries, at most storage.MaxDamaged
+	LogMore           int          // number of corrupt entries not listed in LogDamaged
+
+	// Incomplete wraps ErrIncomplete if every file is intact, but Open would reject the directory
+	// because the files are inconsistent.
+	Incomplete error
+}
+
+// Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
+func (r *DirReport) Damaged() int {
+	return (&datadir.Report{File: r.File, LogMore: len(r.LogDamaged) + r.LogMore, Incomplete: r.Incomplete}).Damaged()
 }
 
 // Recover turns a stopped member into a single-member cluster that keeps its state and log. It is
 // safe to repeat. It returns storage.ErrLocked if the member is running.
 func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error) {
-	return datadir.Recover(ctx, dir, o)
+	r, err := datadir.Recover(ctx, dir, datadir.RecoverOptions(o))
+	if e, ok := errors.AsType[*datadir.CorruptEntry](err); ok {
+		err = fmt.Errorf("%w%.0w", err, (*EntryError)(e)) // wrap the exported type too, without repeating its text
+	}
+	others := convertAll(r.Others, describeMember)
+	slices.SortFunc(others, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
+	return Recovery{
+		ID: r.ID, ClusterID: r.ClusterID, Address: r.Address, Voter: r.Voter, Alone: r.Alone, Others: others, StateIndex: r.StateIndex,
+		LogLast: r.LogLast, LogTerm: r.LogTerm, Kept: r.Kept, Dropped: r.Dropped, Damaged: r.Damaged, Tokens: r.Tokens,
+	}, err
+}
+
+// RecoverOptions configure Recover.
+type RecoverOptions struct {
+	// DryRun reports the result without changing the directory.
+	DryRun bool
+	// AcceptDamage allows the recovery of a corrupt directory. Corrupt records remain, and the log
+	// is truncated before its first corrupt entry.
+	AcceptDamage bool
+	// Progress, if not nil, is called with the number of records and entries checked.
+	Progress func(uint64)
+}
+
+// Recovery is the result of Recover.
+type Recovery struct {
+	ID, ClusterID string
+	Address       string // the member's address in the old configuration
+	Voter         bool   // the member was a voter
+	// Alone is set if the member already forms a cluster on its own, and no file of its directory
+	// is missing.
+	Alone  bool
+	Others []Member
+
+	StateIndex       uint64 // last index in the state file
+	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
+	// Kept is the number of entries after StateIndex, committed or not, that the member will apply
+	// when it starts.
+	Kept uint64
+	// Dropped is the number of entries removed from the end of the log, because they follow a
+	// corrupt entry or were superseded by a snapshot.
+	Dropped uint64
+	Damaged []*storage.DamagedError // corrupt records, which recovery does not repair
+
+	// Tokens are the access tokens that will be valid once the log is applied. The member may have
+	// missed a revocation.
+	Tokens []storage.Token
 }
 
 // Restore creates a single-member cluster in dir from a backup file, including its deduplication
@@ -36,21 +108,33 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 // (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
 // restarted from the beginning.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
-	return datadir.Restore(ctx, file, dir, o)
+	r, err := datadir.Restore(ctx, file, dir, datadir.RestoreOptions(o))
+	return Restored(r), err
 }
 
-type (
-	// DirReport is the result of CheckDir. Its method Damaged counts the faults found.
-	DirReport = datadir.Report
-	// RecoverOptions configure Recover: DryRun, AcceptDamage and Progress.
-	RecoverOptions = datadir.RecoverOptions
-	// Recovery lists the members, log entries and tokens that Recover has kept or dropped.
-	Recovery = datadir.Recovery
-	// RestoreOptions configure Restore: ID, NewCluster, Force, Progress and Logger.
-	RestoreOptions = datadir.RestoreOptions
-	// Restored describes the member that Restore has created, with its state and tokens.
-	Restored = datadir.Restored
-)
+// RestoreOptions configure Restore.
+type RestoreOptions struct {
+	// ID is the ID of the new member. It defaults to the ID of the replaced member, or a random ID.
+	ID string
+	// NewCluster assigns a new cluster ID, so that clients of the old cluster are rejected.
+	NewCluster bool
+	// Force allows an existing member in the directory to be deleted.
+	Force bool
+	// Progress, if not nil, is called with the number of records checked.
+	Progress func(uint64)
+	// Logger, if not nil, receives the progress of converting a backup of an earlier release.
+	Logger *slog.Logger
+}
+
+// Restored is the result of Restore.
+type Restored struct {
+	ID    string
+	State storage.FlushedState
+	// Tokens are the access tokens in the backup, including any that were revoked since.
+	Tokens []storage.Token
+	// Again is set if the directory held an interrupted restore, which this call has restarted.
+	Again bool
+}
 
 // NeedsMigration reports whether the state file in a data directory has the layout of an earlier
 // release. It is false while the member runs.
@@ -122,44 +206,14 @@ func compactLog(group string) (c Compaction, err error) {
 	return c, nil
 }
 
-// OpenSalvage reads the directory of a stopped member, skipping unreadable parts. It returns
-// storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
-// log entries read.
-func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
-	return salvage.Open(ctx, dir, progress)
+// convertAll converts each element of a list. It returns nil only for nil.
+func convertAll[A, B any](list []A, convert func(A) B) []B {
+	if list == nil {
+		return nil
+	}
+	converted := make([]B, len(list))
+	for i, a := range list {
+		converted[i] = convert(a)
+	}
+	return converted
 }
-
-type (
-	// Salvage recovers lost writes from the directory of a stopped member, which it never changes.
-	// Compare finds the batches that the cluster lacks, HandIn resubmits them, and Close unlocks the
-	// directory.
-	Salvage = salvage.Salvage
-	// SalvageValues summarises the values of one metric and node that the cluster lacks.
-	SalvageValues = salvage.Values
-	// HandInOptions configure Salvage.HandIn: Keep names the file for rejected values.
-	HandInOptions = salvage.HandInOptions
-	// HandedIn counts the batches and values that Salvage.HandIn has resubmitted.
-	HandedIn = salvage.HandedIn
-
-	// SalvageCluster is the running cluster to which a salvage resubmits lost batches.
-	SalvageCluster = salvage.Cluster
-	// SettledBatches is the part of a cluster's deduplication table for some producers.
-	SettledBatches = salvage.SettledBatches
-	// StreamCluster is a SalvageCluster that also accepts values of metric streams.
-	StreamCluster = salvage.StreamCluster
-	// MarkedAnswers is the result of StreamCluster.HandInMarked.
-	MarkedAnswers = salvage.MarkedAnswers
-	// MarkedAnswer is the result for one stream update.
-	MarkedAnswer = salvage.MarkedAnswer
-
-	// BatchRefusedError reports that the cluster has permanently rejected a batch.
-	BatchRefusedError = salvage.BatchRefusedError
-	// OtherClusterError reports that a directory belongs to a different cluster.
-	OtherClusterError = salvage.OtherClusterError
-)
-
-// Limits of one call from a salvage to the cluster.
-const (
-	SalvageProducers = salvage.MaxProducers // producers in SalvageCluster.Settled
-	SalvageStreams   = salvage.MaxStreams   // streams in StreamCluster.HandInMarked
-)

@@ -6,7 +6,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -125,9 +124,27 @@ type JoinReply struct {
 	Members   []Member
 }
 
-// Member describes a member of the cluster: its ID, UUID, address and role, and the results of its
-// last health check. See [roster.Member] for the fields.
-type Member = roster.Member
+// Member describes a member of the cluster. AppliedIndex and the later fields come from health
+// checks, and are zero for an unreachable member. A follower that has a leader sends no health
+// checks.
+type Member struct {
+	ID, UUID, Address string
+	Voter, Leader     bool
+
+	AppliedIndex  uint64
+	Reachable     bool // the member responds, with the expected data directory
+	FreeDiskBytes int64
+	ClockSkewMs   int64 // the member's wall clock minus the median of a quorum
+	ClockKnown    bool  // the member's clock skew was measured, so ClockSkewMs is valid
+	Version       string
+	Formats       map[string]uint32 // version of each kind of entry or file that the member supports
+}
+
+// describeMember returns the fields of a Member that the Raft configuration holds.
+func describeMember(s raft.Server) Member {
+	id, uuid := roster.Split(s.ID)
+	return Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
+}
 
 // EntryMark is the fingerprint of a log entry: it distinguishes the entry from a different one at
 // the same index. The zero value stands for an unknown entry.
@@ -165,6 +182,21 @@ type Alarm struct {
 	Text string // details for the operator; may be empty
 }
 
-// Identity identifies a member by its ID, the UUID of its data directory, its Address, its ClusterID
-// and its epoch (History).
-type Identity = datadir.Identity
+// Identity identifies a member by its human-readable ID and the UUID of its data directory. Raft
+// uses both, as "id@uuid", so a member that lost its directory is a different server and cannot use
+// its old vote.
+type Identity struct {
+	ID      string `json:"id"`
+	UUID    string `json:"uuid"`
+	Address string `json:"-"`
+
+	// ClusterID is the ID of the cluster to which the directory belongs. Once it is set, the
+	// directory cannot join another cluster. An initialised state file has the same ID.
+	ClusterID string `json:"cluster_id,omitempty"`
+
+	// History is the cluster epoch, empty for the first. Recover and Restore start a new epoch.
+	History string `json:"history,omitempty"`
+}
+
+// ServerID returns the member's ID in Raft, "id@uuid".
+func (i Identity) ServerID() raft.ServerID { return roster.ServerID(i.ID, i.UUID) }

@@ -19,8 +19,6 @@
 // The server validates the content and age of a batch on the leader, before it calls Ingest.
 // Package storage stores and merges rows. The caller provides the RPCs between members outside Raft
 // (Peers).
-//
-// The fields and methods of an alias are documented at its target, as in "go doc datadir.Report".
 // DESIGN.md describes the log entry, the protocols and the crash cases.
 package raftfsm
 
@@ -207,7 +205,7 @@ func (n *Node) Address() string { return n.o.Address }
 
 // Identity returns the member's ID, UUID, address, cluster ID and epoch.
 func (n *Node) Identity() Identity {
-	identity := n.memberFile.Identity()
+	identity := Identity(n.memberFile.Identity())
 	identity.Address = n.o.Address
 	return identity
 }

@@ -30,7 +30,9 @@ func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
 
 // Pin is a snapshot of the content at one index, which stays valid while entries are applied and
 // flushed. It prevents the reuse of freed pages and keeps the head in memory, so close it promptly.
-type Pin struct {
+type Pin struct{ *pinnedState } // a pointer keeps Pin comparable
+
+type pinnedState struct {
 	view             *view
 	encodedProducers []byte
 	marks            []marks.Record
@@ -40,7 +42,7 @@ type Pin struct {
 // goroutine, that is exactly the last entry's index. It costs as much as starting a query, plus
 // encoding the producers. Any pending delete is executed first.
 func (db *DB) Pin(ctx context.Context) (*Pin, error) {
-	p := new(Pin)
+	p := &Pin{new(pinnedState)}
 	for {
 		v, err := db.openViewAndCapture(ctx, nil, func() {
 			p.encodedProducers = db.producers.Append(nil, db.appliedState.expiryClockMs)

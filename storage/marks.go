@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -170,10 +171,21 @@ func (db *DB) LiveStreams() int {
 	return db.marks.LiveStreams(db.appliedState.clockMs)
 }
 
-// IdleStream is a stream that may be evicted. Key and Hash identify its checkpoint. Sender is the hash
-// of its sender, or 0 if the checkpoint was written before ClusterFormat2. LastMs is the time of its
-// newest point, in Unix milliseconds.
-type IdleStream = marks.IdleStream
+// IdleStream is a stream that may be evicted.
+type IdleStream struct {
+	Key    MarkKey
+	Hash   uint64 // MarkHash of the checkpoint
+	Sender uint64 // hash of the stream's sender; 0 if the checkpoint was written before ClusterFormat2
+	LastMs int64  // time of the stream's newest point, in Unix milliseconds
+}
+
+func toIdleStreams(list []marks.IdleStream) []IdleStream {
+	idle := slices.Grow([]IdleStream(nil), len(list))
+	for _, s := range list {
+		idle = append(idle, IdleStream(s))
+	}
+	return idle
+}
 
 // EndedStreams returns streams that were no longer active at the timestamp atMs, oldest first. Such
 // a stream had ended, or had been idle for StreamSilence. All its points precede atMs. The limit
@@ -187,7 +199,7 @@ func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	if none { // Skip the scan of all streams. A cluster at its stream limit would run it for every request.
 		return nil
 	}
-	return table.EndedStreams(db.mu.RLocker(), atMs, limit)
+	return toIdleStreams(table.EndedStreams(db.mu.RLocker(), atMs, limit))
 }
 
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
@@ -199,5 +211,5 @@ func (db *DB) ExpiredStreams(limit int) []IdleStream {
 	if format < ClusterFormat2 {
 		return nil
 	}
-	return table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit)
+	return toIdleStreams(table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit))
 }

@@ -330,17 +330,3 @@ func (r *entryReader) readRejectedDeltaIndexes(b *storage.Batch) {
 		b.RefusedEntries[i] = uint32(index)
 	}
 }
-
-// EntryError reports a log entry that cannot be decoded, because it is corrupt or was written by a
-// newer version. A running member stops on this error.
-type EntryError struct {
-	Index  uint64 // log index of the entry; 0 if unknown
-	Reason string
-}
-
-func (e *EntryError) Error() string {
-	if e.Index == 0 {
-		return "raftfsm: log entry: " + e.Reason
-	}
-	return fmt.Sprintf("raftfsm: log entry %d: %s", e.Index, e.Reason)
-}

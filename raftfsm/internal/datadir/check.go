@@ -14,19 +14,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Report is the result of Check.
+// Report is documented at raftfsm.DirReport.
 type Report struct {
-	ID, UUID string
-	File     storage.Report // result of checking the state file
-
-	// LogFirst and LogLast are the first and last index of the log, or 0 if it is empty.
+	ID, UUID          string
+	File              storage.Report
 	LogFirst, LogLast uint64
-	LogDamaged        []codec.EntryError // corrupt entries, at most storage.MaxDamaged
-	LogMore           int                // number of corrupt entries not listed in LogDamaged
-
-	// Incomplete wraps ErrIncomplete if every file is intact, but raftfsm.Open would reject the directory
-	// because the files are inconsistent.
-	Incomplete error
+	LogDamaged        []CorruptEntry
+	LogMore           int
+	Incomplete        error
 
 	clusterID          string // cluster ID from member.json or the Init entry
 	configuration      []byte // latest encoded configuration in the log; nil if it has none
@@ -38,6 +33,19 @@ type Report struct {
 
 	// token changes from the log entries that the state file lacks; ends at the first corrupt entry
 	tokenChanges []storage.Token
+}
+
+// CorruptEntry is a log entry that cannot be decoded.
+type CorruptEntry struct {
+	Index  uint64
+	Reason string
+}
+
+func (e *CorruptEntry) Error() string {
+	if e.Index == 0 {
+		return "raftfsm: log entry: " + e.Reason
+	}
+	return fmt.Sprintf("raftfsm: log entry %d: %s", e.Index, e.Reason)
 }
 
 // Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
@@ -151,5 +159,5 @@ func (r *Report) addCorruptEntry(index uint64, reason string) {
 		r.LogMore++
 		return
 	}
-	r.LogDamaged = append(r.LogDamaged, codec.EntryError{Index: index, Reason: reason})
+	r.LogDamaged = append(r.LogDamaged, CorruptEntry{Index: index, Reason: reason})
 }

@@ -27,40 +27,26 @@ import (
 // later may form a quorum among themselves, but cannot reach the recovered member under its old ID
 // and overwrite its log.
 
-// Recovery is the result of Recover.
+// Recovery is documented at raftfsm.Recovery.
 type Recovery struct {
-	ID, ClusterID string
-	Address       string // the member's address in the old configuration
-	Voter         bool   // the member was a voter
-	// Alone is set if the member already forms a cluster on its own, and no file of its directory
-	// is missing.
-	Alone  bool
-	Others []roster.Member
-
-	StateIndex       uint64 // last index in the state file
-	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
-	// Kept is the number of entries after StateIndex, committed or not, that the member will apply
-	// when it starts.
-	Kept uint64
-	// Dropped is the number of entries removed from the end of the log, because they follow a
-	// corrupt entry or were superseded by a snapshot.
-	Dropped uint64
-	Damaged []*storage.DamagedError // corrupt records, which recovery does not repair
-
-	// Tokens are the access tokens that will be valid once the log is applied. The member may have
-	// missed a revocation.
-	Tokens []storage.Token
+	ID, ClusterID    string
+	Address          string
+	Voter            bool
+	Alone            bool
+	Others           []raft.Server
+	StateIndex       uint64
+	LogLast, LogTerm uint64
+	Kept             uint64
+	Dropped          uint64
+	Damaged          []*storage.DamagedError
+	Tokens           []storage.Token
 }
 
-// RecoverOptions configure Recover.
+// RecoverOptions is documented at raftfsm.RecoverOptions.
 type RecoverOptions struct {
-	// DryRun reports the result without changing the directory.
-	DryRun bool
-	// AcceptDamage allows the recovery of a corrupt directory. Corrupt records remain, and the log
-	// is truncated before its first corrupt entry.
+	DryRun       bool
 	AcceptDamage bool
-	// Progress, if not nil, is called with the number of records and entries checked.
-	Progress func(uint64)
+	Progress     func(uint64)
 }
 
 // Recover turns a stopped member into a single-member cluster; see raftfsm.Recover.
@@ -135,12 +121,7 @@ func planRecovery(report *Report) (Recovery, error) {
 		return r, fmt.Errorf("%w: %q is not in the latest Raft configuration: it never joined, or was removed", ErrNotMember, report.ID)
 	}
 	r.Address, r.Voter = string(servers[own].Address), servers[own].Suffrage == raft.Voter
-	for i, s := range servers {
-		if i != own {
-			r.Others = append(r.Others, roster.Describe(s))
-		}
-	}
-	slices.SortFunc(r.Others, func(a, b roster.Member) int { return strings.Compare(a.ID, b.ID) })
+	r.Others = slices.Concat(servers[:own], servers[own+1:])
 	_, uuid := roster.Split(servers[own].ID)
 	r.Alone = len(servers) == 1 && r.Voter && uuid == report.UUID && report.Incomplete == nil
 	return r, nil

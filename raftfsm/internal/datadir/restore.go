@@ -28,28 +28,21 @@ import (
 //  - In "restoring": the subdirectory is renamed, unless a previous member's files are still there.
 //  - In "group-0": member.json is moved up.
 
-// RestoreOptions configure Restore.
+// RestoreOptions is documented at raftfsm.RestoreOptions.
 type RestoreOptions struct {
-	// ID is the ID of the new member. It defaults to the ID of the replaced member, or a random ID.
-	ID string
-	// NewCluster assigns a new cluster ID, so that clients of the old cluster are rejected.
+	ID         string
 	NewCluster bool
-	// Force allows an existing member in the directory to be deleted.
-	Force bool
-	// Progress, if not nil, is called with the number of records checked.
-	Progress func(uint64)
-	// Logger, if not nil, receives the progress of converting a backup of an earlier release.
-	Logger *slog.Logger
+	Force      bool
+	Progress   func(uint64)
+	Logger     *slog.Logger
 }
 
-// Restored is the result of Restore.
+// Restored is documented at raftfsm.Restored.
 type Restored struct {
-	ID    string
-	State storage.FlushedState
-	// Tokens are the access tokens in the backup, including any that were revoked since.
+	ID     string
+	State  storage.FlushedState
 	Tokens []storage.Token
-	// Again is set if the directory held an interrupted restore, which this call has restarted.
-	Again bool
+	Again  bool
 }
 
 // Names of the temporary directories and files of a restore.

@@ -14,28 +14,6 @@ import (
 
 const maxIDLen = 64
 
-// Member describes a member of the cluster. AppliedIndex and the later fields come from health
-// checks, and are zero for an unreachable member. A follower that has a leader sends no health
-// checks.
-type Member struct {
-	ID, UUID, Address string
-	Voter, Leader     bool
-
-	AppliedIndex  uint64
-	Reachable     bool // the member responds, with the expected data directory
-	FreeDiskBytes int64
-	ClockSkewMs   int64 // the member's wall clock minus the median of a quorum
-	ClockKnown    bool  // the member's clock skew was measured, so ClockSkewMs is valid
-	Version       string
-	Formats       map[string]uint32 // version of each kind of entry or file that the member supports
-}
-
-// Describe returns the fields of a Member that the Raft configuration holds.
-func Describe(s raft.Server) Member {
-	id, uuid := Split(s.ID)
-	return Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
-}
-
 // ServerID returns the ID of a member in Raft, "id@uuid".
 func ServerID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + uuid) }
 

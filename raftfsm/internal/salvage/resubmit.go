@@ -38,9 +38,9 @@ const maxClientInFlight = 8
 // one worker, which keeps its batches in order.
 const resubmitWorkers = 64
 
-// BatchRefusedError reports that the cluster has permanently rejected a batch.
+// BatchRefusedError is documented at raftfsm.BatchRefusedError.
 type BatchRefusedError struct {
-	Reason  string // machine-readable reason, one word
+	Reason  string
 	Message string
 }
 
@@ -58,26 +58,20 @@ const (
 // batch concurrently.
 const maxResubmitAttempts = 4
 
-// HandedIn counts the batches and values that Salvage.HandIn has resubmitted to the cluster.
+// HandedIn is documented at raftfsm.HandedIn.
 type HandedIn struct {
-	Batches uint64 // number of missing batches that are now in the cluster
-	Values  uint64 // number of values accepted
-	// Refused is the number of rejected values for each reason. They are saved in the file
-	// HandInOptions.Keep.
+	Batches uint64
+	Values  uint64
 	Refused map[string]uint64
 }
 
-// HandInOptions configure HandIn.
+// HandInOptions is documented at raftfsm.HandInOptions.
 type HandInOptions struct {
-	// Keep is the path of a state file for rejected values. It is created on first use, and may
-	// exist from an earlier salvage.
-	Keep string
-	// Progress, if not nil, is called with the number of batches processed.
+	Keep     string
 	Progress func(batches uint64)
 }
 
-// HandIn resubmits the batches that Compare has found missing. It is safe to repeat, even after an
-// error: every batch is ingested once. On error it returns the partial result.
+// HandIn resubmits the batches that Compare has found missing.
 func (s *Salvage) HandIn(ctx context.Context, c Cluster, o HandInOptions) (HandedIn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

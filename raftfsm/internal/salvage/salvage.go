@@ -33,60 +33,34 @@ import (
 // Batches that were truncated from the log are merged into the state file, and cannot be
 // resubmitted.
 
-// Cluster is the running cluster to which a salvage resubmits lost batches.
+// Cluster is documented at raftfsm.SalvageCluster.
 type Cluster interface {
-	// Settled returns the cluster's deduplication state for up to MaxProducers producers: the
-	// sequence numbers that it has ingested or permanently rejected.
 	Settled(ctx context.Context, producers []storage.ProducerID) (SettledBatches, error)
-
-	// HandIn resubmits a batch under its producer ID and sequence number. It returns a one-word
-	// reason for each rejected delta, keyed by index. The error is a *BatchRefusedError if the
-	// cluster rejects the batch permanently; any other error ends the salvage.
 	HandIn(ctx context.Context, b *storage.Batch) (refused map[int]string, err error)
 }
 
 // MaxProducers is the maximum number of producers in one call to Cluster.Settled.
 const MaxProducers = 4096
 
-// SettledBatches is the part of a cluster's deduplication table for some producers.
+// SettledBatches is documented at raftfsm.SettledBatches.
 type SettledBatches struct {
 	ClusterID string
-	ClockMs   int64                                        // log clock of the cluster
-	Producers map[storage.ProducerID]storage.ProducerState // omits producers that the cluster has no record of
+	ClockMs   int64
+	Producers map[storage.ProducerID]storage.ProducerState
 }
 
-// Salvage reads the data directory of a stopped member, to recover writes that the cluster has
-// lost. It never changes the directory. It holds a lock that keeps the member from starting until
-// Close is called.
+// Salvage is documented at raftfsm.Salvage.
 type Salvage struct {
-	ID, ClusterID string
-
-	// Unreadable describes up to storage.MaxDamaged unreadable parts of the directory.
-	// UnreadableMore is the number of further unreadable parts.
+	ID, ClusterID  string
 	Unreadable     []string
 	UnreadableMore int
-
-	// Salvage.Compare sets the remaining exported fields.
-
-	// Missing is the number of batches in the log that the cluster lacks, and Values summarises
-	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
-	Missing int
-	Values  []Values
-	// Doubtful is the number of missing batches whose producers have expired from the cluster's
-	// deduplication table. The cluster may have ingested these batches earlier, so it rejects them.
-	Doubtful int
-	// Merged is the number of batches that the cluster lacks but that cannot be resubmitted,
-	// because they were truncated from the log and exist only merged into the member's state file.
-	Merged uint64
-	// Unclear lists values of metric streams that the cluster may or may not have ingested. They
-	// are not resubmitted. HandIn updates the list.
-	Unclear []Values
-	// MergedStreams is the number of streams whose lost values cannot be resubmitted, because the
-	// member's log no longer has them. The values remain only in the member's state file.
-	MergedStreams int
-	// Commands are the deletes, quarantines, and changes of retention and clock that the cluster
-	// may have lost. They are only listed, not resubmitted.
-	Commands []storage.Entry
+	Missing        int
+	Values         []Values
+	Doubtful       int
+	Merged         uint64
+	Unclear        []Values
+	MergedStreams  int
+	Commands       []storage.Entry
 
 	raftDir           string
 	cluster           storage.Cluster  // cluster settings from the state file or the log, if readable
@@ -101,7 +75,7 @@ type Salvage struct {
 	clusterDedupState SettledBatches
 }
 
-// Values summarises the values of one metric and node that the cluster lacks.
+// Values is documented at raftfsm.SalvageValues.
 type Values struct {
 	Metric, Node string
 	Span         window.Span
@@ -170,8 +144,7 @@ func (s *Salvage) recordUnreadable(err error) {
 	s.Unreadable = append(s.Unreadable, err.Error())
 }
 
-// Width returns the bucket width of a metric's coarse values in the bucket that begins at the given
-// time. It returns 0 if the values in that bucket are not coarse.
+// Width returns the width of the coarse values that begin at a time, or 0.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
 	for _, c := range s.coarseValueSpans {
@@ -260,7 +233,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 		}
 		e, err := codec.Decode(l.Data)
 		if err != nil {
-			onUnreadable(l.Index, &codec.EntryError{Reason: err.Error()})
+			onUnreadable(l.Index, err)
 			return nil
 		}
 		e.Index, e.Term = l.Index, l.Term
@@ -309,8 +282,7 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 	return nil
 }
 
-// Compare determines which batches the cluster lacks, and summarises their content in s. It returns
-// an *OtherClusterError if the directory belongs to a different cluster.
+// Compare determines which batches the cluster lacks.
 func (s *Salvage) Compare(ctx context.Context, c Cluster) error {
 	if err := s.fetchClusterDedupState(ctx, c); err != nil {
 		return err
@@ -391,23 +363,16 @@ func (s *Salvage) fetchClusterDedupState(ctx context.Context, c Cluster) error {
 		return err
 	}
 	if s.ClusterID != s.clusterDedupState.ClusterID {
-		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.clusterDedupState.ClusterID}
+		return OtherClusterError(s.clusterDedupState.ClusterID)
 	}
 	return nil
 }
 
-// OtherClusterError reports that a directory belongs to a different cluster.
-type OtherClusterError struct {
-	Dir     string // cluster ID of the directory; empty if unreadable
-	Cluster string // ID of the running cluster
-}
+// OtherClusterError is the ID of a running cluster to which the directory does not belong.
+type OtherClusterError string
 
-// Error implements the error interface.
-func (e *OtherClusterError) Error() string {
-	if e.Dir == "" {
-		return "raftfsm: the cluster ID of the directory cannot be read"
-	}
-	return fmt.Sprintf("raftfsm: the directory belongs to cluster %s, but the server belongs to cluster %s", e.Dir, e.Cluster)
+func (e OtherClusterError) Error() string {
+	return "the directory does not belong to cluster " + string(e)
 }
 
 // fetchProducerStates returns the cluster's deduplication state for any number of producers. It
