@@ -20,7 +20,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		Read:          a.Read.String(),
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
-		Results:       resultsToProto(a.Results),
+		Results:       listToProto(a.Results, resultToProto),
 		Units:         stringsToProto(a.Units),
 		Warnings:      stringsToProto(a.Warnings),
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
@@ -59,12 +59,25 @@ func stringsFromProto(list *structpb.ListValue) (texts []string) {
 	return texts
 }
 
-func resultsToProto(results []window.Result) []*dmtv1.Result {
-	list := make([]*dmtv1.Result, len(results))
-	for i, r := range results {
-		list[i] = resultToProto(r)
+func listToProto[T, M any](list []T, convert func(T) M) []M {
+	messages := make([]M, len(list))
+	for i, v := range list {
+		messages[i] = convert(v)
 	}
-	return list
+	return messages
+}
+
+// listFromProto converts a repeated field. An error names the field and the index of the element.
+func listFromProto[M, T any](field string, messages []M, convert func(M) (T, error)) ([]T, error) {
+	var list []T
+	for i, m := range messages {
+		v, err := convert(m)
+		if err != nil {
+			return nil, prefixField(fmt.Sprintf("%s[%d].", field, i), err)
+		}
+		list = append(list, v)
+	}
+	return list, nil
 }
 
 func resultToProto(r window.Result) *dmtv1.Result {
@@ -74,7 +87,7 @@ func resultToProto(r window.Result) *dmtv1.Result {
 		Min:       numberToProto(r.Min),
 		Max:       numberToProto(r.Max),
 		Nodes:     int32(min(r.Nodes, math.MaxInt32)),
-		Estimates: estimatesToProto(r.Estimates),
+		Estimates: listToProto(r.Estimates, estimateToProto),
 		Labels:    labelsToProto(r.Labels),
 		Shape:     distributionResultToProto(r),
 		Votes:     votesToProto(r.Votes),
@@ -84,14 +97,6 @@ func resultToProto(r window.Result) *dmtv1.Result {
 	}
 	m.From, m.To = SpanToProto(r.Span)
 	return m
-}
-
-func estimatesToProto(list []window.QuantileEstimate) []*dmtv1.QuantileEstimate {
-	ms := make([]*dmtv1.QuantileEstimate, len(list))
-	for i, e := range list {
-		ms[i] = estimateToProto(e)
-	}
-	return ms
 }
 
 func estimateToProto(e window.QuantileEstimate) *dmtv1.QuantileEstimate {
@@ -128,25 +133,13 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 	a.Vote, a.MaxShare, errs[2] = parseVote(r.GetVote(), r.GetMaxShare())
 	a.Span, errs[3] = SpanFromProto(r.GetFrom(), r.GetTo())
 	a.Asked, errs[4] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
-	a.Results, errs[5] = resultsFromProto(r.GetResults())
+	a.Results, errs[5] = listFromProto("results", r.GetResults(), resultFromProto)
 	a.Completeness, errs[6] = completenessFromProto(r.GetCompleteness())
 	errs[4], errs[6] = prefixField("asked_", errs[4]), prefixField("completeness.", errs[6])
 	if err := cmp.Or(errs[:]...); err != nil {
 		return window.Answer{}, err
 	}
 	return a, nil
-}
-
-func resultsFromProto(list []*dmtv1.Result) ([]window.Result, error) {
-	var results []window.Result
-	for i, m := range list {
-		r, err := resultFromProto(m)
-		if err != nil {
-			return nil, prefixField(fmt.Sprintf("results[%d].", i), err)
-		}
-		results = append(results, r)
-	}
-	return results, nil
 }
 
 func resultFromProto(m *dmtv1.Result) (window.Result, error) {
@@ -156,23 +149,12 @@ func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())
 	r.Min, errs[2] = intervalEndFromProto("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
 	r.Max, errs[3] = intervalEndFromProto("max", m.GetMax(), m.GetExtremes().GetMax().GetOpenAbove(), 1)
-	r.Estimates, errs[4] = estimatesFromProto("estimates", m.GetEstimates())
+	r.Estimates, errs[4] = listFromProto("estimates", m.GetEstimates(), estimateFromProto)
 	r.Votes, errs[5] = votesFromProto(m.GetVotes())
 	errs[5], errs[6] = prefixField("votes.", errs[5]), prefixField("shape.", distributionResultFromProto(m.GetShape(), &r))
 	r.Extremes, errs[7] = extremesFromProto(m.GetExtremes())
 	r.Resolutions, errs[8] = resolutionsFromProto(m.GetResolutions())
 	return r, cmp.Or(errs[:]...)
-}
-
-func estimatesFromProto(field string, ms []*dmtv1.QuantileEstimate) (list []window.QuantileEstimate, err error) {
-	for i, m := range ms {
-		e, err := estimateFromProto(m)
-		if err != nil {
-			return nil, prefixField(fmt.Sprintf("%s[%d].", field, i), err)
-		}
-		list = append(list, e)
-	}
-	return list, nil
 }
 
 func estimateFromProto(m *dmtv1.QuantileEstimate) (window.QuantileEstimate, error) {

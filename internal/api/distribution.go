@@ -142,7 +142,7 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 		}
 	}
 	if h := r.Histogram; h != nil {
-		m.Histogram = &dmtv1.Histogram{Counts: binCountsToProto(h.Counts), Below: binCountsToProto(h.Below)}
+		m.Histogram = &dmtv1.Histogram{Counts: listToProto(h.Counts, binCountToProto), Below: listToProto(h.Below, binCountToProto)}
 		if r.Closed != window.ClosedLeft {
 			m.Histogram.Closed = proto.String(r.Closed.String())
 		}
@@ -153,12 +153,8 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	return m
 }
 
-func binCountsToProto(ranks []sketch.Ranks) []*dmtv1.BinCount {
-	list := make([]*dmtv1.BinCount, len(ranks))
-	for i, r := range ranks {
-		list[i] = &dmtv1.BinCount{Count: r.Value, Lower: r.Lower, Upper: r.Upper}
-	}
-	return list
+func binCountToProto(r sketch.Ranks) *dmtv1.BinCount {
+	return &dmtv1.BinCount{Count: r.Value, Lower: r.Lower, Upper: r.Upper}
 }
 
 func statToProto(s window.StatMeasure) *dmtv1.StatEstimate {
@@ -205,12 +201,9 @@ func distributionResultFromProto(m *dmtv1.Shape, r *window.Result) error {
 		}
 		r.Counts = append(r.Counts, window.RangeCount{Range: of, Ranks: ranksFromProto(c)})
 	}
-	for i, s := range m.GetStats() {
-		stat, err := statFromProto(s)
-		if err != nil {
-			return prefixField(fmt.Sprintf("stats[%d].", i), err)
-		}
-		r.Stats = append(r.Stats, stat)
+	var err error
+	if r.Stats, err = listFromProto("stats", m.GetStats(), statFromProto); err != nil {
+		return err
 	}
 	if m.GetHistogram() == nil {
 		return nil

@@ -116,7 +116,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(), Unmatched: NodeMatchesFromProto(r.GetUnmatched()),
 		Warnings: stringsFromProto(r.GetWarnings()), Units: stringsFromProto(r.GetUnits()),
 	}
-	var errs [7]error
+	var errs [8]error
 	o.Read, errs[0] = window.ParseRead(r.GetRead())
 	o.Span, errs[1] = SpanFromProto(r.GetFrom(), r.GetTo())
 	o.Asked, errs[2] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
@@ -125,17 +125,8 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o.NodeMedian, errs[4] = intervalFromProto("node_median.", r.GetNodeMedian())
 	o.MAD, errs[5] = intervalFromProto("mad.", r.GetMad())
 	o.Resolutions, errs[6] = resolutionsFromProto(r.GetResolutions())
-	if err := cmp.Or(errs[:]...); err != nil {
-		return o, err
-	}
-	for i, m := range r.GetOutliers() {
-		n, err := outlierFromProto(m)
-		if err != nil {
-			return o, prefixField(fmt.Sprintf("outliers[%d].", i), err)
-		}
-		o.List = append(o.List, n)
-	}
-	return o, nil
+	o.List, errs[7] = listFromProto("outliers", r.GetOutliers(), outlierFromProto)
+	return o, cmp.Or(errs[:]...)
 }
 
 func outlierFromProto(m *dmtv1.Outlier) (window.Outlier, error) {

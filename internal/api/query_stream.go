@@ -21,7 +21,7 @@ func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStream
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})
 	}
 	for chunk := range slices.Chunk(part.Results, max(1, maxEstimatesPerMessage/max(1, estimates))) {
-		if err := send(&dmtv1.QueryStreamResponse{Results: resultsToProto(chunk)}); err != nil {
+		if err := send(&dmtv1.QueryStreamResponse{Results: listToProto(chunk, resultToProto)}); err != nil {
 			return err
 		}
 	}
@@ -69,7 +69,7 @@ func (p *PartReader) Read(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
 	}
 	part := p.header
 	var err error
-	if part.Results, err = resultsFromProto(m.GetResults()); err != nil {
+	if part.Results, err = listFromProto("results", m.GetResults(), resultFromProto); err != nil {
 		return window.Answer{}, err
 	}
 	p.resultCount += uint64(len(part.Results))

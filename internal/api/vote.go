@@ -47,7 +47,7 @@ func votesToProto(v *window.Votes) *dmtv1.Votes {
 	}
 	return &dmtv1.Votes{
 		Node: v.Node, ValueShare: v.ValueShare, VoteShare: v.VoteShare,
-		Capped: int32(min(v.Capped, math.MaxInt32)), Pooled: estimatesToProto(v.Pooled),
+		Capped: int32(min(v.Capped, math.MaxInt32)), Pooled: listToProto(v.Pooled, estimateToProto),
 	}
 }
 
@@ -65,6 +65,6 @@ func votesFromProto(m *dmtv1.Votes) (*window.Votes, error) {
 		}
 	}
 	var err error
-	v.Pooled, err = estimatesFromProto("pooled", m.GetPooled())
+	v.Pooled, err = listFromProto("pooled", m.GetPooled(), estimateFromProto)
 	return v, err
 }
