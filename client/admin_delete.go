@@ -133,7 +133,7 @@ type deleteOrQuarantineResponse interface {
 
 func deletedFromProto(r deleteOrQuarantineResponse) *Deleted {
 	done := &Deleted{
-		From: optionalTimeFromProto(r.GetFrom()), To: optionalTimeFromProto(r.GetTo()),
+		From: timeFromProto(r.GetFrom()), To: timeFromProto(r.GetTo()),
 		Values: r.GetValues(), Rows: r.GetRows(), Nodes: int(r.GetNodes()), AppliedIndex: r.GetAppliedIndex(), Uncounted: r.GetUncounted(),
 		Matches: api.NodeMatchesFromProto(r.GetMatches()),
 	}
@@ -141,12 +141,4 @@ func deletedFromProto(r deleteOrQuarantineResponse) *Deleted {
 		done.Lost = append(done.Lost, LostResolution{l.GetFrom().AsTime(), l.GetTo().AsTime(), l.GetWidth()})
 	}
 	return done
-}
-
-// optionalTimeFromProto converts one end of a span. A missing end becomes the zero time.
-func optionalTimeFromProto(t *timestamppb.Timestamp) time.Time {
-	if t == nil {
-		return time.Time{}
-	}
-	return t.AsTime()
 }

@@ -84,8 +84,9 @@ func (c *Client) Quarantines(ctx context.Context, read window.Read) ([]Quarantin
 	list := make([]QuarantineInfo, len(r.GetQuarantines()))
 	for i, q := range r.GetQuarantines() {
 		list[i] = QuarantineInfo{
-			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: optionalTimeFromProto(q.GetFrom()), To: optionalTimeFromProto(q.GetTo()),
-			Release: q.GetRelease(), Reason: q.GetReason(), By: q.GetBy(), Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: optionalTimeFromProto(q.GetEnded()),
+			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: timeFromProto(q.GetFrom()), To: timeFromProto(q.GetTo()),
+			Release: q.GetRelease(), Reason: q.GetReason(), By: q.GetBy(),
+			Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: timeFromProto(q.GetEnded()),
 		}
 	}
 	return list, nil

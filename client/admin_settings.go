@@ -52,6 +52,7 @@ func keptTiersFromProto(r *dmtv1.RetentionResponse) []KeptTier {
 	return tiers
 }
 
+// timeFromProto converts an optional timestamp. A missing one becomes the zero time.
 func timeFromProto(t *timestamppb.Timestamp) time.Time {
 	if t == nil {
 		return time.Time{}
