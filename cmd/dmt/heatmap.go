@@ -75,10 +75,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 			}
 		}
 		a.NoteZone(s.Err, answer)
-		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
-		querycmd.WarnSenders(s.Err, answer.Warnings)
-		querycmd.WarnUnits(s.Err, answer)
-		querycmd.ExplainCounts(s.Err, &a.Output, answer)
+		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return querycmd.NoData(answer)
 		}

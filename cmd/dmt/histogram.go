@@ -107,10 +107,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *histogramArgs) error {
 		if serr := a.show(s, answer); serr != nil {
 			return serr
 		}
-		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
-		querycmd.WarnSenders(s.Err, answer.Warnings)
-		querycmd.WarnUnits(s.Err, answer)
-		querycmd.ExplainCounts(s.Err, &a.Output, answer)
+		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return querycmd.NoData(answer)
 		}

@@ -96,10 +96,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if serr := a.show(s, q.Counts[0], objective, v, answer); serr != nil {
 			return serr
 		}
-		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
-		querycmd.WarnSenders(s.Err, answer.Warnings)
-		querycmd.WarnUnits(s.Err, answer)
-		querycmd.ExplainCounts(s.Err, &a.Output, answer)
+		querycmd.NoteCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return querycmd.NoData(answer)
 		}

@@ -109,6 +109,14 @@ func WarnUnits(to io.Writer, answer window.Answer) {
 	}
 }
 
+// NoteCounts prints the warnings and notes that accompany a result of range counts or histograms.
+func NoteCounts(to io.Writer, o *cli.Output, answer window.Answer) {
+	WarnUnmatched(to, answer.Unmatched)
+	WarnSenders(to, answer.Warnings)
+	WarnUnits(to, answer)
+	ExplainCounts(to, o, answer)
+}
+
 // maxMissingNames limits the names in the note about nodes that stopped reporting, which is printed
 // below a table. JSON output lists more names.
 const maxMissingNames = 3
