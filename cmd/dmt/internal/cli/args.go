@@ -98,10 +98,7 @@ func ExactArgs(names ...string) cobra.PositionalArgs {
 		if len(args) < len(names) {
 			return fmt.Errorf("%s is missing", strings.Join(names[len(args):], " and "))
 		}
-		if len(args) > len(names) {
-			return fmt.Errorf("unexpected argument %q", args[len(names)])
-		}
-		return nil
+		return AtMost(names...)(nil, args)
 	}
 }
 
