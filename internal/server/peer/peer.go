@@ -95,14 +95,18 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 	return c, nil
 }
 
-// waitForLocalNode waits until Attach has been called. The wait is needed because the node starts
-// calling its peers before raftfsm.Open returns.
-func (p *Pool) waitForLocalNode(ctx context.Context) (*raftfsm.Node, error) {
+// prepareCall returns the clients for address and the local node. It waits until Attach has been
+// called, because the node starts calling its peers before raftfsm.Open returns.
+func (p *Pool) prepareCall(ctx context.Context, address string) (*Clients, *raftfsm.Node, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return nil, nil, err
+	}
 	select {
 	case <-p.localNodeAttached:
-		return p.localNode, nil
+		return c, p.localNode, nil
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return nil, nil, ctx.Err()
 	}
 }
 
@@ -149,11 +153,7 @@ func (p *Pool) Hello(ctx context.Context, address string, local raftfsm.Hello) (
 
 // Heartbeat implements raftfsm.Peers.
 func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat, error) {
-	c, err := p.Clients(address)
-	if err != nil {
-		return raftfsm.Heartbeat{}, err
-	}
-	node, err := p.waitForLocalNode(ctx)
+	c, node, err := p.prepareCall(ctx, address)
 	if err != nil {
 		return raftfsm.Heartbeat{}, err
 	}
@@ -181,11 +181,7 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 
 // ReadIndex implements raftfsm.Peers.
 func (p *Pool) ReadIndex(ctx context.Context, address string) (raftfsm.ReadIndex, error) {
-	c, err := p.Clients(address)
-	if err != nil {
-		return raftfsm.ReadIndex{}, err
-	}
-	node, err := p.waitForLocalNode(ctx)
+	c, node, err := p.prepareCall(ctx, address)
 	if err != nil {
 		return raftfsm.ReadIndex{}, err
 	}
@@ -225,11 +221,7 @@ func (p *Pool) Join(ctx context.Context, address string, j raftfsm.Join) (raftfs
 // Verification implements raftfsm.Peers.
 func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.VerificationID) (raftfsm.MemberVerification, error) {
 	var none raftfsm.MemberVerification
-	c, err := p.Clients(address)
-	if err != nil {
-		return none, err
-	}
-	node, err := p.waitForLocalNode(ctx)
+	c, node, err := p.prepareCall(ctx, address)
 	if err != nil {
 		return none, err
 	}
