@@ -154,8 +154,7 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 	}
 	a.base.Vote, a.base.MaxShare, a.base.NodeSyntax = a.current.Vote, a.current.MaxShare, a.current.NodeSyntax
 	if base, err = a.parseComparedQuery(&a.base, now); err != nil {
-		var in *window.InputError
-		if errors.As(err, &in) {
+		if in, ok := errors.AsType[*window.InputError](err); ok {
 			err = window.InField(err, "base-"+in.Field)
 		}
 		return current, base, err

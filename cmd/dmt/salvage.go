@@ -175,8 +175,7 @@ func (c salvageCluster) HandIn(ctx context.Context, b *storage.Batch) (map[int]s
 	defer cancel()
 	batch := client.SalvagedBatch{Producer: b.Producer, Number: b.Seq, SeenMs: b.SeenMs, Hash: b.Hash, Refused: b.Refused, Sketches: c.toSalvagedSketches(b.Deltas)}
 	refused, err := c.client.HandIn(ctx, &batch)
-	var e *client.RefusedError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*client.RefusedError](err); ok {
 		return nil, &raftfsm.BatchRefusedError{Reason: e.Reason, Message: e.Message}
 	}
 	return refused, err

@@ -41,8 +41,7 @@ func (protoCodec) IsBinary() bool { return true }
 func (protoCodec) Unmarshal(b []byte, v any) error {
 	m := v.(proto.Message)
 	err := Unmarshal(b, m)
-	var in *window.InputError
-	if errors.As(err, &in) {
+	if in, ok := errors.AsType[*window.InputError](err); ok {
 		storeDeferredError(m, in)
 		return nil
 	}

@@ -73,8 +73,7 @@ func TimeToProto(unix int64) *timestamppb.Timestamp {
 
 // prefixField prepends prefix to the field path of err, if err is a *window.InputError.
 func prefixField(prefix string, err error) error {
-	var in *window.InputError
-	if errors.As(err, &in) {
+	if in, ok := errors.AsType[*window.InputError](err); ok {
 		return window.InField(err, prefix+in.Field)
 	}
 	return err

@@ -10,8 +10,7 @@ import (
 // field "selector".
 func SelectorFromProto(text string) (window.Selector, error) {
 	sel, err := window.ParseSelector(text)
-	var bad *window.InputError
-	if errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*window.InputError](err); ok {
 		named := *bad
 		named.Field = "selector"
 		err = &named

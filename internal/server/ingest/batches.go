@@ -128,6 +128,5 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 // isBatchError reports whether an error from commit was caused by one batch, rather than by the
 // state of the leader.
 func isBatchError(err error) bool {
-	var wire *connect.Error
-	return errors.As(err, &wire)
+	return errors.As(err, new(*connect.Error))
 }

@@ -47,12 +47,11 @@ func Remote(err error) error {
 // Retryable reports whether an idempotent request may succeed if it is repeated
 // shortly, on this member or another.
 func Retryable(err error) bool {
-	var notLeader raftfsm.NotLeaderError
 	var remote *remoteError
 	switch {
 	case errors.As(err, &remote):
 		return remote.retryable
-	case errors.As(err, &notLeader):
+	case errors.As(err, new(raftfsm.NotLeaderError)):
 		return true
 	}
 	return errors.Is(err, ErrNotLeader) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) || errors.Is(err, raftfsm.ErrOverloaded)

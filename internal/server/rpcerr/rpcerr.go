@@ -42,7 +42,6 @@ func (m *Mapper) Map(err error) error {
 		input     *window.InputError
 		notLeader raftfsm.NotLeaderError
 		corrupt   *storage.DamagedError
-		clock     *raftfsm.ClockError
 	)
 	fail := func(code connect.Code, reason string, retryMs int64) error {
 		d := api.Detail(reason, "", "")
@@ -68,7 +67,7 @@ func (m *Mapper) Map(err error) error {
 		return api.InputError(input)
 	case errors.Is(err, window.ErrUnknownMetric):
 		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMetric, "metric", ""), "%s", Message(err))
-	case errors.As(err, &clock):
+	case errors.As(err, new(*raftfsm.ClockError)):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClock, "time", ""), "%s", Message(err))
 	case errors.As(err, &notLeader), errors.Is(err, ErrNotLeader), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):
 		return fail(connect.CodeUnavailable, api.ReasonNoLeader, api.ShortRetryMs)
@@ -114,7 +113,6 @@ func mapMembershipError(err error) error {
 		precision *raftfsm.PrecisionError
 		format    *raftfsm.FormatError
 		running   *raftfsm.RunningError
-		holdsData *raftfsm.HoldsDataError
 	)
 	switch {
 	case errors.As(err, &cluster):
@@ -123,7 +121,7 @@ func mapMembershipError(err error) error {
 		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, conflict.Field, conflict.ID), "%s", Message(err))
 	case errors.As(err, &running):
 		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonRunning, "id", running.Address), "%s", Message(err))
-	case errors.As(err, &holdsData):
+	case errors.As(err, new(*raftfsm.HoldsDataError)):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonHoldsData, "address", ""), "%s", Message(err))
 	case errors.As(err, &precision):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonPrecision, "precision", fmt.Sprint(precision.Ours)), "%s", Message(err))

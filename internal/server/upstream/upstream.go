@@ -303,15 +303,11 @@ func (c *Client) classifyError(err error) (Result, *Error) {
 
 func describeTransportError(err error, redact func(string) string) *Error {
 	advice := "check that it is running, and that --prometheus-upstream is its address"
-	var (
-		unverified *tls.CertificateVerificationError
-		notTLS     tls.RecordHeaderError
-		op         *net.OpError
-	)
+	var op *net.OpError
 	switch {
-	case errors.As(err, &unverified):
+	case errors.As(err, new(*tls.CertificateVerificationError)):
 		advice = "check the host name in --prometheus-upstream, and give its CA with --prometheus-upstream-ca"
-	case errors.As(err, &notTLS):
+	case errors.As(err, new(tls.RecordHeaderError)):
 		advice = "if it does not use TLS, begin --prometheus-upstream with http://"
 	case errors.As(err, &op) && op.Op == "remote error": // the upstream sent a TLS alert
 		advice = "if it requires a client certificate, check --prometheus-upstream-cert"

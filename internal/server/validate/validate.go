@@ -227,8 +227,7 @@ func (e *fieldError) Unwrap() error { return e.err }
 // withEntryPath adds the field path of entry i to err.
 func withEntryPath(err error, field string, i int) error {
 	path := fmt.Sprintf("%s.entries[%d]", field, i)
-	var in *window.InputError
-	if errors.As(err, &in) {
+	if in, ok := errors.AsType[*window.InputError](err); ok {
 		withPath := *in
 		withPath.Field = path + "." + in.Field
 		return api.InputError(&withPath)

@@ -260,8 +260,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		form = withParams(form, compareAllParam, "on")
 	}
 	v.Compared, err = ui.compareNodes(ctx, form, tableQuery)
-	var tooMany *window.InputError
-	if errors.As(err, &tooMany) && tooMany.Reason == window.ReasonTooMany {
+	if tooMany, ok := errors.AsType[*window.InputError](err); ok && tooMany.Reason == window.ReasonTooMany {
 		v.Compared, err = &nodesView{Problem: tooMany.Message}, nil
 	}
 	return err

@@ -150,8 +150,7 @@ func (ui *UI) errorPage(err error) *renderedPage {
 
 // messageOf returns the message of an error without its Connect code.
 func messageOf(err error) string {
-	var ce *connect.Error
-	if errors.As(err, &ce) {
+	if ce, ok := errors.AsType[*connect.Error](err); ok {
 		return ce.Message()
 	}
 	return rpcerr.Message(err)

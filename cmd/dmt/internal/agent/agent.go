@@ -194,8 +194,7 @@ func (a *options) readInputs(ctx context.Context, s cli.Streams, k *lineIngester
 		<-ctx.Done()
 		// The context also ends on a signal or at the end of stdin, which are not errors. Return
 		// its cause only if that is a cli.Failure.
-		var failure cli.Failure
-		if errors.As(context.Cause(ctx), &failure) {
+		if failure, ok := errors.AsType[cli.Failure](context.Cause(ctx)); ok {
 			err = failure
 		}
 	}

@@ -48,20 +48,17 @@ var badInput = map[string]bool{
 // ExitCode returns the process exit code for err.
 func ExitCode(err error) int {
 	var (
-		usage   UsageError
-		input   *window.InputError
 		refused *client.RefusedError
-		failed  Failure
 		ended   ExitError
 	)
 	switch {
 	case err == nil:
 		return ExitOK
-	case errors.As(err, &failed):
+	case errors.As(err, new(Failure)):
 		return ExitFailure
 	case errors.As(err, &ended):
 		return ended.Code
-	case errors.As(err, &usage), errors.As(err, &input):
+	case errors.As(err, new(UsageError)), errors.As(err, new(*window.InputError)):
 		return ExitUsage
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ExitNoData
