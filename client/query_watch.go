@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -79,9 +80,7 @@ func newWatchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return nil, err
 	}
-	if o.Every == 0 {
-		o.Every = api.WatchEveryDefault
-	}
+	o.Every = cmp.Or(o.Every, api.WatchEveryDefault)
 	if err := api.CheckWatchEvery(o.Every); err != nil {
 		return nil, err
 	}

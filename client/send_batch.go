@@ -130,10 +130,7 @@ func (s *sender) nextBatch() *batch {
 			return nil
 		}
 	}
-	limit := s.queue.reducedMaxBatchBytes
-	if limit == 0 {
-		limit = maxBatchBytes
-	}
+	limit := cmp.Or(s.queue.reducedMaxBatchBytes, maxBatchBytes)
 	n, bytes := 0, int64(0)
 	for n < len(s.queue.readyDeltas) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.readyDeltas[n])) {
 		bytes += s.queue.readyDeltas[n].wireBytes()

@@ -39,6 +39,7 @@
 package clustertest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -113,9 +114,7 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 	if c.options.Raft.Tiers == nil {
 		c.options.Raft.Tiers = window.ForeverTiers()
 	}
-	if c.options.Raft.MinFreeDisk == 0 {
-		c.options.Raft.MinFreeDisk = -1
-	}
+	c.options.Raft.MinFreeDisk = cmp.Or(c.options.Raft.MinFreeDisk, -1)
 	if c.options.Synctest {
 		synctest.Wait() // synctest.Wait panics outside a bubble, which reveals a wrong option
 		c.network = inMemoryNetwork{&memnet.Shared}

@@ -2,7 +2,9 @@ package clustertest
 
 import (
 	"context"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 )
@@ -153,10 +155,7 @@ func (l *simulatedLink) close() {
 	close(l.done)
 	_ = l.listener.Close() // fails only if the listener is already closed
 	l.mu.Lock()
-	conns := make([]*stallingConn, 0, len(l.conns))
-	for c := range l.conns {
-		conns = append(conns, c)
-	}
+	conns := slices.Collect(maps.Keys(l.conns))
 	l.mu.Unlock()
 	for _, c := range conns {
 		c.reset()

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -107,10 +108,7 @@ func (w *jsonValidator) errorf(reason, format string, args ...any) error {
 		}
 		b.WriteString(sanitiseText(p.key, 80))
 	}
-	field := b.String()
-	if field == "" {
-		field = "body"
-	}
+	field := cmp.Or(b.String(), "body")
 	return &window.InputError{Field: field, Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 

@@ -50,9 +50,7 @@ func (o Options) WithDefaults() Options {
 	if o.ReplicaLabels == nil {
 		o.ReplicaLabels = DefaultReplicaLabels()
 	}
-	if o.NodeLabel == "" {
-		o.NodeLabel = DefaultNodeLabel
-	}
+	o.NodeLabel = cmp.Or(o.NodeLabel, DefaultNodeLabel)
 	return o
 }
 

@@ -149,10 +149,7 @@ func WriteRemoteWriteError(w http.ResponseWriter, r *http.Request, err *connect.
 	case err.Code() == connect.CodeInvalidArgument, err.Code() == connect.CodeUnauthenticated, err.Code() == connect.CodePermissionDenied:
 		status = api.HTTPStatus(err.Code())
 	default:
-		after := err.Meta().Get("Retry-After")
-		if after == "" {
-			after = "1"
-		}
+		after := cmp.Or(err.Meta().Get("Retry-After"), "1")
 		w.Header().Set("Retry-After", after)
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

@@ -1,6 +1,7 @@
 package listener
 
 import (
+	"cmp"
 	"container/list"
 	"net"
 	"net/http"
@@ -79,9 +80,7 @@ func newConnLimiter(limit, hostLimit int) *connLimiter {
 	if limit < 0 {
 		limit = unlimited
 	}
-	if hostLimit == 0 {
-		hostLimit = max(1, limit/2)
-	}
+	hostLimit = cmp.Or(hostLimit, max(1, limit/2))
 	if hostLimit < 0 {
 		hostLimit = unlimited
 	}
