@@ -95,7 +95,7 @@ func (l coarseSpanList) coalesce(gap int64) coarseSpanList {
 //
 //	uvarint length . name . uvarint width (s) . zigzag from (s) . uvarint (to - from)
 func (c *Coarse) append(b []byte) []byte {
-	b = rows.AppendBytes(b, c.Name)
+	b = binread.AppendBytes(b, c.Name)
 	b = binary.AppendUvarint(b, uint64(c.Width))
 	b = binary.AppendVarint(b, c.Span.From)
 	return binary.AppendUvarint(b, uint64(c.Span.To-c.Span.From))

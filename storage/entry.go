@@ -321,12 +321,12 @@ func (d *Deletion) Check() error {
 //	uvarint length . metric . zigzag from . uvarint (to - from) (s)
 //	uvarint patterns . per pattern: uvarint length . text
 func (d *Deletion) append(b []byte) []byte {
-	b = rows.AppendBytes(b, d.Metric)
+	b = binread.AppendBytes(b, d.Metric)
 	b = binary.AppendVarint(b, d.Span.From)
 	b = binary.AppendUvarint(b, uint64(d.Span.To-d.Span.From))
 	b = binary.AppendUvarint(b, uint64(len(d.Nodes)))
 	for _, p := range d.Nodes {
-		b = rows.AppendBytes(b, p)
+		b = binread.AppendBytes(b, p)
 	}
 	return b
 }

@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/layout1"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -103,7 +104,7 @@ func writeOldFleet(in *rows.Reader, w *rows.Writer, width window.Width) error {
 			gap = (row.Start - before) / int64(width)
 		}
 		last[metric] = row.Start
-		key, front := layout1.FleetKey(metric, row.Start), rows.AppendBytes(binary.AppendUvarint(nil, uint64(gap)), row.Set)
+		key, front := layout1.FleetKey(metric, row.Start), binread.AppendBytes(binary.AppendUvarint(nil, uint64(gap)), row.Set)
 		sealed := rows.AppendChecksum(table, key, slices.Concat(front, encoded[len(encoded)-4:]))
 		w.PutSealed(table, key, slices.Concat(front, sealed[len(sealed)-4:], encoded))
 		return nil

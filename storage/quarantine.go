@@ -179,8 +179,8 @@ func (r *Ruling) append(b []byte) []byte {
 		release = 1
 	}
 	b = append(b, release)
-	b = rows.AppendBytes(b, r.Reason)
-	b = rows.AppendBytes(b, r.By)
+	b = binread.AppendBytes(b, r.Reason)
+	b = binread.AppendBytes(b, r.By)
 	b = binary.AppendUvarint(b, r.Index)
 	b = binary.AppendVarint(b, r.AtMs)
 	b = binary.AppendUvarint(b, r.Ended)

@@ -149,7 +149,7 @@ func (r *removal) append(b []byte) []byte {
 	b = binary.AppendVarint(b, r.affectedRowsEnd)
 	b = binary.AppendUvarint(b, uint64(r.currentTier))
 	b = binary.AppendVarint(b, r.rewrittenUntil)
-	b = rows.AppendBytes(b, r.nodeSet)
+	b = binread.AppendBytes(b, r.nodeSet)
 	b = binary.AppendUvarint(b, uint64(len(r.cutoffs.nodeRows)))
 	for _, t := range r.cutoffs.nodeRows {
 		b = binary.AppendVarint(b, t)

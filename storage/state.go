@@ -321,7 +321,7 @@ func parseConfiguration(b []byte) (raftConfiguration, error) {
 //
 // The format has a record of its own, see appendFormat.
 func (c *Cluster) append(b []byte) []byte {
-	b = rows.AppendBytes(b, c.ID)
+	b = binread.AppendBytes(b, c.ID)
 	b = binary.AppendUvarint(b, uint64(c.Precision))
 	b = binary.AppendUvarint(b, uint64(len(c.Tiers)))
 	for _, t := range c.Tiers {

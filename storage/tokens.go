@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -65,11 +64,11 @@ func (t *Token) Check() error {
 //	zigzag created (ms) . zigzag expires (ms)
 //	uvarint secrets . per secret: 32 bytes, SHA-256 . zigzag expires (ms)
 func (t *Token) AppendBinary(b []byte) []byte {
-	b = rows.AppendBytes(rows.AppendBytes(b, t.Name), t.Role)
+	b = binread.AppendBytes(binread.AppendBytes(b, t.Name), t.Role)
 	for _, patterns := range [][]string{t.Metrics, t.Nodes} {
 		b = binary.AppendUvarint(b, uint64(len(patterns)))
 		for _, p := range patterns {
-			b = rows.AppendBytes(b, p)
+			b = binread.AppendBytes(b, p)
 		}
 	}
 	b = binary.AppendVarint(b, t.CreatedMs)

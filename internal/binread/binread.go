@@ -96,3 +96,9 @@ func (r *Reader) Next(field string, n int) []byte {
 	r.Rest = r.Rest[n:]
 	return b
 }
+
+// AppendBytes appends s to b in the form that Reader.Bytes decodes: its length as a uvarint, and then
+// its bytes.
+func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}

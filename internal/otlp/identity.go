@@ -12,6 +12,7 @@ import (
 
 	common "go.opentelemetry.io/proto/otlp/common/v1"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -141,11 +142,7 @@ const keyVersion = "1"
 // different streams never have the same bytes. It is independent of the request's encoding.
 type identityBytes []byte
 
-func (k *identityBytes) appendString(s string) { *k = appendLengthPrefixed(*k, s) }
-
-func appendLengthPrefixed(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
-}
+func (k *identityBytes) appendString(s string) { *k = binread.AppendBytes(*k, s) }
 
 // appendAttributes appends the attributes sorted by key, so that their order does not matter.
 func (k *identityBytes) appendAttributes(from attributeList) {

@@ -8,6 +8,7 @@ import (
 	common "go.opentelemetry.io/proto/otlp/common/v1"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -195,9 +196,9 @@ func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Po
 	if p.Start == 0 {
 		return id
 	}
-	family := appendLengthPrefixed(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.serviceName)
+	family := binread.AppendBytes(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.serviceName)
 	if id.Family = intake.Hash(family); r.instanceID != "" {
-		id.Family, id.BareFamily = intake.Hash(appendLengthPrefixed(family, r.instanceID)), id.Family
+		id.Family, id.BareFamily = intake.Hash(binread.AppendBytes(family, r.instanceID)), id.Family
 	}
 	return id
 }

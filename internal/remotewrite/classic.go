@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
 )
@@ -151,10 +152,10 @@ func (d *decoder) classicSeriesOf(name string) (*classicSeries, error) {
 	if err := d.memoryEstimate.Add(labelBytes(labels)); err != nil {
 		return nil, err
 	}
-	d.keyBuffer = appendLengthPrefixed(d.keyBuffer[:0], name)
+	d.keyBuffer = binread.AppendBytes(d.keyBuffer[:0], name)
 	for _, l := range labels {
 		if l.name != nameLabel && l.name != edgeLabel {
-			d.keyBuffer = appendLengthPrefixed(appendLengthPrefixed(d.keyBuffer, l.name), l.value)
+			d.keyBuffer = binread.AppendBytes(binread.AppendBytes(d.keyBuffer, l.name), l.value)
 		}
 	}
 	if s := d.classicByLabels[string(d.keyBuffer)]; s != nil {

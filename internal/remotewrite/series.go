@@ -2,12 +2,12 @@ package remotewrite
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"slices"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -169,7 +169,7 @@ func (si *seriesIdentifier) sortAndClassifyLabels(labels []label, o *Options) {
 // and Prometheus replica. It sorts the labels in place.
 func (si *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node string) {
 	si.sortAndClassifyLabels(labels, o)
-	key, target := appendLengthPrefixed(si.streamIdentity[:0], keyVersion), appendLengthPrefixed(si.targetIdentity[:0], keyVersion)
+	key, target := binread.AppendBytes(si.streamIdentity[:0], keyVersion), binread.AppendBytes(si.targetIdentity[:0], keyVersion)
 	si.processIdentity, si.replicaIdentity, si.metricLabels = si.processIdentity[:0], si.replicaIdentity[:0], si.metricLabels[:0]
 	for i, l := range labels {
 		if l.value == "" {
@@ -177,13 +177,13 @@ func (si *seriesIdentifier) splitLabels(labels []label, o *Options) (name, node 
 		}
 		role := &si.labelClassifications[i]
 		if role.identifiesReplica {
-			si.replicaIdentity = appendLengthPrefixed(appendLengthPrefixed(si.replicaIdentity, l.name), l.value)
+			si.replicaIdentity = binread.AppendBytes(binread.AppendBytes(si.replicaIdentity, l.name), l.value)
 			continue
 		}
 		from := len(key)
-		key = appendLengthPrefixed(appendLengthPrefixed(key, l.name), l.value)
+		key = binread.AppendBytes(binread.AppendBytes(key, l.name), l.value)
 		if role.identifiesProcess {
-			si.processIdentity = appendLengthPrefixed(si.processIdentity, l.value)
+			si.processIdentity = binread.AppendBytes(si.processIdentity, l.value)
 		}
 		if role.identifiesTarget {
 			target = append(target, key[from:]...)
@@ -207,10 +207,4 @@ func checkNode(node, nodeLabel string) *intake.Rejection {
 		return intake.NewRejection("bad_node", "the node name, from the label "+nodeLabel+" or else job, is invalid: "+err.Error())
 	}
 	return nil
-}
-
-// appendLengthPrefixed appends s preceded by its length, so that different lists of strings never
-// have the same bytes.
-func appendLengthPrefixed(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }

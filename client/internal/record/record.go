@@ -139,7 +139,7 @@ func (x *Batch) AppendValue(b []byte) []byte {
 	b = append(b, v, flags)
 	b = binary.AppendVarint(b, x.Created)
 	b = binary.AppendVarint(b, x.SeenMs)
-	b = appendBytes(b, x.ClusterID)
+	b = binread.AppendBytes(b, x.ClusterID)
 	b = binary.AppendUvarint(b, uint64(len(x.Entries)))
 	for i := range x.Entries {
 		b = x.Entries[i].appendEncoded(b, v)
@@ -156,17 +156,13 @@ func formatVersionFor(entries ...Entry) byte {
 
 func (e *Entry) appendEncoded(b []byte, v byte) []byte {
 	b = binary.AppendVarint(b, e.Start)
-	b = appendBytes(b, e.Metric)
-	b = appendBytes(b, e.Node)
-	b = appendBytes(b, e.Sketch)
+	b = binread.AppendBytes(b, e.Metric)
+	b = binread.AppendBytes(b, e.Node)
+	b = binread.AppendBytes(b, e.Sketch)
 	if v == version2 {
 		b = binary.AppendUvarint(b, uint64(e.Width))
 	}
 	return b
-}
-
-func appendBytes[B string | []byte](b []byte, v B) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(v))), v...)
 }
 
 func appendChecksum(b []byte, from int, key []byte) []byte {

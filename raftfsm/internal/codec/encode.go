@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -275,7 +276,7 @@ func EncodeSetClock(clockMs, toMs int64) []byte {
 func EncodeCoarse(clockMs int64, list []storage.Coarse) []byte {
 	b := binary.AppendUvarint(appendHeader(nil, KindCoarse, clockMs), uint64(len(list)))
 	for _, c := range list {
-		b = binary.AppendUvarint(appendText(b, c.Name), uint64(c.Width))
+		b = binary.AppendUvarint(binread.AppendBytes(b, c.Name), uint64(c.Width))
 		b = binary.AppendVarint(b, c.Span.From)
 		b = binary.AppendUvarint(b, uint64(c.Span.Seconds()))
 	}
@@ -304,20 +305,16 @@ func EncodeQuarantine(clockMs int64, q *storage.Quarantine) []byte {
 	if q.Release {
 		release = 1
 	}
-	return appendChecksum(appendText(appendText(append(b, release), q.Reason), q.By))
+	return appendChecksum(binread.AppendBytes(binread.AppendBytes(append(b, release), q.Reason), q.By))
 }
 
 func appendDeletion(b []byte, d *storage.Deletion) []byte {
-	b = appendText(b, d.Metric)
+	b = binread.AppendBytes(b, d.Metric)
 	b = binary.AppendVarint(b, d.Span.From)
 	b = binary.AppendUvarint(b, uint64(d.Span.To-d.Span.From))
 	b = binary.AppendUvarint(b, uint64(len(d.Nodes)))
 	for _, p := range d.Nodes {
-		b = appendText(b, p)
+		b = binread.AppendBytes(b, p)
 	}
 	return b
-}
-
-func appendText[T string | []byte](b []byte, s T) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -140,7 +141,7 @@ func appendMergedSketches(sums []encodedMergedSketch, n int, batch *storage.Batc
 		}
 		b := binary.AppendUvarint(nil, uint64(first))
 		b = binary.AppendUvarint(b, uint64(s.Deltas))
-		sums = append(sums, encodedMergedSketch{n, appendText(b, s.Sketch)})
+		sums = append(sums, encodedMergedSketch{n, binread.AppendBytes(b, s.Sketch)})
 	}
 	return sums
 }
@@ -241,7 +242,7 @@ func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 	if len(m.Value) > storage.MaxMarkBytes {
 		return nil, fmt.Errorf("mark value has %d bytes, at most %d are allowed", len(m.Value), storage.MaxMarkBytes)
 	}
-	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
+	return binread.AppendBytes(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
 }
 
 // appendOptionalStreamFields encodes the optional fields of a stream update: Forget, Sender,

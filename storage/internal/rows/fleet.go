@@ -4,6 +4,7 @@ import (
 	"iter"
 	"math"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -20,7 +21,7 @@ type FleetRow struct {
 }
 
 // Append appends the encoding of r to b.
-func (r FleetRow) Append(b []byte) []byte { return append(AppendBytes(b, r.Set), r.Sketch...) }
+func (r FleetRow) Append(b []byte) []byte { return append(binread.AppendBytes(b, r.Set), r.Sketch...) }
 
 // ParseFleetRow splits a row into its parts, which it does not check.
 func ParseFleetRow(value []byte) (FleetRow, error) {

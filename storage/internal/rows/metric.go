@@ -88,7 +88,7 @@ func (m *MetricRow) EndsOf(tier int) Ends {
 
 // Append appends the encoding of m to b.
 func (m *MetricRow) Append(b []byte) []byte {
-	b = AppendBytes(b, m.Name)
+	b = binread.AppendBytes(b, m.Name)
 	b = binary.AppendUvarint(b, uint64(m.Nodes))
 	b = m.Counters.Append(b)
 	if len(m.Ends) == 0 {

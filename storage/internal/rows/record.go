@@ -59,12 +59,6 @@ func VerifyChecksum(table string, key, value []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// AppendBytes appends s to b, prefixed with its length as a uvarint. binread.Reader.Bytes decodes
-// the result.
-func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
-}
-
 // KeyText formats a key for error messages. It truncates long keys, because a corrupt page may
 // claim a key of a gigabyte.
 func KeyText(key []byte) string {

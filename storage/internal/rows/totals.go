@@ -49,7 +49,7 @@ func (g *TotalSet) Append(b []byte) []byte {
 	if g.Retired {
 		flags |= flagRetired
 	}
-	b = append(AppendBytes(AppendBytes(b, g.Name), g.Label), flags)
+	b = append(binread.AppendBytes(binread.AppendBytes(b, g.Name), g.Label), flags)
 	if g.Unbuilt.Empty() {
 		return b
 	}
@@ -87,7 +87,7 @@ type TotalRow struct {
 
 // Append appends the encoding of t to b.
 func (t *TotalRow) Append(b []byte) []byte {
-	b = AppendBytes(binary.AppendUvarint(b, uint64(t.TotalSet)), t.Value)
+	b = binread.AppendBytes(binary.AppendUvarint(b, uint64(t.TotalSet)), t.Value)
 	return appendRowTimeRanges(b, t.Ends)
 }
 
