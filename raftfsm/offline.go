@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -28,7 +29,7 @@ func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport
 	r, err := datadir.Check(ctx, dir, progress)
 	return DirReport{
 		ID: r.ID, UUID: r.UUID, File: r.File, LogFirst: r.LogFirst, LogLast: r.LogLast, LogMore: r.LogMore, Incomplete: r.Incomplete,
-		LogDamaged: convertAll(r.LogDamaged, func(e datadir.CorruptEntry) EntryError { return EntryError(e) }),
+		LogDamaged: lists.Map(r.LogDamaged, func(e datadir.CorruptEntry) EntryError { return EntryError(e) }),
 	}, err
 }
 
@@ -59,7 +60,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if e, ok := errors.AsType[*datadir.CorruptEntry](err); ok {
 		err = fmt.Errorf("%w%.0w", err, (*EntryError)(e)) // wrap the exported type too, without repeating its text
 	}
-	others := convertAll(r.Others, describeMember)
+	others := lists.Map(r.Others, describeMember)
 	slices.SortFunc(others, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
 	return Recovery{
 		ID: r.ID, ClusterID: r.ClusterID, Address: r.Address, Voter: r.Voter, Alone: r.Alone, Others: others, StateIndex: r.StateIndex,
@@ -204,16 +205,4 @@ func compactLog(group string) (c Compaction, err error) {
 	}
 	c.After, c.Took = fileops.Size(path), time.Since(began)
 	return c, nil
-}
-
-// convertAll converts each element of a list. It returns nil only for nil.
-func convertAll[A, B any](list []A, convert func(A) B) []B {
-	if list == nil {
-		return nil
-	}
-	converted := make([]B, len(list))
-	for i, a := range list {
-		converted[i] = convert(a)
-	}
-	return converted
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/salvage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -80,7 +81,7 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 	in.ClusterID = s.ClusterID // the caller may have supplied an ID that was unreadable
 	err := in.Compare(ctx, adaptCluster(c))
 	s.Missing, s.Doubtful, s.Merged, s.MergedStreams, s.Commands = in.Missing, in.Doubtful, in.Merged, in.MergedStreams, in.Commands
-	s.Values, s.Unclear = convertAll(in.Values, toSalvageValues), convertAll(in.Unclear, toSalvageValues)
+	s.Values, s.Unclear = lists.Map(in.Values, toSalvageValues), lists.Map(in.Unclear, toSalvageValues)
 	if other, ok := errors.AsType[salvage.OtherClusterError](err); ok {
 		return &OtherClusterError{Dir: s.ClusterID, Cluster: string(other)}
 	}
@@ -107,7 +108,7 @@ func (e *OtherClusterError) Error() string {
 // error: every batch is ingested once. On error it returns the partial result.
 func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions) (HandedIn, error) {
 	done, err := s.inner.HandIn(ctx, adaptCluster(c), salvage.HandInOptions(o))
-	s.Unclear = convertAll(s.inner.Unclear, toSalvageValues)
+	s.Unclear = lists.Map(s.inner.Unclear, toSalvageValues)
 	return HandedIn(done), err
 }
 
@@ -219,6 +220,6 @@ type streamClusterAdapter struct {
 
 func (a streamClusterAdapter) HandInMarked(ctx context.Context, list []storage.Marked) (salvage.MarkedAnswers, error) {
 	got, err := a.streams.HandInMarked(ctx, list)
-	answers := convertAll(got.Answers, func(m MarkedAnswer) salvage.MarkedAnswer { return salvage.MarkedAnswer(m) })
+	answers := lists.Map(got.Answers, func(m MarkedAnswer) salvage.MarkedAnswer { return salvage.MarkedAnswer(m) })
 	return salvage.MarkedAnswers{KnownFromMs: got.KnownFromMs, Answers: answers}, err
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -446,10 +447,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 		return err
 	}
 	for chunk := range slices.Chunk(metrics, layoutsPerRead) {
-		keys := make([]MarkKey, len(chunk))
-		for i, m := range chunk {
-			keys[i] = layout.Key(m)
-		}
+		keys := lists.Map(chunk, layout.Key)
 		marks, err := db.CurrentMarks(ctx, keys)
 		if err != nil {
 			return err

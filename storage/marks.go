@@ -5,10 +5,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -179,13 +179,7 @@ type IdleStream struct {
 	LastMs int64  // time of the stream's newest point, in Unix milliseconds
 }
 
-func toIdleStreams(list []marks.IdleStream) []IdleStream {
-	idle := slices.Grow([]IdleStream(nil), len(list))
-	for _, s := range list {
-		idle = append(idle, IdleStream(s))
-	}
-	return idle
-}
+func toIdleStream(s marks.IdleStream) IdleStream { return IdleStream(s) }
 
 // EndedStreams returns streams that were no longer active at the timestamp atMs, oldest first. Such
 // a stream had ended, or had been idle for StreamSilence. All its points precede atMs. The limit
@@ -199,7 +193,7 @@ func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	if none { // Skip the scan of all streams. A cluster at its stream limit would run it for every request.
 		return nil
 	}
-	return toIdleStreams(table.EndedStreams(db.mu.RLocker(), atMs, limit))
+	return lists.Map(table.EndedStreams(db.mu.RLocker(), atMs, limit), toIdleStream)
 }
 
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
@@ -211,5 +205,5 @@ func (db *DB) ExpiredStreams(limit int) []IdleStream {
 	if format < ClusterFormat2 {
 		return nil
 	}
-	return toIdleStreams(table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit))
+	return lists.Map(table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit), toIdleStream)
 }

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -130,13 +131,7 @@ func (v *view) headBuckets(number uint32) []bucketView {
 // seriesTable returns the counters of the series in the file.
 func (v *view) seriesTable() rows.Series { return v.rowReader.Series(v.fileState.nodeCount) }
 
-func (v *view) idsOf(nodes []uint32) []string {
-	ids := make([]string, len(nodes))
-	for i, n := range nodes {
-		ids[i] = v.nodes.ID(n)
-	}
-	return ids
-}
+func (v *view) idsOf(nodes []uint32) []string { return lists.Map(nodes, v.nodes.ID) }
 
 // baseFleetRow returns the stored fleet row of a base bucket; its sketch is nil if there is no row.
 // record is the metric's stored catalogue record.

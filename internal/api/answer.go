@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -20,7 +21,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		Read:          a.Read.String(),
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
-		Results:       listToProto(a.Results, resultToProto),
+		Results:       lists.Map(a.Results, resultToProto),
 		Units:         stringsToProto(a.Units),
 		Warnings:      stringsToProto(a.Warnings),
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
@@ -59,14 +60,6 @@ func stringsFromProto(list *structpb.ListValue) (texts []string) {
 	return texts
 }
 
-func listToProto[T, M any](list []T, convert func(T) M) []M {
-	messages := make([]M, len(list))
-	for i, v := range list {
-		messages[i] = convert(v)
-	}
-	return messages
-}
-
 // listFromProto converts a repeated field. An error names the field and the index of the element.
 func listFromProto[M, T any](field string, messages []M, convert func(M) (T, error)) ([]T, error) {
 	var list []T
@@ -87,7 +80,7 @@ func resultToProto(r window.Result) *dmtv1.Result {
 		Min:       numberToProto(r.Min),
 		Max:       numberToProto(r.Max),
 		Nodes:     int32(min(r.Nodes, math.MaxInt32)),
-		Estimates: listToProto(r.Estimates, estimateToProto),
+		Estimates: lists.Map(r.Estimates, estimateToProto),
 		Labels:    labelsToProto(r.Labels),
 		Shape:     distributionResultToProto(r),
 		Votes:     votesToProto(r.Votes),

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -142,7 +143,7 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 		}
 	}
 	if h := r.Histogram; h != nil {
-		m.Histogram = &dmtv1.Histogram{Counts: listToProto(h.Counts, binCountToProto), Below: listToProto(h.Below, binCountToProto)}
+		m.Histogram = &dmtv1.Histogram{Counts: lists.Map(h.Counts, binCountToProto), Below: lists.Map(h.Below, binCountToProto)}
 		if r.Closed != window.ClosedLeft {
 			m.Histogram.Closed = proto.String(r.Closed.String())
 		}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -21,7 +22,7 @@ func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStream
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})
 	}
 	for chunk := range slices.Chunk(part.Results, max(1, maxEstimatesPerMessage/max(1, estimates))) {
-		if err := send(&dmtv1.QueryStreamResponse{Results: listToProto(chunk, resultToProto)}); err != nil {
+		if err := send(&dmtv1.QueryStreamResponse{Results: lists.Map(chunk, resultToProto)}); err != nil {
 			return err
 		}
 	}

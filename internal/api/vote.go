@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -47,7 +48,7 @@ func votesToProto(v *window.Votes) *dmtv1.Votes {
 	}
 	return &dmtv1.Votes{
 		Node: v.Node, ValueShare: v.ValueShare, VoteShare: v.VoteShare,
-		Capped: int32(min(v.Capped, math.MaxInt32)), Pooled: listToProto(v.Pooled, estimateToProto),
+		Capped: int32(min(v.Capped, math.MaxInt32)), Pooled: lists.Map(v.Pooled, estimateToProto),
 	}
 }
 

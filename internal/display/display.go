@@ -6,7 +6,10 @@ package display
 
 import (
 	"math"
+	"strconv"
+	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -118,4 +121,10 @@ func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards i
 		return "at or above " + number(c.Lower, -1)
 	}
 	return "from " + number(c.Lower, -1) + " to " + number(c.Upper, 1)
+}
+
+// Labels formats labels as name="value" pairs, as in a selector. Labels have no control characters,
+// so Go's quoting equals the selector's.
+func Labels(labels []window.Label) string {
+	return strings.Join(lists.Map(labels, func(l window.Label) string { return l.Name + "=" + strconv.Quote(l.Value) }), ",")
 }

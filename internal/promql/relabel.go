@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -64,10 +65,7 @@ func sourceLabels(c *parser.Call) (names []string) {
 }
 
 func (l *relabeling) apply(b *labels.Builder) {
-	values := make([]string, len(l.sourceLabels))
-	for i, source := range l.sourceLabels {
-		values[i] = b.Get(source)
-	}
+	values := lists.Map(l.sourceLabels, b.Get)
 	if l.pattern == nil {
 		b.Set(l.targetLabel, strings.Join(values, l.replacementOrSeparator))
 	} else if match := l.pattern.FindStringSubmatchIndex(values[0]); match != nil {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 )
 
 // Quote returns word in a form that a POSIX shell passes on as one unchanged argument.
@@ -34,10 +36,7 @@ func Quote(word string) string {
 
 // Join quotes each word and separates them with spaces.
 func Join(words ...string) string {
-	quoted := make([]string, len(words))
-	for i, word := range words {
-		quoted[i] = Quote(word)
-	}
+	quoted := lists.Map(words, Quote)
 	return strings.Join(quoted, " ")
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -74,7 +75,7 @@ func wildcardSelector(name string, conditions []labelConditionWithText, labels .
 		texts = append(texts, c.text)
 	}
 	if len(labels) > 0 {
-		texts = append(texts, labelsText(labels))
+		texts = append(texts, display.Labels(labels))
 	}
 	sel, err := window.ParseSelector(name + "{" + strings.Join(append(texts, "*"), ",") + "}")
 	if err != nil {

@@ -96,23 +96,13 @@ func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRe
 	v := &groupsView{By: strings.Join(by, ", "), Omitted: max(0, len(res.Results)-maxGroupRows)}
 	for _, r := range res.Results[:len(res.Results)-v.Omitted] {
 		v.Widths.Add(r.Resolutions)
-		line := groupRow{pageLink: pageLink{Text: labelsText(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
+		line := groupRow{pageLink: pageLink{Text: display.Labels(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
 		if e, ok := r.Quantile(0.5); ok {
 			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(e), display.Upper(e)
 		}
 		v.Lines = append(v.Lines, line)
 	}
 	return v, nil
-}
-
-// labelsText formats labels in selector syntax. Label values are printable, so Go's quoting matches
-// the selector's.
-func labelsText(labels []window.Label) string {
-	texts := make([]string, len(labels))
-	for i, l := range labels {
-		texts[i] = l.Name + "=" + strconv.Quote(l.Value)
-	}
-	return strings.Join(texts, ",")
 }
 
 // groupLink returns the URL of the metric page for one group, or "" if the page's selector cannot
@@ -136,7 +126,7 @@ func groupLink(form url.Values, labels []window.Label) string {
 			}
 			all = append(all, l)
 		}
-		selector = m.Name() + "{" + labelsText(all) + "}"
+		selector = m.Name() + "{" + display.Labels(all) + "}"
 	}
 	if _, err := api.SelectorFromProto(selector); err != nil || selector == "" {
 		return ""

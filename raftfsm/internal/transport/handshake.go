@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 )
 
 // Handshake is the state that two members compare before they exchange Raft messages.
@@ -35,10 +37,7 @@ func parseFingerprint(text string) (f Fingerprint, err error) {
 
 // headers encodes the handshake as HTTP header names and values.
 func (hs Handshake) headers() [][2]string {
-	tail := make([]string, len(hs.Tail))
-	for i, f := range hs.Tail {
-		tail[i] = f.String()
-	}
+	tail := lists.Map(hs.Tail, Fingerprint.String)
 	return [][2]string{{headerEpoch, hs.Epoch}, {headerCommitted, hs.Committed.String()}, {headerTail, strings.Join(tail, ",")}}
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 )
 
 // Output holds the output flags and formats results accordingly.
@@ -138,10 +139,7 @@ func (t *Table) WriteText(w io.Writer) error {
 func (t *Table) textCells() [][]string {
 	lines := make([][]string, 0, 1+len(t.Rows))
 	line := func(cells []string, f func(string) string) {
-		out := make([]string, len(cells))
-		for i, c := range cells {
-			out[i] = f(c)
-		}
+		out := lists.Map(cells, f)
 		lines = append(lines, out)
 	}
 	line(t.Header, func(s string) string { return strings.ToUpper(strings.ReplaceAll(s, "_", " ")) })

@@ -58,7 +58,7 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 		least, greatest := o.Extremes(r.Min, r.Max, r.Extremes)
 		head := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), least, greatest}
 		if grouped {
-			head = slices.Insert(head, 2, labelText(r.Labels))
+			head = slices.Insert(head, 2, display.Labels(r.Labels))
 		}
 		for i, e := range r.Estimates {
 			line := append(slices.Clone(head), strconv.FormatFloat(e.Q, 'g', -1, 64))
@@ -153,13 +153,4 @@ func missingNodesNote(o *cli.Output, answer window.Answer) string {
 		fmt.Fprintf(&b, "; %s they could move the overall median anywhere", with)
 	}
 	return b.String()
-}
-
-// labelText formats labels as name="value" pairs, as in a metric.
-func labelText(labels []window.Label) string {
-	parts := make([]string, len(labels))
-	for i, l := range labels {
-		parts[i] = l.Name + "=" + strconv.Quote(l.Value)
-	}
-	return strings.Join(parts, ",")
 }
