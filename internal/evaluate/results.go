@@ -216,23 +216,11 @@ func (r *windowResults) fillResult(result *window.Result, key resultKey, acc *sk
 // sortByNode sorts results stably by node. A Result is costly to copy, so it first computes the
 // order, and then moves each result only once.
 func sortByNode(results []window.Result) {
-	type resultIndexRange struct{ from, to int }
-	var runs []resultIndexRange
-	for i := range results {
-		if i == 0 || results[i].Node != results[i-1].Node {
-			runs = append(runs, resultIndexRange{from: i})
-		}
-		runs[len(runs)-1].to = i + 1
+	source := make([]int, len(results)) // source[i] is the current index of the result that belongs at i
+	for i := range source {
+		source[i] = i
 	}
-	slices.SortFunc(runs, func(a, b resultIndexRange) int {
-		return cmp.Or(strings.Compare(results[a.from].Node, results[b.from].Node), cmp.Compare(a.from, b.from))
-	})
-	source := make([]int, 0, len(results)) // source[i] is the current index of the result that belongs at i
-	for _, r := range runs {
-		for i := r.from; i < r.to; i++ {
-			source = append(source, i)
-		}
-	}
+	slices.SortFunc(source, func(a, b int) int { return cmp.Or(strings.Compare(results[a].Node, results[b].Node), a-b) })
 	for first := range source {
 		if source[first] == first {
 			continue
