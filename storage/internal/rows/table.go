@@ -57,10 +57,9 @@ type block struct {
 	isStored bool // false if this is only a placeholder for a key range that has no block in bbolt
 	dirty    bool // the stored block is out of date
 
-	// The remaining fields are set only if isStored is false. These two are the Key.Start of the
-	// stored blocks before and after the empty key range.
-	previousBlockStart, nextBlockStart int64
-	createdBlockCountAtLookup          uint64 // Table.createdBlockCount when the range was found empty
+	// The remaining fields are set only if isStored is false.
+	nextBlockStart            int64  // Key.Start of the stored block after the empty key range
+	createdBlockCountAtLookup uint64 // Table.createdBlockCount when the range was found empty
 }
 
 func (b *block) value(at int) []byte {
@@ -143,7 +142,7 @@ func (t *Table) blockFor(k Key) (*block, error) {
 			return nil, err
 		}
 	} else {
-		b.previousBlockStart, b.nextBlockStart, b.createdBlockCountAtLookup = eb.previousBlockKey.Start, eb.key.Start, t.createdBlockCount
+		b.nextBlockStart, b.createdBlockCountAtLookup = eb.key.Start, t.createdBlockCount
 	}
 	if t.cachedBlocks == nil {
 		t.cachedBlocks = make(map[int64]*block)
