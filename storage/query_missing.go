@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -181,11 +182,10 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 	}
 	base, services := f.cluster.Tiers.Base(), make(serviceNameCache)
 	found := make([]absentNodeLiveness, len(absent))
-	err := f.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
+	err := f.eachSeriesOf(absent, selected, func(i int, m *metric, last rows.LiveSpan) {
 		a := &found[i]
-		last, ok := lastSpanBefore(spans, f.plan.span.To)
 		switch {
-		case !ok || liveTimeOfSpan(last, base).To <= before.From:
+		case liveTimeOfSpan(last, base).To <= before.From:
 			return
 		case last.Reported && liveTimeOfSpan(last, base).Overlaps(f.plan.span):
 			// Require an explicit liveness report. Without one, the series is live only because it
@@ -209,9 +209,8 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 	}
 
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
-	err = f.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
-		a := &found[i]
-		if last, ok := lastSpanBefore(spans, f.plan.span.To); ok && !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(f.plan.span) {
+	err = f.eachSeriesOf(absent, sibling, func(i int, m *metric, last rows.LiveSpan) {
+		if a := &found[i]; !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(f.plan.span) {
 			a.liveInWindow = slices.Contains(a.stoppedServices, services.serviceOf(m))
 		}
 	})
@@ -233,32 +232,24 @@ func dropLiveOrEndedNodes(nodes []uint32, found []absentNodeLiveness) ([]uint32,
 	return nodes[:n], found[:n]
 }
 
-// lastSpanBefore returns the last span that begins before t.
-func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
-	for _, s := range slices.Backward(spans) {
-		if s.First < t {
-			return s, true
-		}
-	}
-	return rows.LiveSpan{}, false
-}
-
-// eachSeriesOf calls fn with the live spans of each series of the given nodes, which must be
-// ascending. The want callback selects the metrics. The first argument of fn is an index into
-// nodes.
-func (f missingNodeFinder) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
+// eachSeriesOf calls fn for each series of the given nodes, which must be ascending, with its last live
+// span that begins before the end of the queried window. The want callback selects the metrics. The
+// first argument of fn is an index into nodes.
+func (f missingNodeFinder) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, last rows.LiveSpan)) error {
 	if len(nodes) == 0 {
 		return nil
 	}
-	groups := make([]uint32, len(nodes))
-	for i, n := range nodes {
-		groups[i] = n / rows.GroupSize
-	}
+	groups := lists.Map(nodes, func(n uint32) uint32 { return n / rows.GroupSize })
 	return f.eachLivenessRow(f.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
 		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
 			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
-				fn(i, f.metrics[k.Metric], row.Series[slot].Spans)
+				for _, s := range slices.Backward(row.Series[slot].Spans) {
+					if s.First < f.plan.span.To {
+						fn(i, f.metrics[k.Metric], s)
+						break
+					}
+				}
 			}
 		}
 	})
