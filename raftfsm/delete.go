@@ -61,12 +61,7 @@ const removalCountTimeout = 3 * time.Second
 // another span. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not
 // be committed. It can be retried, and then also removes values ingested in between.
 func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
-	deletion := &storage.Deletion{Metric: string(d.Metric), Nodes: d.Nodes}
-	var err error
-	if deletion.Span, err = d.Span.At(n.o.Now()); err != nil {
-		return Deleted{}, err
-	}
-	matches, err := n.resolveNodePatterns(ctx, deletion, d.NodeSyntax)
+	deletion, matches, err := n.resolveDeletion(ctx, d)
 	if err != nil {
 		return Deleted{}, err
 	}
@@ -80,20 +75,25 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	return n.commitRemoval(ctx, deletion, cmd)
 }
 
-// resolveNodePatterns converts the node names in d.Nodes to patterns, because log entries store only
-// patterns.
-func (n *Node) resolveNodePatterns(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
-	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
+// resolveDeletion converts a request to the form that log entries store, with an absolute span and
+// only patterns of nodes.
+func (n *Node) resolveDeletion(ctx context.Context, d Delete) (_ *storage.Deletion, matches []window.NodeMatch, err error) {
+	deletion := &storage.Deletion{Metric: string(d.Metric), Nodes: d.Nodes}
+	if deletion.Span, err = d.Span.At(n.o.Now()); err != nil {
+		return nil, nil, err
+	}
+	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// "worker[1]" may be a node name or a pattern. It is read as a name only if that node
 		// exists. So wait for an up-to-date state: a new leader may not know the node yet.
 		if !n.IsLeader() {
-			return nil, n.notLeaderError()
+			return nil, nil, n.notLeaderError()
 		}
 		if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
-	return n.db.ResolveDeletion(ctx, d, syntax)
+	matches, err = n.db.ResolveDeletion(ctx, deletion, d.NodeSyntax)
+	return deletion, matches, err
 }
 
 // MatchNodes previews which nodes a delete or quarantine would select. sel selects the metrics, and
@@ -263,15 +263,11 @@ type Quarantine struct {
 // Repeating a command changes nothing and sets Deleted.Known. Quarantine returns the same errors as
 // Delete, and a *window.InputError if too many quarantines are in effect.
 func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
-	rule := &storage.Quarantine{Deletion: storage.Deletion{Metric: string(q.Metric), Nodes: q.Nodes}, Release: q.Release, Reason: q.Reason, By: q.By}
-	var err error
-	if rule.Span, err = q.Span.At(n.o.Now()); err != nil {
-		return Deleted{}, err
-	}
-	matches, err := n.resolveNodePatterns(ctx, &rule.Deletion, q.NodeSyntax)
+	deletion, matches, err := n.resolveDeletion(ctx, q.Delete)
 	if err != nil {
 		return Deleted{}, err
 	}
+	rule := &storage.Quarantine{Deletion: *deletion, Release: q.Release, Reason: q.Reason, By: q.By}
 	if err := rule.Check(); err != nil {
 		return Deleted{}, err
 	}

@@ -123,7 +123,7 @@ func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards i
 	return "from " + number(c.Lower, -1) + " to " + number(c.Upper, 1)
 }
 
-// Labels formats labels as name="value" pairs, as in a selector. Labels have no control characters,
+// Labels formats labels as name="value" pairs, as in a selector. Label values are printable,
 // so Go's quoting equals the selector's.
 func Labels(labels []window.Label) string {
 	return strings.Join(lists.Map(labels, func(l window.Label) string { return l.Name + "=" + strconv.Quote(l.Value) }), ",")
