@@ -354,43 +354,31 @@ func (w *rowWalker) walkNodeRows(logical window.Run, cover []window.Run, head []
 		}
 		return nil
 	}
+	if len(w.fileState.rolledUpUntil) == 0 {
+		cover = nil // the file is not initialised, and has no tables of rows
+	}
 	for _, run := range cover {
-		err := w.scanNodeRows(run, func(p nodeRowOrDelta) error {
-			if err := until(p.bucket.Start); err != nil {
+		for r, err := range w.rowReader.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
+			switch {
+			case err != nil:
+				return newDamagedError(rows.NodeTable(run.Width), "key "+rows.KeyText(r.Append(nil)), err)
+			case r.Metric >= rows.FirstTotal && w.fileState.hasMetricRecord(r.Metric):
+				continue
+			case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.Len():
+				return newDamagedError(rows.NodeTable(run.Width), "key with an unknown metric or node number", rows.ErrNodeSet)
+			}
+			if err := until(r.Start); err != nil {
 				return err
 			}
-			return add(p)
-		})
-		if err != nil {
-			return err
+			if err := add(nodeRowOrDelta{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
+				return err
+			}
 		}
 	}
 	if err := until(logical.Span.To); err != nil {
 		return err
 	}
 	return w.emitNodeRows(at, pieces)
-}
-
-// scanNodeRows calls fn for each node row in consecutive buckets of one tier.
-func (w *rowWalker) scanNodeRows(run window.Run, fn func(nodeRowOrDelta) error) error {
-	table := rows.NodeTable(run.Width)
-	if len(w.fileState.rolledUpUntil) == 0 { // the file is not initialised, and has no tables of rows
-		return nil
-	}
-	for r, err := range w.rowReader.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
-		switch {
-		case err != nil:
-			return newDamagedError(table, "key "+rows.KeyText(r.Append(nil)), err)
-		case r.Metric >= rows.FirstTotal && w.fileState.hasMetricRecord(r.Metric):
-			continue
-		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.Len():
-			return newDamagedError(table, "key with an unknown metric or node number", rows.ErrNodeSet)
-		}
-		if err := fn(nodeRowOrDelta{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // emitNodeRows merges the stored rows and head deltas of one bucket by metric and node, and emits
