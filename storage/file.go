@@ -63,8 +63,7 @@ func (db *DB) FlushedState() (FlushedState, bool) {
 }
 
 // Check flushes, and then checks the open file as CheckFile does. Queries, Apply and flushes
-// continue meanwhile. Flushes change the free list, so Check skips the test that every unused page
-// is on it.
+// continue meanwhile.
 func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report, error) {
 	if err := db.Flush(ctx); err != nil {
 		return Report{}, err

@@ -56,7 +56,7 @@ const (
 
 	// ClusterFormat7 adds stream checkpoints with evidence about earlier points. It also adds gaps:
 	// Delta.GapSeconds in the log, and the table of gap rows in the file. Marks may hold bucket layouts,
-	// and the state records deletes.
+	// and the state records deletes. The tables of the file have digests.
 	ClusterFormat7 ClusterFormat = 7
 
 	latestClusterFormat = ClusterFormat7

@@ -91,8 +91,18 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
-	l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks))
-	return err
+	if l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks)); err != nil {
+		return err
+	}
+	return tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
+		if rows.HoldsSketches(string(name)) {
+			return nil
+		}
+		if err := rows.CheckDigest(t); err != nil {
+			return newDamagedError(string(name), "all", err)
+		}
+		return nil
+	})
 }
 
 func readProducers(tx *bbolt.Tx) (*dedup.Stored, error) {

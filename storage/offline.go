@@ -60,7 +60,7 @@ func SetClusterID(path, id string) error {
 // CheckPages validates every page of any bbolt file, which must not be open. bbolt itself may crash
 // the process on a corrupt page. Corruption is reported as a *DamagedError.
 func CheckPages(path string) error {
-	err := boltfile.View(path, func(tx *bbolt.Tx, file *os.File) error { return boltfile.CheckPages(tx, file, true, nil) })
+	err := boltfile.View(path, func(tx *bbolt.Tx, file *os.File) error { return boltfile.CheckPages(tx, file, nil) })
 	if err == nil || errors.Is(err, ErrLocked) || errors.As(err, new(*fs.PathError)) {
 		return err
 	}

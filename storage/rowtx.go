@@ -73,6 +73,9 @@ func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 		if err := write(); err != nil {
 			return err
 		}
+		if tx.cluster.Format >= ClusterFormat7 {
+			tx.writer.StartDigests()
+		}
 		if err := tx.writer.Flush(); err != nil {
 			return err
 		}

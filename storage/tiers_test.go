@@ -288,7 +288,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 }
 
 func (m *tierMachine) run() {
-	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat6, ClusterFormat2, 0}).Draw(m.t, "format"))
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
 	m.t.Repeat(m.actions())
 	m.checkRows()

@@ -55,7 +55,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		if rapid.IntRange(0, 3).Draw(rt, "one unit") > 0 {
 			m.genMetric = genLabelSet.Filter(func(text string) bool { return window.Metric(text).Unit() != "ms" })
 		}
-		m.begin(ClusterFormat6)
+		m.begin(ClusterFormat7)
 		defer func() { _ = m.db.Kill() }()
 		for !slices.ContainsFunc(m.db.catalogue.families([]string{"m"}), func(f familySnapshot) bool { return f.hasLabelIndex }) {
 			m.ingest()

@@ -35,7 +35,7 @@ type Report struct {
 const MaxDamaged = 100
 
 // VerifyFile checks a whole state file, which must not be open for writing, and returns its
-// FlushedState or the first corruption. It checks the page structure, every checksum, that keys
+// FlushedState or the first corruption. It checks the page structure, every checksum and digest, that keys
 // refer to known metrics and nodes, that each bucket has the node rows listed in its fleet row, and
 // that the counters match the rows.
 func VerifyFile(path string) (FlushedState, error) {
@@ -61,7 +61,7 @@ func CheckFile(ctx context.Context, path string, progress func(records uint64)) 
 }
 
 func checkFile(ctx context.Context, path string, progress func(uint64)) (Report, error) {
-	v := verifier{ctx: ctx, stopSignal: new(stopSignal), onProgress: progress, shouldCheckFreePages: true}
+	v := verifier{ctx: ctx, stopSignal: new(stopSignal), onProgress: progress}
 	converted, err := v.migrateOldLayoutToCopy(path)
 	if err != nil || len(v.Damaged) > 0 {
 		return v.Report, err
@@ -112,12 +112,11 @@ func (v *verifier) migrateOldLayoutToCopy(path string) (converted string, err er
 // from it.
 type verifier struct {
 	Report
-	ctx                  context.Context
-	stopSignal           *stopSignal
-	onProgress           func(uint64)
-	shouldCheckFreePages bool // true if the file has no writer, so its free list is stable
-	abortErr             error
-	firstInconsistency   *DamagedError // the first failed consistency check
+	ctx                context.Context
+	stopSignal         *stopSignal
+	onProgress         func(uint64)
+	abortErr           error
+	firstInconsistency *DamagedError // the first failed consistency check
 
 	loadedFile
 	tx                       *bbolt.Tx
@@ -184,7 +183,7 @@ const metaRecordCount = 5
 // check fills in the report. It returns an error only if the file cannot be checked.
 func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	// Check the pages first, because bbolt may crash on a corrupt one.
-	if err := boltfile.CheckPages(tx, file, v.shouldCheckFreePages, v.checkAborted); err != nil {
+	if err := boltfile.CheckPages(tx, file, v.checkAborted); err != nil {
 		if v.abortErr == nil {
 			v.addCorruptRecord(newDamagedError("all", "pages", err))
 		}

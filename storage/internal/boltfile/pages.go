@@ -83,10 +83,10 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 	return c, nativeEndian.Uint64(m[16:]), nativeEndian.Uint64(m[32:]), nil
 }
 
-// CheckPages checks that every page of a transaction is safe to read. If the argument whole is
-// true, it also checks that no page is leaked, or both used and free. Pass false if the file has a
-// writer, because the free list then changes.
-func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) error {
+// CheckPages checks that every page of a transaction is safe to read, and that no page is leaked,
+// or both used and free. The file may have a writer: bbolt keeps the transaction's stored free list
+// like any of its other pages.
+func CheckPages(tx *bbolt.Tx, r io.ReaderAt, stop func() error) error {
 	c, root, freelist, err := newPageChecker(tx, r, stop)
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) erro
 	if err := c.checkTree(root, 0, nil, nil, true); err != nil {
 		return err
 	}
-	if !whole || freelist == noFreelist {
+	if freelist == noFreelist {
 		return nil
 	}
 	if err := c.checkFreelist(freelist); err != nil {

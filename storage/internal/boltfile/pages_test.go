@@ -54,7 +54,7 @@ func TestCheckPages_AgreesWithBbolt(t *testing.T) {
 		for err := range tx.Check() {
 			t.Errorf("bbolt: %v", err)
 		}
-		return CheckPages(tx, file, true, nil)
+		return CheckPages(tx, file, nil)
 	})
 	if err != nil {
 		t.Errorf("checkPages of a file that bbolt finds right = %v", err)

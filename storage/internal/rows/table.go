@@ -225,12 +225,13 @@ func (t *Table) SkipGap(from Key) int64 {
 
 // Check visits all blocks of a table, which must not be modified meanwhile. It calls damaged for
 // each block that is unreadable or follows a missing one, and visit for the records of the others.
-// It stops at the first error from either.
+// It stops at the first error from either. A nil key stands for the whole table, as with a wrong Digest.
 func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err error) error) error {
 	if t.bucket == nil {
 		return damaged(nil, ErrNoTable)
 	}
 	previous, known := firstKey, true
+	digest, isIntact := emptyDigest, true
 	err := t.bucket.ForEach(func(key, value []byte) error {
 		var b block
 		eb, err := parseEncodedBlock(t.name, key, value)
@@ -241,7 +242,8 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 		if previous, known = eb.key, err == nil; err == nil && !follows {
 			err = errors.New("the previous block is missing")
 		}
-		if err != nil {
+		if digest += digestTerm(value); err != nil {
+			isIntact = false
 			return damaged(key, err)
 		}
 		for i, r := range b.records {
@@ -253,6 +255,9 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 	})
 	if err == nil && known && previous != lastKey {
 		return damaged(nil, errors.New("the last block is missing"))
+	}
+	if err == nil && isIntact && digest.compare(t.bucket) != nil {
+		return damaged(nil, errDigest)
 	}
 	return err
 }

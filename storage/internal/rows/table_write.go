@@ -90,7 +90,7 @@ func (t *Table) putEncodedBlock(eb encodedBlock) {
 		return
 	}
 	t.keyBuf = eb.key.Append(t.keyBuf[:0])
-	w.setFirstError(t.name, t.bucket.Put(t.keyBuf, w.slab.commit(eb.append(w.slab.reserve(eb.maxEncodedSize()), t.name, t.keyBuf))))
+	w.setFirstError(t.name, setValue(t.bucket, t.keyBuf, w.slab.commit(eb.append(w.slab.reserve(eb.maxEncodedSize()), t.name, t.keyBuf))))
 }
 
 // evictBlock evicts a cached block, storing it first if it has changed.
@@ -121,7 +121,7 @@ func (t *Table) removeBlock(eb encodedBlock) {
 	}
 	next.previousBlockKey = eb.previousBlockKey
 	t.putEncodedBlock(next)
-	t.writer.setFirstError(t.name, t.bucket.Delete(eb.key.Append(nil)))
+	t.writer.setFirstError(t.name, setValue(t.bucket, eb.key.Append(nil), nil))
 }
 
 // storeBlock writes a block, split into blocks of similar size if it has grown.
@@ -215,7 +215,7 @@ func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
 	t.hasBlockAtCursor = false
 	t.recordChangeCount++
 	for _, key := range keys {
-		t.writer.setFirstError(t.name, t.bucket.Delete(key))
+		t.writer.setFirstError(t.name, setValue(t.bucket, key, nil))
 	}
 	key, value := t.bucket.Cursor().Seek(keys[0])
 	// Do not relink a block that is corrupt, or whose predecessor is missing but was not due for

@@ -15,7 +15,7 @@ func fillPercentOf(table string) float64 {
 		// Marks arrive in random key order. With full pages, each split would leave a nearly empty
 		// one, and 100,000 marks would take 1.8 times the space (BenchmarkMarked).
 		return 0.5
-	case InBlocks(table) && table != TableSeries:
+	case HoldsSketches(table):
 		return 1 // rows are appended in key order, and make up most of the file
 	}
 	return 0.95 // leave space for counters to grow
@@ -94,7 +94,7 @@ func (w *Writer) Put(table string, key, payload []byte) {
 // may move when the file grows.
 func (w *Writer) PutSealed(table string, key, value []byte) {
 	if t := w.Table(table); w.Err == nil {
-		w.setFirstError(table, t.Put(key, value))
+		w.setFirstError(table, setValue(t, key, value))
 	}
 }
 
@@ -119,6 +119,6 @@ func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 // Delete removes a value, if it exists.
 func (w *Writer) Delete(table string, key []byte) {
 	if t := w.Table(table); w.Err == nil {
-		w.setFirstError(table, t.Delete(key))
+		w.setFirstError(table, setValue(t, key, nil))
 	}
 }
