@@ -47,10 +47,11 @@ func (r *resultPrinter) addResult(result benchResult) {
 		err = errors.Join(err, werr)
 	case "csv":
 		t := cli.Table{Rows: [][]string{{result.Scenario, result.Figure, strconv.FormatFloat(result.Value, 'g', -1, 64), result.Unit, result.Note}}}
-		if t.Header = []string{"scenario", "figure", "value", "unit", "note"}; !first {
-			t.Header, t.Rows = t.Rows[0], nil
+		if t.Header = []string{"scenario", "figure", "value", "unit", "note"}; first {
+			err = t.WriteCSV(r.streams.Out)
+		} else {
+			err = t.WriteRows(r.streams.Out)
 		}
-		err = t.WriteCSV(r.streams.Out)
 	}
 	if r.firstWriteErr == nil {
 		r.firstWriteErr = err

@@ -3,9 +3,9 @@ package cli
 import (
 	"bytes"
 	"encoding/csv"
-	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -95,27 +95,34 @@ func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Me
 
 // WriteCSV writes the header and the rows.
 func (t *Table) WriteCSV(w io.Writer) error {
-	c := csv.NewWriter(w)
-	if err := c.Write(t.Header); err != nil {
+	if err := csv.NewWriter(w).WriteAll([][]string{lists.Map(t.Header, datafile.EscapeFormula)}); err != nil {
 		return err
 	}
-	c.Flush()
-	return errors.Join(c.Error(), t.WriteRows(w))
+	return t.WriteRows(w)
 }
 
-// untrustedColumns names the columns and fields that contain user-supplied text.
-var untrustedColumns = []string{"name", "node", "nodes", "metric", "metrics", "labels", "by", "reason", "id", "member", "remedy"}
+// textColumns names the columns and fields whose cells are text, even if they look like a number.
+var textColumns = []string{
+	"name", "names", "node", "nodes", "top_node", "metric", "metrics", "labels", "by", "reason", "id", "member", "remedy", "file", "field",
+}
 
-// WriteRows writes the rows as CSV, without the header. If user-supplied text, such as a node name,
-// starts like a spreadsheet formula, it is prefixed with an apostrophe. "dmt load" removes that
-// apostrophe again.
+// signedNumber matches a signed number, duration or percentage, and the dash of an absent value.
+var signedNumber = regexp.MustCompile(`^[-+]([Ii]nf|([0-9.]+(e[-+]?[0-9]+|[hms]|[mµn]s| ?%)?)*)$`)
+
+// WriteRows writes the rows as CSV, without the header. A cell that starts like a spreadsheet formula
+// is prefixed with an apostrophe, unless it is a number. "dmt load" removes that apostrophe again.
 func (t *Table) WriteRows(w io.Writer) error {
 	c := csv.NewWriter(w)
 	for _, row := range t.Rows {
 		row = slices.Clone(row)
-		for i := range row {
-			if slices.Contains(untrustedColumns, t.Header[i]) || i == 1 && t.Header[0] == "field" && slices.Contains(untrustedColumns, row[0]) {
-				row[i] = datafile.EscapeFormula(row[i])
+		for i, cell := range row {
+			column := t.Header[i]
+			if i == 1 && t.Header[0] == "field" {
+				column = row[0]
+			}
+			escaped := datafile.EscapeFormula(cell)
+			if escaped != cell && (slices.Contains(textColumns, column) || !signedNumber.MatchString(cell)) {
+				row[i] = escaped
 			}
 		}
 		if err := c.Write(row); err != nil {

@@ -6,7 +6,7 @@ import "strings"
 // apostrophes.
 func isFormula(s string) bool {
 	s = strings.TrimLeft(s, "'")
-	return s != "" && strings.IndexByte("=+-@", s[0]) >= 0
+	return s != "" && strings.IndexByte("=+-@\t\r", s[0]) >= 0
 }
 
 // EscapeFormula escapes s so that a spreadsheet displays it instead of running it as a formula. It
