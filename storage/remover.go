@@ -18,6 +18,31 @@ type remover struct {
 	*rowTx
 	totalSets *totalSetRecords
 	moved     quarantineMoveBuffer
+
+	// One log entry can have a removal for each of 100,000 metrics, so no step may visit all of them.
+	positionByMetric map[uint32]int // see findPending; nil until it is called
+	finishedCount    int            // removals that this transaction has taken from the pending ones
+}
+
+// findPending returns the index in pendingRemovals of the removal that changes a metric. There is at
+// most one.
+func (rm *remover) findPending(metric uint32) (int, bool) {
+	if rm.positionByMetric == nil {
+		rm.positionByMetric = make(map[uint32]int)
+		for i := range rm.fileState.pendingRemovals {
+			rm.indexPending(i)
+		}
+	}
+	position, ok := rm.positionByMetric[metric]
+	return position - rm.finishedCount, ok && position >= rm.finishedCount
+}
+
+func (rm *remover) indexPending(i int) {
+	r := &rm.fileState.pendingRemovals[i]
+	rm.positionByMetric[r.metric] = rm.finishedCount + i
+	if r.isQuarantineOrRelease {
+		rm.positionByMetric[r.destinationMetric] = rm.finishedCount + i
+	}
 }
 
 // planRemoval runs the first phase of a delete, quarantine or release. It updates the counters and
@@ -26,7 +51,8 @@ type remover struct {
 // The file must contain exactly the values that were applied before the removal. planRemoval reads
 // only rows that every member has, so its result does not depend on flush timing.
 func (rm *remover) planRemoval(r *removal) error {
-	if anyRemovalAffects(rm.fileState.pendingRemovals, func(n uint32) bool { return n == r.metric || r.isQuarantineOrRelease && n == r.destinationMetric }) {
+	_, sourceBusy := rm.findPending(r.metric)
+	if _, destinationBusy := rm.findPending(r.destinationMetric); sourceBusy || r.isQuarantineOrRelease && destinationBusy {
 		// finish the earlier delete, or its rows would be subtracted twice
 		if err := rm.executeRemovals(math.MaxInt); err != nil {
 			return err
@@ -38,10 +64,12 @@ func (rm *remover) planRemoval(r *removal) error {
 	if err := rm.undoPartialRollups(); err != nil {
 		return err
 	}
-	if err := rm.writeCounters(); err != nil { // the counters must include the rows that were just moved
-		return err
+	if len(rm.seriesChanges) > 0 { // the counters must include the rows that were just written or moved
+		if err := rm.writeCounters(); err != nil {
+			return err
+		}
+		rm.seriesChanges = rm.seriesChanges[:0]
 	}
-	rm.seriesChanges = rm.seriesChanges[:0]
 	rm.fileState.cutoffs = r.cutoffs
 	if err := rm.invalidateTotals(r.metric, r); err != nil {
 		return err
@@ -74,7 +102,8 @@ func (rm *remover) planRemoval(r *removal) error {
 		return err
 	}
 	rm.fileState.pendingRemovals = append(rm.fileState.pendingRemovals, *r)
-	return nil
+	rm.indexPending(len(rm.fileState.pendingRemovals) - 1)
+	return rm.writeMovedRows()
 }
 
 // invalidateTotals schedules a rebuild of a metric's totals for the span of a delete or quarantine.
@@ -534,6 +563,7 @@ func (rm *remover) executeRemovals(budget int) error {
 			return err
 		}
 		rm.fileState.pendingRemovals = rm.fileState.pendingRemovals[1:]
+		rm.finishedCount++
 	}
 	return rm.writer.Err
 }
@@ -595,12 +625,16 @@ func (rm *remover) applyRemovalToEdgeBuckets(r *removal, m *metric) error {
 // It also completes pending moves into the base buckets that are about to be written. Only the
 // first write to a bucket counts that bucket as new, so moved rows must arrive before late values.
 func (rm *remover) applyRemovalsBeforeWrite(parts []bucketWrite) error {
-	for i := range rm.fileState.pendingRemovals {
+	partsByRemoval := make(map[int][]*bucketWrite)
+	for j := range parts {
+		if i, ok := rm.findPending(parts[j].metric.number); ok {
+			partsByRemoval[i] = append(partsByRemoval[i], &parts[j])
+		}
+	}
+	for _, i := range slices.Sorted(maps.Keys(partsByRemoval)) {
 		r := &rm.fileState.pendingRemovals[i]
-		for j := range parts {
-			p := &parts[j]
-			isSource, isTarget := p.metric.number == r.metric, r.isQuarantineOrRelease && p.metric.number == r.destinationMetric && p.tier == 0
-			if !isSource && !isTarget || r.hasRewrittenBucket(p.tier, p.start, rm.tiers[p.tier].Width) {
+		for _, p := range partsByRemoval[i] {
+			if p.metric.number != r.metric && p.tier > 0 || r.hasRewrittenBucket(p.tier, p.start, rm.tiers[p.tier].Width) {
 				continue
 			}
 			if err := rm.applyRemovalToBucket(r, rm.catalogue.metricByNumber(r.metric), p.tier, p.start); err != nil {
