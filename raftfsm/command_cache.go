@@ -23,18 +23,18 @@ import (
 // commands since then. The cache never affects the state, so it can stay in memory and match
 // commands by content.
 
-// retryAgeContextKey is the context key for the time since the first attempt of a retried command.
-type retryAgeContextKey struct{}
+// firstAttemptContextKey is the context key for the time of the first attempt of a retried command.
+type firstAttemptContextKey struct{}
 
 // Repeated marks ctx as the retry of an admin command. The argument since is the time that has
 // passed since the first attempt. Delete, Quarantine, Remove and SetClock then include the effects
 // of earlier attempts in their results.
 func Repeated(ctx context.Context, since time.Duration) context.Context {
-	return context.WithValue(ctx, retryAgeContextKey{}, since)
+	return context.WithValue(ctx, firstAttemptContextKey{}, time.Now().Add(-since))
 }
 
 // IsRepeated reports whether ctx was marked as a retry by Repeated.
-func IsRepeated(ctx context.Context) bool { return ctx.Value(retryAgeContextKey{}) != nil }
+func IsRepeated(ctx context.Context) bool { return ctx.Value(firstAttemptContextKey{}) != nil }
 
 // appliedCommand is an admin command in the command cache.
 type appliedCommand struct {
@@ -123,17 +123,18 @@ func (c *commandCache) recordRemovedMembers(before, after []raft.Server, index u
 // considers only log entries before the given index. The result incomplete is true if the cache may
 // lack some attempts. If ctx is not marked as a retry, it returns nil.
 func (c *commandCache) earlierAttempts(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
-	since, ok := ctx.Value(retryAgeContextKey{}).(time.Duration)
+	began, ok := ctx.Value(firstAttemptContextKey{}).(time.Time)
 	if !ok {
 		return nil, false
 	}
+	since := time.Since(began) // the retry may have waited long for the first attempt to finish
 	from := c.clockMs() - (since + retrySearchMargin).Milliseconds()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	done = slices.DeleteFunc(slices.Clone(c.commands), func(o appliedCommand) bool {
 		return o.cacheKey != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(c.recordingStartedAt) <= since
+	return done, !c.recordingStartedAt.Before(began)
 }
 
 // isRetryOfAppliedCommand reports whether ctx is a retry and an earlier attempt of the command is

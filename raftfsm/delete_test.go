@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -237,6 +238,18 @@ func TestQuarantine_InvalidRequests(t *testing.T) {
 			} else if _, err := n.Quarantine(t.Context(), q); err != nil {
 				t.Fatalf("quarantine %d of a metric that is not there yet: %v", i, err)
 			}
+		}
+	})
+}
+
+func TestCommandCache_FindsFirstAttemptAfterLongWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := commandCache{clockMs: func() int64 { return time.Now().UnixMilli() }}
+		c.add(appliedCommand{cacheKey: "key", index: 1, clockMs: c.clockMs()})
+		ctx := Repeated(t.Context(), 0)
+		time.Sleep(time.Minute)
+		if done, _ := c.earlierAttempts(ctx, "key", 2); len(done) != 1 {
+			t.Errorf("earlierAttempts = %v, want the first attempt", done)
 		}
 	})
 }
