@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -13,6 +14,8 @@ import (
 
 // Deletion selects values to delete, by metric, nodes and time.
 type Deletion struct {
+	// Metric is a metric or a selector, such as latency_us{*}. A selector needs cluster format 7, and
+	// is rejected with the reason "member_too_old" until all members are upgraded.
 	Metric string
 	// Nodes are node names or glob patterns; a node is selected if any of them matches. An empty
 	// list selects all nodes.
@@ -68,7 +71,7 @@ type LostResolution struct {
 // Its Limit field suggests a valid span. If the members are too old to tell a name such as
 // worker[1] from a pattern, the reason is "member_too_old". Set NodeSyntax in that case.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
-	metric, err := window.ParseMetric(d.Metric)
+	metric, err := api.CanonicalSelector(d.Metric)
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
@@ -86,12 +89,25 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	request.WholeMetric = d.Span.IsAll() && all
 	r, err := callUnary(ctx, c, (*member).Delete, request)
 	if err != nil {
-		return nil, err
+		return nil, explainRejectedSelector(metric, err)
 	}
 	done := deletedFromProto(r)
 	done.Aside = r.GetAside()
 	report(done)
 	return done, nil
+}
+
+// explainRejectedSelector replaces the syntax error that an old member reports for a valid selector,
+// where it expects a single metric. It returns other errors unchanged.
+func explainRejectedSelector(selector window.Metric, err error) error {
+	_, notMetric := window.ParseMetric(string(selector))
+	if refused, ok := errors.AsType[*RefusedError](err); !ok || refused.Reason != ReasonBadMetric || notMetric == nil {
+		return err
+	}
+	return &RefusedError{
+		Reason: api.ReasonMemberTooOld, Field: "metric",
+		Message: "a member is too old for a selector in this request: upgrade all members, or name a single metric",
+	}
 }
 
 func (d *Deletion) alignMode() string {

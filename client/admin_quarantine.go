@@ -28,9 +28,9 @@ type Quarantined struct {
 
 // QuarantineInfo describes a quarantine rule or a release.
 type QuarantineInfo struct {
-	Metric   window.Metric
-	Nodes    []string  // glob patterns, as for window.PatternNodes; empty means all nodes
-	From, To time.Time // span of the rule; a zero time is an open end
+	Metric   window.Metric // may be the text of any selector
+	Nodes    []string      // glob patterns, as for window.PatternNodes; empty means all nodes
+	From, To time.Time     // span of the rule; a zero time is an open end
 	// Release is set if this rule makes some values of an earlier quarantine visible again.
 	Release    bool
 	Reason, By string
@@ -54,7 +54,7 @@ func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error
 }
 
 func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
-	metric, err := window.ParseMetric(q.Metric)
+	metric, err := api.CanonicalSelector(q.Metric)
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
@@ -67,7 +67,7 @@ func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, releas
 	request.Last, request.From, request.To = q.formatSpan()
 	r, err := callUnary(ctx, c, (*member).Quarantine, request)
 	if err != nil {
-		return nil, err
+		return nil, explainRejectedSelector(metric, err)
 	}
 	done := &Quarantined{*deletedFromProto(r), r.GetUnchanged()}
 	report(&done.Deleted)

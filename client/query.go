@@ -121,15 +121,15 @@ func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest)
 	return infos, nil
 }
 
-// Nodes lists the nodes that have values for a metric, sorted by node ID.
+// Nodes lists the nodes that have values for a metric or selector, sorted by node ID.
 func (c *Client) Nodes(ctx context.Context, metric string, read window.Read) ([]NodeInfo, error) {
-	name, err := window.ParseMetric(metric)
+	name, err := api.CanonicalSelector(metric)
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
 	res, err := callUnary(ctx, c, (*member).Nodes, &dmtv1.NodesRequest{Metric: string(name), Read: read.String()})
 	if err != nil {
-		return nil, err
+		return nil, explainRejectedSelector(name, err)
 	}
 	return nodesFromProto(res.GetNodes()), nil
 }

@@ -111,7 +111,7 @@ func (s *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, e
 // ErrUnavailable.
 func (c *Client) NodesStream(ctx context.Context, metric string, read window.Read) iter.Seq2[[]NodeInfo, error] {
 	return func(yield func([]NodeInfo, error) bool) {
-		name, err := window.ParseMetric(metric)
+		name, err := api.CanonicalSelector(metric)
 		if err != nil {
 			yield(nil, newRefusedError(err, ReasonBadMetric))
 			return
@@ -125,7 +125,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 			return
 		}
 		if err != nil {
-			yield(nil, err)
+			yield(nil, explainRejectedSelector(name, err))
 			return
 		}
 		defer r.close()

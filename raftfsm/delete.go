@@ -15,6 +15,8 @@ import (
 // Delete is a request to remove the values ingested so far for some nodes of a metric within a
 // span.
 type Delete struct {
+	// Metric is the canonical text of a selector. Until storage.ClusterFormat7 is enabled, any
+	// selector but the text of a metric gives a *FormatError.
 	Metric window.Metric
 	// Nodes lists node names or patterns, interpreted according to NodeSyntax. An empty list
 	// selects all nodes.
@@ -126,7 +128,7 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 	if err := n.checkCanPropose(o.kind); err != nil {
 		return Deleted{}, err
 	}
-	if err := n.CheckMetric(deletion.Metric); err != nil {
+	if err := n.checkSelector(deletion.Metric); err != nil {
 		return Deleted{}, err
 	}
 	requested := deletion.Span
@@ -174,6 +176,15 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		}
 		return done, nil
 	}
+}
+
+// checkSelector returns a *FormatError if the valid selector of a delete or quarantine may not enter the
+// log until all members are upgraded.
+func (n *Node) checkSelector(text string) error {
+	if _, err := window.ParseMetric(text); err != nil {
+		return n.checkMembersSupportEntryKind(formatGatedEntryKind{"selector", storage.ClusterFormat7})
+	}
+	return n.CheckMetric(text)
 }
 
 // add adds the numbers of values and rows that one attempt of a retried command removed. All

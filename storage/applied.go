@@ -165,7 +165,7 @@ func (db *DB) Rulings() ([]Ruling, uint64) {
 
 // Exclusions returns the active quarantines and releases of a metric name in log order, and then its
 // recorded deletes. A value was excluded on purpose if the last entry that selects it is no release.
-// The Metric of a delete may be a selector of the form name{*}. The caller must not modify Nodes.
+// The caller must not modify Nodes.
 func (db *DB) Exclusions(name string) (list []Quarantine) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

@@ -278,13 +278,18 @@ func (c *catalogue) addToFamily(m *metric) {
 	}
 }
 
-// metricsWithAnyResourceLabels returns the metric that text names, and all its variants with
-// additional resource labels. The result is sorted by metric number. Pass rows.ShadowMark as prefix
+// selectMetrics returns the metrics that a selector matches. For the text of a metric, they include
+// its variants with more resource labels. The result is sorted by metric number. Pass rows.ShadowMark as prefix
 // to get their shadow metrics instead.
-func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metric) []*metric {
+func (c *catalogue) selectMetrics(prefix string, text window.Metric) []*metric {
 	f := c.familiesByName[prefix+text.Name()]
 	if f == nil {
 		return nil
+	}
+	sel := parseSelector(text)
+	isUnselected := func(m *metric) bool { return !sel.Match(m.nameWithLabels()) }
+	if isOpen(sel) {
+		return slices.DeleteFunc(slices.Clone(f.metrics), isUnselected)
 	}
 	var found []*metric
 	lookUp := func(plain window.Metric) {
@@ -313,14 +318,12 @@ func (c *catalogue) metricsWithAnyResourceLabels(prefix string, text window.Metr
 	if plain == text && len(ambiguous) == 0 {
 		return found // the requested metric has no resource label to filter by
 	}
-	sel := parseSelector(text)
-	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
+	return slices.DeleteFunc(found, isUnselected)
 }
 
-// metricsAndShadows returns a metric, its variants with additional resource labels, and the shadow
-// metrics of all of these.
+// metricsAndShadows returns the metrics that a selector matches, and then the matching shadow metrics.
 func (c *catalogue) metricsAndShadows(text window.Metric) []*metric {
-	return append(c.metricsWithAnyResourceLabels("", text), c.metricsWithAnyResourceLabels(rows.ShadowMark, text)...)
+	return append(c.selectMetrics("", text), c.selectMetrics(rows.ShadowMark, text)...)
 }
 
 // withoutLabels returns m without some of the named labels: bit i of subset removes names[i].
@@ -341,6 +344,12 @@ func withoutLabels(m window.Metric, names []string, subset int) window.Metric {
 func parseSelector(text window.Metric) window.Selector {
 	sel, _ := window.ParseSelector(string(text))
 	return sel
+}
+
+// isOpen reports whether sel also matches metrics with ordinary labels that it does not mention.
+func isOpen(sel window.Selector) bool {
+	_, closed := sel.Metric()
+	return !closed
 }
 
 // extendValueSpan widens the valueSpan of the metric, and of the totals that include it, to enclose
@@ -400,11 +409,11 @@ func enclosingSpan(a, b window.Span) window.Span {
 var allTime = window.Span{From: window.MinTime, To: window.MaxTime}
 
 // metricsAffectedByRemoval returns the stored metrics that a delete or quarantine applies to,
-// sorted by number. The text argument is the metric named in the request. Pass rows.ShadowMark as
+// sorted by number. The text argument is the selector of the request. Pass rows.ShadowMark as
 // prefix to get their shadow metrics instead.
 func (c *catalogue) metricsAffectedByRemoval(prefix, text string, format ClusterFormat) []*metric {
-	if format >= ClusterFormat2 {
-		return c.metricsWithAnyResourceLabels(prefix, window.Metric(text))
+	if format >= ClusterFormat2 || isOpen(parseSelector(window.Metric(text))) {
+		return c.selectMetrics(prefix, window.Metric(text))
 	}
 	if m := c.metricsByName[prefix+text]; m != nil {
 		return []*metric{m}

@@ -26,8 +26,7 @@ func (c *catalogue) metricByNumber(number uint32) *metric {
 	return c.metricOrTotalByNumber(number)
 }
 
-// lookUpMetric returns a metric and its variants with additional resource labels, and then the shadow
-// metrics of all of these.
+// lookUpMetric returns the metrics that a selector matches, and then the matching shadow metrics.
 func (c *catalogue) lookUpMetric(text window.Metric) []*metric {
 	c.mu.RLock()
 	defer c.mu.RUnlock()

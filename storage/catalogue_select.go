@@ -203,7 +203,7 @@ func (c *catalogue) findCandidates(s *metricSelection) {
 	name := s.quarantinedMetricPrefix + s.selector.Name()
 	s.family = c.familiesByName[name]
 	if text, closed := s.selector.Metric(); closed {
-		s.candidates = c.metricsWithAnyResourceLabels(s.quarantinedMetricPrefix, text)
+		s.candidates = c.selectMetrics(s.quarantinedMetricPrefix, text)
 	} else if s.family != nil {
 		s.candidates, s.usesLabelIndex = slices.Clip(s.family.metrics), s.family.labelIndexes != nil
 	}
@@ -322,13 +322,7 @@ func (c *catalogue) nodesOfSelector(sel window.Selector, format ClusterFormat) (
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, mark := range []string{"", rows.ShadowMark} {
-		var metrics []*metric
-		if text, closed := sel.Metric(); closed {
-			metrics = c.metricsAffectedByRemoval(mark, string(text), format)
-		} else if f := c.familiesByName[mark+sel.Name()]; f != nil {
-			metrics = slices.DeleteFunc(slices.Clone(f.metrics), func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
-		}
-		for _, m := range metrics {
+		for _, m := range c.metricsAffectedByRemoval(mark, sel.String(), format) {
 			sets = append(sets, m.nodesWithValues.Clone())
 		}
 	}

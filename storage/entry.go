@@ -287,6 +287,7 @@ const MaxTotal = rows.MaxTotal
 // Deletion selects the values that a KindDelete entry removes, by metric, nodes and span. Values
 // that later entries ingest are not affected.
 type Deletion struct {
+	// Metric is the canonical text of a metric, or from ClusterFormat7 on, of any selector.
 	Metric string
 	// Nodes holds patterns for window.CompileNodes. An empty list selects every node.
 	Nodes []string
@@ -304,10 +305,10 @@ func (d *Deletion) Whole() bool {
 
 // Check validates the deletion. It returns a *window.InputError.
 func (d *Deletion) Check() error {
-	if m, err := window.ParseMetric(d.Metric); err != nil {
+	if sel, err := window.ParseSelector(d.Metric); err != nil {
 		return err
-	} else if string(m) != d.Metric {
-		return &window.InputError{Field: "metric", Reason: window.ReasonBadMetric, Message: "not in canonical form: " + string(m)}
+	} else if sel.String() != d.Metric {
+		return &window.InputError{Field: "metric", Reason: window.ReasonBadMetric, Message: "not in canonical form: " + sel.String()}
 	}
 	if d.Span.From < window.MinTime || d.Span.To > window.MaxTime || d.Span.From >= d.Span.To {
 		return &window.InputError{Field: "from", Reason: window.ReasonRange, Message: "the span is empty or reaches beyond all time"}
@@ -332,7 +333,7 @@ func (d *Deletion) append(b []byte) []byte {
 }
 
 func readDeletion(r *binread.Reader) (d Deletion) {
-	d.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
+	d.Metric = string(r.Bytes("metric", window.MaxSelectorBytes))
 	d.Span.From = r.Varint("start of the span")
 	d.Span.To = d.Span.From + int64(r.Number("length of the span", rows.MaxSeconds))
 	for range r.Number("patterns", window.MaxGlobs) {

@@ -152,7 +152,7 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 // Nodes returns the nodes that have unexpired rows of the metric, sorted by ID, and the applied
 // index of the list. It returns window.ErrUnknownMetric if the metric has no unexpired rows.
 //
-// The result includes the metric's variants with additional resource labels, and sums each node's
+// name may be any selector. The result includes all metrics that it matches, and sums each node's
 // counters over them. NodeInfo.Buckets may therefore count a bucket more than once. It is capped at
 // the number of buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
@@ -175,23 +175,27 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 // listNodes returns the nodes of a metric, sorted by ID, and the applied index of the list. If
 // expired is true, it includes the nodes whose rows have all expired.
 func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) ([]NodeInfo, uint64, error) {
-	v, err := db.openMetricView(ctx, name)
+	sel, err := window.ParseSelector(string(name))
+	if err != nil {
+		return nil, 0, err
+	}
+	v, err := db.openSelectorView(ctx, sel, false)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer v.close()
-	var all []nodeCounters
+	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
 	known := false
 	err = fileops.Guard(func() error {
 		for _, m := range v.matchingMetricsIn(allTime, nil) {
 			series, err := v.seriesCounters(ctx, m)
-			if err != nil {
+			if err := cmp.Or(err, v.checkAborted(ctx)); err != nil {
 				return err
 			}
 			for _, c := range series {
 				known = known || expired || c.Last >= v.snapshotState.oldestRetainedTime(true)
 				if expired || c.Last >= v.snapshotState.oldestRetainedTime(false) {
-					all = append(all, c)
+					all.add(c)
 				}
 			}
 		}
@@ -204,30 +208,34 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 		// all values were deleted or have expired
 		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 	}
-	return v.nodeInfos(all), v.index, nil
+	return all.sorted(), v.index, nil
 }
 
-// nodeInfos merges the counters of series by node, and sorts them by id.
-func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
-	slices.SortFunc(series, func(a, b nodeCounters) int { return strings.Compare(v.nodes.ID(a.node), v.nodes.ID(b.node)) })
-	base := v.cluster.Tiers.Base()
-	infos := make([]NodeInfo, 0, len(series))
-	for i, c := range series {
-		span := c.Span(base)
-		if i == 0 || c.node != series[i-1].node {
-			infos = append(infos, NodeInfo{v.nodes.ID(c.node), c.Count, span, c.Buckets})
-			continue
-		}
-		n := &infos[len(infos)-1]
-		n.Span.From, n.Span.To = min(n.Span.From, span.From), max(n.Span.To, span.To)
-		n.Count, n.Buckets = n.Count+c.Count, n.Buckets+c.Buckets
+// nodeInfoList merges the counters of series by node.
+type nodeInfoList struct {
+	view        *view
+	infos       []NodeInfo
+	indexByNode map[uint32]int
+}
+
+func (l *nodeInfoList) add(c nodeCounters) {
+	span := c.Span(l.view.cluster.Tiers.Base())
+	if i, ok := l.indexByNode[c.node]; ok {
+		n := &l.infos[i]
+		n.Span, n.Count, n.Buckets = enclosingSpan(n.Span, span), n.Count+c.Count, n.Buckets+c.Buckets
+		return
 	}
-	if len(infos) < len(series) {
-		for i := range infos {
-			infos[i].Buckets = min(infos[i].Buckets, uint64(infos[i].Span.Seconds()/int64(base)))
-		}
+	l.indexByNode[c.node] = len(l.infos)
+	l.infos = appendDoubling(l.infos, NodeInfo{l.view.nodes.ID(c.node), c.Count, span, c.Buckets})
+}
+
+// sorted returns the finished list, sorted by ID.
+func (l *nodeInfoList) sorted() []NodeInfo {
+	for i, n := range l.infos {
+		l.infos[i].Buckets = min(n.Buckets, uint64(n.Span.Seconds()/int64(l.view.cluster.Tiers.Base())))
 	}
-	return infos
+	slices.SortFunc(l.infos, func(a, b NodeInfo) int { return strings.Compare(a.Node, b.Node) })
+	return l.infos
 }
 
 // nodeCounters are the counters of one node.

@@ -217,7 +217,8 @@ type ruleScopeResolver struct {
 // ruleScope describes the metrics that a quarantine rule selects. It holds the rule's labels, and
 // records whether each is stored as an ordinary label or as a resource label.
 type ruleScope struct {
-	labels []window.Label
+	selector window.Selector
+	labels   []window.Label // of an open selector, those with the operator =
 	// These two sets classify the rule's label names. A name is in ordinaryLabels if any selected
 	// metric has it as an ordinary label, and likewise for resourceLabels. A name can be in both.
 	ordinaryLabels, resourceLabels map[string]bool
@@ -227,7 +228,17 @@ func (s *ruleScopeResolver) resolve(text string) *ruleScope {
 	if sc := s.scopesByText[text]; sc != nil {
 		return sc
 	}
-	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinaryLabels: make(map[string]bool), resourceLabels: make(map[string]bool)}
+	sc := &ruleScope{selector: parseSelector(window.Metric(text))}
+	s.scopesByText[text] = sc
+	if isOpen(sc.selector) {
+		for _, c := range sc.selector.Conditions() {
+			if value, ok := c.Equals(); ok {
+				sc.labels = append(sc.labels, window.Label{Name: c.Label(), Value: value})
+			}
+		}
+		return sc
+	}
+	sc.labels, sc.ordinaryLabels, sc.resourceLabels = window.Metric(text).Labels(), make(map[string]bool), make(map[string]bool)
 	for _, m := range s.catalogue.metricsAndShadows(window.Metric(text)) {
 		stored := m.nameWithLabels().Labels()
 		for _, l := range sc.labels {
@@ -240,8 +251,33 @@ func (s *ruleScopeResolver) resolve(text string) *ruleScope {
 			}
 		}
 	}
-	s.scopesByText[text] = sc
 	return sc
+}
+
+// fixedValue returns the value of a label, if it is the same in every metric that the rule can select.
+func (sc *ruleScope) fixedValue(name string) (string, bool) {
+	if !hasLabel(sc.labels, name) && !isOpen(sc.selector) {
+		name = window.ResourcePrefix + name // no selected metric has an ordinary label of that name
+	}
+	if i := slices.IndexFunc(sc.labels, func(l window.Label) bool { return l.Name == name }); i >= 0 {
+		return sc.labels[i].Value, true
+	}
+	return "", false
+}
+
+// mayViolate reports whether the rule may select a metric that does not meet c. It compares regular
+// expressions only by their text.
+func (sc *ruleScope) mayViolate(c window.Condition) bool {
+	if value, ok := sc.fixedValue(c.Label()); ok {
+		return !c.Match(value)
+	}
+	return !slices.ContainsFunc(sc.selector.Conditions(), func(o window.Condition) bool { return o.String() == c.String() })
+}
+
+// contradicts reports whether it is certain that no metric of the rule meets c.
+func (sc *ruleScope) contradicts(c window.Condition) bool {
+	value, ok := sc.fixedValue(c.Label())
+	return ok && !c.Match(value)
 }
 
 func hasLabel(labels []window.Label, name string) bool {
@@ -259,6 +295,9 @@ func (s *ruleScopeResolver) covers(a, b string) bool {
 	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
 	}
+	if outer, inner := s.resolve(a).selector, s.resolve(b); isOpen(outer) || isOpen(inner.selector) {
+		return isOpen(outer) && !slices.ContainsFunc(outer.Conditions(), inner.mayViolate)
+	}
 	// An empty label value, such as job="", means that the label must be absent. If selector a has
 	// such a label, selector b must have it too.
 	inner := window.Metric(b).Labels()
@@ -270,7 +309,7 @@ func (s *ruleScopeResolver) covers(a, b string) bool {
 // matches selector a. A label that is so far stored only as a resource label is assumed to stay
 // one.
 func (s *ruleScopeResolver) selectsAllStoredMetricsOf(a, b string) bool {
-	if covers := s.covers(a, b); covers || !s.canShareMetrics(a, b) {
+	if covers := s.covers(a, b); covers || !s.canShareMetrics(a, b) || isOpen(s.resolve(b).selector) {
 		return covers
 	}
 	sc := s.resolve(b)
@@ -288,6 +327,9 @@ func (s *ruleScopeResolver) selectsAllStoredMetricsOf(a, b string) bool {
 func (s *ruleScopeResolver) mayIntersect(a, b string) bool {
 	if a == b || !s.canShareMetrics(a, b) {
 		return a == b
+	}
+	if x, y := s.resolve(a), s.resolve(b); isOpen(x.selector) || isOpen(y.selector) {
+		return !slices.ContainsFunc(x.selector.Conditions(), y.contradicts) && !slices.ContainsFunc(y.selector.Conditions(), x.contradicts)
 	}
 	both := make(map[string]string) // labels that a metric needs to match both a and b
 	agrees := func(sc, other *ruleScope) bool {

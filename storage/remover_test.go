@@ -201,7 +201,7 @@ func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "b", 0, 2))))
 	mustFlush(t, db)
 	mustApply(t, db, batches(3, 1000, batch(1, 2, 0, newDelta("m", "a", 0, 3))))
-	v, err := db.openMetricView(ctx, "m")
+	v, err := db.openSelectorView(ctx, parseSelector("m"), false)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func TestStats_FollowTheState(t *testing.T) {
 func TestStats_OpenViews(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 2000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
-	v, err := db.openMetricView(ctx, "m")
+	v, err := db.openSelectorView(ctx, parseSelector("m"), false)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -325,24 +325,33 @@ func (v *view) findGapReadSpans(span window.Span) map[uint32]window.Span {
 // metric that r selects. The metric does not count if a later rule has released it for the
 // requested nodes and time.
 func (v *view) quarantineApplies(r *Ruling, later quarantineRuleList, requested *Quarantine) bool {
-	texts := []window.Metric{window.Metric(r.Metric)}
-	if v.cluster.Format >= ClusterFormat2 {
-		for _, m := range v.catalogue.lookUpMetric(texts[0]) {
-			if m.number < v.snapshotState.metricCount {
-				texts = append(texts, m.nameWithLabels())
-			}
-		}
-	}
-	if len(texts) > 1 {
-		texts = texts[1:] // test the stored metrics; the rule's own selector is only a fallback
-	}
-	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !v.selection.selector.Match(m) })
+	var releases []window.Selector
 	for i := range later {
 		if o := &later[i]; v.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
-			texts = slices.DeleteFunc(texts, parseSelector(window.Metric(o.Metric)).Match)
+			releases = append(releases, parseSelector(window.Metric(o.Metric)))
 		}
 	}
-	return len(texts) > 0
+	text := window.Metric(r.Metric)
+	rule := parseSelector(text)
+	hides := func(m window.Metric) bool {
+		return v.selection.selector.Match(m) && !slices.ContainsFunc(releases, func(o window.Selector) bool { return o.Match(m) })
+	}
+	var stored []*metric
+	if isOpen(rule) {
+		// Only a metric with a shadow can have hidden values.
+		shadows := metricSelection{selector: v.selection.selector, quarantinedMetricPrefix: rows.ShadowMark}
+		v.catalogue.findCandidates(&shadows)
+		stored = shadows.candidates
+	} else if v.cluster.Format >= ClusterFormat2 {
+		stored = v.catalogue.lookUpMetric(text)
+	}
+	inView := func(m *metric) bool { return m.number < v.snapshotState.metricCount }
+	if !slices.ContainsFunc(stored, inView) {
+		return !isOpen(rule) && hides(text)
+	}
+	return slices.ContainsFunc(stored, func(m *metric) bool {
+		return inView(m) && hides(m.nameWithLabels()) && rule.Match(m.nameWithLabels())
+	})
 }
 
 // totalsForSpan returns totals that can serve a query of fleet rows, or of node rows, in a span. It

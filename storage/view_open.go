@@ -99,18 +99,6 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 	return v, nil
 }
 
-// openMetricView opens a snapshot for a metric and its variants with additional resource labels.
-func (db *DB) openMetricView(ctx context.Context, name window.Metric) (*view, error) {
-	if _, err := window.ParseMetric(string(name)); err != nil {
-		return nil, err // name must be a single metric, not a selector with * or operators
-	}
-	sel, err := window.ParseSelector(string(name))
-	if err != nil {
-		return nil, err
-	}
-	return db.openSelectorView(ctx, sel, false)
-}
-
 // hasPendingRemoval reports whether a delete or quarantine is pending for a metric for which
 // isRelevant returns true. DB.mu is held.
 func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
@@ -120,14 +108,13 @@ func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
 		anyRemovalAffects(db.flushedState.pendingRemovals, isRelevant)
 }
 
-// Settled flushes until no delete or quarantine is pending for the metric, with any resource
-// labels.
+// Settled flushes until no delete or quarantine is pending for the metrics that a selector matches.
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
-	var numbers []uint32
+	numbers := make(map[uint32]bool)
 	for _, m := range db.currentCatalogue().lookUpMetric(name) {
-		numbers = append(numbers, m.number)
+		numbers[m.number] = true
 	}
-	isRelevant := func(n uint32) bool { return slices.Contains(numbers, n) }
+	isRelevant := func(n uint32) bool { return numbers[n] }
 	for {
 		db.mu.RLock()
 		busy, err := db.hasPendingRemoval(isRelevant), db.stoppedError()

@@ -210,11 +210,7 @@ func (sel *Selector) canonicalise() {
 			b.WriteByte(',')
 		}
 		star = star && m.op == opEqual
-		b.WriteString(m.label)
-		b.WriteString(opNames[m.op])
-		b.WriteByte('"')
-		b.WriteString(labelValueEscaper.Replace(m.value))
-		b.WriteByte('"')
+		b.WriteString(m.String())
 	}
 	switch {
 	case star && len(sel.conditions) > 0:
@@ -246,6 +242,8 @@ func (sel Selector) Match(m Metric) bool {
 		return string(m) == sel.canonicalText
 	case sel.namesSingleMetric:
 		return matchExactLabels(sel.labels, m.Labels())
+	case len(sel.conditions) == 0:
+		return true
 	}
 	labels := m.Labels()
 	for _, c := range sel.conditions {
@@ -279,6 +277,11 @@ func (sel Selector) Narrow(m Metric) (Metric, error) {
 // selector names a single metric, that is not sufficient: a match must also have no other labels,
 // except resource labels.
 func (sel Selector) Conditions() []Condition { return slices.Clone(sel.conditions) }
+
+// String returns the canonical text of the condition, such as route=~"/c.*".
+func (c Condition) String() string {
+	return c.label + opNames[c.op] + `"` + labelValueEscaper.Replace(c.value) + `"`
+}
 
 // Label returns the label name as written in the selector. It may refer to a resource label; see
 // ResourcePrefix.

@@ -71,12 +71,6 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if err != nil {
 		return err
 	}
-	_, one := sel.Metric()
-	// DeletionFromProto accepts only a single metric, but this selector may match several. Pass it
-	// the name without labels, so that it can validate the other flags.
-	if !one {
-		r.Metric = sel.Name()
-	}
 	r.WholeMetric = clearNodePatternsIfAllMatch(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
 	d, err := api.DeletionFromProto(r, time.Now())
 	if err != nil {
@@ -85,18 +79,26 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to delete")
 	}
-	selection := d
-	selection.Metric = window.Metric(sel.String())
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, selection, deletePrompt(selection)); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, d, deletePrompt(d)); !proceed {
 		return err
 	}
 	deletion := toClientDeletion(d)
-	if !one {
-		return a.deleteAll(ctx, s, sel, deletion)
-	}
-	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		ctx, answer := api.WithRawResponse(ctx)
-		done, err := c.Delete(ctx, deletion)
+	return a.WithClient(ctx, func(requestCtx context.Context, c *client.Client) error {
+		if _, one := sel.Metric(); !one {
+			status, err := c.Status(requestCtx)
+			if err != nil {
+				return err
+			}
+			if format := storage.ClusterFormat(status.ClusterFormat); format < storage.ClusterFormat7 {
+				metrics, err := metricsToDelete(requestCtx, c, sel, deletion, format)
+				if err != nil {
+					return err
+				}
+				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
+			}
+		}
+		requestCtx, answer := api.WithRawResponse(requestCtx)
+		done, err := c.Delete(requestCtx, deletion)
 		if err != nil {
 			return err
 		}
@@ -133,23 +135,10 @@ func toClientDeletion(d api.Deletion) client.Deletion {
 // deletes, so parallel requests need fewer flushes.
 const deleteConcurrency = 64
 
-// deleteAll runs the deletion d on every metric that matches sel, and prints one combined result.
-// The result's node count is the largest count of any metric. Each metric gets its own --timeout.
-func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Selector, d client.Deletion) error {
-	c, err := a.Open()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
-	if err := a.WaitForMember(ctx, c); err != nil {
-		return a.WithAddresses(err)
-	}
-	listCtx, cancel := context.WithTimeout(ctx, a.Timeout)
-	defer cancel()
-	texts, err := metricsToDelete(listCtx, c, sel, d)
-	if err != nil {
-		return a.WithAddresses(err)
-	}
+// deleteOneByOne runs the deletion d on each metric, for a cluster that is too old for d's selector. It
+// prints one combined result, whose node count is the largest of any metric. Each metric gets its own
+// --timeout.
+func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *client.Client, texts []window.Metric, d client.Deletion) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	var (
@@ -186,10 +175,10 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	}
 	close(next)
 	workers.Wait()
-	cli.Notef(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), sel)
+	cli.Notef(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), d.Metric)
 	if ctx.Err() != nil {
 		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
-		return a.WithAddresses(context.Cause(ctx))
+		return context.Cause(ctx)
 	}
 	m := &dmtv1.DeleteResponse{
 		From: timeToProtoOrNil(sum.From), To: timeToProtoOrNil(sum.To), Values: sum.Values, Rows: sum.Rows, Nodes: int32(sum.Nodes),
@@ -198,7 +187,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	if sum.Aside > 0 {
 		m.Aside = proto.Uint64(sum.Aside)
 	}
-	return printAffectedCounts(s, &a.Output, "deleted", sel.String(), &sum, m)
+	return printAffectedCounts(s, &a.Output, "deleted", d.Metric, &sum, m)
 }
 
 // addDeleteResult adds done, the result of deleting from one metric, to the running total in sum.
@@ -234,7 +223,9 @@ func mergeNodeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 }
 
 // metricsToDelete returns the metrics that match sel, ready for use in delete requests.
-func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
+func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion,
+	format storage.ClusterFormat,
+) ([]window.Metric, error) {
 	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// Have the cluster validate the node patterns now. No delete request would validate them if
 		// sel matched no metric.
@@ -246,14 +237,10 @@ func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector,
 	if err != nil {
 		return nil, err
 	}
-	status, err := c.Status(ctx)
-	if err != nil {
-		return nil, err
-	}
 	texts := make([]window.Metric, len(infos))
 	for i, info := range infos {
 		texts[i] = info.Metric
-		if storage.ClusterFormat(status.ClusterFormat) < storage.ClusterFormat2 {
+		if format < storage.ClusterFormat2 {
 			continue
 		}
 		// Deleting a metric also deletes its variants with more resource labels. Narrow the metric,

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -33,7 +36,15 @@ func (c *confirmFlags) addFlags(cmd *cobra.Command) {
 // --node patterns match. With --yes it returns true without asking. With --dry-run it prints the
 // matches and returns false.
 func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.RequestFlags, d api.Deletion, prompt string) (bool, error) {
+	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, cancel := context.WithTimeout(ctx, min(a.Timeout, labelSetCheckTimeout))
+		defer cancel()
+		warnOfOtherLabelSets(ctx, s, c, d.Metric)
+		return nil
+	})
 	switch {
+	case err != nil:
+		return false, err
 	case c.dryRun:
 		return false, showDryRun(ctx, s, a, d)
 	case c.yes:
@@ -51,8 +62,33 @@ func (c *confirmFlags) confirm(ctx context.Context, s cli.Streams, a *cli.Reques
 		}
 		querycmd.NoteMatches(s.Err, "--node", slices.DeleteFunc(matches, window.NodeMatch.IsFoundName))
 	}
-	err := cli.Confirm(s, prompt)
+	err = cli.Confirm(s, prompt)
 	return err == nil, err
+}
+
+// labelSetCheckTimeout limits the delay that warnOfOtherLabelSets adds to a command. With a smaller value,
+// it gives up on names with fewer label sets.
+const labelSetCheckTimeout = 3 * time.Second
+
+// warnOfOtherLabelSets warns if selector names a single metric, while the cluster has metrics or a
+// quarantine with further labels. A failure only gives a warning too: a delete may be the remedy for it.
+func warnOfOtherLabelSets(ctx context.Context, s cli.Streams, c *client.Client, selector window.Metric) {
+	sel, err := window.ParseSelector(string(selector))
+	if _, isSingle := sel.Metric(); err != nil || !isSingle {
+		return
+	}
+	open := sel.Name() + "{*}"
+	if labels, ok := strings.CutSuffix(sel.String(), "}"); ok {
+		open = labels + ",*}"
+	}
+	metrics, metricsErr := c.MetricsOf(ctx, open, window.Linearizable)
+	rules, rulesErr := c.Quarantines(ctx, window.Linearizable) // a metric is not listed if all its values are quarantined
+	if slices.ContainsFunc(metrics, func(m client.MetricInfo) bool { return !sel.Match(m.Metric) }) ||
+		slices.ContainsFunc(rules, func(q client.QuarantineInfo) bool { return q.Ended.IsZero() && string(q.Metric) == open }) {
+		cli.Notef(s.Err, "warning: %s does not select the metrics with further labels; to include them, write %s", sel, shell.Quote(open))
+	} else if err := cmp.Or(metricsErr, rulesErr); err != nil {
+		cli.Notef(s.Err, "warning: cannot check for metrics with further labels, which only %s selects: %v", shell.Quote(open), err)
+	}
 }
 
 // canConfirm reports whether the command can get the user's consent. That needs a terminal, unless

@@ -42,7 +42,8 @@ func newInspectCmd(s cli.Streams) *cobra.Command {
 		Long: `Inspect verifies every page and record of a backup, and prints its cluster, its last log
 entry and its metrics. With METRIC it lists the stored sketches, one per node and
 bucket, and with --bins also their bins. A layered sketch shows all its resolutions as
-its scale, such as "7+3+explicit", and its bins may overlap.
+its scale, such as "7+3+explicit", and its bins may overlap. A selector such as
+'latency_us{*}' adds a column with the metric.
 
 FILE can also be the data directory of a stopped member. Entries that are only in its
 Raft log are not shown.
@@ -151,14 +152,11 @@ func storedFileToProto(db *storage.DB, cluster storage.Cluster, state storage.Fl
 
 // inspectMetric streams the list of a metric's stored sketches, which may be very long.
 func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage.DB) error {
-	metric, err := window.ParseMetric(a.metric)
+	sel, err := window.ParseSelector(a.metric)
 	if err != nil {
 		return err
 	}
-	sel, err := window.ParseSelector(string(metric))
-	if err != nil {
-		return err
-	}
+	metric, isSingle := sel.Metric()
 	syntax, err := window.ParseNodeSyntax(a.nodeSyntax)
 	if err != nil {
 		return err
@@ -180,7 +178,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 			return nil
 		}
 		found = true
-		return a.writeSketch(&w, r)
+		return a.writeSketch(&w, r, !isSingle)
 	})
 	if err != nil {
 		return backupError(a.file, err)
@@ -192,7 +190,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 }
 
 // writeSketch writes one stored sketch, or its bins with --bins.
-func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
+func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row, showMetric bool) error {
 	var sk sketch.Sketch
 	if err := sk.UnmarshalBinary(r.Sketch); err != nil {
 		return err
@@ -200,6 +198,9 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 	if a.Format == "json" {
 		m := api.StoredSketchToProto(r.Bucket, &sk, a.showBins)
 		m.Node, m.Nodes, m.Bytes, m.Quarantined = r.Node, int32(max(1, len(r.Nodes))), int32(len(r.Sketch)), r.Quarantined
+		if showMetric {
+			m.Metric = new(string(r.Metric))
+		}
 		return w.JSON(m)
 	}
 	node := r.Node
@@ -211,6 +212,9 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 	head := []string{
 		r.Bucket.Width.String(), a.Time(r.Bucket.Start), node, strconv.Itoa(max(1, len(r.Nodes))), strconv.FormatUint(sk.Count(), 10),
 		least, greatest, describeScales(&sk), strconv.Itoa(len(r.Sketch)),
+	}
+	if showMetric {
+		t.Header, head = append(t.Header, "metric"), append(head, string(r.Metric))
 	}
 	if !a.showBins {
 		t.Add(head...)

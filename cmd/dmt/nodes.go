@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,7 +29,7 @@ func newNodesCmd(s cli.Streams) *cobra.Command {
 		Use:   "nodes METRIC",
 		Short: "List the nodes that reported a metric",
 		Long: `Nodes lists the nodes that reported a metric, with the number of values and the time
-range of each.
+range of each. A selector such as 'latency_us{*}' sums them over its label sets.
 
 The list is streamed. If the exit code is not 0, it may be incomplete.`,
 		Example: "  dmt nodes latency_us\n  dmt nodes latency_us -o csv",
@@ -44,7 +45,7 @@ The list is streamed. If the exit code is not 0, it may be incomplete.`,
 }
 
 func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
-	metric, err := window.ParseMetric(a.metric)
+	metric, err := api.CanonicalSelector(a.metric)
 	if err != nil {
 		return err
 	}

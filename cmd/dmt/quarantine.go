@@ -34,7 +34,8 @@ func newQuarantineCmd(s cli.Streams) *cobra.Command {
 		Short: "Exclude untrusted values from queries, or list quarantines",
 		Long: `Quarantine excludes values of METRIC from all queries, both stored values and those that
 arrive later, until "dmt release" restores them. To query the excluded values, use "dmt
-query --quarantined".
+query --quarantined". A selector such as 'latency_us{*}' covers every matching label set,
+also those that appear later.
 
 --node and the window flags select the values, as in "dmt delete". Without --to or
 --last, the quarantine stays open-ended. Without METRIC, the command lists the active
@@ -47,6 +48,7 @@ Scripts that pass names should add --node-syntax literal.
 Quarantine asks for confirmation on a terminal; scripts must pass --yes. See
 docs/deleting.md for details.`,
 		Example: `  dmt quarantine latency_us --node web-7 --reason dead-fan
+  dmt quarantine 'latency_us{*}' --node web-7
   dmt quarantine latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
   dmt quarantine`,
 		Args: cli.AtMost("METRIC"),

@@ -15,7 +15,8 @@ func newReleaseCmd(s cli.Streams) *cobra.Command {
 		Long: `Release makes quarantined values of METRIC visible to queries again, including values
 that arrive later. --node and the window flags select the values, as in "dmt delete";
 without them, all are released. The rest of the quarantine stays active. Releasing
-values that are not quarantined has no effect.
+values that are not quarantined has no effect. METRIC may be a selector, such as
+'latency_us{*}'.
 
 "dmt quarantine" lists nodes as patterns. To pass one to --node as listed, add
 --node-syntax pattern.

@@ -18,7 +18,7 @@ type Deletion struct {
 	Align window.Align
 }
 
-// DeletionFromProto validates and converts a DeleteRequest. The returned metric is canonical, and
+// DeletionFromProto validates and converts a DeleteRequest. The returned selector is canonical, and
 // the nodes pass NodeSyntax.Check. Errors are *window.InputErrors.
 //
 // By default, the span must not split a bucket, and a span given in the field "last" is widened to
@@ -54,7 +54,7 @@ type selectionRequest interface {
 // whether the request selects every node.
 func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool, err error) {
 	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict}
-	if d.Metric, err = window.ParseMetric(r.GetMetric()); err != nil {
+	if d.Metric, err = CanonicalSelector(r.GetMetric()); err != nil {
 		return Deletion{}, false, err
 	}
 	if d.NodeSyntax, err = window.ParseNodeSyntax(r.GetNodeSyntax()); err != nil {

@@ -17,3 +17,9 @@ func SelectorFromProto(text string) (window.Selector, error) {
 	}
 	return sel, err
 }
+
+// CanonicalSelector returns the canonical text of a selector, in the type that requests use for it.
+func CanonicalSelector(text string) (window.Metric, error) {
+	sel, err := window.ParseSelector(text)
+	return window.Metric(sel.String()), err
+}

@@ -262,6 +262,9 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 		"node":   {storage.Entry{Kind: storage.KindDelete, Deletion: &storage.Deletion{Metric: shop, Nodes: node, Span: all}}, "{} 1"},
 		"window": {storage.Entry{Kind: storage.KindDelete, Deletion: &storage.Deletion{Metric: shop, Span: recent}}, "{} 0"},
 		"metric": {storage.Entry{Kind: storage.KindDelete, Deletion: &storage.Deletion{Metric: shop, Span: all}}, ""},
+		"selector": {storage.Entry{Kind: storage.KindQuarantine, Quarantine: &storage.Quarantine{
+			Deletion: storage.Deletion{Metric: window.Metric(shop).Name() + `{job=~"sh.*"}`, Nodes: node, Span: all},
+		}}, "{} 1"},
 		"quarantine": {storage.Entry{
 			Kind: storage.KindQuarantine, Quarantine: &storage.Quarantine{Deletion: storage.Deletion{Metric: shop, Nodes: node, Span: all}},
 		}, "{} 1"},
@@ -277,7 +280,7 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 				s.wantNoted(totalRate, instant(600), c.want, "deleted or quarantined")
 				s.want(totalRate+" + 0 * sum(x_total)", instant(600), c.want)
 				s.want(totalRate, instant(-600), "{} 200")
-				if s.advance(300); name != "quarantine" {
+				if s.advance(300); c.entry.Kind != storage.KindQuarantine {
 					s.want(totalRate, instant(900), "{} 200")
 				}
 			})

@@ -226,7 +226,7 @@ func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv
 }
 
 func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, query.Freshness, error) {
-	metric, err := window.ParseMetric(req.GetMetric())
+	metric, err := api.CanonicalSelector(req.GetMetric())
 	if err != nil {
 		return "", query.Freshness{}, err
 	}

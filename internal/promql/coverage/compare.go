@@ -207,8 +207,9 @@ func (s *surveyor) findAddedLabels(received []storedSeries) {
 // exclusion is a delete, a quarantine or a release.
 type exclusion struct {
 	storage.Quarantine
-	labels map[string]string // nil for all label sets
-	nodes  window.NodeMatcher
+	labels     map[string]string  // of a single metric; nil for an open selector
+	conditions []window.Condition // of an open selector
+	nodes      window.NodeMatcher
 }
 
 func compileExclusions(list []storage.Quarantine) (compiled []exclusion, err error) {
@@ -217,9 +218,14 @@ func compileExclusions(list []storage.Quarantine) (compiled []exclusion, err err
 		if x.nodes, err = window.CompileNodes(q.Nodes); err != nil {
 			return nil, err
 		}
-		if !strings.HasSuffix(q.Metric, "{*}") {
+		sel, err := window.ParseSelector(q.Metric)
+		if err != nil {
+			return nil, err
+		}
+		x.conditions = sel.Conditions()
+		if metric, ok := sel.Metric(); ok {
 			x.labels = make(map[string]string)
-			for _, l := range window.Metric(q.Metric).Labels() {
+			for _, l := range metric.Labels() {
 				x.labels[strings.TrimPrefix(l.Name, window.ResourcePrefix)] = l.Value
 			}
 		}
@@ -230,6 +236,10 @@ func compileExclusions(list []storage.Quarantine) (compiled []exclusion, err err
 
 // excludedTime returns the time in which dmt's copy of an upstream series is deleted or quarantined.
 func (s *surveyor) excludedTime(l labels.Labels) (set spanset.Set) {
+	fails := func(c window.Condition) bool {
+		name := strings.TrimPrefix(c.Label(), window.ResourcePrefix)
+		return slices.Contains(s.sharedNames, name) && !c.Match(l.Get(name))
+	}
 	for _, x := range s.exclusions {
 		differs := func(name string) bool {
 			value, ok := x.labels[name]
@@ -237,7 +247,7 @@ func (s *surveyor) excludedTime(l labels.Labels) (set spanset.Set) {
 			return !isFree && value != l.Get(name)
 		}
 		switch {
-		case !x.nodes.Match(nodeOf(l)) || slices.ContainsFunc(s.sharedNames, differs):
+		case !x.nodes.Match(nodeOf(l)) || slices.ContainsFunc(s.sharedNames, differs) || slices.ContainsFunc(x.conditions, fails):
 		case x.Release:
 			set = spanset.Subtract(set, spanset.Set{x.Span})
 		default:

@@ -122,7 +122,7 @@ func (r *entryReader) readTiers() (tiers window.Tiers) {
 }
 
 func (r *entryReader) readDeletion() *storage.Deletion {
-	d := &storage.Deletion{Metric: r.readText("metric", window.MaxMetricBytes)}
+	d := &storage.Deletion{Metric: r.readText("metric", window.MaxSelectorBytes)}
 	d.Span.From = r.Varint("from")
 	length := r.Number("to", uint64(window.MaxTime-window.MinTime))
 	if d.Span.To = d.Span.From + int64(length); r.Err == nil && (d.Span.From < window.MinTime || d.Span.To > window.MaxTime) {

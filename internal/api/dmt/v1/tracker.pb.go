@@ -3731,8 +3731,9 @@ func (x *MetricInfo) GetBuckets() uint64 {
 }
 
 type NodesRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A metric or a selector. The counters of a node are summed over the selected metrics.
+	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// As in QueryRequest.
 	Read          string `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	MaxStaleness  string `protobuf:"bytes,3,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
@@ -4202,8 +4203,9 @@ func (x *BucketSketch) GetSketch() []byte {
 // DeleteRequest selects the values to delete. Without any time field, it covers all time. Without
 // nodes and times it deletes the whole metric, which must be confirmed with whole_metric.
 type DeleteRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A metric, or from cluster format 7 on, any selector.
+	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// Node names or globs (see node_syntax). A node is selected if any entry matches. Empty means
 	// every node.
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
@@ -8579,7 +8581,9 @@ type StoredSketch struct {
 	// As in Result.
 	Extremes *Extremes `protobuf:"bytes,13,opt,name=extremes,proto3" json:"extremes,omitempty"`
 	// Absent for encoding 1. Otherwise bins may overlap, and this replaces scale.
-	Resolutions   *Resolutions `protobuf:"bytes,14,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
+	Resolutions *Resolutions `protobuf:"bytes,14,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
+	// Absent if a single metric was requested.
+	Metric        *string `protobuf:"bytes,15,opt,name=metric,proto3,oneof" json:"metric,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8710,6 +8714,13 @@ func (x *StoredSketch) GetResolutions() *Resolutions {
 		return x.Resolutions
 	}
 	return nil
+}
+
+func (x *StoredSketch) GetMetric() string {
+	if x != nil && x.Metric != nil {
+		return *x.Metric
+	}
+	return ""
 }
 
 // StoredBin counts the values from lower to upper, both included.
@@ -10791,7 +10802,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tproducers\x18\b \x01(\x04R\tproducers\x12\x12\n" +
 	"\x04size\x18\t \x01(\x03R\x04size\x12,\n" +
 	"\ametrics\x18\n" +
-	" \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\"\xee\x03\n" +
+	" \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\"\x96\x04\n" +
 	"\fStoredSketch\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05width\x18\x02 \x01(\tR\x05width\x12.\n" +
@@ -10807,7 +10818,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vquarantined\x18\v \x01(\bR\vquarantined\x12%\n" +
 	"\x04bins\x18\f \x03(\v2\x11.dmt.v1.StoredBinR\x04bins\x12,\n" +
 	"\bextremes\x18\r \x01(\v2\x10.dmt.v1.ExtremesR\bextremes\x125\n" +
-	"\vresolutions\x18\x0e \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\"\xe3\x01\n" +
+	"\vresolutions\x18\x0e \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x12\x1b\n" +
+	"\x06metric\x18\x0f \x01(\tH\x00R\x06metric\x88\x01\x01B\t\n" +
+	"\a_metric\"\xe3\x01\n" +
 	"\tStoredBin\x12,\n" +
 	"\x05lower\x18\x01 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
 	"\x05upper\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05upper\x12\x14\n" +
@@ -11408,6 +11421,7 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[110].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[111].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[116].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
