@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -8,12 +9,14 @@ import (
 
 // Apply applies one log entry and returns one outcome per batch. Entries at or below the applied
 // index are skipped and return nil, so the log can be replayed. Apply is deterministic: members
-// that apply the same entries have the same content. After an error the member must stop.
+// that apply the same entries have the same content. After an error the member must stop, unless
+// the DB has halted; see Health.
 func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if db.readOnly {
 		return nil, ErrReadOnly
 	}
-	if err := db.waitUntil(context.Background(), func(db *DB) bool { return !db.isHeadBackedUp(blockingFactor) }); err != nil {
+	mayProceed := func(db *DB) bool { return !db.isHeadBackedUp(blockingFactor) || db.Health().Halted }
+	if err := cmp.Or(db.waitUntil(context.Background(), mayProceed), db.health.haltedError()); err != nil {
 		return nil, err
 	}
 	db.mu.Lock()

@@ -9,7 +9,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -265,7 +264,7 @@ type rowWalker struct {
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	w := &rowWalker{rowMerger: newRowMerger(newScanner(ctx, v, defaultQueryLimits.withoutRowLimit())), onRow: fn}
 	defer accpool.Put(w.acc)
-	return fileops.Guard(func() error {
+	return v.guard(func() error {
 		var head []nodeRowOrDelta
 		for _, m := range v.metrics {
 			t, err := w.readMetric(m)

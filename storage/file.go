@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -55,7 +56,7 @@ func (db *DB) FlushedState() (FlushedState, bool) {
 		f, err = readFlushedState(tx)
 		return err
 	})
-	if err != nil {
+	if db.health.observe(file, err) != nil {
 		db.log.Error("cannot read the state record of the file", "path", db.path, "error", err)
 		return FlushedState{}, false
 	}
@@ -65,19 +66,10 @@ func (db *DB) FlushedState() (FlushedState, bool) {
 // Check flushes, and then checks the open file as CheckFile does. Queries, Apply and flushes
 // continue meanwhile.
 func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report, error) {
-	if err := db.Flush(ctx); err != nil {
+	if err := db.Flush(ctx); err != nil && !db.Health().Halted {
 		return Report{}, err
 	}
-	file, err := db.acquireFile()
-	if err != nil {
-		return Report{}, err
-	}
-	defer file.Release()
-	v := verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}
-	if err := file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }); err != nil {
-		return Report{}, err
-	}
-	return v.Report, nil
+	return db.verify(ctx, progress, nil)
 }
 
 // Stream writes the state file to w from one read transaction, without making a copy on disk. The
@@ -102,8 +94,11 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	s := &snapshotReader{file: file, log: db.log, openReaders: &db.snapshotReaders}
 	f, err := s.begin(ctx)
 	// A concurrent Close either finds the reader registered, or has already stopped the DB.
-	if err = cmp.Or(err, db.stoppedError()); err != nil {
+	if err = cmp.Or(db.health.observe(file, err), db.stoppedError()); err != nil {
 		return nil, FlushedState{}, 0, errors.Join(err, s.Close())
+	}
+	if db.health != nil {
+		signal(db.health.verifySoon) // the receiver verifies the copy, but may not report its findings
 	}
 	return s, f, s.sizeBytes, nil
 }
@@ -129,6 +124,9 @@ func (db *DB) Compact(ctx context.Context) error {
 		return err
 	}
 	defer db.unlockWriter()
+	if err := db.Health().Damage; err != nil {
+		return fmt.Errorf("compact a damaged state file: %w", err)
+	}
 	db.beginMaintenance()
 	defer db.endWrite()
 	old := db.file
@@ -138,10 +136,11 @@ func (db *DB) Compact(ctx context.Context) error {
 	case errors.Is(err, boltfile.ErrUnknownFile):
 		return db.fail(err)
 	case err != nil:
-		return err
+		return db.health.observe(old, err)
 	}
 	db.mu.Lock()
 	db.file = into
+	db.health.setFile(into)
 	db.mu.Unlock()
 	old.Retire()
 	after, _ := into.SizeAndFree()
@@ -153,7 +152,8 @@ func (db *DB) Compact(ctx context.Context) error {
 // Replace installs the file at path as the new state and discards the head. The file is renamed to
 // the DB's path, so it must be on the same file system. It is migrated and verified first; a
 // corrupt file, or one from another cluster, is rejected and the state stays unchanged. Running
-// readers continue on the old file, and the last of them closes it.
+// readers continue on the old file, and the last of them closes it. An old file with known damage is
+// kept under the suffix ".damaged", in place of an earlier one.
 func (db *DB) Replace(path string) error {
 	if err := Migrate(context.Background(), path, db.log); err != nil {
 		return err
@@ -162,10 +162,11 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return err
 	}
-	if err := db.lockWriter(context.Background()); err != nil {
+	db.writeLock <- struct{}{} // unlike lockWriter, this also serves a halted DB
+	defer db.unlockWriter()
+	if err := db.stoppedError(); err != nil {
 		return err
 	}
-	defer db.unlockWriter()
 	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
 		return fmt.Errorf("%w: the file belongs to cluster %q (precision %d) and this member to %q (precision %d); ids, precisions and tier widths must match",
 			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
@@ -177,6 +178,10 @@ func (db *DB) Replace(path string) error {
 	l, err := loadFile(file)
 	if err == nil {
 		err = file.Disk.Sync()
+	}
+	if kept := db.path + damagedSuffix; err == nil && db.Health().Damage != nil {
+		// A link keeps the state file in place, in case the process dies before the rename.
+		err = errors.Join(boltfile.RemoveCopy(kept), os.Link(db.path, kept))
 	}
 	if err == nil {
 		err = os.Rename(path, db.path)
@@ -193,7 +198,12 @@ func (db *DB) Replace(path string) error {
 	db.installFile(file, l)
 	db.notifyApplied()
 	db.mu.Unlock()
-	old.Retire()
+	db.health.update(file, func(h *Health) { *h = Health{VerifiedAt: time.Now()} })
+	if old != nil {
+		old.Retire()
+	} else if err := db.unlockUnloadedFile(); err != nil {
+		db.log.Warn("cannot close the damaged state file", "path", db.path, "error", err)
+	}
 	db.log.Info("state replaced", "path", db.path, "index", f.Index)
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -90,7 +91,11 @@ func (db *DB) endWrite() {
 	db.publishFlushedState()
 	db.wakeWaiters()
 	db.mu.Unlock()
-	if err := db.file.ReleaseMapped(); err != nil {
+	db.releaseMapped(db.file)
+}
+
+func (db *DB) releaseMapped(file *boltfile.File) {
+	if err := file.ReleaseMapped(); err != nil {
 		// harmless: the kernel reclaims the pages when it needs them
 		db.log.Debug("cannot release mapped pages of the state file", "error", err)
 	}
@@ -119,7 +124,7 @@ func (db *DB) flushLoop() {
 		if db.shouldDeferFlush() {
 			db.premergeLargeBuckets()
 		} else if db.hasDataToFlush() {
-			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
+			_ = db.Flush(context.Background()) // a failed flush has already been reported
 		}
 		buildUntil = db.totalsBuilderTxCount.Load() + totalsBuilderTxPerTick
 	}
@@ -130,25 +135,20 @@ func (db *DB) flushLoop() {
 		case <-db.stopped:
 			return
 		case <-db.flushRequests:
-			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
+			_ = db.Flush(context.Background()) // a failed flush has already been reported
 		case <-staggered:
 			tick = time.Tick(db.flushInterval)
 			onTick()
 		case <-tick:
 			onTick()
 		}
-		// a failure has already stopped the DB and been logged
+		// a failure has already been reported
 		_ = db.buildTotals(int(buildUntil - db.totalsBuilderTxCount.Load()))
 	}
 }
 
 // requestFlush signals the background goroutine to flush. It does not block.
-func (db *DB) requestFlush() {
-	select {
-	case db.flushRequests <- struct{}{}:
-	default: // a request is already pending
-	}
-}
+func (db *DB) requestFlush() { signal(db.flushRequests) }
 
 // maxIdleEntries is the number of applied entries without data above which a periodic flush runs
 // anyway. Fewer entries do not justify the two fsyncs of a flush.

@@ -39,6 +39,7 @@ const (
 type flusher struct {
 	catalogue *catalogue
 	log       *slog.Logger
+	onDamage  func(error) // receives the corrupt rows that maintenance skips
 
 	state           state
 	cluster         Cluster
@@ -112,14 +113,15 @@ func (f *flusher) newTotalsBuilder(rowsPerTx int) *totalsBuilder {
 		return nil
 	}
 	tx := newRowTx(f.catalogue, f.cluster, f.state, f.state)
-	return &totalsBuilder{rowTx: tx, totalSets: &f.totalSets, log: f.log, rowsPerTx: rowsPerTx}
+	return &totalsBuilder{rowTx: tx, totalSets: &f.totalSets, onDamage: f.reportCorruption, rowsPerTx: rowsPerTx}
 }
 
-// logCorruptionOnce logs the first corrupt row that maintenance finds.
-func (f *flusher) logCorruptionOnce(err error) {
+// reportCorruption reports a corrupt row that maintenance has found. Only the first is logged.
+func (f *flusher) reportCorruption(err error) {
+	f.onDamage(err)
 	if !f.corruptionLogged {
 		f.corruptionLogged = true
-		f.log.Error("a damaged row cannot be rolled up or packed; this member needs another snapshot", "error", err)
+		f.log.Error("a damaged row cannot be rolled up, packed or added to a total", "error", err)
 	}
 }
 
@@ -266,7 +268,7 @@ func (f *flushTx) logAndIgnoreCorruption(err error) error {
 	if !errors.As(err, new(*DamagedError)) {
 		return err
 	}
-	f.flusher.logCorruptionOnce(err)
+	f.flusher.reportCorruption(err)
 	return f.writer.Err
 }
 
@@ -308,7 +310,7 @@ func (f *flushTx) packCompletedFleetRows() {
 		moved, done, err := f.fleetTable(tier).Pack(abandoned, upTo, f.txRowBudget-f.rowsPacked)
 		f.rowsPacked += moved
 		if err != nil {
-			f.flusher.logCorruptionOnce(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))
+			f.flusher.reportCorruption(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))
 		} else if !done {
 			f.flusher.hasMaintenanceBacklog = true
 		}

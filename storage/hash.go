@@ -10,7 +10,6 @@ import (
 	"hash"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
@@ -166,7 +165,7 @@ func (v *view) hashLiveness(ctx context.Context, d contentHasher) error {
 		groups[i] = uint32(i)
 	}
 	var b []byte
-	return fileops.Guard(func() error {
+	return v.guard(func() error {
 		return v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 			b = row.Append(k.Append(b[:0]))
 			d.writeBytes(b)
@@ -188,7 +187,7 @@ func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
 	for _, g := range slices.Concat(v.heads[0].gaps, v.heads[1].gaps) {
 		add(g)
 	}
-	err := fileops.Guard(func() error { return scanGaps(v.tx, &v.fileState, nil, add) })
+	err := v.guard(func() error { return scanGaps(v.tx, &v.fileState, nil, add) })
 	if all != [sha256.Size]byte{} {
 		d.writeBytes(all[:])
 	}

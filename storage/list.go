@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -186,7 +185,7 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 	defer v.close()
 	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
 	known := false
-	err = fileops.Guard(func() error {
+	err = v.guard(func() error {
 		for _, m := range v.matchingMetricsIn(allTime, nil) {
 			series, err := v.seriesCounters(ctx, m)
 			if err := cmp.Or(err, v.checkAborted(ctx)); err != nil {
@@ -539,7 +538,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 		f.Node = onNode.match
 	}
 	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx)}
-	return fileops.Guard(func() error { return fn(l) })
+	return v.guard(func() error { return fn(l) })
 }
 
 // eachFamily opens a snapshot and calls fn for each metric name that the filter selects.

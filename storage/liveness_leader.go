@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -132,7 +131,7 @@ func (v *view) readLiveSpans(ctx context.Context, series map[int]rows.SeriesKey)
 		}
 	}
 	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
-	return spans, fileops.Guard(func() error {
+	return spans, v.guard(func() error {
 		wanted := func(m *metric) bool { return metrics.Has(m.number) }
 		return v.eachLivenessRow(ctx, groups.AppendTo(nil), &nodes, wanted, func(k rows.LivenessKey, row *rows.LivenessRow) {
 			for slot := range rows.SetBits(row.Present & nodes.Word(k.Group)) {

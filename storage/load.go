@@ -105,6 +105,30 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	})
 }
 
+// readIndexAndProducers loads these parts of a closed file, as far as they are readable.
+func (l *loadedFile) readIndexAndProducers(path string) error {
+	file, err := boltfile.OpenToRead(path)
+	if err == nil {
+		err = file.Check()
+	}
+	if err != nil {
+		return err
+	}
+	err = file.Read(func(tx *bbolt.Tx) error {
+		s, err := readState(tx)
+		if err != nil {
+			return err
+		}
+		l.state.index, l.state.term = s.index, s.term
+		producers, err := readProducers(tx)
+		if err == nil {
+			l.storedProducers = producers
+		}
+		return err
+	})
+	return errors.Join(err, file.Close())
+}
+
 func readProducers(tx *bbolt.Tx) (*dedup.Stored, error) {
 	read := func(key []byte) ([]byte, error) { return readChecksummedValue(tx, rows.TableProducers, key) }
 	return dedup.Load(read, damagedIn(rows.TableProducers))

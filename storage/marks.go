@@ -95,7 +95,7 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	if len(stored) == 0 {
 		return list, nil
 	}
-	return list, file.Read(func(tx *bbolt.Tx) error {
+	err = file.Read(func(tx *bbolt.Tx) error {
 		err := marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
 		if err == nil {
 			return nil
@@ -105,6 +105,7 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 		}
 		return err
 	})
+	return list, db.health.observe(file, err)
 }
 
 // StreamGroup returns at most limit streams of a group, and the size of the group. A group consists

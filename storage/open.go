@@ -12,6 +12,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 )
 
 // Options tune a DB. The zero value is right for production.
@@ -37,6 +39,10 @@ type Options struct {
 	// OnFatal is called once, on its own goroutine, after the first failed write or sync. It should
 	// end the process. If it is nil, the DB panics.
 	OnFatal func(error)
+	// OnHealthChange is for an owner that can replace a damaged file. If it is set, the DB verifies the
+	// file in the background, and calls it when Health changes by more than a time. Damage that would
+	// fail Open or be fatal halts the DB instead. The function must not block or call the DB.
+	OnHealthChange func()
 }
 
 const (
@@ -54,26 +60,61 @@ func Open(path string, o Options) (*DB, error) { return openWithFileOpener(path,
 
 func openWithFileOpener(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 	db := newDBWithoutFile(path, o, open)
-	file, err := boltfile.Open(path, open)
+	var err error
+	if o.OnHealthChange != nil {
+		if db.health, err = newHealthMonitor(path, db.log, o.OnHealthChange); err != nil {
+			return nil, err
+		}
+	}
+	if err = db.openAndLoad(); isDamage(err) && db.health != nil {
+		err = db.openHalted(err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	db.backgroundGoroutines.Go(db.flushLoop)
+	if db.health != nil {
+		db.backgroundGoroutines.Go(db.verifyLoop)
+	}
+	return db, nil
+}
+
+func (db *DB) openAndLoad() error {
+	file, err := boltfile.Open(db.path, db.openFile)
 	if err == nil {
-		file, err = migrateIfNeeded(context.Background(), file, open, db.log)
+		file, err = migrateIfNeeded(context.Background(), file, db.openFile, db.log)
 	}
 	if err == nil {
 		file, err = db.compactAtOpen(file)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	l, err := loadFile(file)
 	if err == nil {
-		err = fileops.SyncDir(filepath.Dir(path))
+		err = fileops.SyncDir(filepath.Dir(db.path))
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), file.Close())
+		return errors.Join(fmt.Errorf("open %s: %w", db.path, err), file.Close())
 	}
 	db.installFile(file, l)
-	db.backgroundGoroutines.Go(db.flushLoop)
-	return db, nil
+	return nil
+}
+
+// openHalted locks a file that cannot be loaded, and leaves the DB empty and uninitialised. It keeps
+// the applied index and the deduplication table if they are readable, because a replacement must
+// cover both.
+func (db *DB) openHalted(damage error) (err error) {
+	l := &loadedFile{catalogue: newCatalogue(), storedProducers: dedup.NewStored(dedup.NewTable()), marks: marks.NewTable()}
+	if err := l.readIndexAndProducers(db.path); err != nil {
+		db.log.Warn("cannot read the deduplication table of the damaged state file", "path", db.path, "error", err)
+	}
+	if db.unlockUnloadedFile, err = Hold(db.path); err != nil {
+		return errors.Join(damage, err)
+	}
+	db.installFile(nil, l)
+	db.health.recordDamage(nil, damage, true)
+	return nil
 }
 
 // newDBWithoutFile returns a DB with its options set and no file.
@@ -103,7 +144,7 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 	if err := boltfile.RemoveCompacted(db.path); err != nil {
 		db.log.Warn("cannot remove the temporary file of an interrupted compaction", "path", db.path, "error", err)
 	}
-	if !g.IsWorthCompacting() {
+	if !g.IsWorthCompacting() || db.Health().Damage != nil {
 		return g, nil
 	}
 	began := time.Now()
@@ -181,7 +222,9 @@ func (db *DB) close(flush bool) error {
 	db.backgroundGoroutines.Wait()
 	var err error
 	if flush {
-		err = db.Flush(context.Background())
+		if err = db.Flush(context.Background()); db.Health().Halted {
+			err = nil // the damage has been reported, and the head is still in the Raft log
+		}
 	}
 	db.writeLock <- struct{}{} // blocks further flushes and file replacements
 	defer db.unlockWriter()
@@ -189,6 +232,9 @@ func (db *DB) close(flush bool) error {
 	for _, s := range db.snapshotReaders.list() {
 		s.abort(ErrClosed)
 		db.snapshotReaders.remove(s)
+	}
+	if db.file == nil {
+		return db.unlockUnloadedFile()
 	}
 	db.file.Retire()
 	select {

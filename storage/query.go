@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -68,7 +67,7 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 		return err
 	}
 	defer v.close()
-	return fileops.Guard(func() error {
+	return v.guard(func() error {
 		return fn(&planner{
 			queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits),
 			nodeFilter: newNodeFilter(v, matcher, req.nodeConditions),

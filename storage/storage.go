@@ -19,6 +19,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -54,6 +55,9 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
+	health             *healthMonitor // nil without Options.OnHealthChange
+	unlockUnloadedFile func() error   // releases the lock on the state file while file is nil
+
 	flushCounters   flushCounters
 	openViews       readerSet[*view]
 	snapshotReaders readerSet[*snapshotReader]
@@ -61,8 +65,8 @@ type DB struct {
 	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
 	flusher   *flusher      // guarded by writeLock
 
-	mu   sync.RWMutex // guards the fields below
-	file *boltfile.File
+	mu   sync.RWMutex   // guards the fields below
+	file *boltfile.File // nil while the state file is too damaged to load
 	stateMachine
 	flushedState         state  // state in the file after the last flush
 	lastFlushIndex       uint64 // applied index at the last flush or file replacement
@@ -94,6 +98,8 @@ type DB struct {
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.restore(l)
 	db.file, db.flusher, db.lastFlushIndex = file, newFlusher(l, db.log.With("path", db.path)), l.state.index
+	db.flusher.onDamage = func(err error) { db.health.recordDamage(db.file, err, false) }
+	db.health.setFile(file)
 	db.publishFlushedState()
 }
 
@@ -104,14 +110,14 @@ func (db *DB) publishFlushedState() {
 	db.unbuiltTotalSetCount = db.flusher.totalSets.countUnbuilt()
 }
 
-// lockWriter takes writeLock, unless ctx ends or the DB has stopped.
+// lockWriter takes writeLock, unless ctx ends or the DB has stopped or halted.
 func (db *DB) lockWriter(ctx context.Context) error {
 	select {
 	case db.writeLock <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	err := db.stoppedError()
+	err := cmp.Or(db.stoppedError(), db.health.haltedError())
 	if err != nil {
 		db.unlockWriter()
 	}
@@ -128,8 +134,16 @@ func (db *DB) currentCatalogue() *catalogue {
 }
 
 // fail stops the DB after a failed write. The content of the disk is then unknown, and a later sync
-// may report success although data was lost.
+// may report success although data was lost. A write that has only met damage halts the DB instead, if
+// its owner can replace the file. writeLock is held.
 func (db *DB) fail(err error) error {
+	if db.health != nil && isDamage(err) {
+		db.health.recordDamage(db.file, err, true)
+		db.mu.Lock()
+		defer db.mu.Unlock()
+		db.wakeWaiters()
+		return err
+	}
 	if db.stop(fmt.Errorf("%w: %w", ErrFailed, err)) {
 		db.log.Error("stopped after a failed write", "path", db.path, "error", err)
 		// Use a new goroutine so that the callback can close this DB.
@@ -146,6 +160,9 @@ func (db *DB) acquireFile() (*boltfile.File, error) {
 }
 
 func (db *DB) acquireFileLocked() (*boltfile.File, error) {
+	if db.file == nil {
+		return nil, cmp.Or(db.stoppedError(), db.health.haltedError())
+	}
 	// Only Close retires the current file, and it stops the DB first.
 	if db.stoppedError() != nil || !db.file.Acquire() {
 		return nil, db.stoppedError()

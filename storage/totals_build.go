@@ -2,11 +2,9 @@ package storage
 
 import (
 	"errors"
-	"log/slog"
 	"maps"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -24,7 +22,7 @@ import (
 type totalsBuilder struct {
 	*rowTx
 	totalSets *totalSetRecords
-	log       *slog.Logger
+	onDamage  func(error)
 	rowsPerTx int
 
 	view                  *view // reads rows with the query code, which detects missing rows
@@ -53,9 +51,9 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	err := b.update(file, b.build)
 	if err == nil {
 		b.totalSets.commit()
-	} else if b.currentTotalSet != nil && (errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)) {
+	} else if b.currentTotalSet != nil && isDamage(err) {
 		b.totalSets.abandon(b.currentTotalSet)
-		b.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "error", err)
+		b.onDamage(err)
 		return nil
 	}
 	return err

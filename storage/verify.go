@@ -115,6 +115,7 @@ type verifier struct {
 	ctx                context.Context
 	stopSignal         *stopSignal
 	onProgress         func(uint64)
+	betweenSteps       func() error // may be nil; an error aborts the check
 	abortErr           error
 	firstInconsistency *DamagedError // the first failed consistency check
 
@@ -171,7 +172,9 @@ func (v *verifier) countRecord() error {
 // checkAborted returns an error if the context is done or the DB has stopped, and stores it in
 // abortErr.
 func (v *verifier) checkAborted() error {
-	v.abortErr = v.stopSignal.checkAborted(v.ctx)
+	if v.abortErr = v.stopSignal.checkAborted(v.ctx); v.abortErr == nil && v.betweenSteps != nil {
+		v.abortErr = v.betweenSteps()
+	}
 	return v.abortErr
 }
 

@@ -24,6 +24,7 @@ import (
 type view struct {
 	*stopSignal
 	openViews *readerSet[*view]
+	health    *healthMonitor
 	headLock  sync.Locker // excludes Apply, which appends to the current head
 
 	file          *boltfile.File
@@ -59,7 +60,7 @@ type headView struct {
 // beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already
 // contains.
 func (v *view) beginTxAndDropFlushedHeads(testHook func()) error {
-	if err := fileops.Guard(func() error { return v.beginTx(testHook) }); err != nil {
+	if err := v.guard(func() error { return v.beginTx(testHook) }); err != nil {
 		return err
 	}
 	for i := range v.heads {
@@ -96,6 +97,9 @@ func (v *view) beginTx(testHook func()) error {
 	v.fileState, err = readState(v.tx)
 	return err
 }
+
+// guard runs fn under fileops.Guard, and reports the damage that fn meets.
+func (v *view) guard(fn func() error) error { return v.health.observe(v.file, fileops.Guard(fn)) }
 
 func (v *view) close() {
 	if v.tx != nil {

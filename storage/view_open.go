@@ -26,7 +26,7 @@ func (db *DB) openView(ctx context.Context, c *metricSelection) (*view, error) {
 // openViewAndCapture is openView, and calls capture with DB.mu held whenever it captures the heads.
 func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, capture func()) (*view, error) {
 	for {
-		v := &view{stopSignal: &db.stopSignal, openViews: &db.openViews, headLock: db.mu.RLocker(), selection: c}
+		v := &view{stopSignal: &db.stopSignal, openViews: &db.openViews, health: db.health, headLock: db.mu.RLocker(), selection: c}
 		err := db.captureHeads(v, capture)
 		if err == nil {
 			db.callViewHook()

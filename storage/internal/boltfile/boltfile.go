@@ -52,6 +52,8 @@ type File struct {
 	Closed   chan struct{}
 	CloseErr error
 
+	reservedBytes int64 // initial size of the mapping
+
 	mu                   sync.Mutex // guards the fields below
 	readerCount          int
 	closeAfterLastReader bool
@@ -78,6 +80,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 		}
 		err = f.openBolt(path, open, bbolt.Options{PageSize: PageSize, FreelistType: bbolt.FreelistMapType, InitialMmapSize: int(size)})
 		if !isMmapDenied(err) {
+			f.reservedBytes = size
 			break
 		}
 	}
@@ -90,6 +93,8 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return nil, fmt.Errorf("%w: %s: stop that process, or choose another directory", ErrLocked, path)
+	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum), errors.Is(err, berrors.ErrVersionMismatch):
+		return nil, fmt.Errorf("open %s: %w: %w", path, fileops.ErrPages, err)
 	case err != nil:
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
@@ -129,7 +134,7 @@ func (f *File) Check() error {
 			return errors.Join(fmt.Errorf("%w: %s was replaced while it was being opened", ErrLocked, f.Path()), err)
 		}
 		if info.Size() < tx.Size() {
-			return fmt.Errorf("%s is truncated: it has %d bytes, want %d", f.Path(), info.Size(), tx.Size())
+			return fmt.Errorf("%w: %s is truncated: it has %d bytes, want %d", fileops.ErrPages, f.Path(), info.Size(), tx.Size())
 		}
 		return checkTableList(tx, f.Disk)
 	})
@@ -160,6 +165,20 @@ func (f *File) Readers() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.readerCount
+}
+
+// maxPinnedDivisor limits the freed pages that a slow reader should keep from being reused, as a
+// fraction of the file. A smaller divisor lets the file grow more.
+const maxPinnedDivisor = 16
+
+// IsHinderedByReaders reports whether a slow reader should finish quickly: it pins much disk space, or
+// the writer may soon have to remap the file, which waits for all readers. It starts no transaction.
+func (f *File) IsHinderedByReaders() bool {
+	f.mu.Lock()
+	retired := f.closeAfterLastReader
+	f.mu.Unlock()
+	info, err := f.Disk.Stat()
+	return retired || err != nil || info.Size() > f.reservedBytes/2 || int64(f.Stats().PendingPageN)*PageSize > info.Size()/maxPinnedDivisor
 }
 
 // Release drops a reference taken by Acquire.

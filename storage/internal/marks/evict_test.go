@@ -14,7 +14,7 @@ const dayMs = int64(24 * time.Hour / time.Millisecond)
 // tableOfStreams returns a table of n streams, of which 85 % are idle at dayMs. The last points of
 // those are 1 ms apart from time 1 on, in random order.
 func tableOfStreams(n int) *Table {
-	table := newTable()
+	table := NewTable()
 	for i, rank := range rand.New(rand.NewPCG(1, 2)).Perm(n) {
 		lastMs := int64(rank) + 1
 		if rank >= n*85/100 {

@@ -88,7 +88,7 @@ func parseMark(b []byte) (changedMs int64, value []byte, err error) {
 // Load loads the marks of a file, and checks that there are n of them. damaged builds the error for
 // a corrupt record.
 func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*Table, error) {
-	list := newTable()
+	list := NewTable()
 	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
 		if err := t.ForEach(func(key, value []byte) error {
 			payload, err := rows.VerifyChecksum(rows.TableMarks, key, value)

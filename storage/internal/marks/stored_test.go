@@ -30,7 +30,7 @@ func TestChanges_AreWrittenAndLoaded(t *testing.T) {
 	defer tx.Rollback()
 	damaged := func(_ string, err error) error { return err }
 	var changes Changes
-	editor := newTable().Edit(&changes, 1000)
+	editor := NewTable().Edit(&changes, 1000)
 	editor.Set(keyOf(1), []byte("kept"), false)
 	editor.Set(keyOf(2), checkpoint(1, 1, 700), false)
 	editor.Set(keyOf(2), nil, true)

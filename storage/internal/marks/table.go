@@ -107,7 +107,8 @@ type Table struct {
 	watermark Watermark
 }
 
-func newTable() *Table {
+// NewTable returns an empty table.
+func NewTable() *Table {
 	return &Table{
 		activeStreamCountByMinute: make(map[int64]int), streamCountBySender: make(map[uint64]int),
 		streamsByGroup: make(map[groupKey][]uint32), streamsByFamily: make(map[uint64][]uint32),

@@ -21,7 +21,7 @@ func keyOf(n int) (key Key) {
 }
 
 func TestTable_IndexesMatchARecount(t *testing.T) {
-	r, table := rand.New(rand.NewPCG(1, 2)), newTable()
+	r, table := rand.New(rand.NewPCG(1, 2)), NewTable()
 	editor, model := table.Edit(new(Changes), 1), make(map[Key]groupKey)
 	for step := range 3000 {
 		key, g := keyOf(r.IntN(12)), groupKey{1 + r.Uint64N(3), 1 + r.Uint32N(2)}

@@ -1,0 +1,300 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+)
+
+// Health describes the integrity of the state file. It is tracked only if Options.OnHealthChange is set.
+type Health struct {
+	// Damage is the corruption that was found at FoundAt, or nil. It survives a restart, and ends when
+	// the file is replaced or passes a verification.
+	Damage  error
+	FoundAt time.Time
+	// Unconfirmed means that Damage was found before Open. The file is being verified again.
+	Unconfirmed bool
+	// Halted means that the damage prevents writes. Apply and Flush fail until Replace succeeds.
+	Halted bool
+	// VerifiedAt is when the file last passed a verification. It is zero before the first since Open.
+	VerifiedAt time.Time
+}
+
+// Health returns the known integrity of the state file. It does not block.
+func (db *DB) Health() Health { return db.health.get() }
+
+// Suffixes of the files beside the state file.
+const (
+	alarmSuffix   = ".alarm"   // exists while the state file is damaged, and holds the error
+	damagedSuffix = ".damaged" // the last damaged state file that was replaced
+)
+
+func isDamage(err error) bool {
+	return errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
+}
+
+// healthMonitor collects the findings of readers, flushes and verifications. Each finding names its
+// file, because a reader can outlive a replacement. A nil monitor ignores all findings.
+type healthMonitor struct {
+	path     string // of the state file
+	log      *slog.Logger
+	onChange func()
+
+	verifySoon chan struct{} // ends the wait for the next verification, within its share of the CPU
+	verifyNow  chan struct{} // makes a verification start or continue at full speed
+
+	mu      sync.Mutex // guards file, and serialises changes of current
+	file    *boltfile.File
+	current atomic.Pointer[Health]
+}
+
+// newHealthMonitor returns a monitor that remembers the damage found by an earlier process.
+func newHealthMonitor(path string, log *slog.Logger, onChange func()) (*healthMonitor, error) {
+	m := &healthMonitor{path: path, log: log, onChange: onChange, verifySoon: make(chan struct{}, 1), verifyNow: make(chan struct{}, 1)}
+	m.current.Store(new(Health))
+	info, err := os.Stat(path + alarmSuffix)
+	if errors.Is(err, fs.ErrNotExist) {
+		return m, nil
+	}
+	text, readErr := os.ReadFile(path + alarmSuffix)
+	if err := errors.Join(err, readErr); err != nil {
+		return nil, err
+	}
+	damage := fmt.Errorf("found before the last start: %s", strings.TrimSpace(string(text)))
+	m.current.Store(&Health{Damage: damage, FoundAt: info.ModTime(), Unconfirmed: true})
+	signal(m.verifyNow)
+	return m, nil
+}
+
+// signal sends a request on a channel of size 1, unless one is already pending.
+func signal(requests chan<- struct{}) {
+	select {
+	case requests <- struct{}{}:
+	default:
+	}
+}
+
+func (m *healthMonitor) get() Health {
+	if m == nil {
+		return Health{}
+	}
+	return *m.current.Load()
+}
+
+// haltedError returns the damage that prevents writes, or nil.
+func (m *healthMonitor) haltedError() error {
+	if h := m.get(); h.Halted {
+		return h.Damage
+	}
+	return nil
+}
+
+// setFile makes the monitor ignore the findings about all other files.
+func (m *healthMonitor) setFile(file *boltfile.File) {
+	if m != nil {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.file = file
+	}
+}
+
+// update changes the health of a file, if that is still the state file.
+func (m *healthMonitor) update(file *boltfile.File, change func(*Health)) {
+	if m == nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if file != m.file {
+		return
+	}
+	old := m.get()
+	h := old
+	change(&h)
+	beganOrEnded := (h.Damage == nil) != (old.Damage == nil)
+	if beganOrEnded {
+		if err := m.storeAlarm(h); err != nil {
+			m.log.Error("cannot store the health of the state file", "path", m.path, "error", err)
+		}
+	}
+	m.current.Store(&h)
+	if !beganOrEnded && h.Halted == old.Halted && h.Unconfirmed == old.Unconfirmed {
+		return
+	}
+	if h.Damage != nil {
+		m.log.Error("state file is damaged", "path", m.path, "halted", h.Halted, "error", h.Damage)
+	} else {
+		m.log.Info("state file is intact again", "path", m.path)
+	}
+	m.onChange()
+}
+
+// storeAlarm writes or removes the alarm file. The text is not synced, because an empty file raises
+// the alarm too, and can usually be created on a full disk.
+func (m *healthMonitor) storeAlarm(h Health) error {
+	name := m.path + alarmSuffix
+	if h.Damage == nil {
+		return boltfile.RemoveCopy(name)
+	}
+	err := os.WriteFile(name, []byte(h.Damage.Error()+"\n"), 0o600)
+	return errors.Join(err, os.Chtimes(name, h.FoundAt, h.FoundAt), fileops.SyncDir(filepath.Dir(name)))
+}
+
+func (m *healthMonitor) recordDamage(file *boltfile.File, damage error, halts bool) {
+	m.update(file, func(h *Health) {
+		if h.Damage == nil {
+			h.FoundAt = time.Now()
+		}
+		if !h.Halted {
+			h.Damage, h.Unconfirmed, h.Halted = damage, false, halts
+		}
+	})
+}
+
+// observe records the damage that an operation has met, if any, and returns err.
+func (m *healthMonitor) observe(file *boltfile.File, err error) error {
+	if damage, ok := errors.AsType[*DamagedError](err); ok {
+		m.recordDamage(file, damage, false)
+	} else if m != nil && errors.Is(err, fileops.ErrPages) && m.get().Damage == nil {
+		// A bug in a query panics just like a corrupt page, so let a verification decide.
+		signal(m.verifyNow)
+	}
+	return err
+}
+
+// verify checks the state file, and records the result in the health of the DB. If pace is not nil,
+// it is called between two steps, and the check ends at its first finding.
+func (db *DB) verify(ctx context.Context, progress func(uint64), pace func(*boltfile.File) error) (Report, error) {
+	before := db.Health()
+	file, err := db.acquireFile()
+	if err != nil {
+		return Report{}, err
+	}
+	defer file.Release()
+	v := verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}
+	if pace != nil {
+		v.betweenSteps = func() error {
+			if v.firstInconsistency == nil {
+				return pace(file)
+			}
+			v.addCorruptRecord(v.firstInconsistency)
+			return errFound
+		}
+	}
+	err = file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) })
+	db.releaseMapped(file)
+	if isDamage(err) {
+		v.addCorruptRecord(newDamagedError("all", "pages", err))
+	} else if err != nil && !errors.Is(err, errFound) {
+		return Report{}, err
+	}
+	if len(v.Damaged) > 0 {
+		db.health.recordDamage(file, v.Damaged[0], false)
+		return v.Report, nil
+	}
+	db.health.update(file, func(h *Health) {
+		if !h.Halted && h.FoundAt.Equal(before.FoundAt) { // the check may have missed later damage
+			*h = Health{VerifiedAt: time.Now()}
+		}
+	})
+	return v.Report, nil
+}
+
+const (
+	// verifyRestFactor is the ratio of rest to work in a background verification, which thus takes
+	// 2 % of a core. A larger factor finds damage later.
+	verifyRestFactor = 49
+
+	// verifyBurst is how long a background verification works before its first rest, so that a small
+	// file is verified at once. The rest follows afterwards.
+	verifyBurst = 250 * time.Millisecond
+
+	// verifySlice is the work between two rests. Shorter slices cost more wake-ups.
+	verifySlice = 5 * time.Millisecond
+
+	// verifyPause separates two background verifications, in addition to their rests.
+	verifyPause = time.Minute
+)
+
+// verifyLoop verifies the file after Open and then regularly, until Close.
+func (db *DB) verifyLoop() {
+	p := verifyPacer{hurry: db.health.verifyNow, closing: db.stopFlushLoop}
+	for !db.isClosing() {
+		p.worked, p.stepStart = 0, time.Now()
+		if !db.Health().Halted {
+			if _, err := db.verify(context.Background(), nil, p.pace); err != nil && !db.isClosing() {
+				db.log.Warn("cannot verify the state file", "path", db.path, "error", err)
+			}
+		}
+		p.endStep()
+		p.isHurrying = false
+		p.rest(p.restOwed, nil)
+		p.restOwed = 0
+		p.rest(verifyPause, db.health.verifySoon)
+	}
+}
+
+// verifyPacer holds the background verification to its share of a core. It counts elapsed time as
+// work, so a slow disk or a busy machine gets longer rests.
+type verifyPacer struct {
+	hurry, closing <-chan struct{}
+
+	isHurrying       bool
+	stepStart        time.Time
+	worked, restOwed time.Duration
+}
+
+func (p *verifyPacer) endStep() (rest time.Duration) {
+	// A longer step means that the process was paused.
+	work := min(time.Since(p.stepStart), 5*time.Second)
+	p.worked += work
+	p.restOwed += work * verifyRestFactor
+	return work * verifyRestFactor
+}
+
+// pace rests after each slice of work. If the open read transaction becomes a burden for the writer,
+// the rests are postponed until the verification has ended.
+func (p *verifyPacer) pace(file *boltfile.File) error {
+	if time.Since(p.stepStart) >= verifySlice {
+		rest := p.endStep()
+		for ; rest > 0 && p.worked > verifyBurst && !file.IsHinderedByReaders(); rest -= time.Second {
+			p.restOwed -= p.rest(min(rest, time.Second), nil)
+		}
+		p.stepStart = time.Now()
+	}
+	select {
+	case <-p.closing:
+		return ErrClosed
+	default:
+		return nil
+	}
+}
+
+// rest waits for at most d, and returns how long it has waited. wake may be nil.
+func (p *verifyPacer) rest(d time.Duration, wake <-chan struct{}) time.Duration {
+	if p.isHurrying {
+		return 0
+	}
+	began := time.Now()
+	select {
+	case <-time.After(d):
+	case <-wake:
+	case <-p.hurry:
+		p.isHurrying = true
+	case <-p.closing:
+	}
+	return time.Since(began)
+}
