@@ -119,11 +119,15 @@ func (n logOwner) BeforeDelete(lo, hi uint64) error {
 	if err != nil {
 		return err
 	}
-	state, _ := n.db.FlushedState()
-	switch {
-	case lo <= n.logStore.Committed() && (lo > first || hi > state.Index):
+	state := n.fsm.flushedState()
+	if lo <= n.logStore.Committed() && (lo > first || hi > state.Index) {
+		if lo <= first && n.db.Health().Damage != nil {
+			return errStateDamaged // the state may be outdated, so do not blame the leader
+		}
 		return n.rejectCommittedOverwrite(lo)
-	case lo <= first && hi >= last:
+	}
+	n.storeLogBase(state)
+	if lo <= first && hi >= last {
 		return n.memberFile.AllowShortLog(state.Index, state)
 	}
 	return nil

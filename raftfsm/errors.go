@@ -45,8 +45,8 @@ var (
 	// ErrTooLarge means that the batches of one call do not fit in a log entry.
 	ErrTooLarge = errors.New("raftfsm: batches exceed the size of a log entry")
 
-	// ErrTooStale means that the member lags by more than the query allows. Another member may be
-	// able to serve it.
+	// ErrTooStale means that the member lags by more than the query allows, or awaits the repair of its
+	// state file. Another member may be able to serve it.
 	ErrTooStale = errors.New("raftfsm: member lags by more than the query's maximum staleness")
 
 	// ErrAlreadyFormed means that a bootstrap was attempted in a directory that already belongs to

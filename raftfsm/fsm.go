@@ -1,9 +1,12 @@
 package raftfsm
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -18,6 +21,9 @@ import (
 // fsm implements raft.BatchingFSM by passing committed entries to storage in order. The effect of
 // an entry depends only on the entry and the state. An undecodable entry or a storage error stops
 // the process.
+//
+// While the state file is halted or being repaired, the fsm is suspended. It then accepts entries
+// without applying them, so that Raft continues, and later reads them from the log.
 type fsm struct {
 	db        *storage.DB
 	logStore  *logstore.Store
@@ -41,6 +47,11 @@ type fsm struct {
 	// testing/synctest.
 	applySem chan struct{}
 
+	// replaceSem is held while a snapshot or a repair replaces the state file. It comes before applySem.
+	replaceSem chan struct{}
+
+	suspended atomic.Bool // changed under applySem
+
 	fatalErr error // the first fatal error; no further entries are applied once it is set
 }
 
@@ -59,23 +70,12 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 	configuration := false
 	f.lock()
 	for i, entry := range entries {
-		if f.fatalErr != nil {
-			responses[i] = f.fatalErr
+		if f.suspended.Load() {
+			responses[i] = errStateDamaged
 			continue
 		}
-		switch entry.Type {
-		case raft.LogConfiguration:
-			// skip an entry that is replayed after a restart
-			if applied, _ := f.db.Applied(); entry.Index > applied {
-				f.commandCache.recordRemovedMembers(roster.Decode(f.db.Configuration()), roster.Decode(entry.Data), entry.Index)
-			}
-			f.db.SetConfiguration(entry.Index, entry.Term, entry.Data)
-			configuration = true
-		case raft.LogCommand:
-			responses[i] = f.applyCommand(entry)
-		default:
-			responses[i] = f.stopWithError(&EntryError{Index: entry.Index, Reason: fmt.Sprintf("raft type %d is unknown", entry.Type)})
-		}
+		responses[i] = f.applyEntry(entry)
+		configuration = configuration || entry.Type == raft.LogConfiguration
 	}
 	if f.fatalErr == nil && len(entries) > 0 {
 		f.logStore.AdvanceCommitted(entries[len(entries)-1].Index)
@@ -83,6 +83,70 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 	f.unlock()
 	f.onApplied(configuration)
 	return responses
+}
+
+// applyEntry applies one entry, and returns its response. applySem is held.
+func (f *fsm) applyEntry(entry *raft.Log) any {
+	if f.fatalErr != nil {
+		return f.fatalErr
+	}
+	switch entry.Type {
+	case raft.LogConfiguration:
+		// skip an entry that is replayed after a restart
+		if applied, _ := f.db.Applied(); entry.Index > applied {
+			f.commandCache.recordRemovedMembers(roster.Decode(f.db.Configuration()), roster.Decode(entry.Data), entry.Index)
+		}
+		f.db.SetConfiguration(entry.Index, entry.Term, entry.Data)
+		return nil
+	case raft.LogCommand:
+		return f.applyCommand(entry)
+	default:
+		return f.stopWithError(&EntryError{Index: entry.Index, Reason: fmt.Sprintf("raft type %d is unknown", entry.Type)})
+	}
+}
+
+// suspend fixes the applied index until resume is called, or the state file is replaced.
+func (f *fsm) suspend() {
+	f.lock()
+	defer f.unlock()
+	f.suspended.Store(true)
+}
+
+// resume applies the committed entries that the state lacks, and reports whether that has ended a
+// suspension. It locks for one entry at a time, because Raft blocks if ApplyBatch does.
+func (f *fsm) resume(ctx context.Context) bool {
+	for next := uint64(0); ctx.Err() == nil && f.suspended.Load() && !f.db.Health().Halted; next++ {
+		f.lock()
+		next = max(next, appliedIndex(f.db)+1)
+		caughtUp := next > f.logStore.Committed()
+		var entry raft.Log
+		var response any
+		if caughtUp {
+			f.suspended.Store(false)
+		} else if err := f.logStore.Store.GetLog(next, &entry); err != nil {
+			response = f.stopWithError(fmt.Errorf("raftfsm: replay entry %d: %w", next, err))
+		} else if entry.Type != raft.LogNoop && entry.Type != raft.LogBarrier {
+			response = f.applyEntry(&entry)
+		}
+		f.unlock()
+		if _, failed := response.(error); failed || caughtUp {
+			return caughtUp
+		}
+	}
+	return false
+}
+
+// deliveredIndex returns the last index that is applied, or that resume will apply.
+func (f *fsm) deliveredIndex() uint64 { return max(appliedIndex(f.db), f.logStore.Committed()) }
+
+// flushedState describes the state file. If that is unreadable, it returns an earlier state from
+// member.json.
+func (f *fsm) flushedState() storage.FlushedState {
+	state, ok := f.db.FlushedState()
+	if !ok && f.db.Health().Damage != nil {
+		return f.memberFile.LogBase()
+	}
+	return state
 }
 
 // applyCommand decodes and applies one command entry.
@@ -96,6 +160,10 @@ func (f *fsm) applyCommand(entry *raft.Log) any {
 	}
 	e.Index, e.Term = entry.Index, entry.Term
 	outcomes, err := f.db.Apply(&e)
+	if err != nil && f.db.Health().Halted {
+		f.suspended.Store(true)
+		return errStateDamaged
+	}
 	if err != nil {
 		return f.stopWithError(fmt.Errorf("raftfsm: apply entry %d: %w", entry.Index, err))
 	}
@@ -118,7 +186,7 @@ func (f *fsm) stopWithError(err error) error {
 func (f *fsm) advanceAppliedIndex(index, term uint64, conf raft.Configuration) {
 	f.lock()
 	defer f.unlock()
-	if applied, _ := f.db.Applied(); applied < index && f.fatalErr == nil {
+	if applied, _ := f.db.Applied(); applied < index && f.fatalErr == nil && !f.suspended.Load() {
 		f.db.SetConfiguration(index, term, raft.EncodeConfiguration(conf))
 	}
 }
@@ -132,13 +200,14 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return snapshots.Flush{}, n
 func (f *fsm) Restore(rc io.ReadCloser) error { return snapshots.Restore(rc, f.install) }
 
 func (f *fsm) install(path string, index, term uint64) error {
+	f.replaceSem <- struct{}{}
+	defer func() { <-f.replaceSem }()
 	err := f.db.CoveredBy(path)
 	if errors.Is(err, storage.ErrForgotten) {
 		f.onSnapshotLacksBatches(err)
 	}
 	if err == nil {
-		state, _ := f.db.FlushedState()
-		err = f.memberFile.AllowShortLog(index, state)
+		err = f.memberFile.AllowShortLog(index, f.flushedState())
 	}
 	if err != nil {
 		return err
@@ -153,10 +222,36 @@ func (f *fsm) install(path string, index, term uint64) error {
 	if err := f.logStore.ReconcileWithSnapshot(index, term); err != nil {
 		return err
 	}
+	if err := f.memberFile.SetLogBase(f.flushedState()); err != nil {
+		return err
+	}
 	f.commandCache.markEarlierCommandsUnknown()
 	f.onSnapshotInstalled()
 	f.onApplied(true)
 	return nil
+}
+
+// replaceDamagedFile installs a copy of another member's state file, unless the damage has ended
+// meanwhile. The fsm is suspended, and the log is committed up to the end of the copy.
+func (f *fsm) replaceDamagedFile(path string, copied storage.FlushedState) (replaced bool, err error) {
+	f.replaceSem <- struct{}{}
+	defer func() { <-f.replaceSem }()
+	switch applied, term := f.db.Applied(); {
+	case f.db.Health().Damage == nil:
+		return false, nil
+	case copied.Index < applied:
+		return false, fmt.Errorf("the copy ends at entry %d, but the local state at %d", copied.Index, applied)
+	case copied.Term != cmp.Or(f.logStore.Fingerprint(copied.Index).Term, term): // a truncated log may begin after applied
+		return false, fmt.Errorf("entry %d has another term in the local log", copied.Index)
+	}
+	if err := f.db.CoveredBy(path); err != nil {
+		return false, err
+	}
+	if err := f.db.Replace(path); err != nil {
+		return false, err
+	}
+	f.commandCache.markEarlierCommandsUnknown()
+	return true, nil
 }
 
 func appliedIndex(db *storage.DB) uint64 {

@@ -63,6 +63,7 @@ func (n *Node) runLeaderChecks() (catchingUp bool) {
 		n.proposer.RequestTick()
 	}
 	n.checkDiskSpace(voters)
+	n.checkDamage(voters)
 	n.checkDiskLatency(voters)
 	n.checkClockSkew()
 	if err := n.promoteNonvoter(commit); err != nil && n.ctx.Err() == nil {
@@ -126,6 +127,25 @@ func (n *Node) checkDiskSpace(voters []raft.Server) {
 	}
 }
 
+// checkDamage transfers leadership from a damaged leader to the least damaged voter, if that is an
+// improvement.
+func (n *Node) checkDamage(voters []raft.Server) {
+	own := damageLevelOf(n.repairer.alarms())
+	if own != damagedAndHalted && n.repairer.withdrawnError() == nil {
+		return
+	}
+	var better []Heartbeat
+	for _, s := range voters {
+		h, responding := n.memberHealth.healthOf(s.ID)
+		if responding && damageLevelOf(h.Alarms) < own && !n.memberHealth.isReplicationSuspended(s.ID) && !n.needsUpgrade(s.ID) {
+			better = append(better, h.Heartbeat)
+		}
+	}
+	if len(better) > 0 {
+		n.tryLeadershipTransfer(slices.MinFunc(better, compareFitnessToLead).ID)
+	}
+}
+
 // A slow disk on the leader delays every write, while one slow follower does not. So a leader
 // transfers leadership if its log appends take at least slowAppendThreshold, and a quorum of
 // followers appends minSpeedup times faster. Larger values keep a slow leader in place; smaller
@@ -144,7 +164,8 @@ func (n *Node) checkDiskLatency(voters []raft.Server) {
 	least := own / minSpeedup
 	for _, s := range voters {
 		h, responding := n.memberHealth.healthOf(s.ID)
-		if !responding || h.DiskStalled || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
+		if !responding || h.DiskStalled || n.memberHealth.isReplicationSuspended(s.ID) || n.needsUpgrade(s.ID) ||
+			damageLevelOf(h.Alarms) != intact || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
 			continue
 		}
 		faster++
@@ -193,8 +214,8 @@ func (n *Node) checkClockSkew() {
 		return
 	}
 	id := roster.MemberID(raft.ServerID(closest))
-	if n.needsUpgrade(raft.ServerID(closest)) {
-		id = "" // the voter with the median clock is too old to lead, so try any other voter
+	if h, _ := n.memberHealth.healthOf(raft.ServerID(closest)); n.needsUpgrade(raft.ServerID(closest)) || damageLevelOf(h.Alarms) != intact {
+		id = "" // the voter with the median clock is unfit to lead, so try any other voter
 	}
 	n.tryLeadershipTransfer(id)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Stats holds a member's monitoring counters and gauges. The counters, Elections to SnapshotsSent,
+// Stats holds a member's monitoring counters and gauges. The counters, Elections to Repairs,
 // start at zero in Open.
 type Stats struct {
 	// SinceLeader is the time since the last contact with a leader. It is 0 on the leader, and
@@ -27,6 +27,7 @@ type Stats struct {
 	Snapshots     uint64 // local snapshots, each a flush and a log truncation
 	Installs      uint64 // snapshots installed from a leader
 	SnapshotsSent uint64 // outgoing snapshots started
+	Repairs       uint64 // damaged state files replaced by a repair
 
 	Storage storage.Stats
 }

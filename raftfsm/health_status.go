@@ -77,6 +77,9 @@ func (n *Node) Status() Status {
 	default:
 		s.WaitingFor = n.notReadyReason()
 	}
+	if n.repairer.withdrawnError() != nil || n.db.Health().Halted {
+		s.Ready, s.WaitingFor = false, "waiting for the repair of its state file"
+	}
 	s.HeldBack = n.entryKindsAwaitingUpgrade()
 	var voters []Alarm
 	voters, s.FailuresTolerated = n.checkVoterHealth(&s)
@@ -99,7 +102,7 @@ func (n *Node) Stats() Stats {
 		Elections:   t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
 		Entries: t.committedEntryCount.Load(), Batches: t.committedBatchCount.Load(), EntryBytes: t.committedBytes.Load(),
 		Snapshots: t.snapshotsTaken.Load(), Installs: t.snapshotsInstalled.Load(), SnapshotsSent: n.snapshots.SentCount(),
-		Storage: n.db.Stats(),
+		Repairs: n.repairer.repairCount.Load(), Storage: n.db.Stats(),
 	}
 	s.EntriesFlying, s.BytesQueued = n.proposer.Backlog()
 	if n.raft.State() == raft.Leader {
@@ -120,7 +123,8 @@ func (n *Node) Stats() Stats {
 //     accepted;
 //   - members_differ: members have diverging logs, or a verification found different
 //     content;
-//   - damaged_records: a verification found corrupt records;
+//   - damaged_records: a member's state file is damaged;
+//   - halted: such damage keeps a member from applying entries;
 //   - acknowledged_missing: acknowledged batches are missing;
 //   - old_member: a member does not support the format of this version;
 //   - needs_upgrade: a member needs a snapshot that it is too old to read, and stores
@@ -142,7 +146,7 @@ func (n *Node) Stats() Stats {
 func AlarmNames() []string {
 	return []string{
 		"disk_full", "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader", "removed",
-		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
+		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade, alarmHalted,
 	}
 }
 
@@ -169,8 +173,10 @@ func (n *Node) alarmsExceptVoterHealth(s Status) []Alarm {
 	for _, text := range n.divergence.alarmTexts(n.currentServers()) {
 		raise(alarmDiffer, text)
 	}
-	for _, name := range n.verifier.activeAlarms(n.raft.State() == raft.Leader) {
-		raise(name, `"dmt verify" names the members and their faults`)
+	if n.raft.State() == raft.Leader {
+		for _, name := range n.verifier.faults.alarmNames() {
+			raise(name, `"dmt verify" names the members and their faults`)
+		}
 	}
 	if text := n.missingBatches.alarmText(); text != "" && n.raft.State() == raft.Leader {
 		raise(alarmMissing, text)
@@ -226,6 +232,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 		h, responding := n.memberHealth.healthOf(server.ID)
 		if server.ID == n.localID {
 			h.DiskStalled, h.AppliedIndex, responding = n.logStore.IsAppendStalled(), s.AppliedIndex, true
+			h.Alarms = n.repairer.alarms()
 		} else if !polls {
 			continue
 		}
@@ -233,7 +240,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 			alarms = append(alarms, h.Alarms...)
 		}
 		id := roster.MemberID(server.ID)
-		useful := responding && !n.divergence.has(server.ID)
+		useful := responding && !n.divergence.has(server.ID) && damageLevelOf(h.Alarms) == intact
 		raise := func(name, why string) {
 			useful = false
 			alarms = append(alarms, Alarm{name, fmt.Sprintf("%s at %s %s", id, server.Address, why)})
@@ -251,7 +258,7 @@ func (n *Node) checkVoterHealth(s *Status) (alarms []Alarm, tolerated int) {
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
 		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missedCheckCount > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
-		case responding && h.AppliedIndex < due:
+		case responding && h.AppliedIndex < due && damageLevelOf(h.Alarms) == intact:
 			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it is catching up, or its disk or network is too slow", due-h.AppliedIndex, maxApplyLag))
 		}
 		if most := n.o.maxRoundTrip(); voter && responding && h.roundTrip > most {

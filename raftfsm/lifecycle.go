@@ -42,7 +42,13 @@ func Open(o Options) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.open(); err != nil {
 		n.cancel()
+		if n.db != nil && n.db.Health().Halted {
+			err = fmt.Errorf("%w; the member cannot start without that file: %w", n.db.Health().Damage, err)
+		}
 		return nil, errors.Join(n.addOperatorAdvice(err), n.closeFiles(false))
+	}
+	if err := n.repairer.checkCanContinue(); err != nil {
+		return nil, errors.Join(n.addOperatorAdvice(err), n.stop(false))
 	}
 	n.start()
 	return n, nil
@@ -71,6 +77,10 @@ func (n *Node) open() error {
 	if n.memberFile, err = datadir.OpenMemberFile(n.o.Dir, n.o.ID, state); err != nil {
 		return err
 	}
+	isUnreadable := state.Index == 0 && n.db.Health().Halted
+	if isUnreadable {
+		state = n.memberFile.LogBase()
+	}
 	identity := n.Identity()
 	n.id, n.uuid, n.localID = identity.ID, identity.UUID, identity.ServerID()
 	n.log = n.o.Logger.With("member", n.id)
@@ -91,11 +101,39 @@ func (n *Node) open() error {
 		}
 	}
 	n.logStore.AdvanceCommitted(state.Index)
+	if isUnreadable {
+		if err := n.adoptLogBase(state); err != nil {
+			return err
+		}
+	}
+	n.storeLogBase(state)
 	n.logStore.Attach(logOwner{n})
 	if err := n.buildParts(); err != nil {
 		return err
 	}
 	return n.openRaft()
+}
+
+// adoptLogBase prepares a member whose state file cannot be loaded. Its empty state gets the highest
+// index that the member is known to have applied. A repair must reach that index, and peers compare
+// their logs there.
+func (n *Node) adoptLogBase(base storage.FlushedState) error {
+	var entry raft.Log
+	index := max(appliedIndex(n.db), n.logStore.Committed())
+	if err := n.logStore.GetLog(index, &entry); err != nil {
+		return fmt.Errorf("%w: log entry %d: %w", ErrIncomplete, index, err)
+	}
+	n.db.SetConfiguration(index, entry.Term, base.Configuration)
+	n.logStore.AdvanceCommitted(index)
+	return nil
+}
+
+// storeLogBase only logs a failure, so that a member can start and truncate its log on a full disk.
+// An outdated base leaves a gap before the log, which the next start detects.
+func (n *Node) storeLogBase(state storage.FlushedState) {
+	if err := n.memberFile.SetLogBase(state); err != nil {
+		n.log.Warn("cannot record the start of the log", "error", err)
+	}
 }
 
 // buildParts creates the parts that Raft may call as soon as it starts.
@@ -108,9 +146,15 @@ func (n *Node) buildParts() (err error) {
 	n.readIndexBatcher = readIndexBatcher{goroutines: &n.goroutinesUsingRaft, confirm: n.confirmReadIndex}
 	n.commandCache = commandCache{clockMs: n.db.ClockMs, recordingStartedAt: time.Now()}
 	n.fsm = &fsm{
-		db: n.db, logStore: n.logStore, memberFile: n.memberFile, commandCache: &n.commandCache, applySem: make(chan struct{}, 1),
+		db: n.db, logStore: n.logStore, memberFile: n.memberFile, commandCache: &n.commandCache,
+		applySem: make(chan struct{}, 1), replaceSem: make(chan struct{}, 1),
 		onFatal: n.stopProcess, onApplied: n.onApplied, onVerifyEntry: n.verifier.beginVerification,
 		onSnapshotInstalled: func() { n.counters.snapshotsInstalled.Add(1) }, onSnapshotLacksBatches: n.onLeaderSnapshotLacksBatches,
+	}
+	n.repairer = &repairer{
+		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, fsm: n.fsm, memberFile: n.memberFile,
+		view: &n.clusterView, changed: &n.stateChanged, onFatal: n.stopProcess,
+		differs: func(id raft.ServerID) bool { return n.divergence.has(id) || n.verifier.faults.of(id).hashDiffers },
 	}
 	n.proposer = proposer.New(proposer.Config{
 		NextClockMs: n.nextEntryClockMs, NewClusterSettings: n.newClusterSettings, OnApplied: n.recordAppliedEntry,
@@ -118,6 +162,7 @@ func (n *Node) buildParts() (err error) {
 	})
 	n.snapshots, err = snapshots.NewStore(n.dir, n.db, snapshots.Hooks{
 		AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick,
+		FlushedState: n.fsm.flushedState, DeliveredIndex: n.fsm.deliveredIndex,
 	})
 	return err
 }
@@ -127,6 +172,7 @@ func (n *Node) storageOptions() storage.Options {
 	so := n.o.Storage
 	so.DiskLow = n.isDiskTooFullToBuildTotals
 	so.OnFatal = n.stopProcess
+	so.OnHealthChange = n.stateChanged.fire
 	so.Logger = cmp.Or(so.Logger, n.o.Logger)
 	if so.Stagger == 0 && so.FlushEvery >= 0 {
 		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
@@ -163,7 +209,7 @@ func (n *Node) openRaft() error {
 		Member: transportAdapter{n}, Log: n.logStore, State: n.db, Stable: stable, Stopping: n.ctx.Done(),
 		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
 	})
-	if err := n.replayCommittedLog(machine); err != nil {
+	if err := n.replayCommittedLog(); err != nil {
 		return errors.Join(err, n.shim.Close())
 	}
 	n.raft, err = raft.NewRaft(config, machine, n.logStore, stable, n.snapshots, snapshotGate{n.shim, n})
@@ -180,20 +226,10 @@ func (n *Node) openRaft() error {
 // new Raft connection compares the applied entries of both members, so this lets even the first
 // connection detect a peer that has lost data. Raft later passes the same entries to the state
 // machine again, which skips them.
-func (n *Node) replayCommittedLog(machine raft.FSM) error {
-	for i := appliedIndex(n.db) + 1; i <= n.logStore.Committed(); i++ {
-		var entry raft.Log
-		if err := n.logStore.GetLog(i, &entry); err != nil {
-			return fmt.Errorf("raftfsm: replay entry %d: %w", i, err)
-		}
-		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
-			machine.(raft.BatchingFSM).ApplyBatch([]*raft.Log{&entry})
-		}
-		if n.fsm.fatalErr != nil {
-			return n.fsm.fatalErr
-		}
-	}
-	return nil
+func (n *Node) replayCommittedLog() error {
+	n.fsm.suspend()
+	n.fsm.resume(n.ctx)
+	return n.fsm.fatalErr
 }
 
 func (n *Node) raftConfig() *raft.Config {
@@ -229,7 +265,7 @@ func (n *Node) raftConfig() *raft.Config {
 func (n *Node) start() {
 	n.truncator = &truncator{
 		tasks: &n.tasks, o: n.o, dir: n.dir, log: n.log, db: n.db, logStore: n.logStore, raft: n.raft,
-		view: &n.clusterView, memberHealth: &n.memberHealth,
+		view: &n.clusterView, memberHealth: &n.memberHealth, isSuspended: n.fsm.suspended.Load,
 		canInstallOurSnapshots: n.canInstallOurSnapshots, onSnapshot: func() { n.counters.snapshotsTaken.Add(1) },
 	}
 	n.backgroundLoops.Go(func() { n.proposer.Run(n.raft) })
@@ -240,6 +276,7 @@ func (n *Node) start() {
 	n.backgroundLoops.Go(n.bootstrapOrJoin)
 	n.backgroundLoops.Go(n.discoverAddresses)
 	n.backgroundLoops.Go(n.truncator.run)
+	n.backgroundLoops.Go(n.repairer.run)
 	n.backgroundLoops.Go(n.stopWhenEvicted)
 }
 

@@ -157,10 +157,13 @@ func (n *Node) leadershipTransferTargets(id string) ([]raft.Server, error) {
 	if len(targets) == 0 {
 		return nil, fmt.Errorf("%w: no other voter responds and has free disk space", ErrQuorum)
 	}
-	slices.SortStableFunc(targets, func(a, b raft.Server) int {
-		return cmp.Compare(responded[b.ID].AppliedIndex, responded[a.ID].AppliedIndex)
-	})
+	slices.SortStableFunc(targets, func(a, b raft.Server) int { return compareFitnessToLead(responded[a.ID], responded[b.ID]) })
 	return targets, nil
+}
+
+// compareFitnessToLead puts the least damaged members first, and among them the most up to date.
+func compareFitnessToLead(a, b Heartbeat) int {
+	return cmp.Or(cmp.Compare(damageLevelOf(a.Alarms), damageLevelOf(b.Alarms)), cmp.Compare(b.AppliedIndex, a.AppliedIndex))
 }
 
 func (n *Node) membershipError(ctx context.Context, err error) error {

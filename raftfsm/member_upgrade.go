@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -146,15 +147,15 @@ func (n *Node) checkSnapshotReceiver(s raft.Server, term uint64) bool {
 	return false
 }
 
-// snapshotGate is the transport that Raft calls. It withholds snapshots from old members.
+// snapshotGate is the transport that Raft calls. It withholds the snapshots that their receiver would reject.
 type snapshotGate struct {
 	*raftshim.Transport
 	node *Node
 }
 
-// InstallSnapshot sends a snapshot, unless the member is too old to read it. In that case
-// InstallSnapshot blocks, and returns an error once the member is upgraded or removed, or the term
-// ends.
+// InstallSnapshot sends a snapshot, unless it is damaged or the member is too old to read it. In that
+// case InstallSnapshot blocks, and returns an error once that has changed, the member is removed, or
+// the term ends.
 func (t snapshotGate) InstallSnapshot(
 	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
@@ -165,10 +166,16 @@ func (t snapshotGate) InstallSnapshot(
 		if current, ok := n.storedServer(id); ok {
 			s.Address = n.currentAddress(current)
 		}
-		return n.checkSnapshotReceiver(s, req.Term)
+		return n.db.Health().Damage == nil && n.checkSnapshotReceiver(s, req.Term)
 	}
-	if n.allCanInstallOurSnapshots() || n.raftStarted.Load() && receives() {
-		return t.Transport.InstallSnapshot(id, to, req, resp, data)
+	if n.raftStarted.Load() && receives() {
+		err := t.Transport.InstallSnapshot(id, to, req, resp, data)
+		// Raft passes on only the text of the receiver's error. Check records the damage if it is ours.
+		if err != nil && strings.Contains(err.Error(), "damaged record") {
+			_, checkErr := n.db.Check(n.ctx, nil)
+			return errors.Join(err, checkErr)
+		}
+		return err
 	}
 	if stream, ok := data.(io.Closer); ok {
 		_ = stream.Close() // closing ends the read transaction and cannot fail; Raft closes the reader again later

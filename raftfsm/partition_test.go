@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // separated reports whether two addresses are on different sides of a partition.
@@ -193,6 +196,27 @@ func (p memPeers) Verification(ctx context.Context, addr string, id Verification
 		return MemberVerification{}, err
 	}
 	return n.HandleVerification(id), nil
+}
+
+func (p memPeers) Backup(ctx context.Context, addr string, w io.Writer) error {
+	n, err := p.find(ctx, addr)
+	if err != nil {
+		return err
+	}
+	data, err := readBackup(ctx, n)
+	if err == nil {
+		_, err = w.Write(data)
+	}
+	return err
+}
+
+func readBackup(ctx context.Context, n *Node) ([]byte, error) {
+	file, _, _, err := n.Backup(ctx, window.Stale)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return io.ReadAll(file)
 }
 
 // droppingTransport fails the AppendEntries requests for which drop returns true.

@@ -13,6 +13,11 @@ import (
 
 // Peers sends RPCs to other members, outside Raft. The server implements it over its API, and tests
 // implement it in memory. Every method is safe for concurrent use and returns when ctx ends.
+//
+// To repair a damaged state file, a member also needs this optional method. It writes the result of
+// Node.Backup with window.Stale on the member at addr:
+//
+//	Backup(ctx context.Context, addr string, w io.Writer) error
 type Peers interface {
 	Hello(ctx context.Context, addr string, me Hello) (Hello, error)
 	Heartbeat(ctx context.Context, addr string) (Heartbeat, error)
@@ -77,8 +82,8 @@ type Heartbeat struct {
 	// the member is too old to report it.
 	Formats map[string]uint32
 
-	// Alarms are the alarms that the member's HTTP server raises, such as for an expiring
-	// certificate.
+	// Alarms are the alarms that the member raises about itself, such as for a damaged state file or
+	// an expiring certificate.
 	Alarms []Alarm
 
 	// UUID identifies the data directory; it is empty if the member is too old to report it.

@@ -14,6 +14,7 @@
 //     input of the state machine, even for the time.
 //   - An unreadable entry or a failed write stops the process (Options.OnFatal).
 //     Entries are never skipped.
+//   - A damaged state file raises an alarm, and is replaced with a healthy member's copy.
 //   - Shutdown and Kill end every goroutine and connection that Open started.
 //
 // The server validates the content and age of a batch on the leader, before it calls Ingest.
@@ -55,6 +56,7 @@ import (
 //   - membershipChangeSem, held across a change of membership or cluster format. The holder
 //     waits for the state machine, so the state machine must never acquire it. The same
 //     applies to verifyStartSem.
+//   - fsm.replaceSem, held while the state file is replaced.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
 //     storage, commandCache.mu, verifier.mu and goroutinesUsingRaft.mu.
 //   - the lock that logStore holds during a deletion, before divergence.mu and the locks of
@@ -81,6 +83,7 @@ type Node struct {
 	proposer         *proposer.Proposer
 	readIndexBatcher readIndexBatcher
 	truncator        *truncator
+	repairer         *repairer
 
 	// These IDs are constant after Open.
 	id, uuid    string
@@ -105,7 +108,7 @@ type Node struct {
 	// term in which the log clock was last reset; only the proposer's goroutine uses it
 	lastClockResetTerm uint64
 
-	stateChanged broadcast // fires when the leader, the configuration or the applied term changes
+	stateChanged broadcast // fires when the leader, the configuration, the applied term or the file's health changes
 }
 
 // membership is this member's view of its peers and of its own place in the cluster.

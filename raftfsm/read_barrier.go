@@ -59,7 +59,7 @@ func (n *Node) waitFirstEntryOfTerm(ctx context.Context, term uint64) error {
 	for {
 		changed := n.stateChanged.wait()
 		switch _, applied := n.db.Applied(); {
-		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
+		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term || n.fsm.suspended.Load():
 			return n.notLeaderError()
 		case applied == term:
 			return nil
@@ -71,7 +71,8 @@ func (n *Node) waitFirstEntryOfTerm(ctx context.Context, term uint64) error {
 }
 
 // CatchUp waits until the local state is as fresh as the read level requires. Later Stale queries
-// see at least that state, because the applied index never decreases.
+// see at least that state, because the applied index never decreases. At every level, it returns
+// ErrTooStale while the state file is damaged and healthy members can serve instead.
 func (n *Node) CatchUp(ctx context.Context, read window.Read) error {
 	return n.readBarrier(ctx, read, 0)
 }
@@ -81,8 +82,14 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 	if n.closing.Load() {
 		return ErrClosed
 	}
+	if err := n.repairer.withdrawnError(); err != nil {
+		return err
+	}
 	if read == window.Stale {
 		return n.CheckAge(maxStale)
+	}
+	if n.db.Health().Halted {
+		return errStateDamaged
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc

@@ -126,7 +126,7 @@ func (s *sim) verify(rnd *rand.Rand, stop <-chan struct{}) {
 			}
 			var v Verification
 			v, err = n.Verification(context.Background(), id)
-			if v.Verdict == VerdictDiffer || v.Verdict == VerdictDamaged {
+			if v.Verdict == VerdictDiffer || s.hasUnexpectedDamage(v) {
 				s.fail("verification at %d: %s: %+v", v.Index, v.Verdict, v.Members)
 			}
 		}
@@ -313,7 +313,7 @@ func simMayFail(err error) bool {
 			return true
 		}
 	}
-	return false
+	return errors.As(err, new(*storage.DamagedError)) // sim.compare rejects damage that was not injected
 }
 
 // simWriteMayFail is simMayFail for commands and marks.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"hash/fnv"
+	"io"
 	"math/rand/v2"
 	"runtime"
 	"slices"
@@ -353,4 +354,14 @@ func (p simPeers) Join(ctx context.Context, addr string, j Join) (JoinReply, err
 
 func (p simPeers) Verification(ctx context.Context, addr string, id VerificationID) (MemberVerification, error) {
 	return simRoundTrip(ctx, p, addr, func(n *Node) (MemberVerification, error) { return n.HandleVerification(id), nil })
+}
+
+func (p simPeers) Backup(ctx context.Context, addr string, w io.Writer) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // as if the connection were reset
+	defer cancel()
+	data, err := simRoundTrip(ctx, p, addr, func(n *Node) ([]byte, error) { return readBackup(ctx, n) })
+	if err == nil {
+		_, err = w.Write(data)
+	}
+	return err
 }

@@ -51,6 +51,7 @@ const (
 	simSlowDisk  simKind = "slow disk"
 	simStallDisk simKind = "stalled disk"
 	simShortDisk simKind = "short disk"
+	simDamage    simKind = "damage" // a bit flips in the state file
 	simJoin      simKind = "join"
 	simRemove    simKind = "remove" // preceded by a join if the cluster is small
 )
@@ -62,7 +63,7 @@ var (
 	}
 	simMemKinds = []simKind{
 		simCrash, simCrash, simCrashAll, simFlushDie, simFlushDie, simSnapDie, simSnapshot, simTransfer, simTransfer, simStop,
-		simSlowDisk, simStallDisk, simShortDisk, simShortDisk, simJoin, simJoin, simRemove, simRemove,
+		simSlowDisk, simStallDisk, simShortDisk, simShortDisk, simJoin, simJoin, simRemove, simRemove, simDamage, simDamage, simDamage,
 	}
 )
 
@@ -190,6 +191,9 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 		s.remove(m)
 		s.net.sleep(f.last)
 		s.retire(m)
+		return
+	case simDamage:
+		s.damage(f, m)
 		return
 	case simSnapshot:
 		s.snapshot(m)

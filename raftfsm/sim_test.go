@@ -58,7 +58,7 @@ type sim struct {
 	report  func(error)
 
 	faults, installs, deletes atomic.Int64
-	quarantines               atomic.Int64
+	quarantines, repairs      atomic.Int64
 	terms                     sync.Map // set of terms from which entries were applied
 	hashes                    sync.Map // content hash, keyed by log index
 	marked                    sync.Map // counts that simMark was set to
@@ -76,6 +76,8 @@ type simMember struct {
 	id, addr, dir string
 	disk          atomic.Int64 // extra latency of a log append in nanoseconds
 	short         atomic.Bool  // the member is low on disk space
+	isDamaged     atomic.Bool
+	damageCount   atomic.Int32
 	mayBeRemoved  atomic.Bool  // it is joining, or its removal has been requested
 	stopped       atomic.Value // holds a simStopped once the member has stopped itself
 
@@ -181,8 +183,8 @@ func (s *sim) summary() string {
 	}
 	acked, reads := s.history.size()
 	return fmt.Sprintf("trace %016x: %d batches, %d deletes, %d quarantines, %d reads, %d faults, %d installs, %d terms, "+
-		"%d joins; %d messages, %d lost, %d twice", s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
-		s.faults.Load(), s.installs.Load(), terms, s.created-simMinMembers, s.net.sent, s.net.lost, s.net.doubled)
+		"%d repairs, %d joins; %d messages, %d lost, %d twice", s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
+		s.faults.Load(), s.installs.Load(), terms, s.repairs.Load(), s.created-simMinMembers, s.net.sent, s.net.lost, s.net.doubled)
 }
 
 // fail reports the first failure, which ends the run early.
@@ -317,7 +319,7 @@ func (s *sim) compare(m *simMember) {
 	}
 	h, index, err := m.db.Hash(context.Background())
 	if err != nil {
-		if !errors.Is(err, storage.ErrClosed) {
+		if !errors.Is(err, storage.ErrClosed) && !m.isDamaged.Load() {
 			s.fail("hash of %s: %w", m.id, err)
 		}
 		return

@@ -32,6 +32,7 @@ type truncator struct {
 
 	canInstallOurSnapshots func(formats map[string]uint32) bool
 	onSnapshot             func()
+	isSuspended            func() bool // reports whether the state machine still needs the log
 
 	// progress of each other member; only the goroutine of run uses it
 	progressByPeer map[raft.ServerID]*peerProgress
@@ -77,7 +78,7 @@ func (t *truncator) run() {
 				continue
 			}
 		}
-		if !t.isLogTooLong() && !t.hasLaggingPeer() {
+		if t.isSuspended() || !t.isLogTooLong() && !t.hasLaggingPeer() {
 			continue
 		}
 		last = time.Now()

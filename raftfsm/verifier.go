@@ -196,8 +196,9 @@ const (
 
 // verificationFaults records the faults that verifications have found in each member.
 //
-// A member's faults are cleared only when a later verification checks the member again, or when the
-// member has left the cluster. A member that is merely unreachable keeps its faults.
+// A member's faults are cleared when a later verification checks the member again, or when the member
+// has left the cluster. Corruption also ends with a repair. A member that is merely unreachable keeps
+// its faults.
 type verificationFaults struct {
 	mu             sync.Mutex
 	faultsByMember map[string]memberFaults // keyed by member ID
@@ -205,13 +206,45 @@ type verificationFaults struct {
 	lastFinishedID VerificationID
 }
 
-type memberFaults struct{ fileCorrupt, hashDiffers bool }
+type memberFaults struct {
+	fileCorrupt, hashDiffers bool
+	repairedAfter            VerificationID // the corruption that this verification found is gone
+}
+
+func (f *verificationFaults) of(server raft.ServerID) memberFaults {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.faultsByMember[roster.MemberID(server)]
+}
+
+// forgetRepairedMembers asks the members with corrupt files whether they still are damaged.
+func (vf *verifier) forgetRepairedMembers(id VerificationID) {
+	for _, s := range vf.view.currentServers() {
+		if faults := vf.faults.of(s.ID); faults.fileCorrupt && vf.isIntact(s) {
+			vf.faults.mu.Lock()
+			vf.faults.faultsByMember[roster.MemberID(s.ID)] = memberFaults{hashDiffers: faults.hashDiffers, repairedAfter: id}
+			vf.faults.mu.Unlock()
+		}
+	}
+}
+
+// isIntact reports whether a member is known to be undamaged. Older versions do not report damage.
+func (vf *verifier) isIntact(s raft.Server) bool {
+	if s.ID == vf.view.localID {
+		return vf.db.Health().Damage == nil
+	}
+	ctx, cancel := context.WithTimeout(vf.ctx, peerTimeout)
+	defer cancel()
+	h, err := vf.view.fetchHeartbeat(ctx, s)
+	return err == nil && storage.ClusterFormat(h.Formats[clusterFormatKey]) >= storage.ClusterFormat7 && damageLevelOf(h.Alarms) == intact
+}
 
 // watchVerifications fetches the members' results of the latest verification, unless they are
 // already final. Alarms are thus raised even if no client waits for the results. Followers fetch
 // the results too, because a faulty member may be down by the time a follower becomes the leader.
 func (vf *verifier) watchVerifications() {
 	id, _, ok := vf.latestResult()
+	defer vf.forgetRepairedMembers(id)
 	if !ok || vf.faults.isVerificationFinished(id) {
 		return
 	}
@@ -239,22 +272,27 @@ func (f *verificationFaults) recordResults(v *Verification) {
 	defer f.mu.Unlock()
 	running := v.Verdict == VerdictRunning
 	final := !running
+	// Damage can change a hash, so compare only the members whose files have passed the check.
+	sound := Verification{Index: v.Index, Members: slices.Clone(v.Members)}
 	hashes := 0
-	for _, m := range v.Members {
-		if m.Phase == PhaseDone && m.Hash != "" {
+	for i, m := range v.Members {
+		if m.Phase != PhaseDone || len(m.Damaged) > 0 {
+			sound.Members[i].Hash = ""
+		} else if m.Hash != "" {
 			hashes++
 		}
 	}
+	sound.computeVerdict()
 	compared := hashes > 1 || len(v.Members) == 1
 	next := make(map[string]memberFaults, len(v.Members))
-	for _, m := range v.Members {
+	for _, m := range sound.Members {
 		faults := f.faultsByMember[m.ID]
 		// Clear a member's faults only when all members have finished. Until then, another member
 		// may still report a different hash.
 		if m.Phase == PhaseDone && !running {
-			faults = memberFaults{hashDiffers: faults.hashDiffers && !compared}
+			faults.fileCorrupt, faults.hashDiffers = false, faults.hashDiffers && (!compared || len(m.Damaged) > 0)
 		}
-		faults.fileCorrupt = faults.fileCorrupt || len(m.Damaged) > 0
+		faults.fileCorrupt = faults.fileCorrupt || len(m.Damaged) > 0 && faults.repairedAfter != v.ID
 		faults.hashDiffers = faults.hashDiffers || m.Differs
 		next[m.ID] = faults
 		final = final && m.Phase != PhaseSilent
@@ -279,16 +317,4 @@ func (f *verificationFaults) alarmNames() []string {
 		}
 	}
 	return slices.Sorted(maps.Keys(raised))
-}
-
-// activeAlarms returns the names of the alarms that verifications have raised. A leader returns the
-// alarms for all members. A follower returns an alarm only if its own state file is corrupt.
-func (vf *verifier) activeAlarms(leads bool) []string {
-	if leads {
-		return vf.faults.alarmNames()
-	}
-	if _, found, ok := vf.latestResult(); ok && len(found.Damaged) > 0 {
-		return []string{alarmDamaged}
-	}
-	return nil
 }

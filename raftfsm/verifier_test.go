@@ -326,7 +326,7 @@ func TestVerify_MemberAboutToBeginIsNotSkipped(t *testing.T) {
 	})
 }
 
-// damageFollower restarts a follower with a corrupt block and returns it.
+// damageFollower restarts a follower with a corrupt block and returns it. The follower cannot repair itself.
 func (c *testCluster) damageFollower() *testMember {
 	c.t.Helper()
 	for seq := range uint64(10) {
@@ -341,7 +341,7 @@ func (c *testCluster) damageFollower() *testMember {
 	})
 	bad.stop()
 	flipRows(c.t, bad, "nodes/10s", "catalogue/series")
-	bad.start()
+	bad.start(func(o *Options) { o.Peers = struct{ Peers }{o.Peers} })
 	c.ready()
 	return bad
 }
@@ -379,19 +379,36 @@ func TestVerifyAlarm_SurvivesLeaderChange(t *testing.T) {
 	})
 }
 
+func TestVerifyAlarm_EndsWithTheRepair(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		bad := c.damageFollower()
+		c.runVerify()
+		c.wantDamageAlarm(true)
+		bad.stop()
+		bad.start()
+		c.wantDamageAlarm(false)
+		bad.stop()
+		if err := c.leader().running().Transfer(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		c.wantDamageAlarm(false)
+	})
+}
+
 func TestVerifyFaults_ClearedOnlyByCheckOrRemoval(t *testing.T) {
 	var faults verificationFaults
 	f := func(id byte, verdict Verdict, m MemberVerification, wantFinal bool, want ...string) {
 		t.Helper()
-		faults.recordResults(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: []MemberVerification{m}})
+		members := []MemberVerification{{ID: "a", Phase: PhaseDone, Hash: "x"}, {ID: "b", Phase: PhaseDone, Hash: "x"}, m}
+		faults.recordResults(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: members})
 		if got, final := faults.alarmNames(), faults.isVerificationFinished(VerificationID{id}); !slices.Equal(got, want) || final != wantFinal {
 			t.Errorf("verification %d, member %s %s: alarms %v, final %v; want %v, %v", id, m.ID, m.Phase, got, final, want, wantFinal)
 		}
 	}
 	in := func(phase Phase) MemberVerification { return MemberVerification{ID: "c", Phase: phase} }
 	for alarm, faulty := range map[string]MemberVerification{
-		alarmDamaged: {ID: "c", Phase: PhaseDone, Damaged: make([]Damage, 1)},
-		alarmDiffer:  {ID: "c", Phase: PhaseDone, Differs: true},
+		alarmDamaged: {ID: "c", Phase: PhaseDone, Hash: "y", Damaged: make([]Damage, 1)},
+		alarmDiffer:  {ID: "c", Phase: PhaseDone, Hash: "y"},
 	} {
 		f(1, VerdictRunning, faulty, false, alarm)
 		f(1, VerdictIncomplete, in(PhaseSilent), false, alarm)

@@ -81,7 +81,7 @@ func (n *Node) Admits() error {
 	switch {
 	case n.closing.Load():
 		return ErrClosed
-	case !n.IsLeader() || !n.isInitialised():
+	case !n.IsLeader() || !n.isInitialised() || n.fsm.suspended.Load():
 		return n.notLeaderError()
 	case full != nil:
 		return full
@@ -105,7 +105,7 @@ func (n *Node) checkCanPropose(kind byte) error {
 	switch {
 	case n.closing.Load():
 		return ErrClosed
-	case n.raft.State() != raft.Leader || !n.isInitialised():
+	case n.raft.State() != raft.Leader || !n.isInitialised() || n.fsm.suspended.Load():
 		return n.notLeaderError()
 	}
 	return n.checkEntryKindAllowed(kind)
@@ -160,10 +160,10 @@ func (n *Node) nextEntryClockMs() int64 {
 }
 
 // newClusterSettings returns the cluster's ID and settings for the Init entry, the first command of
-// a new cluster. It returns nil if the state is already initialised. A leader that restarts before
-// the commit proposes another Init entry; storage uses the first one in the log.
+// a new cluster. It returns nil if the state is already initialised or unreadable. A leader that
+// restarts before the commit proposes another Init entry; storage uses the first one in the log.
 func (n *Node) newClusterSettings() *storage.Cluster {
-	if n.isInitialised() {
+	if n.fsm.suspended.Load() || n.isInitialised() {
 		return nil
 	}
 	return &storage.Cluster{ID: roster.RandomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.highestSupportedClusterFormat()}

@@ -41,7 +41,8 @@ Alarms:
   clock_skew       a member's clock is more than a minute from the median
   clock_held       the log clock has jumped and expiry is suspended; see "dmt clock"
   members_differ   members have different log entries or values
-  damaged_records  "dmt verify" found corrupt records
+  damaged_records  a member's state file is damaged; the text says whether it is being repaired
+  halted           such damage keeps the member from applying log entries
   acknowledged_missing
                    acknowledged batches have been lost
   old_member       a member is too old to read the format that the others would write

@@ -84,7 +84,7 @@ const (
 
 	ReasonClientTooOld = "client_too_old" // the client cannot decode the response (status unimplemented)
 
-	ReasonDamagedRecord = "damaged_record" // a stored record is corrupt; sent with the code data_loss
+	ReasonDamagedRecord = "damaged_record" // a stored record is corrupt; data_loss for a read, unavailable for a write
 
 	// The following error reasons mean that access is denied. ReasonNeedsTLS,
 	// ReasonNeedsCredentials and ReasonBadToken have the RPC status code unauthenticated. The

@@ -57,6 +57,12 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 	}
 	res.Members = leaderStatus.Msg.GetMembers()
 	res.Alarms, res.AlarmDetails = leaderStatus.Msg.GetAlarms(), leaderStatus.Msg.GetAlarmDetails()
+	// The leader learns of this member's damage only with its next health check.
+	for _, a := range alarmsToProto(s.raftNode.HandleHeartbeat().Alarms) {
+		if !slices.Contains(res.Alarms, a.GetAlarm()) {
+			res.Alarms, res.AlarmDetails = append(res.Alarms, a.GetAlarm()), append(res.AlarmDetails, a)
+		}
+	}
 	res.FailuresTolerated = leaderStatus.Msg.FailuresTolerated
 	res.HeldBack = leaderStatus.Msg.GetHeldBack()
 	res.LogHolds = leaderStatus.Msg.GetLogHolds()
@@ -108,7 +114,7 @@ func (s *Server) nodeStatus() raftfsm.Status {
 // stateForScrape returns the state that /metrics exports.
 func (s *Server) stateForScrape() *metrics.State {
 	st := &metrics.State{
-		Status: s.nodeStatus(), Stats: s.raftNode.Stats(), Version: s.version,
+		Status: s.nodeStatus(), Stats: s.raftNode.Stats(), VerifiedAt: s.raftNode.Store().Health().VerifiedAt, Version: s.version,
 		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()), MetricStreams: s.raftNode.Store().LiveStreams(),
 		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()), LosingNames: len(s.senders.ContinuingLoss(context.Background())),
 	}

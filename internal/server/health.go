@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/grpchealth"
 
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // serveHealthz is the liveness check. It responds with 200 while the member works, and with 503
@@ -20,8 +21,8 @@ func (s *Server) serveHealthz(w http.ResponseWriter, _ *http.Request) {
 }
 
 // serveReadyz is the readiness check. It responds with 200 if the member belongs to a cluster with
-// a leader, has the current tokens, and is not shutting down. With ?noleader it does not require a
-// leader, which suits rolling restarts.
+// a leader, has the current tokens, and is neither awaiting a repair nor shutting down. With
+// ?noleader it does not require a leader, which suits rolling restarts.
 func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	writeHealthResponse(w, s.checkReady(!r.URL.Query().Has("noleader")))
 }
@@ -44,6 +45,10 @@ func (s *Server) checkReady(requireLeader bool) error {
 	}
 	if s.shuttingDown.Load() {
 		return errors.New("member is shutting down")
+	}
+	// At the level stale, CatchUp does not wait, and fails if the member leaves reads to healthier ones.
+	if h := s.raftNode.Store().Health(); h.Halted || h.Damage != nil && s.raftNode.CatchUp(s.shutdownCtx, window.Stale) != nil {
+		return errors.New("state file is damaged and awaits repair")
 	}
 	if _, formed := s.raftNode.Store().Cluster(); !formed {
 		return errors.New("not a member of a cluster yet")

@@ -122,7 +122,7 @@ func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOpti
 		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 	}
 	for _, rt := range tracker {
-		if rt.AtLeader {
+		if rt.AtLeader || rt.Pattern == dmtv1connect.TrackerBackupProcedure { // a repair fetches a backup
 			routes = append(routes, route.Route{
 				Pattern: api.MemberPrefix + rt.Pattern, Permission: route.Member, Kind: rt.Kind, Handler: http.StripPrefix(api.MemberPrefix, rt.Handler),
 			})

@@ -26,6 +26,7 @@ type State struct {
 	Stats             raftfsm.Stats
 	Version           string
 	CertificateExpiry time.Time // zero if TLS is not configured
+	VerifiedAt        time.Time // last successful verification of the state file; zero before the first
 	TokenExpiry       time.Time // earliest expiry of any token; zero if no token expires
 	Connections       listener.Stats
 	Limits            []*dmtv1.Limit
@@ -144,6 +145,10 @@ func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string,
 	counter("dmt_store_rows_expired_total", "Expired rows that were dropped.", func(s *State) float64 { return float64(s.Stats.Storage.RowsDropped) })
 	gauge("dmt_store_totals", "Totals (pre-aggregated metrics) that this member maintains.", func(s *State) float64 { return float64(s.Stats.Storage.Totals) })
 	gauge("dmt_store_unbuilt_totals", "Names, and labels of names, whose totals are still being built. Queries that need them are slower.", func(s *State) float64 { return float64(s.Stats.Storage.UnbuiltTotals) })
+	gauge("dmt_store_last_verified_timestamp_seconds", "When the state file last passed a verification; 0 before the first since the start.",
+		func(s *State) float64 { return float64(max(0, s.VerifiedAt.Unix())) })
+	counter("dmt_store_repairs_total", "Times that a damaged state file was replaced with another member's copy.",
+		func(s *State) float64 { return float64(s.Stats.Repairs) })
 	counter("dmt_store_compactions_total", "Times that the state file was rewritten without its free space.", func(s *State) float64 { return float64(s.Stats.Storage.Compactions) })
 }
 

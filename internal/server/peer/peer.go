@@ -3,10 +3,12 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -19,6 +21,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Pool holds the RPC clients for other members. All clients share one HTTP/1.1 transport, which
@@ -230,6 +233,32 @@ func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.Veri
 		return none, fmt.Errorf("get verification result from %s: %w", address, err)
 	}
 	return verificationFromProto(res.Msg), nil
+}
+
+// Backup implements the optional method of raftfsm.Peers.
+func (p *Pool) Backup(ctx context.Context, address string, w io.Writer) error {
+	c, _, err := p.prepareCall(ctx, address)
+	if err != nil {
+		return err
+	}
+	if err = receiveBackup(ctx, c.Tracker, w); connect.CodeOf(err) == connect.CodeUnimplemented {
+		// Earlier releases have only the public route. It admits members that have credentials.
+		public := dmtv1connect.NewTrackerClient(p.httpClient, "http://"+address, connect.WithReadMaxBytes(api.MaxRequestBytes))
+		return receiveBackup(ctx, public, w)
+	}
+	return err
+}
+
+// receiveBackup copies a backup to w. It ignores the checksum, because the caller verifies the file.
+func receiveBackup(ctx context.Context, tracker dmtv1connect.TrackerClient, w io.Writer) error {
+	stream, err := tracker.Backup(ctx, connect.NewRequest(&dmtv1.BackupRequest{Read: window.Stale.String()}))
+	if err != nil {
+		return err
+	}
+	for err == nil && stream.Receive() {
+		_, err = w.Write(stream.Msg().GetData())
+	}
+	return cmp.Or(err, stream.Err(), stream.Close())
 }
 
 // Senders returns rows of a member's table of outcomes.

@@ -15,6 +15,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -25,6 +26,9 @@ type Mapper struct {
 	Log *slog.Logger // receives unexpected errors
 	// Leader returns the current leader, which is named in errors with the code Unavailable.
 	Leader func() (id, address string)
+	// ForWrites reports a damaged state file as temporary. The leader is about to be replaced, and
+	// senders drop their data after a permanent error.
+	ForWrites bool
 }
 
 // Message returns the text of err without package prefixes, which mean nothing to
@@ -87,6 +91,8 @@ func (m *Mapper) Map(err error) error {
 		return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "batches", ""), "%s", Message(err))
 	case errors.Is(err, raftfsm.ErrTooStale):
 		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonTooStale, "max_staleness", ""), "%s", Message(err))
+	case m.ForWrites && (errors.As(err, &corrupt) || errors.Is(err, fileops.ErrPages)):
+		return fail(connect.CodeUnavailable, api.ReasonDamagedRecord, api.ShortRetryMs)
 	case errors.As(err, &corrupt):
 		return api.Error(connect.CodeDataLoss, api.Detail(api.ReasonDamagedRecord, corrupt.Table+"/"+corrupt.Key, ""), "%s", Message(err))
 	}

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -37,6 +39,18 @@ type memberFile struct {
 	// snapshot install. For any other applied index, a shorter log counts as data loss at startup.
 	// LogEnds is nil in the file of an older version, which disables that check.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
+
+	LogBase *logBase    `json:"log_base,omitempty"`
+	Repairs []time.Time `json:"repairs,omitempty"` // times of the latest repairs of the state file
+}
+
+// logBase repeats the facts about a flushed state that Raft needs to continue with the log. A member
+// can thus vote while its state file is unreadable.
+type logBase struct {
+	Index              uint64 `json:"index"`
+	Term               uint64 `json:"term"`
+	Configuration      []byte `json:"configuration"`
+	ConfigurationIndex uint64 `json:"configuration_index"`
 }
 
 // ServerID returns the member's ID in Raft, "id@uuid".
@@ -51,7 +65,7 @@ func loadOrCreateMemberFile(dir, id string) (memberFile, error) {
 		if id == "" {
 			id = "m-" + roster.RandomHex(4)
 		}
-		m := memberFile{Identity{ID: id, UUID: roster.RandomHex(16)}, []uint64{0}}
+		m := memberFile{Identity: Identity{ID: id, UUID: roster.RandomHex(16)}, LogEnds: []uint64{0}}
 		return m, m.save(dir)
 	}
 	if err != nil {
@@ -134,6 +148,34 @@ func (f *MemberFile) BindToCluster(cluster, history string) error {
 	return f.update(func(m *memberFile) { m.ClusterID, m.History = cluster, history })
 }
 
+// SetLogBase records a flushed state. Call it before the entries up to that state leave the log.
+func (f *MemberFile) SetLogBase(s storage.FlushedState) error {
+	return f.update(func(m *memberFile) {
+		if s.Index > 0 && (m.LogBase == nil || m.LogBase.Index < s.Index) {
+			m.LogBase = &logBase{s.Index, s.Term, s.Configuration, s.ConfigurationIndex}
+		}
+	})
+}
+
+// LogBase returns the indexes, term and configuration of the latest state passed to SetLogBase.
+func (f *MemberFile) LogBase() storage.FlushedState {
+	b := cmp.Or(f.content.Load().LogBase, new(logBase))
+	return storage.FlushedState{Index: b.Index, Term: b.Term, Configuration: b.Configuration, ConfigurationIndex: b.ConfigurationIndex}
+}
+
+// RecordRepair records the time of a repair, and forgets all but the last keep repairs.
+func (f *MemberFile) RecordRepair(at time.Time, keep int) error {
+	return f.update(func(m *memberFile) {
+		all := append(slices.Clone(m.Repairs), at.UTC())
+		m.Repairs = all[max(0, len(all)-keep):]
+	})
+}
+
+// RepairsSince counts the recorded repairs from t on.
+func (f *MemberFile) RepairsSince(t time.Time) int {
+	return len(slices.DeleteFunc(slices.Clone(f.content.Load().Repairs), t.After))
+}
+
 // update changes member.json, unless change has no effect.
 func (f *MemberFile) update(change func(*memberFile)) error {
 	f.saveMu.Lock()
@@ -141,7 +183,8 @@ func (f *MemberFile) update(change func(*memberFile)) error {
 	old := f.content.Load()
 	m := *old
 	change(&m)
-	if m.Identity == old.Identity && (m.LogEnds == nil) == (old.LogEnds == nil) && slices.Equal(m.LogEnds, old.LogEnds) {
+	if m.Identity == old.Identity && (m.LogEnds == nil) == (old.LogEnds == nil) && slices.Equal(m.LogEnds, old.LogEnds) &&
+		m.LogBase == old.LogBase && slices.Equal(m.Repairs, old.Repairs) {
 		return nil
 	}
 	if err := m.save(f.dir); err != nil {

@@ -31,6 +31,10 @@ type Hooks struct {
 	Migrate func(path string, sizeBytes int64) error
 	// RequestTick asks the leader to commit an entry without data. It does not block.
 	RequestTick func()
+	// FlushedState describes the state file, even if it is unreadable.
+	FlushedState func() storage.FlushedState
+	// DeliveredIndex returns the last index that Raft has passed to the state machine, applied or not.
+	DeliveredIndex func() uint64
 }
 
 // Store implements raft.SnapshotStore without copying the database. The state file is the
@@ -78,10 +82,10 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64,
 	}}, nil
 }
 
-// List returns the state file as the only snapshot, or nothing while it is empty or closed.
+// List returns the state file as the only snapshot, or nothing while it is empty.
 func (s *Store) List() ([]*raft.SnapshotMeta, error) {
-	state, ok := s.db.FlushedState()
-	if !ok {
+	state := s.hooks.FlushedState()
+	if state.Index == 0 {
 		return nil, nil
 	}
 	meta, err := stateFileSnapshotMeta(state, s.db.SizeBytes())
@@ -117,7 +121,7 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		// Reject a snapshot that is older than the state. Raft would roll back to its index, and
 		// crash if the following entries are already truncated. Raft calls Open between applies, so
 		// this check cannot race with an apply.
-		if applied, _ := s.db.Applied(); r.meta.Index < applied {
+		if applied := s.hooks.DeliveredIndex(); r.meta.Index < applied {
 			r.discard()
 			return nil, nil, fmt.Errorf("raftfsm: received snapshot at %d is stale: the state is at %d already", r.meta.Index, applied)
 		}

@@ -32,6 +32,8 @@ func newStore(t *testing.T, index uint64) *Store {
 	}
 	advance(index, 1, configuration)
 	s, err := NewStore(dir, db, Hooks{
+		FlushedState:        func() storage.FlushedState { s, _ := db.FlushedState(); return s },
+		DeliveredIndex:      func() uint64 { i, _ := db.Applied(); return i },
 		AdvanceAppliedIndex: advance,
 		Migrate:             func(string, int64) error { return nil },
 		RequestTick:         func() { index++; advance(index, 1, configuration) },
