@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+	berrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
@@ -42,8 +43,10 @@ const (
 	damagedSuffix = ".damaged" // the last damaged state file that was replaced
 )
 
+// isDamage reports whether an error means corruption, given that the file was a valid state file.
 func isDamage(err error) bool {
-	return errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
+	return errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages) || errors.Is(err, errNoMetaTable) ||
+		errors.Is(err, berrors.ErrIncompatibleValue) // a table has become a value, or the reverse
 }
 
 // healthMonitor collects the findings of readers, flushes and verifications. Each finding names its
@@ -202,7 +205,7 @@ func (db *DB) verify(ctx context.Context, progress func(uint64), pace func(*bolt
 		return Report{}, err
 	}
 	if len(v.Damaged) > 0 {
-		db.health.recordDamage(file, v.Damaged[0], false)
+		db.health.recordDamage(file, v.Damaged[0], errors.Is(v.Damaged[0], boltfile.ErrAllocation))
 		return v.Report, nil
 	}
 	db.health.update(file, func(h *Health) {

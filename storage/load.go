@@ -32,7 +32,7 @@ func loadFile(g *boltfile.File) (*loadedFile, error) {
 	l, empty := new(loadedFile), false
 	err := g.Read(func(tx *bbolt.Tx) error {
 		name, _ := tx.Cursor().First()
-		empty = name == nil
+		empty = name == nil && tx.ID() <= 1 // after a commit, a file without tables is damaged
 		return nil
 	})
 	if empty {
@@ -61,10 +61,12 @@ func createTables(tx *bbolt.Tx) error {
 	return w.Err
 }
 
+var errNoMetaTable = errors.New("not a state file: it has no meta table")
+
 // read loads everything except the sketch rows.
 func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(rows.TableMeta)) == nil {
-		return errors.New("not a state file: it has no meta table")
+		return errNoMetaTable
 	}
 	_, err := readFormat(tx) // check the format first: a newer one may change any other record
 	if err != nil {

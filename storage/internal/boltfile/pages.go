@@ -119,6 +119,13 @@ func checkTableList(tx *bbolt.Tx, r io.ReaderAt) error {
 	return c.checkTree(root, 0, nil, nil, false)
 }
 
+// ErrAllocation marks page errors that could make bbolt reuse pages that still hold data.
+var ErrAllocation = errors.New("a write could destroy further data")
+
+func allocationError(id uint64, format string, args ...any) error {
+	return fmt.Errorf("%w; %w", pageError(id, format, args...), ErrAllocation)
+}
+
 func pageError(id uint64, format string, args ...any) error {
 	return fmt.Errorf("%w: page %d: %s", fileops.ErrPages, id, fmt.Sprintf(format, args...))
 }
@@ -127,7 +134,7 @@ func pageError(id uint64, format string, args ...any) error {
 func (c *pageChecker) markUsed(id, n uint64) error {
 	for ; n > 0; id, n = id+1, n-1 {
 		if c.usedPageBitmap[id/64]&(1<<(id%64)) != 0 {
-			return pageError(id, "is used twice")
+			return allocationError(id, "is used twice")
 		}
 		c.usedPageBitmap[id/64] |= 1 << (id % 64)
 	}
@@ -149,11 +156,11 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 		return nil, pageError(id, "%v", err)
 	}
 	if got := nativeEndian.Uint64(p); got != id {
-		return nil, pageError(id, "header has page id %d", got)
+		return nil, allocationError(id, "header has page id %d", got)
 	}
 	more := uint64(nativeEndian.Uint32(p[12:]))
 	if more >= c.pageCount-id {
-		return nil, pageError(id, "has %d overflow pages, but only %d pages follow", more, c.pageCount-id-1)
+		return nil, allocationError(id, "has %d overflow pages, but only %d follow", more, c.pageCount-id-1)
 	}
 	if err := c.markUsed(id, 1+more); err != nil {
 		return nil, err
@@ -342,7 +349,7 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 	for ; n > 0; n, ids = n-1, ids[8:] {
 		free := nativeEndian.Uint64(ids)
 		if free < firstDataPage || free >= c.pageCount {
-			return pageError(id, "free page %d is out of range: the file has %d pages", free, c.pageCount)
+			return allocationError(id, "free page %d is out of range: the file has %d pages", free, c.pageCount)
 		}
 		if err := c.markUsed(free, 1); err != nil {
 			return err

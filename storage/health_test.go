@@ -1,0 +1,164 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+)
+
+func monitored(t testing.TB) Options {
+	o := manualFlush(t)
+	o.OnHealthChange = func() {}
+	return o
+}
+
+func entryOfManyNodes(index uint64) *Entry {
+	var deltas []Delta
+	for n := range int64(400) {
+		deltas = append(deltas, newDelta(fmt.Sprint("m", n%3), fmt.Sprint("node-", n), n%5*10, n, n*n, n*n*n))
+	}
+	return batches(index, 1000, batch(0, index-1, 0, deltas...))
+}
+
+func newDBOfManyNodes(t *testing.T) *DB {
+	db := newDB(t)
+	for index := range uint64(3) {
+		mustApply(t, db, entryOfManyNodes(2+index))
+		mustFlush(t, db)
+	}
+	return db
+}
+
+// Page headers and element tables have no checksums, so bbolt fails on them in many ways.
+func TestHealth_AnyFlippedBitIsHarmlessOrRepairable(t *testing.T) {
+	source := newDBOfManyNodes(t)
+	image, err := os.ReadFile(streamTo(t, source))
+	if err != nil {
+		t.Fatal(err)
+	}
+	mustApply(t, source, entryOfManyNodes(5))
+	mustFlush(t, source)
+	want, good, dir := hashOf(t, source), streamTo(t, source), testenv.MemoryDir(t)
+	rnd, found := rand.New(rand.NewPCG(1, 1)), 0
+	for range 150 {
+		at, bit := rnd.IntN(len(image)/boltfile.PageSize)*boltfile.PageSize+rnd.IntN(16<<rnd.IntN(7)), byte(1)<<rnd.IntN(8)
+		synctest.Test(t, func(t *testing.T) {
+			path, flipped := filepath.Join(dir, "state.db"), slices.Clone(image)
+			flipped[at] ^= bit
+			if err := os.WriteFile(path, flipped, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			db := mustOpen(t, path, monitored(t))
+			synctest.Wait()
+			_, err := db.Apply(entryOfManyNodes(5))
+			if err = errors.Join(err, db.Flush(ctx)); err != nil && !db.Health().Halted {
+				t.Fatalf("byte %d ^ %d: write = %v, but the DB has not halted", at, bit, err)
+			}
+			if db.Health().Damage != nil {
+				found++
+				copyFile(t, good, path+".copy")
+				if err := errors.Join(db.CoveredBy(path+".copy"), db.Replace(path+".copy"), db.Health().Damage); err != nil {
+					t.Fatalf("byte %d ^ %d: repair = %v", at, bit, err)
+				}
+			}
+			if hashOf(t, db) != want {
+				t.Fatalf("byte %d ^ %d: wrong content", at, bit)
+			}
+		})
+	}
+	if found < 20 {
+		t.Errorf("only %d flips were found; the test misses the used pages", found)
+	}
+}
+
+func TestHealth_DamageSurvivesARestartAndEndsWithASoundFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		source := newDBOfManyNodes(t)
+		path := streamTo(t, newDBOfManyNodes(t))
+		editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 0}, nil)
+		foundAt := time.Now()
+		for range 2 {
+			db := mustOpen(t, path, monitored(t))
+			time.Sleep(time.Hour)
+			if h := db.Health(); h.Damage == nil || h.Unconfirmed || h.Halted || !h.FoundAt.Equal(foundAt) || !h.VerifiedAt.IsZero() {
+				t.Errorf("Health = %+v, want confirmed damage from %v", h, foundAt)
+			}
+			if err := db.Compact(ctx); !isDamage(err) {
+				t.Errorf("Compact = %v, want the damage", err)
+			}
+			if err := db.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := os.Rename(streamTo(t, source), path); err != nil {
+			t.Fatal(err)
+		}
+		db := mustOpen(t, path, monitored(t))
+		time.Sleep(10 * time.Minute)
+		if h := db.Health(); h.Damage != nil || time.Since(h.VerifiedAt) > verifyPause {
+			t.Errorf("Health = %+v, want a recent verification", h)
+		}
+		if _, err := os.Stat(path + alarmSuffix); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("Stat of the alarm file = %v, want none", err)
+		}
+	})
+}
+
+func TestHealth_IgnoresReadersOfAReplacedFile(t *testing.T) {
+	source := newDBOfManyNodes(t)
+	path := streamTo(t, newDBOfManyNodes(t))
+	editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 0}, nil)
+	db := mustOpen(t, path, monitored(t))
+	pin, err := db.Pin(ctx)
+	if err = errors.Join(err, db.Replace(streamTo(t, source))); err != nil {
+		t.Fatal(err)
+	}
+	defer pin.Close()
+	if _, _, err := pin.Hash(ctx, nil); !isDamage(err) || db.Health().Damage != nil {
+		t.Errorf("Hash of the old file = %v, Damage = %v; want damage only in the old file", err, db.Health().Damage)
+	}
+}
+
+func TestVerifyPacer_RestsUnlessPagesArePinned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := mustOpen(t, streamTo(t, newDBOfManyNodes(t)), manualFlush(t))
+		if db.file.IsHinderedByReaders() {
+			t.Skip("this system reserves no address space, so verifications never rest")
+		}
+		f := func(wantElapsed time.Duration) {
+			t.Helper()
+			began := time.Now()
+			p := verifyPacer{stepStart: began}
+			for range 100 {
+				time.Sleep(10 * time.Millisecond)
+				if err := p.pace(db.file); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := time.Since(began); got != wantElapsed || got+p.restOwed != 50*time.Second {
+				t.Errorf("1 s of work took %v, with %v of rest to follow; want %v, and 50 s in all", got, p.restOwed, wantElapsed)
+			}
+		}
+		f(50*time.Second - verifyRestFactor*verifyBurst)
+		if err := db.file.View(func(*bbolt.Tx) error {
+			mustApply(t, db, entryOfManyNodes(5))
+			mustFlush(t, db)
+			f(time.Second)
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
