@@ -31,6 +31,18 @@ func (n *Node) lockMembershipChanges(ctx context.Context) (unlock func(), err er
 	return func() { <-n.membershipChangeSem }, nil
 }
 
+// withMembershipLock runs a background change of membership, within readDeadline.
+func (n *Node) withMembershipLock(change func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
+	defer cancel()
+	unlock, err := n.lockMembershipChanges(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return change(ctx)
+}
+
 // changeMembership commits one change of membership.
 func (n *Node) changeMembership(ctx context.Context, start func() raft.Future) error {
 	err := n.awaitFuture(ctx, start)
@@ -285,20 +297,15 @@ func (n *Node) promoteNonvoter(commit uint64) error {
 	if !slices.ContainsFunc(n.currentServers(), isCaughtUp) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
-	defer cancel()
 	// Choose the member under the lock, because AddVoter would undo a concurrent removal.
-	unlock, err := n.lockMembershipChanges(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	servers := n.currentServers()
-	i := slices.IndexFunc(servers, isCaughtUp)
-	if i < 0 {
-		return nil
-	}
-	return n.changeMembership(ctx, func() raft.Future { return n.raft.AddVoter(servers[i].ID, servers[i].Address, 0, peerTimeout) })
+	return n.withMembershipLock(func(ctx context.Context) error {
+		servers := n.currentServers()
+		i := slices.IndexFunc(servers, isCaughtUp)
+		if i < 0 {
+			return nil
+		}
+		return n.changeMembership(ctx, func() raft.Future { return n.raft.AddVoter(servers[i].ID, servers[i].Address, 0, peerTimeout) })
+	})
 }
 
 func (n *Node) isAwaitingPromotion(s raft.Server) bool {
@@ -312,21 +319,16 @@ func (n *Node) commitAddresses() error {
 	if !slices.ContainsFunc(n.storedServers(), moved) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
-	defer cancel()
-	unlock, err := n.lockMembershipChanges(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	for _, s := range n.storedServers() {
-		if moved(s) {
-			if err := n.commitMemberAddress(ctx, s.ID, n.currentAddress(s)); err != nil {
-				return err
+	return n.withMembershipLock(func(ctx context.Context) error {
+		for _, s := range n.storedServers() {
+			if moved(s) {
+				if err := n.commitMemberAddress(ctx, s.ID, n.currentAddress(s)); err != nil {
+					return err
+				}
 			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // commitMemberAddress commits a member's new address. The caller has called lockMembershipChanges.

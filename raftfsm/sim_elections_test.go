@@ -74,7 +74,7 @@ func (s *sim) sleepAbout(rnd *rand.Rand, d time.Duration) {
 	s.net.sleep(d/2 + time.Duration(rnd.Int64N(int64(d))))
 }
 
-// muteLeader leaves the leader with entries that nobody else has, while it hears its successor.
+// muteLeader leaves the leader with unreplicated entries, while it hears its successor.
 func (s *sim) muteLeader(rnd *rand.Rand, leader, _, _ *simMember) {
 	s.net.setConditions(simBusy)
 	s.net.setFilter(func(m simMessage) bool { return m.from != leader.id })
