@@ -87,7 +87,7 @@ func TestHealth_DamageSurvivesARestartAndEndsWithASoundFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source := newDBOfManyNodes(t)
 		path := streamTo(t, newDBOfManyNodes(t))
-		editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 0}, nil)
+		editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 0}, []byte("not a sketch"))
 		foundAt := time.Now()
 		for range 2 {
 			db := mustOpen(t, path, monitored(t))
@@ -119,7 +119,7 @@ func TestHealth_DamageSurvivesARestartAndEndsWithASoundFile(t *testing.T) {
 func TestHealth_IgnoresReadersOfAReplacedFile(t *testing.T) {
 	source := newDBOfManyNodes(t)
 	path := streamTo(t, newDBOfManyNodes(t))
-	editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 0}, nil)
+	editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 0}, []byte("not a sketch"))
 	db := mustOpen(t, path, monitored(t))
 	pin, err := db.Pin(ctx)
 	if err = errors.Join(err, db.Replace(streamTo(t, source))); err != nil {

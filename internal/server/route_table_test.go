@@ -1,9 +1,11 @@
 package server
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -21,7 +23,7 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 		}
 		srv, _ := startSingleMember(t)
 		for _, rt := range srv.routes(Options{}) {
-			if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
+			if got, want := rt.Kind == route.ServerStream, streams[strings.TrimPrefix(rt.Pattern, api.MemberPrefix)]; got != want {
 				t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 			}
 			if rt.Permission == route.Member {
