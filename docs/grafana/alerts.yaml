@@ -55,6 +55,30 @@ groups:
               expression: A
               conditions:
                 - evaluator: {type: gt, params: [0]}
+      - uid: dmt-repair
+        title: A dmt member has repaired a damaged state file
+        condition: B
+        for: 1m
+        noDataState: OK
+        execErrState: Error
+        annotations:
+          summary: "{{ .Labels.instance }} had a damaged file: check its disk and memory."
+        data:
+          - refId: A
+            datasourceUid: prometheus
+            relativeTimeRange: {from: 600, to: 0}
+            model:
+              refId: A
+              instant: true
+              expr: increase(dmt_store_repairs_total[1h])
+          - refId: B
+            datasourceUid: __expr__
+            model:
+              refId: B
+              type: threshold
+              expression: A
+              conditions:
+                - evaluator: {type: gt, params: [0]}
       - uid: dmt-leader
         title: A dmt member has no leader
         condition: B
