@@ -124,7 +124,8 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	cli.DurationVar(f, &a.keepLogForAbsentMember, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")
 	a.limits.Flags(cmd)
-	f.IntVar(&a.maxConnections, "max-connections", 0, "maximum number of open client `connections` (default 8192, or half the open file limit)")
+	f.IntVar(&a.maxConnections, "max-connections", 0,
+		"maximum number of open client `connections` (default 8192, more above 1.25 GiB of memory; at most half the open file limit)")
 	f.IntVar(&a.maxConnectionsPerAddress, "max-connections-per-address", 0, "maximum number of open `connections` from one address (default half of --max-connections)")
 	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "free disk `size` below which this member rejects values, such as 200MiB; auto is the "+
 		"smaller of 1 GiB and a quarter of the volume; 0 is no limit")

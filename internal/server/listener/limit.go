@@ -15,10 +15,12 @@ import (
 )
 
 const (
-	// DefaultMaxConnections is the default limit on client connections. Each takes about 20 KiB of
-	// buffers and stack, or 160 MiB in total. The default never exceeds half of the process's limit
-	// on open files.
-	DefaultMaxConnections = 8192
+	// baseMaxConns is the default limit on client connections of a member with little memory.
+	baseMaxConns = 8192
+
+	// connBytes is the resident memory of an idle connection: its buffers and stack, and the garbage
+	// that the collector allows for them.
+	connBytes = 48 << 10
 
 	// maxMemberConns bounds the member connections that are exempt from the client limits. A member
 	// needs at most 128 connections for requests and a few for Raft. The bound exists because
@@ -44,6 +46,7 @@ type connLimiter struct {
 	clientConnCount int
 	memberConnCount int
 	connsByHost     map[string]*hostConns
+	evictableHosts  hostRanking
 	evictedCount    uint64
 	rejectedCount   uint64
 }
@@ -52,6 +55,43 @@ type connLimiter struct {
 type hostConns struct {
 	openCount int
 	idleConns *list.List // the host's idle connections, as *trackedConn; the longest idle is at the front
+
+	rank        int           // the openCount under which hostRanking lists the host
+	rankElement *list.Element // nil while the host has no idle connection
+}
+
+// hostRanking orders the hosts that have an idle connection by their number of connections. Its cost
+// does not depend on the number of hosts.
+type hostRanking struct {
+	byCount  []*list.List // the *hostConns with each openCount; the longest unchanged is at the front
+	maxCount int          // no list beyond this index has a host
+}
+
+// update must be called after each change to the connections of h.
+func (r *hostRanking) update(h *hostConns) {
+	if h.rankElement != nil {
+		r.byCount[h.rank].Remove(h.rankElement)
+		h.rankElement = nil
+	}
+	if h.idleConns.Len() == 0 {
+		return
+	}
+	for len(r.byCount) <= h.openCount {
+		r.byCount = append(r.byCount, list.New())
+	}
+	h.rank, h.rankElement = h.openCount, r.byCount[h.openCount].PushBack(h)
+	r.maxCount = max(r.maxCount, h.rank)
+}
+
+// busiest returns the host with the most connections, or nil. Among equals it returns the one that
+// has been quiet for longest, which spares connections whose first request is still on its way.
+func (r *hostRanking) busiest() *hostConns {
+	for ; r.maxCount > 0; r.maxCount-- {
+		if first := r.byCount[r.maxCount].Front(); first != nil {
+			return first.Value.(*hostConns)
+		}
+	}
+	return nil
 }
 
 // trackedConn is a connection that a connLimiter counts.
@@ -67,16 +107,20 @@ type trackedConn struct {
 	isAcceptedOverLimit bool // accepted beyond the connection limit, in case it comes from a member
 }
 
-// newConnLimiter returns a limiter with a total and a per-host limit. For both, 0 selects the
-// default and a negative value disables the limit.
+// defaultMaxConns returns the default limit on client connections, given the memory for them and the
+// limit on open files. Either is 0 if it is unknown.
+func defaultMaxConns(memoryBytes int64, maxFiles int) int {
+	limit := max(baseMaxConns, int(memoryBytes/connBytes))
+	if maxFiles > 0 {
+		return min(limit, max(64, maxFiles/2))
+	}
+	return limit
+}
+
+// newConnLimiter returns a limiter with a total and a per-host limit. A negative value disables a
+// limit, and a hostLimit of 0 means half of the total.
 func newConnLimiter(limit, hostLimit int) *connLimiter {
 	const unlimited = 1 << 30
-	if limit == 0 {
-		limit = DefaultMaxConnections
-		if files := maxOpenFiles(); files > 0 {
-			limit = min(limit, max(64, files/2))
-		}
-	}
 	if limit < 0 {
 		limit = unlimited
 	}
@@ -133,7 +177,7 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 		victim = l.evictLongestIdle(h)
 		c.isAcceptedOverLimit = victim == nil
 	} else if l.clientConnCount >= l.maxConns {
-		victim = l.evictLongestIdle(l.busiestHostWithIdleConn())
+		victim = l.evictLongestIdle(l.evictableHosts.busiest())
 		c.isAcceptedOverLimit = victim == nil
 	}
 	if c.isAcceptedOverLimit && !l.canAcceptOverLimit(c.host) {
@@ -148,7 +192,7 @@ func (l *connLimiter) admit(nc net.Conn) *trackedConn {
 	}
 	h.openCount++
 	l.clientConnCount++
-	c.idleListElement = h.idleConns.PushBack(c)
+	l.markIdle(c)
 	l.mu.Unlock()
 	if victim != nil {
 		_ = victim.Conn.Close() // the goroutine that serves the evicted connection exits on its next read
@@ -175,18 +219,6 @@ func (l *connLimiter) evictLongestIdle(h *hostConns) *trackedConn {
 	return c
 }
 
-// busiestHostWithIdleConn returns the host with the most connections, among the hosts that have an
-// idle connection, or nil. The caller holds mu.
-func (l *connLimiter) busiestHostWithIdleConn() *hostConns {
-	var largest *hostConns
-	for _, h := range l.connsByHost {
-		if h.idleConns.Len() > 0 && (largest == nil || h.openCount > largest.openCount) {
-			largest = h
-		}
-	}
-	return largest
-}
-
 // untrack stops counting a connection. The caller holds mu.
 func (l *connLimiter) untrack(c *trackedConn) {
 	if c.isMember {
@@ -197,15 +229,13 @@ func (l *connLimiter) untrack(c *trackedConn) {
 		return
 	}
 	c.countedAsClient = false
-	h := l.connsByHost[c.host]
-	if c.idleListElement != nil {
-		h.idleConns.Remove(c.idleListElement)
-		c.idleListElement = nil
-	}
+	l.markActive(c)
 	l.clientConnCount--
+	h := l.connsByHost[c.host]
 	if h.openCount--; h.openCount == 0 {
 		delete(l.connsByHost, c.host)
 	}
+	l.evictableHosts.update(h)
 }
 
 // Close removes the connection from the limiter's counts and closes it.
@@ -239,15 +269,19 @@ func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
 // markActive removes c from the idle list. The caller holds mu.
 func (l *connLimiter) markActive(c *trackedConn) {
 	if c.idleListElement != nil {
-		l.connsByHost[c.host].idleConns.Remove(c.idleListElement)
+		h := l.connsByHost[c.host]
+		h.idleConns.Remove(c.idleListElement)
 		c.idleListElement = nil
+		l.evictableHosts.update(h)
 	}
 }
 
 // markIdle appends c to the idle list. The caller holds mu.
 func (l *connLimiter) markIdle(c *trackedConn) {
 	if c.countedAsClient && c.idleListElement == nil {
-		c.idleListElement = l.connsByHost[c.host].idleConns.PushBack(c)
+		h := l.connsByHost[c.host]
+		c.idleListElement = h.idleConns.PushBack(c)
+		l.evictableHosts.update(h)
 	}
 }
 

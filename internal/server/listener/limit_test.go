@@ -140,6 +140,18 @@ func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 				if open != s.clientConnCount || members != s.memberConnCount || len(hosts) != len(s.connsByHost) || open > s.maxConns+maxOverflowConns {
 					t.Fatalf("%d open, %d members, %d hosts, want %d, %d, %d", s.clientConnCount, s.memberConnCount, len(s.connsByHost), open, members, len(hosts))
 				}
+				most, got := 0, 0
+				for _, c := range all {
+					if c.idleListElement != nil {
+						most = max(most, hosts[c.host])
+					}
+				}
+				if h := s.evictableHosts.busiest(); h != nil {
+					got = h.openCount
+				}
+				if got != most {
+					t.Fatalf("the next eviction hits a host with %d connections, want %d", got, most)
+				}
 				for host, n := range hosts {
 					if s.connsByHost[host].openCount != n {
 						t.Fatalf("%s has %d, want %d", host, s.connsByHost[host].openCount, n)
@@ -148,4 +160,34 @@ func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 			},
 		})
 	})
+}
+
+func TestConnLimiter_EvictsTheLongestIdleOfEqualHosts(t *testing.T) {
+	s := newConnLimiter(10, 0)
+	regular := s.admit(&fakeConn{from: "10.0.1.1:1"})
+	var conns []*fakeConn
+	for i := range 100 {
+		conns = append(conns, &fakeConn{from: fmt.Sprintf("10.0.0.%d:1", i)})
+		s.admit(conns[i])
+		s.setState(regular, http.StateActive)
+		s.setState(regular, http.StateIdle)
+	}
+	for i, c := range conns {
+		if want := i < 91; c.closed != want {
+			t.Errorf("connection %d is closed: %v, want %v", i, c.closed, want)
+		}
+	}
+}
+
+func TestDefaultMaxConns_FollowsMemoryAndFiles(t *testing.T) {
+	f := func(memoryBytes int64, files, want int) {
+		t.Helper()
+		if got := defaultMaxConns(memoryBytes, files); got != want {
+			t.Errorf("defaultMaxConns(%d, %d) = %d, want %d", memoryBytes, files, got, want)
+		}
+	}
+	f(0, 0, 8192)
+	f(300<<20, 1<<20, 8192)
+	f(3<<30, 1<<20, 65536)
+	f(3<<30, 1024, 512)
 }

@@ -3,6 +3,7 @@
 package listener
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -32,6 +33,9 @@ type Config struct {
 	// MaxConnections and MaxConnectionsPerAddress limit the client connections in total and per
 	// host. For both, 0 selects the default and a negative number disables the limit.
 	MaxConnections, MaxConnectionsPerAddress int
+
+	// MemoryBytes is the memory for client connections. It can raise the default of MaxConnections.
+	MemoryBytes int64
 }
 
 // Listener is a net.Listener with connection limits and optional TLS. For the limits to work, the
@@ -49,7 +53,8 @@ func Listen(ctx context.Context, cfg Config) (*Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Listener{advertiseAddr: advertise, connLimiter: newConnLimiter(cfg.MaxConnections, cfg.MaxConnectionsPerAddress)}
+	maxConns := cmp.Or(cfg.MaxConnections, defaultMaxConns(cfg.MemoryBytes, maxOpenFiles()))
+	l := &Listener{advertiseAddr: advertise, connLimiter: newConnLimiter(maxConns, cfg.MaxConnectionsPerAddress)}
 	l.Listener = limitedListener{bound, l.connLimiter}
 	if cfg.Certificates != nil || cfg.MemberSecret != nil {
 		l.Listener = newTLSDetectingListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout, cfg.OnHandshakeError)

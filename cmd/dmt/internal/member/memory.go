@@ -30,6 +30,10 @@ const (
 	// assembliesPerLimit sets the budget for the assembly of classic histograms: the memory limit, or
 	// the machine's memory, divided by this number. The garbage collector can double the actual use.
 	assembliesPerLimit = 8
+
+	// connectionsPercent is the share of the memory limit, or of the machine's memory, that client
+	// connections may take by default. Clients beyond it reconnect for each request, which costs CPU time.
+	connectionsPercent = 30
 )
 
 // LimitMemory adapts the process and o to the memory limit of the cgroup or to
@@ -53,6 +57,7 @@ func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, e
 	}
 	if available < math.MaxInt64 {
 		o.AssemblyBytes = int(min(max(available, minMemoryBytes/2)/assembliesPerLimit, math.MaxInt/4))
+		o.ConnectionBytes = int64(available / 100 * connectionsPercent)
 	}
 	if limit == math.MaxInt64 {
 		return
