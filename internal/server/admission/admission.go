@@ -14,6 +14,8 @@
 //
 // Each stage has its own budget, and no request waits for an earlier stage while it holds a later
 // one. Waiting requests therefore cannot deadlock.
+//
+// A write that is rejected keeps its place in the queues when it is retried, so no client starves.
 package admission
 
 import (
@@ -61,6 +63,7 @@ const maxUnchargedBytes = 512
 type Controller struct {
 	maxRequests, maxBufferedBytes int64
 	requestCount, bufferedBytes   atomic.Int64
+	retries                       retryTable
 
 	writeLimiter                                                                      *writeLimiter
 	smallWriteMemory, smallReadMemory, largeWriteMemory, largeReadMemory, pointMemory byteBudget
@@ -104,7 +107,7 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &requestResources{controller: c, responseWriter: w, arrivedAt: time.Now()}
+	t := &requestResources{controller: c, responseWriter: w, firstArrival: time.Now()}
 	defer t.release()
 	// WithContext copies r, so net/http keeps the original body, which it needs to close the
 	// connection cleanly.
@@ -129,6 +132,7 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 		if err := t.admit(r); err != nil {
 			t.release()
 			if overload, ok := errors.AsType[*connect.Error](err); ok {
+				t.expectRetry()
 				route.Reject(w, r, overload)
 				return
 			}
@@ -139,13 +143,28 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 		}
 	}
 	next.ServeHTTP(w, r)
+	if isTemporary(rejection.RecordedError(r.Context())) {
+		t.expectRetry()
+	}
+}
+
+// isTemporary reports whether a request has failed because the cluster was busy or unavailable.
+func isTemporary(err error) bool {
+	if err == nil {
+		return false
+	}
+	detail, _ := api.FromError(err) // nil if the error has no api.ErrorDetail
+	code := connect.CodeOf(err)
+	return detail.GetReason() == api.ReasonOverload || code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded
 }
 
 // requestResources holds the buffer and the memory reservations of one request.
 type requestResources struct {
 	controller           *Controller
 	responseWriter       http.ResponseWriter
-	arrivedAt            time.Time
+	firstArrival         time.Time        // of this request, or of its first attempt if it is a retried write
+	bufferedAt           time.Time        // when the upload of the body ended
+	fingerprint          writeFingerprint // 0 unless the request is a client's write
 	body                 bodyBuffer
 	releaseWriteCapacity func() // nil unless the write limiter has admitted the request
 	memoryReservation    *Reservation
@@ -191,7 +210,16 @@ func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 		// out forwarded requests.
 		res.body.allRequestsLimitBytes += res.body.allRequestsLimitBytes / 2
 	}
-	err := res.body.fillFrom(stallTimeoutReader{r.Body, &res.body, res.responseWriter}, limit)
+	body := stallTimeoutReader{r.Body, &res.body, res.responseWriter}
+	// Stop one byte short of a full chunk, which would already claim the next one from the budget.
+	err := res.body.fillFrom(io.LimitReader(body, chunkBytes-1), limit)
+	if err == nil {
+		if isClientWrite(r) {
+			res.recogniseRetry()
+		}
+		err = res.body.fillFrom(body, limit)
+	}
+	res.bufferedAt = time.Now()
 	if err == nil {
 		return nil
 	}
@@ -207,27 +235,53 @@ func (res *requestResources) bufferBody(r *http.Request, limit int64) error {
 	return errOverloaded(shortRetryDelay, "too many large requests are arriving")
 }
 
+// recogniseRetry gives a write the place of its first attempt, once the start of its body is buffered.
+// A retry that is next in line may exceed the buffer budget, because smaller writes could keep it full.
+func (res *requestResources) recogniseRetry() {
+	res.fingerprint = fingerprintOf(&res.body)
+	if first, isRetry := res.controller.retries.remove(res.fingerprint); isRetry {
+		res.firstArrival = first
+		if !res.controller.writeLimiter.hasOlderWaiter(first) {
+			res.body.allRequestsLimitBytes += res.body.allRequestsLimitBytes / 4
+		}
+	}
+}
+
+// expectRetry keeps the place of a client's write that has failed.
+func (res *requestResources) expectRetry() {
+	if res.fingerprint != 0 {
+		res.controller.retries.remember(res.fingerprint, res.firstArrival)
+	}
+}
+
 // reserveCapacity waits until there is capacity to decompress and decode a message of size bytes.
 func (res *requestResources) reserveCapacity(r *http.Request, size int64) error {
 	c := res.controller
-	memory := &c.largeWriteMemory
+	// Only a request's first queue favours retries. In later ones they would overtake forwarded
+	// writes, which have waited just as long on another member.
+	memory, place := &c.largeWriteMemory, time.Now()
 	switch {
 	case size < maxUnchargedBytes && (isFromMember(r) || route.FromContext(r.Context()).Diagnostic):
 		return nil
-	case size < LargeWriteBytes && (isFromMember(r) || isClientWrite(r)):
-		memory = &c.smallWriteMemory
+	case size < LargeWriteBytes && isFromMember(r):
+		memory, place = &c.smallWriteMemory, time.Time{} // it has had its turn on the other member
+	case size < LargeWriteBytes && isClientWrite(r):
+		memory, place = &c.smallWriteMemory, res.firstArrival
 	case size < LargeWriteBytes:
 		// small reads have their own budget, so that writes waiting for a leader do not block stale
 		// reads
 		memory = &c.smallReadMemory
 	case isClientWrite(r):
-		if res.releaseWriteCapacity = c.writeLimiter.acquire(r.Context(), size); res.releaseWriteCapacity == nil {
+		res.releaseWriteCapacity = c.writeLimiter.acquire(r.Context(), size, res.firstArrival, res.remainingWait(r))
+		if res.releaseWriteCapacity == nil {
 			return res.rejectWrite(r, size)
 		}
+		place = time.Now()
 	case !isFromMember(r):
 		memory = &c.largeReadMemory
 	}
-	if res.memoryReservation = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), memoryWaitTimeout); res.memoryReservation == nil {
+	res.memoryReservation = memory.reserve(r.Context(), maxMessageMemoryBytes(r.Header, size), place, memoryWaitTimeout)
+	if res.memoryReservation == nil {
 		return errOverloaded(shortRetryDelay, "no memory is free to decode the request")
 	}
 	return nil
@@ -252,7 +306,7 @@ func (res *requestResources) release() {
 // the reservation.
 func ReservePoints(ctx context.Context, size int64) (r *Reservation, err error) {
 	if t, ok := ctx.Value(requestResourcesKey{}).(*requestResources); ok {
-		if r = t.controller.pointMemory.reserve(ctx, size, memoryWaitTimeout); r == nil {
+		if r = t.controller.pointMemory.reserve(ctx, size, time.Now(), memoryWaitTimeout); r == nil {
 			return nil, errOverloaded(shortRetryDelay, "no memory is free to decode the points")
 		}
 	}

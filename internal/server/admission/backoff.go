@@ -8,10 +8,20 @@ import (
 	"connectrpc.com/connect"
 )
 
-// maxRejectionDelay limits how long an overloaded member delays the rejection of a write, counted
-// from the write's arrival. A longer delay slows down retries more. OpenTelemetry SDKs time out
-// after 10 s and send no timeout header, so the delay must be well below 10 s.
-const maxRejectionDelay = 3 * time.Second
+// maxWriteWait limits how long an overloaded member holds a large write before rejecting it. A longer
+// wait absorbs longer bursts and slows down retries more. OpenTelemetry SDKs time out after 10 s and
+// send no timeout header, so the wait must be well below 10 s.
+const maxWriteWait = 3 * time.Second
+
+// remainingWait returns how much longer a large write may be held. It leaves half of the client's
+// timeout for the commit.
+func (res *requestResources) remainingWait(r *http.Request) time.Duration {
+	limit := maxWriteWait
+	if timeout, ok := timeoutFromHeader(r.Header); ok {
+		limit = min(limit, timeout/2)
+	}
+	return limit - time.Since(res.bufferedAt)
+}
 
 // rejectWrite returns the overload error for a large write. It waits before returning, to slow down
 // clients that retry at once. Their retries would take CPU time from the admitted writes.
@@ -20,11 +30,8 @@ const maxRejectionDelay = 3 * time.Second
 func (res *requestResources) rejectWrite(r *http.Request, size int64) *connect.Error {
 	res.release()
 	c := res.controller
-	delay, limit := c.writeLimiter.scheduleRetry(size), maxRejectionDelay
-	if timeout, ok := timeoutFromHeader(r.Header); ok {
-		limit = min(limit, timeout-timeout/10) // respond before the client's timeout
-	}
-	responseDelay := min(delay-shortRetryDelay, limit-time.Since(res.arrivedAt))
+	delay := max(c.writeLimiter.scheduleRetry(size)-time.Since(res.bufferedAt), shortRetryDelay)
+	responseDelay := min(delay-shortRetryDelay, res.remainingWait(r))
 	// A delayed rejection still counts as a request in flight. Skip the delay when more than half
 	// of maxRequests is in use, so that other requests are not locked out.
 	if responseDelay > 0 && c.requestCount.Load() <= c.maxRequests/2 {

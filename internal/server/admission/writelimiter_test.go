@@ -21,7 +21,7 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 		for range clients {
 			all.Go(func() {
 				for {
-					done := l.acquire(t.Context(), size)
+					done := l.acquire(t.Context(), size, began, maxWriteWait)
 					if done == nil {
 						mu.Lock()
 						rejected++
@@ -66,7 +66,7 @@ func TestWriteLimiter_CapacityFollowsLatency(t *testing.T) {
 			for range clients {
 				all.Go(func() {
 					for range 20 {
-						if done := l.acquire(t.Context(), 100_000); done != nil {
+						if done := l.acquire(t.Context(), 100_000, time.Now(), time.Second); done != nil {
 							time.Sleep(work)
 							done()
 						}

@@ -82,6 +82,9 @@ func RecordError(ctx context.Context, err error) {
 	}
 }
 
+// RecordedError returns the error that RecordError has kept, or nil.
+func RecordedError(ctx context.Context) error { return requestRejectionsFromContext(ctx).err }
+
 // RecordPoints records points or sketches that were rejected individually. If the whole request
 // fails too, only these rejections are reported.
 func RecordPoints(ctx context.Context, points intake.RejectionSummary) {
