@@ -35,10 +35,6 @@ const (
 	// caller then continues, so the client may have to merge old values into wider buckets. The
 	// timeout is longer than an election.
 	backpressureTimeout = 10 * time.Second
-
-	// jitterFraction is the largest random delay of a flush, as a fraction of its interval. A
-	// larger value spreads the load of a fleet better, a smaller one makes values visible sooner.
-	jitterFraction = 0.1
 )
 
 // HTTPClient sends HTTP requests. It is implemented by *http.Client.
@@ -52,6 +48,9 @@ type Options struct {
 	// default is 10 s, the width of a bucket, so that each bucket is sent once. A shorter interval
 	// makes values visible sooner and sends a bucket in several parts; a longer one sends several
 	// buckets at once. The minimum is 1 ms.
+	//
+	// Each send is delayed at random by up to a tenth of the interval. A cluster with more than about
+	// 1,000 clients extends that to at most 8 s, or 80 % of a shorter interval. Flush and Close send at once.
 	FlushEvery time.Duration
 
 	// MaxInFlight is the number of batches that may be sent concurrently. The default is 4 and the

@@ -41,6 +41,7 @@ type fakeCluster struct {
 	widths       map[row]int64 // largest bucket width received for each row
 	batches      map[[16]byte]map[uint64]settledBatch
 	low          map[[16]byte]uint64
+	sendSpreadMs uint32
 	statusCalls  int
 	clockLag     time.Duration // how far the log clock is behind the real time
 	applied      int           // number of applied batches
@@ -85,6 +86,7 @@ func (f *fakeCluster) Ingest(_ context.Context, r *connect.Request[dmtv1.IngestR
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.clockLag).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
+	res.SendSpreadMs = f.sendSpreadMs
 	for _, b := range r.Msg.GetBatches() {
 		one, err := f.ingest(b)
 		if err != nil {

@@ -48,6 +48,8 @@ type sender struct {
 	openBucketStart int64 // start of the current bucket, in Unix seconds
 	// random factor in [0, 1) for the delay of periodic flushes; drawn anew for each bucket
 	flushJitter           float64
+	requestedSpread       time.Duration // the send spread in the cluster's latest response
+	sendSpread            time.Duration // the send spread in use; it follows requestedSpread when a bucket ends
 	tickerStarted         bool
 	closed                bool // Close was called; new recorders are rejected
 	queue                 sendQueue

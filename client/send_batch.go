@@ -308,7 +308,7 @@ func newIngestAttempt(request *dmtv1.IngestRequest) func(context.Context, *membe
 	}
 }
 
-// updateClusterInfo updates the cached log clock and precision from an ingest response.
+// updateClusterInfo updates the cached log clock, precision and send spread from an ingest response.
 func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -316,6 +316,7 @@ func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
 		return
 	}
 	s.clusterInfo.confirmedAt = time.Now()
+	s.requestedSpread = min(time.Duration(res.GetSendSpreadMs())*time.Millisecond, api.MaxSendSpread)
 	s.warnOfClockSkew(s.clusterInfo.confirmedAt, res.GetClockMs())
 	// Ignore a slightly older log clock, since responses can arrive out of order. A clock that is
 	// over an hour older was set back by an operator, so adopt it. Otherwise new batches would

@@ -4,7 +4,13 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
 )
+
+// maxSpreadDecrease is how far the send spread may shrink from one bucket to the next. A new leader
+// requests too little until it has seen all clients, which must not make them all send at once.
+const maxSpreadDecrease = time.Second
 
 // registerSource registers a recorder or tracker for periodic flushes, and starts the ticker
 // goroutine on first use. It returns false if the client is closed.
@@ -22,7 +28,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
 	}
-	a.nextFlushAt = s.nextFlushTime(a.flushEvery, now)
+	s.scheduleFlush(a, now)
 	s.sources[a] = struct{}{}
 	select {
 	case s.tickerWakeup <- struct{}{}:
@@ -71,14 +77,22 @@ func bucketStartOf(t time.Time) int64 {
 	return s - into
 }
 
-// nextFlushTime returns the end of the flush interval that contains now, plus jitter. Without
-// jitter, all clients with synchronised clocks would send at once. The caller holds sender.mu.
-func (s *sender) nextFlushTime(every time.Duration, now time.Time) time.Time {
-	into := time.Duration(now.UnixNano() % int64(every))
+// scheduleFlush schedules the periodic flush of the interval that contains now. The caller holds
+// sender.mu.
+func (s *sender) scheduleFlush(a *sourceState, now time.Time) {
+	into := time.Duration(now.UnixNano() % int64(a.flushEvery))
 	if into < 0 {
-		into += every
+		into += a.flushEvery
 	}
-	return now.Add(every - into + time.Duration(s.flushJitter*jitterFraction*float64(every)))
+	a.intervalEnd, a.flushJitter = now.Add(a.flushEvery-into), s.flushJitter
+}
+
+// nextFlushTime returns the end of the scheduled interval, plus jitter. Without jitter, all clients
+// with synchronised clocks would send at once. The caller holds sender.mu.
+func (s *sender) nextFlushTime(a *sourceState) time.Time {
+	scale := float64(a.flushEvery) / float64(api.SendInterval)
+	spread := max(scale*float64(api.DefaultSendSpread), min(scale, 1)*float64(s.sendSpread))
+	return a.intervalEnd.Add(time.Duration(a.flushJitter * spread))
 }
 
 // runTicker is the goroutine that starts a new bucket every ten seconds and triggers periodic
@@ -108,7 +122,7 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 	open := s.openBucketStart
 	var due []*sourceState
 	for a := range s.sources {
-		if !a.nextFlushAt.After(now) {
+		if !s.nextFlushTime(a).After(now) {
 			due = append(due, a)
 		}
 	}
@@ -131,15 +145,15 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 	defer s.mu.Unlock()
 	for _, a := range due {
 		a.moveDeltasToSendQueue()
-		a.nextFlushAt = s.nextFlushTime(a.flushEvery, now)
+		s.scheduleFlush(a, now)
 	}
 	s.dropExpiredSpoolData(now)
 	s.startQueuedBatches()
 	s.removeClosedSources()
 	next := time.Unix(open+bucketSeconds, 0)
 	for a := range s.sources {
-		if a.nextFlushAt.Before(next) {
-			next = a.nextFlushAt
+		if at := s.nextFlushTime(a); at.Before(next) {
+			next = at
 		}
 	}
 	return max(0, next.Sub(now))
@@ -156,6 +170,7 @@ func (s *sender) rotateBucket(start int64) {
 	s.lockFreeOpenBucketStart.Store(start)
 	sources := s.listSources()
 	if old != start {
+		s.sendSpread = max(s.requestedSpread, s.sendSpread-maxSpreadDecrease)
 		s.flushJitter = s.randomFloat()
 	}
 	s.mu.Unlock()

@@ -29,8 +29,9 @@ type sourceState struct {
 	source     valueSource
 	flushEvery time.Duration
 
-	nextFlushAt         time.Time // time of the next periodic flush
-	deltasAwaitingFlush []*delta  // encoded deltas that enter the send queue at nextFlushAt
+	intervalEnd         time.Time // end of the flush interval that the next periodic flush sends
+	flushJitter         float64   // sender.flushJitter when that flush was scheduled
+	deltasAwaitingFlush []*delta  // encoded deltas that enter the send queue at the next flush
 	bytesAwaitingFlush  int64
 	// one group per flush, oldest first, that counts its unacknowledged deltas; new deltas join the
 	// last group

@@ -115,6 +115,7 @@ func (s *Server) nodeStatus() raftfsm.Status {
 func (s *Server) stateForScrape() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.raftNode.Stats(), VerifiedAt: s.raftNode.Store().Health().VerifiedAt, Version: s.version,
+		SendSpread:  s.ingester.SendSpread(),
 		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()), MetricStreams: s.raftNode.Store().LiveStreams(),
 		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()), LosingNames: len(s.senders.ContinuingLoss(context.Background())),
 	}

@@ -107,3 +107,38 @@ func TestPeerIngest_ValidatesForwardedRequests(t *testing.T) {
 		}
 	})
 }
+
+func TestIngest_EveryMemberRequestsTheSendSpread(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		var seq uint64
+		f := func(member, producers int, wantMs uint32) {
+			t.Helper()
+			seq++
+			batches := make([]*dmtv1.Batch, producers)
+			for i := range batches {
+				batches[i] = batchOf(byte(i), seq)
+				batches[i].Producer[0] = byte(1 + i>>8)
+			}
+			var got uint32
+			c := dial(t, cluster.Addr(member)).tracker()
+			for part := range slices.Chunk(batches, 50) {
+				res, err := c.Ingest(t.Context(), ingestRequest(part...))
+				if err != nil {
+					t.Fatal(err)
+				}
+				got = res.Msg.GetSendSpreadMs()
+			}
+			if got != wantMs {
+				t.Errorf("step %d, %d producers: spread of %d ms, want %d", seq, producers, got, wantMs)
+			}
+			time.Sleep(time.Until(time.Now().Truncate(api.SendInterval).Add(api.SendInterval)))
+		}
+		f(cluster.Leader(), 100, 0)
+		f(cluster.Follower(), 1200, 1200)
+		f(cluster.Leader(), 1, 1200)
+		cluster.Stop(cluster.Leader())
+		f(cluster.Follower(), 1200, 1200)
+	})
+}

@@ -33,7 +33,7 @@ func (s saturation) longestWaits(t *testing.T) []time.Duration {
 	log, padding, roundBytes := make(chan struct{}, 1), make([]byte, slices.Max(s.sizes)), 0
 	commit := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		ShrinkToDecoded(r.Context(), min(int(r.ContentLength), LargeWriteBytes), 0) // large writes queue only at the limiter
-		time.Sleep(time.Duration(len(r.URL.Path))) // orders the writes that are admitted at the same instant
+		time.Sleep(time.Duration(len(r.URL.Path)))                                  // orders the writes that are admitted at the same instant
 		log <- struct{}{}
 		time.Sleep(s.roundTime / time.Duration(roundBytes) * time.Duration(r.ContentLength))
 		<-log
@@ -55,7 +55,8 @@ func (s saturation) longestWaits(t *testing.T) []time.Duration {
 			time.Sleep(time.Duration(random.Int64N(int64(time.Second))))
 			for began, try := time.Now(), 0; began.Before(end); {
 				body := io.MultiReader(strings.NewReader(fmt.Sprint(i, began)), bytes.NewReader(padding[:size]))
-				w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(route.NewContext(t.Context(), &rt), http.MethodPost, path, body)
+				w := httptest.NewRecorder()
+				r := httptest.NewRequestWithContext(route.NewContext(t.Context(), &rt), http.MethodPost, path, body)
 				r.ContentLength = int64(size)
 				if member.ServeHTTP(w, r); w.Code == http.StatusOK {
 					waits[i], began, try = max(waits[i], time.Since(began)), time.Now(), 0

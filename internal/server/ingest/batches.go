@@ -86,6 +86,7 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 			results[i].err = err
 		}
 	}
+	in.sendSpread.observe(batches)
 	outcomes, err := in.commit(ctx, batches, validate.BatchField)
 	for i, req := range reqs {
 		switch n := len(req.GetBatches()); {
@@ -118,10 +119,11 @@ func (in *Ingester) buildIngestResponse(validator *validate.Validator, req *dmtv
 		results[i] = r
 	}
 	return &dmtv1.IngestResponse{
-		Results:   results,
-		ClockMs:   in.raftNode.ClockMs(),
-		Precision: uint32(validator.Precision),
-		ClusterId: validator.ClusterID,
+		Results:      results,
+		ClockMs:      in.raftNode.ClockMs(),
+		Precision:    uint32(validator.Precision),
+		ClusterId:    validator.ClusterID,
+		SendSpreadMs: uint32(in.SendSpread().Milliseconds()),
 	}, nil
 }
 

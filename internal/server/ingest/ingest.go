@@ -5,6 +5,7 @@ package ingest
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
@@ -47,6 +48,7 @@ type Ingester struct {
 
 	forwardCoalescer *coalescer // groups the requests that a follower forwards to the leader
 	commitCoalescer  *coalescer // groups the requests that the leader commits to the Raft log
+	sendSpread       spreadEstimator
 	producers        producerPool
 	layouts          layoutCache
 	activity         streamActivity
@@ -72,8 +74,8 @@ func New(cfg Config) *Ingester {
 	if in.recordOutcomes = cfg.RecordOutcomes; in.recordOutcomes == nil {
 		in.recordOutcomes = func(*outcome.Tally) {}
 	}
-	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), 0)
-	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
+	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), noLinger)
+	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), in.commitLinger)
 	cfg.Node.BeforeStepDown(in.Drain)
 	var ctx context.Context
 	ctx, in.stopBackground = context.WithCancel(context.Background())
@@ -88,6 +90,21 @@ func (in *Ingester) Close() {
 	in.backgroundTasks.Wait()
 	in.forwardCoalescer.close()
 	in.commitCoalescer.close()
+}
+
+// SendSpread returns the time over which this member, as the leader, asks clients to spread their
+// batches. It is 0 unless the cluster is busy.
+func (in *Ingester) SendSpread() time.Duration { return in.sendSpread.spread() }
+
+// commitLinger is the lingerFunc of the leader.
+func (in *Ingester) commitLinger(hasOtherCalls bool) time.Duration {
+	switch {
+	case in.SendSpread() > 0:
+		return busyLingerTime
+	case hasOtherCalls:
+		return lingerTime
+	}
+	return 0
 }
 
 // newValidator returns a Validator for the current settings and log clock.

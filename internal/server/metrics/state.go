@@ -28,6 +28,7 @@ type State struct {
 	CertificateExpiry time.Time // zero if TLS is not configured
 	VerifiedAt        time.Time // last successful verification of the state file; zero before the first
 	TokenExpiry       time.Time // earliest expiry of any token; zero if no token expires
+	SendSpread        time.Duration
 	Connections       listener.Stats
 	Limits            []*dmtv1.Limit
 	MetricStreams     int
@@ -42,6 +43,8 @@ type stateCollector struct {
 
 	certificateExpiryDesc, credentialExpiryDesc, buildInfoDesc, lastLeaderContactDesc, alarmDesc, rolledUpUntilDesc, cardinalityLimitDesc, openConnsDesc, evictedConnsDesc, rejectedConnsDesc *prometheus.Desc
 	memberReachableDesc, memberLagDesc, memberClockSkewDesc, memberFreeDiskDesc, ownClockSkewDesc, failuresToleratedDesc, retainedLogBytesDesc, retainedLogLimitDesc                          *prometheus.Desc
+
+	sendSpreadDesc *prometheus.Desc
 }
 
 // RegisterState exports the gauges of the member. Each scrape calls read once.
@@ -70,6 +73,8 @@ func newStateCollector(read func() *State) *stateCollector {
 	st.credentialExpiryDesc = desc("dmt_credential_expiry_seconds", "Unix time of the earliest expiry of any token, or of any certificate in the chain of this member.", "kind")
 	st.cardinalityLimitDesc = desc("dmt_limit", "Cardinality limit configured on this member; absent if the limit is disabled.", "limit")
 	st.openConnsDesc = desc("dmt_connections", "Open connections of other members and of clients.", "of")
+	st.sendSpreadDesc = desc("dmt_ingest_send_spread_seconds",
+		"Time over which this member, as the leader, asks clients to spread their batches; 0 unless it is busy.")
 	st.evictedConnsDesc = desc("dmt_connections_cut_total", "Idle connections that were closed to admit new ones at the connection limit.")
 	st.rejectedConnsDesc = desc("dmt_connections_refused_total", "Connections rejected at the connection limit.")
 	st.rolledUpUntilDesc = desc("dmt_store_sealed_timestamp_seconds", "Unix time up to which the buckets of a tier are rolled up.", "tier")
@@ -182,6 +187,7 @@ func (st *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	if !s.TokenExpiry.IsZero() {
 		put(st.credentialExpiryDesc, float64(s.TokenExpiry.Unix()), "token")
 	}
+	put(st.sendSpreadDesc, s.SendSpread.Seconds())
 	put(st.openConnsDesc, float64(s.Connections.Clients), "clients")
 	put(st.openConnsDesc, float64(s.Connections.Members), "members")
 	ch <- prometheus.MustNewConstMetric(st.evictedConnsDesc, prometheus.CounterValue, float64(s.Connections.Evicted))

@@ -607,8 +607,11 @@ type IngestResponse struct {
 	// The log clock, in Unix milliseconds.
 	ClockMs int64 `protobuf:"zigzag64,2,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	// Precision that sketches must have.
-	Precision     uint32 `protobuf:"varint,3,opt,name=precision,proto3" json:"precision,omitempty"`
-	ClusterId     string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Precision uint32 `protobuf:"varint,3,opt,name=precision,proto3" json:"precision,omitempty"`
+	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// If not 0, the cluster is busy. A client that sends every ten seconds should then send each bucket
+	// at a random time within this many milliseconds after its end, instead of within one second.
+	SendSpreadMs  uint32 `protobuf:"varint,5,opt,name=send_spread_ms,json=sendSpreadMs,proto3" json:"send_spread_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -669,6 +672,13 @@ func (x *IngestResponse) GetClusterId() string {
 		return x.ClusterId
 	}
 	return ""
+}
+
+func (x *IngestResponse) GetSendSpreadMs() uint32 {
+	if x != nil {
+		return x.SendSpreadMs
+	}
+	return 0
 }
 
 type BatchResult struct {
@@ -10111,13 +10121,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x16\n" +
 	"\x06sketch\x18\x04 \x01(\fR\x06sketch\x12\x17\n" +
-	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\x97\x01\n" +
+	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xbd\x01\n" +
 	"\x0eIngestResponse\x12-\n" +
 	"\aresults\x18\x01 \x03(\v2\x13.dmt.v1.BatchResultR\aresults\x12\x19\n" +
 	"\bclock_ms\x18\x02 \x01(\x12R\aclockMs\x12\x1c\n" +
 	"\tprecision\x18\x03 \x01(\rR\tprecision\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x04 \x01(\tR\tclusterId\"\x90\x02\n" +
+	"cluster_id\x18\x04 \x01(\tR\tclusterId\x12$\n" +
+	"\x0esend_spread_ms\x18\x05 \x01(\rR\fsendSpreadMs\"\x90\x02\n" +
 	"\vBatchResult\x122\n" +
 	"\x06status\x18\x01 \x01(\x0e2\x1a.dmt.v1.BatchResult.StatusR\x06status\x12\x1a\n" +
 	"\baccepted\x18\x02 \x01(\x04R\baccepted\x12)\n" +
