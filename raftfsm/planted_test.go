@@ -58,7 +58,7 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	},
 	{
 		name: "late values meet a delete", file: "storage/remover.go",
-		before:      "for i := range rm.fileState.pendingRemovals {\n\t\tr := &rm.fileState.pendingRemovals[i]\n\t\tfor j := range parts {",
+		before:      "partsByRemoval := ",
 		bug:         "return nil",
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
