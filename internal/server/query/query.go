@@ -277,6 +277,9 @@ func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) 
 	if err := auth.CallerOf(ctx).Recheck(); err != nil || lagErr == nil || read != "" {
 		return "", cmp.Or(err, lagErr)
 	}
+	if err := r.raftNode.CatchUp(ctx, window.Stale); err != nil {
+		return "", err // the local data may be wrong, not just old
+	}
 	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
 	cause := "this member is behind its leader"
 	if view := r.forwarder.Leader(); view.Address == "" {

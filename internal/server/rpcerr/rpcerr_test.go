@@ -41,6 +41,9 @@ func TestMap_AssignsCodeAndReason(t *testing.T) {
 	f(&raftfsm.FormatError{Silent: true}, connect.CodeUnavailable, api.ReasonMemberUnknown, false)
 	f(window.ErrUnknownMetric, connect.CodeNotFound, api.ReasonUnknownMetric, false)
 	f(storage.ErrSlowReader, connect.CodeDeadlineExceeded, api.ReasonTimeout, false)
+	f(&storage.DamagedError{}, connect.CodeDataLoss, api.ReasonDamagedRecord, false)
+	m.ForWrites = true
+	f(&storage.DamagedError{}, connect.CodeUnavailable, api.ReasonDamagedRecord, false)
 	f(errors.New("bug"), connect.CodeInternal, "", false)
 	if d, _ := api.FromError(m.Map(ErrNotLeader)); d.GetLeader() != "m1:7171" {
 		t.Errorf("Map(ErrNotLeader) names leader %q, want m1:7171", d.GetLeader())
