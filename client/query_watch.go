@@ -90,7 +90,7 @@ func newWatchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error
 // watchState is the state of a Watch call that persists across reconnects.
 type watchState struct {
 	request               *dmtv1.WatchRequest // request for the next connection; its AfterIndex advances with each result
-	lastResponse          *dmtv1.QueryResponse
+	lastResponse          api.AnswerDigest
 	mayHaveSkippedUpdates bool // results may have been skipped since the last update
 	publish               func(Update)
 }
@@ -164,11 +164,12 @@ func (w *watchState) handleResponse(m *dmtv1.WatchResponse) error {
 	}
 	w.request.AfterIndex = a.AppliedIndex
 	w.mayHaveSkippedUpdates = w.mayHaveSkippedUpdates || m.GetGap()
-	if w.lastResponse != nil && api.SameAnswer(w.lastResponse, response) {
-		return nil
+	digest, err := api.DigestAnswer(response)
+	if err != nil || digest == w.lastResponse {
+		return err
 	}
 	w.publish(Update{Answer: a, Gap: w.mayHaveSkippedUpdates})
-	w.lastResponse, w.mayHaveSkippedUpdates = response, false
+	w.lastResponse, w.mayHaveSkippedUpdates = digest, false
 	return nil
 }
 

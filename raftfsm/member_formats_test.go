@@ -102,6 +102,9 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 		if !slices.Contains(st.Alarms, "old_member") {
 			t.Errorf("status: alarms %v, want old_member", st.Alarms)
 		}
+		if _, err := leader.Quarantine(t.Context(), Quarantine{Delete: Delete{Metric: "m{*}"}}); !errors.As(err, &format) {
+			t.Errorf("Quarantine of a selector = %v, want a FormatError", err)
+		}
 		if leader.SharesRequests() {
 			t.Error("requests are counted where an old member does not look for them")
 		}

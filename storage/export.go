@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -207,10 +208,12 @@ func (e *sketchExporter) batchNodes(nodes []uint32) (batches []nodeBatch) {
 
 // exportBatch exports the rows of some nodes in one bucket. buffered has an empty list for each node.
 func (e *sketchExporter) exportBatch(batch nodeBatch, b window.Bucket, finer []bucketRows, buffered [][]evaluate.Row) error {
+	rowCount := 0
 	for _, src := range finer {
 		err := batch.reader.read(src, func(at int, r evaluate.Row) error {
 			buffered[at] = append(buffered[at], r)
-			return nil
+			rowCount++
+			return e.memory.Need(querymem.Rows, rowCount, bufferedRowBytes)
 		})
 		if err != nil {
 			return err
@@ -227,6 +230,9 @@ func (e *sketchExporter) exportBatch(batch nodeBatch, b window.Bucket, finer []b
 		}
 		row := finer[0].metric.newRow(e.nodes.ID(buffered[at][0].Node), b, e.finishRow(nil))
 		e.pendingRows, buffered[at] = append(e.pendingRows, row), buffered[at][:0]
+		if err := e.memory.Need(querymem.Results, len(e.pendingRows), listedRecordBytes); err != nil {
+			return err
+		}
 		if e.pendingBytes += len(row.Sketch); e.pendingBytes >= exportPartBytes {
 			if err := e.sendPendingRows(); err != nil {
 				return err

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -90,7 +91,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEva
 	err = db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		index = l.index
 		metrics, err := choose(l)
-		if err != nil {
+		if err := cmp.Or(err, l.memory.Need(querymem.List, len(metrics), listedRecordBytes)); err != nil {
 			return err
 		}
 		for _, m := range metrics {
@@ -188,7 +189,8 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 	err = v.guard(func() error {
 		for _, m := range v.matchingMetricsIn(allTime, nil) {
 			series, err := v.seriesCounters(ctx, m)
-			if err := cmp.Or(err, v.checkAborted(ctx)); err != nil {
+			memoryErr := querymem.From(ctx).Need(querymem.List, len(all.infos)+len(series), listedRecordBytes)
+			if err := cmp.Or(err, memoryErr, v.checkAborted(ctx)); err != nil {
 				return err
 			}
 			for _, c := range series {
@@ -310,7 +312,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 		if delete(units, ""); listed {
 			names[l.family.name] = slices.Sorted(maps.Keys(units))
 		}
-		return err
+		return cmp.Or(err, l.needEntries(len(names)))
 	})
 	if err != nil {
 		return nil, err
@@ -349,7 +351,7 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 			return err
 		}
 		ids, err = l.appendLiveIDs(ids)
-		return err
+		return cmp.Or(err, l.needEntries(len(ids)))
 	})
 	if err != nil {
 		return nil, err
@@ -392,7 +394,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 				break
 			}
 			nodes, err := l.activeNodesOf(m)
-			if err != nil {
+			if err := cmp.Or(err, l.needEntries(len(series)+len(nodes))); err != nil {
 				return err
 			}
 			ids := l.idsOf(nodes)
@@ -448,7 +450,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 				metrics, nodes = append(metrics, m.nameWithLabels()), append(nodes, ids)
 			}
 		}
-		return nil
+		return l.needEntries(len(metrics))
 	})
 	if err != nil {
 		return err
@@ -511,7 +513,7 @@ func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]
 				}
 			}
 		}
-		return ctx.Err()
+		return cmp.Or(l.needEntries(len(untilByNode)), ctx.Err())
 	})
 	return untilByNode, err
 }

@@ -1,8 +1,10 @@
 package storage
 
 import (
+	"cmp"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -43,7 +45,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 			continue
 		}
 		nodes, err := l.nodesWithValues(l.metrics[p])
-		if err != nil {
+		if err := cmp.Or(err, l.needEntries(len(ids)+len(nodes))); err != nil {
 			return nil, err
 		}
 		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
@@ -69,6 +71,11 @@ type listingEvaluator struct {
 	livenessEvents      *livenessEventIndex
 	livenessUpdater     *livenessRowUpdater
 	quarantineRuleIndex *quarantineRuleIndex
+}
+
+// needEntries declares the memory for a listing of n entries.
+func (l *listingEvaluator) needEntries(n int) error {
+	return l.memory.Need(querymem.List, n, listedStringBytes)
 }
 
 // timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.
@@ -270,6 +277,9 @@ func (l *familyLister) matchingInFamily() []*metric {
 // collectLabelNamesOrValues adds label names or values to the found set. It adds the key of each
 // posting that has a metric which the filter selects.
 func (l *familyLister) collectLabelNamesOrValues(postings []posting, found map[string]bool) error {
+	if err := l.needEntries(len(found) + len(postings)); err != nil {
+		return err
+	}
 	for _, p := range postings {
 		if found[p.key] {
 			continue

@@ -392,7 +392,7 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 	for _, s := range spans {
 		g.groups[at].Spans = spanset.Add(g.groups[at].Spans, s)
 	}
-	return nil
+	return l.needEntries(len(g.groups))
 }
 
 // partitionByLabels sorts the metrics into classes that share their values of the given labels. The

@@ -85,6 +85,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
 		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
+			Memory: p.memory, InParts: req.inParts,
 		})
 		defer r.evaluator.Close()
 		if err = run(r); err == nil {

@@ -97,6 +97,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 // request validates q, which has windows, and converts it.
 func (q WindowsQuery) request(base window.Width) (req queryRequest, err error) {
 	req = queryRequest{query: q.Query, windows: q.Windows, countsOnly: q.Query.Estimates() == 0, onlyNamesMissingNodes: true}
+	req.inParts = true
 	req.labelConditions, req.nodeConditions = splitConditions(q.Labels, q.Node)
 	if q.GroupKey != nil {
 		req.groupKey = func(labels []window.Label) string { return callUnguarded(q.GroupKey, labels) }

@@ -17,7 +17,8 @@ import (
 
 // queryRequest is the common form of all kinds of query.
 type queryRequest struct {
-	query window.Query
+	query   window.Query
+	inParts bool // see evaluate.Options
 
 	// The other fields serve QueryWindows.
 	labelConditions       []LabelCondition

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,6 +25,16 @@ const (
 	// Node rows of up to maxCopiedRowBytes are copied when they are buffered. Each would otherwise
 	// keep a whole decompressed block in memory.
 	maxCopiedRowBytes = 128
+)
+
+// These sizes estimate the memory of a read for package querymem.
+const (
+	scanBytes         = 64 << 10 // a view with its cursors and accumulators
+	cachedBlockBytes  = 5 << 10
+	labelSetBytes     = 1 << 10
+	listedStringBytes = 200  // a name, value or series of a listing, with its encoding
+	listedRecordBytes = 1000 // likewise, a MetricInfo, NodeInfo or Row
+	bufferedRowBytes  = 200  // a stored row that an export has not merged yet
 )
 
 // queryLimits bound the cost of one query. Tests make them small.
@@ -67,16 +78,17 @@ type scanner struct {
 	*view
 	ctx    context.Context
 	limits queryLimits
+	memory *querymem.Account
 
 	rowsRead    int // all work that counts towards limits.maxRows
 	rowsYielded int // a row and the head's deltas in its bucket count as one
 }
 
 func newScanner(ctx context.Context, v *view, limits queryLimits) *scanner {
-	return &scanner{view: v, ctx: ctx, limits: limits}
+	return &scanner{view: v, ctx: ctx, limits: limits, memory: querymem.From(ctx)}
 }
 
-// countRow counts a row against the limit, and periodically checks for cancellation.
+// countRow counts a row against the limit, and periodically checks for cancellation and memory.
 func (s *scanner) countRow() error {
 	if s.rowsRead++; s.rowsRead > s.limits.maxRows {
 		return &window.InputError{
@@ -85,8 +97,11 @@ func (s *scanner) countRow() error {
 				"narrow the selector, or ask for a shorter span, fewer nodes or a longer step", s.limits.maxRows),
 		}
 	}
-	if s.rowsRead%contextCheckInterval == 0 {
+	switch s.rowsRead % contextCheckInterval {
+	case 0:
 		return s.Aborted()
+	case 1:
+		return s.memory.Need(querymem.Scan, 1, scanBytes+s.rowReader.CachedBlocks()*cachedBlockBytes)
 	}
 	return nil
 }
@@ -128,7 +143,7 @@ func (s *scanner) readMetric(m *metric) (*metricSnapshot, error) {
 // that may have values there. If nodes is not nil, it skips metrics that have none of those nodes.
 func (s *scanner) chooseMetrics(span window.Span, groupBy []string, fleet bool, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
 	if totals, ok, err := s.totalsForSpan(span, groupBy, fleet); ok || err != nil {
-		return totals, err
+		return totals, cmp.Or(err, s.memory.Need(querymem.LabelSets, len(totals), labelSetBytes))
 	}
 	metrics := s.matchingMetricsIn(span, nodes)
 	if most := s.limits.maxLabelSets; len(metrics) > most {
@@ -137,6 +152,9 @@ func (s *scanner) chooseMetrics(span window.Span, groupBy []string, fleet bool, 
 			Message: fmt.Sprintf("%s selects %d label sets that have to be read one by one, and a query has memory for %d: "+
 				"narrow the selector, or filter and group by a single label", s.selection.selector, len(metrics), most),
 		}
+	}
+	if err := s.memory.Need(querymem.LabelSets, len(metrics), labelSetBytes); err != nil {
+		return nil, err
 	}
 	chosen := make([]*metricSnapshot, 0, len(metrics))
 	for _, m := range metrics {

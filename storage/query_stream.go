@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,7 +33,8 @@ const (
 func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
 	if q.ByNode {
 		return streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[window.Answer]) error {
-			_, err := db.runQuery(ctx, queryRequest{query: q}, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
+			req := queryRequest{query: q, inParts: true}
+			_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.streamByNode(db.queryBatching, send) })
 			return err
 		})
 	}
@@ -62,6 +64,11 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 			return evaluate.LimitError("step", evaluate.MaxEstimates, "estimates of one node")
 		}
 		estimatesPerNode[i], counter.perNode = counter.perNode, 0
+	}
+	// The memory must be declared before the first part. One part is computed while another is sent.
+	held := min(counter.total, 2*slices.Max(append(estimatesPerNode, batching.maxEstimatesPerPart)))
+	if err := r.evaluator.Expect(held/max(1, counter.perResult), r.scanner.rowsYielded); err != nil {
+		return err
 	}
 	part := r.answer()
 	if err := send(part, 0); err != nil {

@@ -51,7 +51,7 @@ type serveArgs struct {
 	limits                              member.LimitFlags
 	maxConnections                      int
 	maxConnectionsPerAddress            int
-	minFreeDisk                         int64
+	minFreeDisk, queryMemory            int64
 	logs                                cli.LogFlags
 	auditLog                            string
 	otlp                                otlp.Options
@@ -127,6 +127,8 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f.IntVar(&a.maxConnections, "max-connections", 0,
 		"maximum number of open client `connections` (default 8192, more above 1.25 GiB of memory; at most half the open file limit)")
 	f.IntVar(&a.maxConnectionsPerAddress, "max-connections-per-address", 0, "maximum number of open `connections` from one address (default half of --max-connections)")
+	cli.AutoSizeVar(f, &a.queryMemory, "query-memory", "`size` of the memory that all queries share; auto is a quarter of the "+
+		"memory limit or of the machine, and 0 is no limit")
 	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "free disk `size` below which this member rejects values, such as 200MiB; auto is the "+
 		"smaller of 1 GiB and a quarter of the volume; 0 is no limit")
 	a.logs.Flags(cmd, "info")
@@ -276,7 +278,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 
 		RemoteWrite: a.remoteWrite, Upstream: a.upstream.Config, TrustedProxies: a.proxies, PreferNodeLabel: a.preferNodeLabel,
 
-		MaxConnections: a.maxConnections, MaxConnectionsPerAddress: a.maxConnectionsPerAddress,
+		MaxConnections: a.maxConnections, MaxConnectionsPerAddress: a.maxConnectionsPerAddress, QueryMemoryBytes: a.queryMemory,
 		Raft: raftfsm.Options{
 			Dir: a.dir, ID: a.id, Join: a.joinAddrs, BootstrapExpect: a.bootstrapExpect,
 			Precision: a.precision, Tiers: tiers, Version: cli.Version(),

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"time"
 
@@ -43,15 +44,18 @@ func CheckWatchEvery(every time.Duration) error {
 	}
 }
 
-// SameAnswer reports whether two responses have the same content. It ignores the applied log index,
-// the number of merged buckets, and the time span of the response as a whole.
-func SameAnswer(a, b *dmtv1.QueryResponse) bool {
-	plain := func(r *dmtv1.QueryResponse) *dmtv1.QueryResponse {
-		c := proto.CloneOf(r)
-		c.AppliedIndex, c.BucketsMerged = 0, 0
-		// Ignore the span of the whole response. The span of each single result is still compared.
-		c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil
-		return c
-	}
-	return proto.Equal(plain(a), plain(b))
+// AnswerDigest identifies the content of a response, so that a watch need not keep its last one.
+type AnswerDigest [sha256.Size]byte
+
+// DigestAnswer returns the digest of a response, which it modifies until it returns. It ignores the
+// applied log index, the number of merged buckets, and the time span of the response as a whole.
+func DigestAnswer(r *dmtv1.QueryResponse) (AnswerDigest, error) {
+	results := r.GetResults()
+	r.Results = nil // they are too large to clone
+	c := proto.CloneOf(r)
+	r.Results, c.Results = results, results
+	c.AppliedIndex, c.BucketsMerged = 0, 0
+	c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(c)
+	return sha256.Sum256(b), err
 }

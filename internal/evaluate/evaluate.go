@@ -14,6 +14,7 @@ package evaluate
 import (
 	"fmt"
 
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -71,6 +72,9 @@ type Options struct {
 	Precision  int          // of all sketches
 	CountsOnly bool         // results get no estimates, so only the headers of sketches are decoded
 	Batching   Batching     // the zero value means the defaults
+
+	Memory  *querymem.Account
+	InParts bool // the caller does not encode all results as one message
 }
 
 // Evaluator computes the results of one query, one Evaluation at a time.
@@ -79,13 +83,14 @@ type Evaluator struct {
 	// sorted by node, and then as their windows ended. The caller may empty it between evaluations.
 	Results []window.Result
 
-	query  window.Query
-	merger *merger
+	query   window.Query
+	inParts bool
+	merger  *merger
 }
 
 // New returns an Evaluator, which the caller must close.
 func New(source Source, o Options) *Evaluator {
-	return &Evaluator{query: o.Query, merger: newMerger(source, o)}
+	return &Evaluator{query: o.Query, inParts: o.InParts, merger: newMerger(source, o)}
 }
 
 // Close releases the buffers of e. Its results stay valid.
@@ -125,11 +130,12 @@ func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {
 const MaxEstimates = 1 << 19
 
 // checkRoomFor returns an error about a field of the query if n more results exceed MaxEstimates.
+// Otherwise it declares their memory.
 func (e *Evaluator) checkRoomFor(n int, field string) error {
 	if (len(e.Results)+n)*e.query.Estimates() > MaxEstimates {
 		return LimitError(field, MaxEstimates, "estimates")
 	}
-	return nil
+	return e.Expect(len(e.Results)+n, 0)
 }
 
 // LimitError returns the *window.InputError for a result that is too large.

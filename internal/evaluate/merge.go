@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -36,6 +37,7 @@ const abortCheckInterval = 256
 // cores if there are enough rows.
 type merger struct {
 	source     Source
+	memory     *querymem.Account
 	precision  int
 	countsOnly bool
 	batching   Batching
@@ -67,7 +69,7 @@ type worker struct {
 func newMerger(source Source, o Options) *merger {
 	return &merger{
 		source: source, precision: o.Precision, countsOnly: o.CountsOnly, batching: cmp.Or(o.Batching, defaultBatching),
-		workers: []*worker{{acc: accpool.Get(o.Precision)}},
+		workers: []*worker{{acc: accpool.Get(o.Precision)}}, memory: o.Memory,
 	}
 }
 
@@ -79,7 +81,7 @@ func (m *merger) close() {
 }
 
 // add appends a row to a part, and returns the number of buffered rows.
-func (m *merger) add(p *part, r Row) int {
+func (m *merger) add(p *part, r Row) (int, error) {
 	at := int32(len(m.rows))
 	m.rows, m.nextRow = append(m.rows, r), append(m.nextRow, 0)
 	m.rowsAdded, m.bytesAdded = m.rowsAdded+1, m.bytesAdded+len(r.Sketch)
@@ -90,7 +92,10 @@ func (m *merger) add(p *part, r Row) int {
 	}
 	p.lastRow = at
 	p.rowCount++
-	return len(m.rows)
+	if len(m.rows)%abortCheckInterval == 0 {
+		return len(m.rows), m.needRows(len(m.rows))
+	}
+	return len(m.rows), nil
 }
 
 // emptyBuffer merges the buffered rows of each part into its intermediate sketch. No other part may
@@ -195,7 +200,7 @@ func (m *merger) mergeSketch(w *worker, encoded []byte) error {
 
 // workersFor returns how many goroutines to use for the given number of rows of average size.
 func (m *merger) workersFor(rows int) int {
-	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.bytesAdded/max(1, m.rowsAdded))/m.batching.BytesPerWorker))
+	return max(1, min(runtime.GOMAXPROCS(0), rows*m.meanRowBytes()/m.batching.BytesPerWorker))
 }
 
 // parallelFor calls fn for 0 to n-1, in no order, with up to the given number of workers. It waits

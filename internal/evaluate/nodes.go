@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"sync/atomic"
 
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -38,8 +39,11 @@ func newNodeMerger(m *merger, nodes []string) nodeMerger {
 
 // Add implements Sink.
 func (n nodeMerger) Add(node int, row Row) error {
-	if n.merger.add(&n.open[node], row) < n.merger.batching.NodeRows {
-		return nil
+	if rows, err := n.merger.add(&n.open[node], row); err != nil || rows < n.merger.batching.NodeRows {
+		return err
+	}
+	if err := n.merger.needSketches(len(n.open)); err != nil {
+		return err
 	}
 	return n.merger.emptyBuffer(n.open)
 }
@@ -53,6 +57,9 @@ func mergeNodes[S *sketch.Sketch | []byte](n nodeMerger, keep func(*sketch.Accum
 			ids, parts = append(ids, n.nodes[i]), append(parts, n.open[i])
 			n.open[i] = part{}
 		}
+	}
+	if err := n.merger.needSketches(len(parts)); err != nil {
+		return nil, nil, err
 	}
 	kept = make([]S, len(parts))
 	err = n.merger.mergeEach(parts, (*part).hasValues, func(i int, acc *sketch.Accumulator) (err error) {
@@ -79,7 +86,7 @@ func (v *votes) End(b Boundary) error {
 		if v.bins.Add(int64(s.NumBins())) > maxVoteBins {
 			return nil, LimitError("nodes", maxVoteBins, "bins in the sketches of its nodes")
 		}
-		return s, nil
+		return s, v.merger.memory.Need(querymem.Sketches, int(v.bins.Load()), 2*16) // the mixture copies the bins
 	})
 	if err != nil || len(ids) == 0 {
 		return err
@@ -134,12 +141,15 @@ func (o *Outliers) End(Boundary) error {
 		return bytes.Clone(encoded), err
 	})
 	o.ids, o.sketches = append(o.ids, ids...), append(o.sketches, sketches...)
-	return err
+	return cmp.Or(err, o.merger.memory.Need(querymem.Results, 1, len(o.ids)*resultBytes+int(o.sizeBytes.Load())))
 }
 
 // Rank orders the collected nodes by their effect on the median. It needs neither the rows nor an
 // open Evaluator.
 func (o *Outliers) Rank(q window.OutliersQuery) (window.Outliers, error) {
+	if err := o.merger.memory.Need(querymem.List, min(q.Top, len(o.ids)), encodingFactor*resultBytes); err != nil {
+		return window.Outliers{}, err
+	}
 	var err error
 	decoded := new(sketch.Sketch)
 	ranked := window.RankOutliers(q, o.ids, sketch.EnsembleOf(o.merger.precision, len(o.sketches), func(i int) *sketch.Sketch {

@@ -56,8 +56,8 @@ func (r *windowResults) Add(node int, row Row) error {
 	if !r.query.ByNode {
 		node = 0
 	}
-	if r.merger.add(&r.open[node], row) < r.maxRows {
-		return nil
+	if n, err := r.merger.add(&r.open[node], row); err != nil || n < r.maxRows {
+		return err
 	}
 	return r.drain()
 }
@@ -83,6 +83,9 @@ func (r *windowResults) End(b Boundary) error {
 func (r *windowResults) endOverlapping(b Boundary) error {
 	// Likewise, first finish the plain windows of an earlier pass.
 	if err := r.mergeEndedWindows(); err != nil {
+		return err
+	}
+	if err := r.merger.needSketches(min(b.Subwindows*len(r.open), r.merger.rowsAdded)); err != nil {
 		return err
 	}
 	if r.sliding == nil {
@@ -139,6 +142,9 @@ func (r *windowResults) slideWindows() error {
 		return nil
 	}
 	m, windows := r.merger, len(r.boundaries)-len(r.sliding[0].unmerged)
+	if err := r.Expect(len(r.Results)+windows*len(r.sliding), 0); err != nil {
+		return err
+	}
 	err := r.appendResults(windows*len(r.sliding), func(results []window.Result) error {
 		return m.parallelFor(len(r.sliding), m.workersFor(len(m.rows)), func(w *worker, series int) error {
 			return r.slideSeries(w, series, results[series*windows:])

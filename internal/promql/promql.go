@@ -23,6 +23,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -135,6 +136,15 @@ type Result struct {
 	Notes
 }
 
+// SizeBytes estimates the memory that a matrix holds. It returns false for any other result.
+func (r *Result) SizeBytes() (size int64, ok bool) {
+	matrix, ok := r.Value.(prom.Matrix)
+	for _, s := range matrix {
+		size += int64(seriesBytes+cap(s.Floats)*enginePointBytes) + int64(s.Metric.ByteSize())
+	}
+	return size, ok
+}
+
 // LabelValues returns the value of the named label for each sample of an instant vector. It returns
 // nil for any other result type.
 func (r *Result) LabelValues(name string) (values []string) {
@@ -167,7 +177,8 @@ func executionError(format string, args ...any) error {
 type evaluation struct {
 	Evaluator
 	Notes
-	ctx context.Context
+	ctx    context.Context
+	memory *querymem.Account
 
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr
@@ -183,6 +194,8 @@ type evaluation struct {
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
 	totalSeriesTimesSteps    int // series times steps so far, limited by maxSeriesSteps
+	numSeries                int // precomputed series so far
+	forwardedBytes           int // size of the upstream responses that were decoded for whole steps
 	wideIntervals            display.Widths
 }
 
@@ -196,7 +209,7 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 		e.Source = sourceWithExclusions{e.Source, e.Coverage}
 	}
 	v := &evaluation{
-		Evaluator: e, ctx: ctx,
+		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
 		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), isCheckedForMissingNodes: make(map[string]bool),
 	}
 	result, err := v.evaluate(expression, at)
@@ -305,5 +318,5 @@ func (v *evaluation) addToPointCount(points int) error {
 	if v.numPoints += points; v.numPoints > maxPoints {
 		return executionError("the expression reads more than %d points: select fewer series, aggregate with sum by (..), or use a longer step", maxPoints)
 	}
-	return nil
+	return v.memory.Need(querymem.Points, v.numPoints, pointBytes)
 }

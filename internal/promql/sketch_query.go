@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -221,7 +222,7 @@ func (f *windowFetcher[R, V]) addStorageResults(part storage.WindowsPart, first 
 			return err
 		}
 	}
-	return nil
+	return f.memory.Need(querymem.Points, len(f.groups), seriesBytes)
 }
 
 // fetchFullyCoveredBuckets queries the windows again, this time without the partly covered time
@@ -272,7 +273,7 @@ func (f *windowFetcher[R, V]) addEmptySamplesForLiveSeries(r *sketchQuery, windo
 		filter.PendingSince, filter.Span.From = since, min(span.From, since)
 	}
 	live, err := f.Source.LiveGroups(f.ctx, filter, q.GroupBy, q.ByNode)
-	if err != nil {
+	if err := cmp.Or(err, f.memory.Need(querymem.Points, len(live), seriesBytes)); err != nil {
 		return err
 	}
 	for _, l := range live {

@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 )
 
 // maxForwardedRanges limits the upstream requests for one expression. Beyond it, one request also
@@ -99,6 +101,10 @@ func (v *evaluation) forwardSteps(ctx context.Context, text string, at Instants,
 }
 
 func (v *evaluation) decodeForwarded(data json.RawMessage, at Instants, relabel func(labels.Labels) labels.Labels) (*Result, error) {
+	v.forwardedBytes += len(data)
+	if err := v.memory.Need(querymem.Upstream, v.forwardedBytes, decodingFactor); err != nil {
+		return nil, err
+	}
 	if v.isHeatMap {
 		heatMaps, err := decodeHeatMaps(data, at)
 		return &Result{HeatMaps: heatMaps}, err

@@ -15,6 +15,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -49,6 +50,9 @@ func (v *evaluation) upstreamSeries(ctx context.Context, e parser.Expr, at Insta
 			return nil, err
 		}
 		v.Merge(notes)
+		if err := v.memory.Need(querymem.Upstream, len(data), decodingFactor); err != nil {
+			return nil, err
+		}
 		series, err := decodeSeries(data, piece)
 		if err != nil {
 			return nil, executionError("%s from the upstream Prometheus: %v", abbreviateExpr(e), err)

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
@@ -52,3 +53,6 @@ func RecordOutcome(s *Server, r outcome.Reason, p outcome.Point) {
 	tally.Add(r, p)
 	s.rejectionReporter.Table.Record(&tally)
 }
+
+// QueryMemory lets tests occupy the memory of queries.
+func QueryMemory(s *Server) *querymem.Budget { return s.queryMemory }

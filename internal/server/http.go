@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -60,7 +61,8 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 // DESIGN.md explains the order of the middleware.
 func (s *Server) newHTTPServer(o Options) *http.Server {
 	mux := route.NewMux(s.routes(o), httpjson.NotFound,
-		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, s.auth.Wrap, ignoreMemberRejections, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
+		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, s.auth.Wrap, ignoreMemberRejections,
+		s.listener.Wrap, s.admission.Wrap, query.WithBudget(s.queryMemory), withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)

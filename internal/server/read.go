@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -18,7 +19,7 @@ import (
 
 const (
 	// maxStreamedResults limits the query results that one member streams concurrently. Each stream
-	// to a slow client holds about 8 MiB and a read transaction.
+	// to a slow client holds a read transaction.
 	maxStreamedResults = 200
 
 	// nodesPerMessage is the number of nodes in one message of NodesStream. A full message has
@@ -42,7 +43,7 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	res, err := s.source.Query(ctx, q, now)
+	res, err := querymem.Run(ctx, func(ctx context.Context) (window.Answer, error) { return s.source.Query(ctx, q, now) })
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -56,7 +57,7 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	res, err := s.source.Outliers(ctx, q, now)
+	res, err := querymem.Run(ctx, func(ctx context.Context) (window.Outliers, error) { return s.source.Outliers(ctx, q, now) })
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -71,20 +72,38 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 	if err != nil {
 		return s.errMapper.Map(err)
 	}
-	if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
-		return err
-	}
-	defer s.resultStreamLimiter.release()
-	send := func(m *dmtv1.QueryStreamResponse) error { return sendWithTimeout(ctx, stream, m) }
-	results := 0
-	err = s.source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
-		results += len(part.Results)
-		return api.PartToProto(part, q.Estimates(), send)
+	return streamResult(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
+		results := 0
+		err := s.source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
+			results += len(part.Results)
+			return api.PartToProto(part, q.Estimates(), send)
+		})
+		if err != nil {
+			return err
+		}
+		return send(api.EndToProto(results))
 	})
-	if err != nil {
-		return finalStreamError(ctx, s.errMapper, err)
+}
+
+// streamResult runs a read that sends its result in several messages. Until it has sent the first, the
+// read may be restarted to wait for memory.
+func streamResult[M any](ctx context.Context, s *readService, stream *connect.ServerStream[M],
+	read func(ctx context.Context, send func(*M) error) error,
+) error {
+	send := func(m *M) error {
+		if err := querymem.From(ctx).Commit(); err != nil {
+			return err
+		}
+		return sendWithTimeout(ctx, stream, m)
 	}
-	return send(api.EndToProto(results))
+	_, err := querymem.Run(ctx, func(ctx context.Context) (any, error) {
+		if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
+			return nil, err
+		}
+		defer s.resultStreamLimiter.release()
+		return nil, read(ctx, send)
+	})
+	return finalStreamError(ctx, s.errMapper, err)
 }
 
 // Sketches streams stored sketches. A final message marks success.
@@ -94,27 +113,25 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 	if err != nil {
 		return s.errMapper.Map(err)
 	}
-	if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
-		return err
-	}
-	defer s.resultStreamLimiter.release()
-	index, err := s.source.Sketches(ctx, q, now, func(rows []storage.Row) error {
-		sketches := sketchesToProto(rows)
-		if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
-			if err := flattenSketches(sketches); err != nil {
-				return err
+	return streamResult(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.SketchesResponse) error) error {
+		index, err := s.source.Sketches(ctx, q, now, func(rows []storage.Row) error {
+			sketches := sketchesToProto(rows)
+			if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
+				if err := flattenSketches(sketches); err != nil {
+					return err
+				}
 			}
+			return send(&dmtv1.SketchesResponse{Sketches: sketches})
+		})
+		if err != nil {
+			return err
 		}
-		return sendWithTimeout(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketches})
+		unmatched, err := s.source.Unmatched(ctx, q, false)
+		if err != nil {
+			return err
+		}
+		return send(&dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
 	})
-	if err != nil {
-		return finalStreamError(ctx, s.errMapper, err)
-	}
-	unmatched, err := s.source.Unmatched(ctx, q, false)
-	if err != nil {
-		return finalStreamError(ctx, s.errMapper, err)
-	}
-	return sendWithTimeout(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
 }
 
 func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
@@ -177,7 +194,11 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		}
 		selector = &sel
 	}
-	infos, index, err := s.source.Metrics(ctx, fresh, selector)
+	var index uint64
+	infos, err := querymem.Run(ctx, func(ctx context.Context) (infos []storage.MetricInfo, err error) {
+		infos, index, err = s.source.Metrics(ctx, fresh, selector)
+		return infos, err
+	})
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -195,7 +216,11 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
-	nodes, index, err := s.source.Nodes(ctx, fresh, metric)
+	var index uint64
+	nodes, err := querymem.Run(ctx, func(ctx context.Context) (nodes []storage.NodeInfo, err error) {
+		nodes, index, err = s.source.Nodes(ctx, fresh, metric)
+		return nodes, err
+	})
 	if err != nil {
 		return nil, s.errMapper.Map(err)
 	}
@@ -209,20 +234,18 @@ func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv
 	if err != nil {
 		return s.errMapper.Map(err)
 	}
-	if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
-		return err
-	}
-	defer s.resultStreamLimiter.release()
-	nodes, index, err := s.source.Nodes(ctx, fresh, metric)
-	if err != nil {
-		return s.errMapper.Map(err)
-	}
-	for part := range slices.Chunk(nodes, nodesPerMessage) {
-		if err := sendWithTimeout(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
-			return finalStreamError(ctx, s.errMapper, err)
+	return streamResult(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
+		nodes, index, err := s.source.Nodes(ctx, fresh, metric)
+		if err != nil {
+			return err
 		}
-	}
-	return sendWithTimeout(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})
+		for part := range slices.Chunk(nodes, nodesPerMessage) {
+			if err := send(&dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
+				return err
+			}
+		}
+		return send(&dmtv1.NodesResponse{AppliedIndex: index})
+	})
 }
 
 func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, query.Freshness, error) {

@@ -2,12 +2,14 @@ package server
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -56,8 +58,8 @@ type queryWatch struct {
 
 	send func(*dmtv1.WatchResponse) error
 
-	lastResult            *dmtv1.QueryResponse
-	lastChangeIndex       uint64 // lastResult includes the metric's changes up to this log index
+	lastResult            api.AnswerDigest // zero before the first result
+	lastChangeIndex       uint64           // lastResult includes the metric's changes up to this log index
 	lastQueryAt           time.Time
 	lastSentAt            time.Time
 	mayHaveSkippedResults bool // the client may have missed results, so the next result is marked with Gap
@@ -123,7 +125,8 @@ func (w *queryWatch) poll(ctx context.Context) error {
 // changedIndex is the log index of the metric's latest change.
 func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error {
 	w.lastQueryAt = time.Now()
-	res, err := w.service.Query(ctx, connect.NewRequest(w.query))
+	defer querymem.From(ctx).Shrink(0)
+	res, err := w.queryWithKeepAlives(ctx)
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
 		w.lastChangeIndex = changedIndex
@@ -133,10 +136,12 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 	case res.Msg.GetAppliedIndex() < w.minAppliedIndex:
 		return nil // the client already has a newer result, from another member
 	}
-	same := false
-	if w.lastResult != nil {
-		same = api.SameAnswer(w.lastResult, res.Msg)
-	} else if w.clientHasInitialResult {
+	digest, err := api.DigestAnswer(res.Msg)
+	if err != nil {
+		return err
+	}
+	same := digest == w.lastResult
+	if w.lastResult == (api.AnswerDigest{}) && w.clientHasInitialResult {
 		// The metric may have changed again while the query waited for this member to catch up. The
 		// result includes that change, so read the index of the latest change again.
 		if changedIndex, err = w.service.source.ChangedAt(w.selector); err != nil {
@@ -144,11 +149,33 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 		}
 		same = changedIndex <= w.minAppliedIndex
 	}
-	w.lastResult, w.lastChangeIndex = res.Msg, changedIndex
+	w.lastResult, w.lastChangeIndex = digest, changedIndex
 	if same {
 		return nil
 	}
 	return w.sendAndDetectSlowClient(&dmtv1.WatchResponse{Answer: res.Msg, Gap: w.mayHaveSkippedResults})
+}
+
+// queryWithKeepAlives runs the watched query. It sends keep-alives meanwhile, or the client would give up
+// its place in the queue for memory.
+func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (*connect.Response[dmtv1.QueryResponse], error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	defer cancel()
+	sender.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(watchKeepAliveInterval):
+				if w.send(&dmtv1.WatchResponse{}) != nil {
+					cancel() // the client is gone
+				}
+			}
+		}
+	})
+	return w.service.Query(ctx, connect.NewRequest(w.query))
 }
 
 // sendAndDetectSlowClient sends a message. If sending takes longer than the watch interval, the

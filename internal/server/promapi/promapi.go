@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -188,7 +189,12 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if lagErr != nil && (p.upstream == nil || auth.CallerOf(p.ctx).Recheck() != nil) {
 		return nil, promql.Notes{}, lagErr
 	}
-	write, err := e(p)
+	initial := *p
+	write, err := querymem.Run(p.ctx, func(ctx context.Context) (dataWriter, error) {
+		*p = initial
+		p.ctx = ctx
+		return e(p)
+	})
 	if p.isUpstreamOnly {
 		return write, p.Notes, err
 	}

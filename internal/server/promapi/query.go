@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -68,6 +69,9 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	r, err := p.evalExpression(expression, at, prometheus)
 	if err != nil {
 		return nil, err
+	}
+	if size, ok := r.SizeBytes(); ok { // a slow client holds only the result
+		querymem.From(p.ctx).Shrink(size)
 	}
 	p.isUpstreamOnly = !r.NeedsLocalData
 	if p.Merge(r.Notes); r.Raw != nil {

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 )
 
 // This file calls the upstream Prometheus. Only the parameters named in this file are forwarded,
@@ -18,6 +19,9 @@ var (
 	listParameters = []string{"match[]", "start", "end", "limit"}
 	ruleParameters = []string{"type", "rule_name[]", "rule_group[]", "file[]", "exclude_alerts", "match[]", "group_limit", "group_next_token"}
 )
+
+// listDecodingFactor is the ratio of the memory of a decoded list to the size of its JSON.
+const listDecodingFactor = 10
 
 // pickParameters returns the request's parameters with the given names.
 func (p *apiRequest) pickParameters(names ...string) url.Values {
@@ -78,6 +82,9 @@ func (p *apiRequest) fetchUpstreamList(path string, hasLocalEntries bool, list a
 			return err
 		}
 		p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
+		if err := querymem.From(ctx).Need(querymem.Upstream, len(res.Data), listDecodingFactor); err != nil {
+			return err
+		}
 		if err := json.Unmarshal(res.Data, list); err != nil {
 			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("upstream Prometheus at %s: unexpected data: %w", p.upstream, err))
 		}

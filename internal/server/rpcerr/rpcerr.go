@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -81,7 +82,7 @@ func (m *Mapper) Map(err error) error {
 		return fail(connect.CodeCanceled, api.ReasonTimeout, 0)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, storage.ErrSlowReader), errors.Is(err, storage.ErrSlow):
 		return fail(connect.CodeDeadlineExceeded, api.ReasonTimeout, 0)
-	case errors.Is(err, raftfsm.ErrOverloaded):
+	case errors.Is(err, raftfsm.ErrOverloaded), errors.Is(err, querymem.ErrExhausted):
 		return fail(connect.CodeResourceExhausted, api.ReasonOverload, api.ShortRetryMs)
 	case errors.Is(err, raftfsm.ErrDiskFull):
 		return fail(connect.CodeResourceExhausted, api.ReasonDiskFull, 10_000)

@@ -5,13 +5,11 @@
 // header from the member's own caller can reach the upstream. Redirects are never followed. Every
 // request carries a header with which members detect a forwarding loop.
 //
-// Three limits bound the cost of a slow upstream or of large responses. At most maxConcurrentCalls
-// calls run, and at most maxQueuedCalls wait. At most maxLargeReads calls read a body larger than
-// smallResponseBytes at the same time.
+// At most maxConcurrentCalls calls run, and at most maxQueuedCalls wait. A response counts towards
+// the memory of the query that requested it; see package querymem.
 package upstream
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -26,6 +24,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 )
 
 const (
@@ -41,11 +41,11 @@ const (
 	// allows larger queries, and needs more memory.
 	maxResponseBytes = 32 << 20
 
-	// A response body above smallResponseBytes counts as large, and at most maxLargeReads large
-	// bodies are read at once. The bodies of all running calls therefore take at most 78 MiB,
-	// instead of 512 MiB.
+	// smallResponseBytes limits the body of an error response.
 	smallResponseBytes = 1 << 20
-	maxLargeReads      = 2
+
+	// responseCopies is the number of copies of a body that exist while it is read and decoded.
+	responseCopies = 3
 )
 
 // loopHeader is sent with every request to the upstream, so that a member that receives it can
@@ -106,10 +106,8 @@ type Client struct {
 	observeCall func(Result, time.Duration)
 	credentials *credentialLoader
 
-	// These three channels are semaphores, which a call acquires in this order. They limit the
-	// calls that are queued or running, the calls that are running, and the calls that are reading
-	// a large response.
-	queuedOrRunningCallSlots, runningCallSlots, largeResponseSlots chan struct{}
+	// These channels are semaphores, which a call acquires in this order.
+	queuedOrRunningCallSlots, runningCallSlots chan struct{}
 
 	closeCtx    context.Context
 	cancelCalls context.CancelFunc
@@ -136,7 +134,8 @@ func New(cfg Config) (*Client, error) {
 	u.User = nil
 	c := &Client{
 		baseURL: strings.TrimRight(u.String(), "/"), timeout: cmp.Or(cfg.Timeout, DefaultTimeout), observeCall: cfg.Observe, credentials: loader,
-		queuedOrRunningCallSlots: make(chan struct{}, maxConcurrentCalls+maxQueuedCalls), runningCallSlots: make(chan struct{}, maxConcurrentCalls), largeResponseSlots: make(chan struct{}, maxLargeReads),
+		queuedOrRunningCallSlots: make(chan struct{}, maxConcurrentCalls+maxQueuedCalls),
+		runningCallSlots:         make(chan struct{}, maxConcurrentCalls),
 	}
 	c.closeCtx, c.cancelCalls = context.WithCancel(context.Background())
 	return c, nil
@@ -209,32 +208,31 @@ func (c *Client) sendAndDecode(ctx context.Context, creds *credentials, path str
 	}
 	defer func() { _ = res.Body.Close() }() // the body was only read, so a close error does not matter
 
-	var body bytes.Buffer
-	_, err = body.ReadFrom(io.LimitReader(res.Body, smallResponseBytes))
-	if err == nil && body.Len() == smallResponseBytes && res.StatusCode == http.StatusOK {
-		if err := acquireSlot(ctx, c.largeResponseSlots); err != nil {
-			return Response{}, err
-		}
-		defer releaseSlot(c.largeResponseSlots)
-		return decodeLargeResponse(res, body.Bytes(), creds.redactSecrets)
+	limit := int64(smallResponseBytes)
+	if res.StatusCode == http.StatusOK {
+		limit = maxResponseBytes + 1
 	}
-	if err != nil {
-		return Response{}, describeTransportError(err, creds.redactSecrets)
-	}
-	return decodeResponse(res.StatusCode, res.Header, body.Bytes(), creds.redactSecrets)
-}
-
-// decodeLargeResponse finishes reading a large response, and decodes it. The argument head is the
-// part of the body that was already read.
-func decodeLargeResponse(res *http.Response, head []byte, redact func(string) string) (Response, error) {
-	body, err := io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(head), res.Body), maxResponseBytes+1))
+	body, err := io.ReadAll(&accountedReader{from: io.LimitReader(res.Body, limit), memory: querymem.From(ctx)})
 	switch {
 	case err != nil:
-		return Response{}, describeTransportError(err, redact)
+		return Response{}, describeTransportError(err, creds.redactSecrets)
 	case len(body) > maxResponseBytes:
 		return Response{}, errTooLarge
 	}
-	return decodeResponse(res.StatusCode, res.Header, body, redact)
+	return decodeResponse(res.StatusCode, res.Header, body, creds.redactSecrets)
+}
+
+// accountedReader declares the memory for the body that it reads.
+type accountedReader struct {
+	from      io.Reader
+	memory    *querymem.Account
+	sizeBytes int
+}
+
+func (r *accountedReader) Read(p []byte) (int, error) {
+	n, err := r.from.Read(p)
+	r.sizeBytes += n
+	return n, cmp.Or(r.memory.Need(querymem.Upstream, responseCopies, r.sizeBytes), err)
 }
 
 func acquireSlot(ctx context.Context, semaphore chan<- struct{}) error {

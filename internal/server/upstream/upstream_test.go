@@ -230,15 +230,15 @@ func TestCall_LargeResponsesDoNotBlockSmallOnes(t *testing.T) {
 			hang(w, r)
 		})
 		var calls sync.WaitGroup
-		for range maxLargeReads + 1 {
+		for range 3 {
 			calls.Go(func() {
 				_, err := c.Call(t.Context(), "query", nil)
 				wantError(t, err, 503, "timeout", "no complete response")
 			})
 		}
 		synctest.Wait()
-		if _, err := c.Call(t.Context(), "rules", nil); err != nil || len(c.largeResponseSlots) != maxLargeReads {
-			t.Errorf("Call = %v beside %d large reads, want success beside %d", err, len(c.largeResponseSlots), maxLargeReads)
+		if _, err := c.Call(t.Context(), "rules", nil); err != nil {
+			t.Errorf("Call = %v beside large reads, want success", err)
 		}
 		calls.Wait()
 	})

@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -102,10 +103,11 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 		defer cancel()
-		p, err := build(ctx, r.URL.Query())
+		p, err := querymem.Run(ctx, func(ctx context.Context) (*renderedPage, error) { return build(ctx, r.URL.Query()) })
 		if err != nil {
 			p = ui.errorPage(err)
 		}
+		querymem.From(ctx).Shrink(int64(cap(p.body)))
 		p.write(w, r)
 	}
 }

@@ -72,3 +72,11 @@ func (r *Reader) Fleet(w window.Width) *Fleet {
 
 // Series returns the table of series counters. nodes is the number of nodes in the catalogue.
 func (r *Reader) Series(nodes uint32) Series { return Series{r.Blocks(TableSeries), nodes} }
+
+// CachedBlocks returns the number of decoded blocks that the tables hold.
+func (r *Reader) CachedBlocks() (n int) {
+	for _, t := range r.tables {
+		n += len(t.cachedBlocks)
+	}
+	return n
+}

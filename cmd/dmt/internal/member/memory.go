@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"os"
@@ -34,6 +35,10 @@ const (
 	// connectionsPercent is the share of the memory limit, or of the machine's memory, that client
 	// connections may take by default. Clients beyond it reconnect for each request, which costs CPU time.
 	connectionsPercent = 30
+
+	// queryBudgetsPerLimit sets the default budget of queries likewise: that memory divided by this
+	// number. One query can exceed the budget.
+	queryBudgetsPerLimit = 4
 )
 
 // LimitMemory adapts the process and o to the memory limit of the cgroup or to
@@ -58,6 +63,7 @@ func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, e
 	if available < math.MaxInt64 {
 		o.AssemblyBytes = int(min(max(available, minMemoryBytes/2)/assembliesPerLimit, math.MaxInt/4))
 		o.ConnectionBytes = int64(available / 100 * connectionsPercent)
+		o.QueryMemoryBytes = cmp.Or(o.QueryMemoryBytes, int64(available/queryBudgetsPerLimit))
 	}
 	if limit == math.MaxInt64 {
 		return
