@@ -70,9 +70,7 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 		return nil, 0, 0, err
 	}
 	m := front[pageHeaderSize : pageHeaderSize+metaSize]
-	h := fnv.New64a()
-	h.Write(m[:metaSize-8]) // writing to a hash never fails
-	if nativeEndian.Uint64(m[metaSize-8:]) != h.Sum64() {
+	if !hasValidMetaChecksum(m) {
 		return nil, 0, 0, fmt.Errorf("%w: the meta page has a wrong checksum", fileops.ErrPages)
 	}
 	c = &pageChecker{file: r, pageSizeBytes: uint64(size), pageCount: nativeEndian.Uint64(m[40:]), checkAborted: stop}
@@ -81,6 +79,12 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 	}
 	c.usedPageBitmap = make([]uint64, (c.pageCount+63)/64)
 	return c, nativeEndian.Uint64(m[16:]), nativeEndian.Uint64(m[32:]), nil
+}
+
+func hasValidMetaChecksum(meta []byte) bool {
+	h := fnv.New64a()
+	h.Write(meta[:metaSize-8]) // writing to a hash never fails
+	return nativeEndian.Uint64(meta[metaSize-8:]) == h.Sum64()
 }
 
 // CheckPages checks that every page of a transaction is safe to read, and that no page is leaked,

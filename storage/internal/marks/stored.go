@@ -69,6 +69,11 @@ func (c *Changes) Write(w *rows.Writer, markCount uint32, onRow func(i int)) {
 	}
 }
 
+// Write stores the watermark in a file that has no Table in memory.
+func (w Watermark) Write(to *rows.Writer) {
+	to.Put(rows.TableMarks, evictionWatermarkKey[:], appendMark(nil, w.LastChangeMs, w.encode()))
+}
+
 // appendMark appends the payload of a row:
 //
 //	zigzag log clock of the last change (ms) . value

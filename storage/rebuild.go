@@ -1,0 +1,353 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+
+	"github.com/distributed-median-tracker/dmt/internal/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Loss describes data that could not be read from a damaged file.
+type Loss struct {
+	Kind   LossKind
+	Metric window.Metric // empty if any metric may be affected
+	Span   window.Span   // window.MinTime and window.MaxTime are open ends
+}
+
+// LossKind says what a Loss has taken.
+type LossKind string
+
+// The kinds of Loss.
+const (
+	LossOfValues        LossKind = "values"        // results for the span may be wrong
+	LossOfResolution    LossKind = "resolution"    // values remain, but only in wider buckets
+	LossOfName          LossKind = "name"          // the metric or one of its nodes has a substitute name
+	LossOfLiveness      LossKind = "liveness"      // idle series may appear absent
+	LossOfGaps          LossKind = "gaps"          // rates may show a spike after a sender's outage
+	LossOfCheckpoints   LossKind = "checkpoints"   // the next point of each stream is only a baseline
+	LossOfDeduplication LossKind = "deduplication" // batches that were created in the span are rejected
+	LossOfWrites        LossKind = "writes"        // writes that arrived in the span are missing, whatever their timestamps
+)
+
+// Rebuild writes everything that is readable in a damaged state file to a new file that passes
+// VerifyFile, and returns the losses. The damaged file is only read, and must have no writer.
+func Rebuild(ctx context.Context, damagedPath, newPath string) ([]Loss, error) {
+	if _, err := os.Lstat(newPath); err == nil {
+		return nil, fmt.Errorf("rebuild into %s: %w", newPath, os.ErrExist)
+	}
+	file, err := os.Open(damagedPath)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }() // the file was only read
+	info, err := file.Stat()
+	if err != nil {
+		return nil, err
+	}
+	err = errors.New("it is not a state file, or its first two pages are destroyed")
+	for _, source := range boltfile.FindRemains(file, info.Size()) {
+		r := &rebuilder{ctx: ctx, source: source}
+		var into *boltfile.File
+		if into, err = boltfile.Rewrite(newPath, newPath+".rebuild", os.OpenFile, r.run); err == nil {
+			return r.losses, into.Close()
+		}
+		if !errors.As(err, new(*DamagedError)) {
+			break
+		}
+	}
+	return nil, fmt.Errorf("rebuild %s: %w", damagedPath, err)
+}
+
+// rebuilder copies the readable records of a damaged file, and then derives the missing ones. It keeps
+// the records of all metrics in rowTx.metricRows. See "Rebuilding a damaged file" in DESIGN.md.
+type rebuilder struct {
+	*rowTx
+	ctx    context.Context
+	source *boltfile.Remains
+	losses []Loss
+
+	uncommittedBytes int
+	holesByTable     map[string]rows.Holes
+	storedEnds       map[*metric][]rows.Ends // from the damaged file; nil if the metric's record is lost
+	renamedNodes     rows.NodeSet
+}
+
+func (r *rebuilder) run(into *boltfile.File) error {
+	tx, err := into.Begin(true)
+	if err != nil {
+		return err
+	}
+	r.rowTx = newRowTx(newCatalogue(), Cluster{}, state{}, state{})
+	r.writer = newRowWriter(tx)
+	defer func() { _ = r.writer.Tx.Rollback() }() // the last transaction only verifies
+	if err := r.copyMeta(); err != nil {
+		return err
+	}
+	r.acc = accpool.Get(r.cluster.Precision)
+	defer accpool.Put(r.acc)
+	for _, step := range []func() error{
+		r.copyCatalogue, r.copyRows, r.finishRemovals, r.reconcileAllRows, r.recount,
+		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.writeState,
+	} {
+		if err := cmp.Or(step(), r.commit()); err != nil {
+			return err
+		}
+	}
+	v := verifier{ctx: r.ctx, stopSignal: new(stopSignal)}
+	if err := v.check(r.writer.Tx, into.Disk); err != nil || len(v.Damaged) == 0 {
+		return err
+	}
+	return v.Damaged[0]
+}
+
+// commit commits the transaction and begins the next one, which invalidates all tables and values.
+func (r *rebuilder) commit() error {
+	w, db := r.writer, r.writer.Tx.DB()
+	if w.Err == nil && r.cluster.Format >= ClusterFormat7 {
+		w.StartDigests()
+	}
+	if w.Err = cmp.Or(w.Err, r.ctx.Err()); w.Err != nil || w.Flush() != nil {
+		return w.Err
+	}
+	if w.Err = w.Tx.Commit(); w.Err != nil {
+		return w.Err
+	}
+	tx, err := db.Begin(true)
+	if w.Err = err; err == nil {
+		r.writer, r.uncommittedBytes = newRowWriter(tx), 0
+	}
+	return err
+}
+
+func (r *rebuilder) commitIfDue(writtenBytes int) error {
+	if r.uncommittedBytes += writtenBytes; r.uncommittedBytes < migrationTxBytes {
+		return r.writer.Err
+	}
+	return r.commit()
+}
+
+// copyValues copies the readable values of a table that is not stored in blocks, and returns their number.
+func (r *rebuilder) copyValues(table string) (count uint64, isIntact bool) {
+	values, isIntact := rows.ReadableValues(r.source, table)
+	for key, value := range values {
+		if old, err := r.writer.Value(table, key); err == nil && old == nil { // a misplaced page may repeat a key
+			count++
+			r.writer.PutSealed(table, key, bytes.Clone(value))
+		}
+	}
+	return count, isIntact
+}
+
+// dropTable deletes a table, if it exists.
+func (r *rebuilder) dropTable(table string) error {
+	if r.writer.Table(table); r.writer.Err != nil {
+		return r.writer.Err
+	}
+	return cmp.Or(r.writer.Tx.DeleteBucket([]byte(table)), r.commit())
+}
+
+// copyMeta copies the records without which nothing else can be interpreted.
+func (r *rebuilder) copyMeta() error {
+	if _, isIntact := r.copyValues(rows.TableMeta); !isIntact {
+		return newDamagedError(rows.TableMeta, "all", errors.New("the settings and the log position are unreadable"))
+	}
+	format, err := readFormat(r.writer.Tx)
+	if err != nil {
+		return err
+	}
+	if format.layout != layoutPacked {
+		return errors.New("it has the table layout of release 0.2.0 or earlier")
+	}
+	if r.cluster, err = readCluster(r.writer.Tx); err != nil || r.cluster.ID == "" {
+		return cmp.Or(err, ErrNotInitialised)
+	}
+	s, err := readState(r.writer.Tx)
+	// The member builds totals and repeats unfinished rollups by itself.
+	s.numTotalSets, s.numTotals = 0, 0
+	clear(s.rollupProgress)
+	r.tiers, r.fileState, r.newState = r.cluster.Tiers, s, s
+	if r.source.IsPrevious {
+		r.losses = append(r.losses, Loss{Kind: LossOfWrites, Span: window.Span{From: s.clockMs / 1000, To: window.MaxTime}})
+	}
+	return err
+}
+
+// copyCatalogue copies the metrics and nodes. Those whose record is lost keep their rows under a substitute name.
+func (r *rebuilder) copyCatalogue() error {
+	r.writer.Table(rows.TableMetrics)
+	r.writer.Table(rows.TableNodes)
+	r.copyValues(rows.TableMetrics)
+	r.copyValues(rows.TableNodes)
+	r.storedEnds = make(map[*metric][]rows.Ends)
+	for n := range r.newState.metricCount {
+		row, err := readMetricRow(r.writer.Tx, n)
+		m, _ := r.catalogue.ensureMetric(cmp.Or(row.Name, fmt.Sprint("lost_metric_", n)))
+		for tier := 0; err == nil && tier < len(r.tiers); tier++ {
+			r.storedEnds[m] = append(r.storedEnds[m], row.EndsOf(tier))
+		}
+		row.Name, row.Ends = m.name, make([]rows.Ends, len(r.tiers))
+		r.metricRows[m] = &row
+	}
+	for n := range r.newState.nodeCount {
+		key := rows.NumberKey(nil, n)
+		id, err := readRecord(r.writer.Tx, rows.TableNodes, key, "node", rows.ParseNodeRow)
+		if err != nil {
+			id = fmt.Sprint("lost-node-", n)
+			r.writer.Put(rows.TableNodes, key, []byte(id))
+			r.renamedNodes.Add(n)
+		}
+		r.catalogue.ensureNode(id)
+	}
+	return nil
+}
+
+// copyRows copies the series counters and the sketch rows, except those of totals and unfinished rollups.
+func (r *rebuilder) copyRows() error {
+	r.holesByTable = make(map[string]rows.Holes)
+	r.writer.CreateBlocks(rows.TableSeries)
+	if err := r.copyBlocks(rows.TableSeries, func(rows.Key) bool { return true }); err != nil {
+		return err
+	}
+	for tier, t := range r.tiers {
+		tables := rows.TierTables(t.Width)
+		for _, table := range tables {
+			r.writer.CreateBlocks(table)
+		}
+		for _, table := range tables {
+			isFleet := table != rows.NodeTable(t.Width)
+			err := r.copyBlocks(table, func(k rows.Key) bool {
+				start, ok := k.Start, true
+				if isFleet {
+					start, ok = r.fleetTable(tier).BucketOf(table, k)
+				}
+				isRolledUp, _ := r.isRolledUp(tier, start, k.Metric)
+				if ok = ok && isRolledUp && k.Metric < r.newState.metricCount; ok && isFleet {
+					r.metricRows[r.catalogue.metrics[k.Metric]].Ends[tier].Extend(start)
+				}
+				return ok
+			})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (r *rebuilder) copyBlocks(table string, keep func(rows.Key) bool) (err error) {
+	r.holesByTable[table], err = rows.ReadBlocks(r.source, table, func(record rows.Record) error {
+		if keep(record.Key) {
+			r.writer.Blocks(table).Put(record.Key, record.Value)
+		}
+		return r.commitIfDue(len(record.Value))
+	})
+	return err
+}
+
+// finishRemovals completes the pending deletes and quarantines. Until then, the tiers of their metrics
+// differ, and cannot replace each other's rows.
+func (r *rebuilder) finishRemovals() error {
+	if len(r.fileState.pendingRemovals) == 0 {
+		return nil
+	}
+	isPending := func(metric uint32) bool {
+		return anyRemovalAffects(r.fileState.pendingRemovals, func(n uint32) bool { return n == metric })
+	}
+	if err := (&reconciler{rebuilder: r, includes: isPending}).run(); err != nil {
+		return err
+	}
+	r.newState.pendingRemovals = nil
+	err := cmp.Or((&remover{rowTx: r.rowTx}).executeRemovals(math.MaxInt), r.writeCounters())
+	r.seriesChanges = nil
+	return err
+}
+
+func (r *rebuilder) reconcileAllRows() error {
+	return (&reconciler{rebuilder: r, includes: func(uint32) bool { return true }, comparesTiers: true}).run()
+}
+
+func (r *rebuilder) copyLivenessAndGaps() error {
+	copyTable := func(table string, kind LossKind, want uint64) uint64 {
+		if want == 0 {
+			return 0
+		}
+		count, isIntact := r.copyValues(table)
+		if !isIntact || count != want {
+			r.addLossUntil(kind, r.newState.clockMs)
+		}
+		return count
+	}
+	r.newState.livenessRowCount = copyTable(rows.TableLiveness, LossOfLiveness, r.newState.livenessRowCount)
+	r.newState.gapRowCount = copyTable(rows.TableGaps, LossOfGaps, r.newState.gapRowCount)
+	return nil
+}
+
+// copyProducers copies the deduplication table only if it is intact, because an outdated row looks
+// like any other and would admit a retry.
+func (r *rebuilder) copyProducers() error {
+	_, isIntact := r.copyValues(rows.TableProducers)
+	if _, err := readProducers(r.writer.Tx); err == nil && isIntact {
+		return nil
+	}
+	// All producers now count as expired, as after the rewind of a clock that ran a week ahead. Their
+	// earlier batches are then rejected as possible retries; see dedupCutoffMs.
+	s := &r.newState
+	s.peakClockMs = max(s.peakClockMs, s.clockMs)
+	s.peakExpiryClockMs = max(s.peakExpiryClockMs, s.clockMs+1+dedup.SeenHorizon.Milliseconds())
+	r.addLossUntil(LossOfDeduplication, s.clockMs)
+	err := r.dropTable(rows.TableProducers)
+	dedup.NewStored(dedup.NewTable()).Write(r.writer)
+	return err
+}
+
+// copyMarks copies the marks if they are intact. Otherwise it evicts all streams, and sets the
+// watermark after every point that may have been counted.
+func (r *rebuilder) copyMarks() error {
+	s := &r.newState
+	if s.markCount == 0 {
+		return nil
+	}
+	if count, isIntact := r.copyValues(rows.TableMarks); isIntact && count == uint64(s.markCount) {
+		return nil
+	}
+	if err := r.dropTable(rows.TableMarks); err != nil {
+		return err
+	}
+	watermark := marks.Watermark{NewestPointMs: s.clockMs, LastChangeMs: s.clockMs}
+	for _, row := range r.metricRows { // a sender's clock may be ahead
+		watermark.NewestPointMs = max(watermark.NewestPointMs, 1000*row.Span(r.tiers.Base()).To)
+	}
+	watermark.Write(r.writer)
+	r.addLossUntil(LossOfCheckpoints, watermark.NewestPointMs)
+	values, _ := rows.ReadableValues(r.source, rows.TableMarks)
+	for key, value := range values {
+		if len(key) == len(marks.Key{}) && layout.IsKey(marks.Key(key)) {
+			r.writer.PutSealed(rows.TableMarks, key, bytes.Clone(value))
+		}
+	}
+	if err := r.commit(); err != nil {
+		return err
+	}
+	s.markCount = uint32(r.writer.Table(rows.TableMarks).Stats().KeyN)
+	return nil
+}
+
+func (r *rebuilder) writeState() error {
+	r.writer.Put(rows.TableMeta, []byte(metaKeyState), r.newState.append(nil))
+	return nil
+}
+
+func (r *rebuilder) addLossUntil(kind LossKind, ms int64) {
+	r.losses = append(r.losses, Loss{Kind: kind, Span: window.Span{From: window.MinTime, To: ms/1000 + 1}})
+}

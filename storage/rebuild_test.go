@@ -1,0 +1,225 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+type logicalRow struct {
+	metric      window.Metric
+	node        string
+	quarantined bool
+	bucket      window.Bucket
+}
+
+// rowsOfFile returns all logical rows of a file, and checks that a member can maintain it.
+func rowsOfFile(t rapid.TB, path string) map[logicalRow]string {
+	db, err := Open(path, Options{FlushEvery: -1, OnFatal: func(error) {}})
+	if err != nil {
+		t.Fatalf("Open: %v", err)
+	}
+	defer db.Kill()
+	all := make(map[logicalRow]string)
+	_, err = db.Walk(ctx, func(r Row) error {
+		all[logicalRow{r.Metric, r.Node, r.Quarantined, r.Bucket}] = string(r.Sketch)
+		return nil
+	})
+	index, _ := db.Applied()
+	_, applyErr := db.Apply(&Entry{Index: index + 1, Term: 1, Kind: KindTick, ClockMs: db.appliedState.clockMs + 3000_000})
+	if err := cmp.Or(err, applyErr, db.Flush(ctx), db.buildTotals(10)); err != nil {
+		t.Fatalf("use %s: %v", path, err)
+	}
+	if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+		t.Fatalf("Check = %v, %v", r.Damaged, err)
+	}
+	return all
+}
+
+// checkRebuild rebuilds a file, and checks that its rows differ from want only as the losses say.
+func checkRebuild(t rapid.TB, path string, want map[logicalRow]string) []Loss {
+	losses, err := Rebuild(ctx, path, path+".new")
+	if err != nil {
+		t.Fatalf("Rebuild: %v", err)
+	}
+	defer os.Remove(path + ".new")
+	got := rowsOfFile(t, path+".new")
+	if slices.ContainsFunc(losses, func(l Loss) bool { return l.Kind == LossOfName }) {
+		return losses
+	}
+	isListed := func(id logicalRow, kind LossKind) bool {
+		return slices.ContainsFunc(losses, func(l Loss) bool {
+			return l.Kind == kind && l.Metric == id.metric && l.Span.Overlaps(window.Span{From: id.bucket.Start, To: id.bucket.End()})
+		})
+	}
+	var coarseCounts [2]uint64
+	for i, side := range []map[logicalRow]string{got, want} {
+		for id, encoded := range side {
+			switch h, _ := sketch.ReadHeader([]byte(encoded)); {
+			case isListed(id, LossOfValues):
+			case isListed(id, LossOfResolution):
+				coarseCounts[i] += h.Count
+			case got[id] != want[id]:
+				t.Fatalf("row %v is %x, want %x; losses %v", id, got[id], want[id], losses)
+			}
+		}
+	}
+	if coarseCounts[0] != coarseCounts[1] {
+		t.Fatalf("spans of lower resolution have %d values, want %d; losses %v", coarseCounts[0], coarseCounts[1], losses)
+	}
+	return losses
+}
+
+func TestRebuild_ListsEveryDifference(t *testing.T) {
+	t.Parallel()
+	rapid.Check(t, func(rt *rapid.T) {
+		dir := testenv.MemoryDir(t)
+		defer os.RemoveAll(dir)
+		m := &tierMachine{fileMachine{t: rt, dir: dir}, new(tierModel), genLabelSet, genOpenSelector}
+		m.begin(ClusterFormat7)
+		defer func() { _ = m.db.Kill() }()
+		actions := m.actions()
+		for _, name := range []string{"live", "query", "ask", "list", "crash", "install"} {
+			delete(actions, name)
+		}
+		rt.Repeat(actions)
+		m.flush()
+		m.build()
+		path, intact := m.newPath(), m.newPath()
+		copyFile(rt, m.db.path, path)
+		copyFile(rt, m.db.path, intact)
+		keys := slices.SortedFunc(maps.Keys(storedValues(t, path)), func(a, b storedKey) int {
+			return cmp.Or(cmp.Compare(a.table, b.table), cmp.Compare(a.key, b.key))
+		})
+		keys = slices.DeleteFunc(keys, func(k storedKey) bool { return k.table == rows.TableMeta })
+		random := rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 0))
+		destroyed := rapid.SampledFrom([]int{1, 4, 12, 0}).Draw(rt, "destroyed")
+		editFile(t, path, func(w *rows.Writer) (err error) {
+			for range destroyed {
+				k := keys[random.IntN(len(keys))]
+				rt.Logf("destroy %s %x", k.table, k.key)
+				err = cmp.Or(err, w.Table(k.table).Put([]byte(k.key), []byte("garbage")))
+			}
+			return err
+		})
+		if losses := checkRebuild(rt, path, rowsOfFile(rt, intact)); destroyed == 0 && len(losses) > 0 {
+			rt.Fatalf("an intact file has the losses %v", losses)
+		}
+	})
+}
+
+// rebuiltWithout destroys the first value of a table, and opens the rebuilt file.
+func rebuiltWithout(t *testing.T, db *DB, table string) (rebuilt *DB, kinds []LossKind) {
+	t.Helper()
+	path := streamTo(t, db)
+	editFile(t, path, func(w *rows.Writer) error {
+		key, _ := w.Table(table).Cursor().First()
+		return w.Table(table).Put(bytes.Clone(key), []byte("garbage"))
+	})
+	newPath := filepath.Join(t.TempDir(), "state.db")
+	losses, err := Rebuild(ctx, path, newPath)
+	if err != nil {
+		t.Fatalf("Rebuild without a value of %s: %v", table, err)
+	}
+	for _, l := range losses {
+		kinds = append(kinds, l.Kind)
+	}
+	return mustOpen(t, newPath, manualFlush(t)), slices.Compact(kinds)
+}
+
+func TestRebuild_DerivesRecordsFromTheirCopies(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "state.db")
+	copyFile(t, damageFixture(t), path)
+	db := mustOpen(t, path, manualFlush(t))
+	for table, want := range map[string][]LossKind{
+		"fleet/10s": nil, "fleet/1m/recent": nil, "nodes/1m": nil, rows.TableSeries: nil,
+		"nodes/10s": {LossOfResolution}, rows.TableNodes: {LossOfName},
+	} {
+		rebuilt, kinds := rebuiltWithout(t, db, table)
+		if got := mustQuery(t, rebuilt, window.Query{Metric: "m"}); !slices.Equal(kinds, want) || got.Count() != 240 {
+			t.Errorf("%s: %d values and the losses %v, want 240 and %v", table, got.Count(), kinds, want)
+		}
+		nodes, _, _ := rebuilt.Nodes(ctx, "m")
+		wantNodes, _, _ := db.Nodes(ctx, "m")
+		if want == nil && (hashOf(t, rebuilt) != hashOf(t, db) || !reflect.DeepEqual(nodes, wantNodes)) {
+			t.Errorf("%s: the content has changed", table)
+		}
+	}
+}
+
+func TestRebuild_AdmitsNoRetry(t *testing.T) {
+	t.Parallel()
+	db := newUpgradedDB(t, 2)
+	now := db.appliedState.clockMs
+	rebuilt, kinds := rebuiltWithout(t, db, rows.TableProducers)
+	out := mustApply(t, rebuilt, batches(100, now+5, batch(1, 2, now), batch(2, 1, now+1)))
+	if !slices.Equal(kinds, []LossKind{LossOfDeduplication}) || out[0].Status != TooOldToDeduplicate || out[1].Status != Applied {
+		t.Errorf("losses %v, outcomes %v; want the retry rejected and the new batch applied", kinds, out)
+	}
+	rebuilt, kinds = rebuiltWithout(t, db, rows.TableMarks)
+	if w := rebuilt.marks.Watermark(); !slices.Equal(kinds, []LossKind{LossOfCheckpoints}) || w.NewestPointMs != now+10_000 {
+		t.Errorf("losses %v, watermark %v; want it at the end of the newest bucket, %d", kinds, w, now+10_000)
+	}
+}
+
+func TestRebuild_SurvivesDamagedPages(t *testing.T) {
+	t.Parallel()
+	path := streamTo(t, newUpgradedDB(t, 12))
+	clean, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	want, random := rowsOfFile(t, path), rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for range 8 {
+		bad, number := bytes.Clone(clean), random.IntN(len(clean)/boltfile.PageSize)
+		page := bad[number*boltfile.PageSize:][:boltfile.PageSize]
+		if bytes.Contains(page, []byte(metaKeyConfiguration)) { // a backup has only one copy of the meta table
+			continue
+		}
+		isBranch := page[8] == 1
+		if random.IntN(2) == 0 {
+			clear(page)
+		} else {
+			page[random.IntN(64)] ^= 1 << random.IntN(8)
+		}
+		if err := os.WriteFile(path, bad, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if losses := checkRebuild(t, path, want); isBranch && len(losses) > 0 {
+			t.Errorf("the damaged branch page %d causes the losses %v", number, losses)
+		}
+	}
+}
+
+func FuzzRebuild(f *testing.F) {
+	clean, err := os.ReadFile(damageFixture(f))
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(uint32(4*boltfile.PageSize+8), []byte{1, 0, 0xff, 0xff})
+	f.Fuzz(func(t *testing.T, at uint32, garbage []byte) {
+		bad, path := bytes.Clone(clean), filepath.Join(t.TempDir(), "bad.db")
+		copy(bad[at%uint32(len(bad)):], garbage)
+		if err := os.WriteFile(path, bad, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := Rebuild(ctx, path, path+".new"); err == nil {
+			rowsOfFile(t, path+".new")
+		}
+	})
+}
