@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 
@@ -26,12 +27,14 @@ type backupArgs struct {
 	file      string
 	readLevel string
 	force     bool
+	stdout    bool
+	tempDir   string
 }
 
 func newBackupCmd(s cli.Streams) *cobra.Command {
 	a := &backupArgs{}
 	cmd := &cobra.Command{
-		Use:   "backup FILE",
+		Use:   "backup {FILE | --stdout}",
 		Short: "Write a backup of the cluster to a file",
 		Long: `Backup writes one member's database to FILE. It contains all acknowledged writes, the
 retention settings and the deduplication table, so a batch that is retried after a
@@ -40,16 +43,22 @@ restore is still counted once. Queries and writes continue during the backup.
 FILE appears only once it is complete, synced to disk and has passed all checksums. Use
 "dmt restore" to create a cluster from it, and "dmt inspect" to list its contents.
 
+With --stdout, the same bytes go to a pipe, and the summary to standard error. The backup
+is first verified in a temporary file, so a failed or corrupt backup writes nothing.
+
 The backup comes from the first member in --addr that can provide it. If the cluster has
 no leader, --read stale backs up one member's local state. That omits the newest log
 entries, which "dmt recover" would keep.
 
 A running backup prevents the member from reusing free space, so it is aborted if the
 transfer stays below 4 MiB/s for 30 seconds.`,
-		Example: "  dmt backup dmt-2026-11-23.db\n  dmt backup last.db --force --json\n  dmt backup survivor.db --read stale",
-		Args:    cli.ExactArgs("FILE"),
+		Example: "  dmt backup dmt-2026-11-23.db\n  dmt backup last.db --force --json\n  dmt backup survivor.db --read stale\n" +
+			"  dmt backup --stdout | zstd > today.db.zst",
+		Args: fileUnlessPiped(&a.stdout),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.file = args[0]
+			if a.file = "-"; !a.stdout {
+				a.file = args[0]
+			}
 			return runBackup(cmd.Context(), s, a)
 		},
 	}
@@ -57,7 +66,20 @@ transfer stays below 4 MiB/s for 30 seconds.`,
 	a.UseLongTimeout(cmd)
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists")
+	cmd.Flags().BoolVar(&a.stdout, "stdout", false, "write the backup to standard output instead of FILE")
+	cmd.Flags().StringVar(&a.tempDir, "temp-dir", "", "`directory` in which --stdout verifies the backup (default: the system's)")
+	cli.Must(cmd.MarkFlagDirname("temp-dir"))
 	return cmd
+}
+
+// fileUnlessPiped requires the argument FILE, or no argument if a flag selects a pipe.
+func fileUnlessPiped(piped *bool) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if *piped {
+			return cli.ExactArgs()(cmd, args)
+		}
+		return cli.ExactArgs("FILE")(cmd, args)
+	}
 }
 
 func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
@@ -65,7 +87,16 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	if err != nil {
 		return err
 	}
+	summary := s.Out
+	deliver := func(write func(*os.File) error) error { return writeFileAtomic(a.file, write) }
 	switch info, err := os.Stat(a.file); {
+	case a.stdout && s.OutTerminal:
+		return cli.Usagef("--stdout needs a pipe or a file, but standard output is a terminal")
+	case a.stdout:
+		summary = s.Err
+		deliver = func(write func(*os.File) error) error { return writeThroughTempFile(ctx, s.Out, a.tempDir, write) }
+	case a.tempDir != "":
+		return cli.Usagef("--temp-dir needs --stdout")
 	case err == nil && !info.Mode().IsRegular():
 		return cli.Failuref("%s is not a regular file", a.file)
 	case !errors.Is(err, fs.ErrNotExist) && !a.force:
@@ -73,7 +104,7 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	}
 	var b client.Backup
 	err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		return writeFileAtomic(a.file, func(f *os.File) error {
+		return deliver(func(f *os.File) error {
 			b, err = receiveBackup(ctx, s, c, f, read)
 			return err
 		})
@@ -83,7 +114,7 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	}
 	t := cli.Table{Header: []string{"file", "member", "cluster_id", "applied_index", "clock", "bytes"}}
 	t.Add(a.file, b.ID, b.ClusterID, fmt.Sprint(b.Index), a.Time(b.Clock.Unix()), a.Bytes(b.Size))
-	return a.Write(s.Out, t, &dmtv1.BackupHead{
+	return a.Write(summary, t, &dmtv1.BackupHead{
 		Id: b.ID, ClusterId: b.ClusterID, AppliedIndex: b.Index, Clock: timestamppb.New(b.Clock), Size: b.Size,
 	})
 }
@@ -100,12 +131,40 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 	cli.AnnounceConversion(s, f.Name())
 	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Update("checking", cli.WithThousands(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
-		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member", b.ID, r.Damaged[0])
+		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member; "+
+			"if there is none, see --accept-damage in \"dmt restore --help\"", b.ID, r.Damaged[0])
 	}
 	if err != nil {
 		return b, cli.Failure{Err: err}
 	}
 	return b, nil
+}
+
+// writeThroughTempFile lets write fill a temporary file in dir, and copies it to out if that succeeds.
+func writeThroughTempFile(ctx context.Context, out io.Writer, dir string, write func(*os.File) error) (err error) {
+	f, err := os.CreateTemp(dir, "dmt-backup-*.db")
+	if err != nil {
+		return cli.Failuref("create a temporary file: %w; choose a directory with --temp-dir", err)
+	}
+	defer func() { err = errors.Join(err, f.Close(), os.RemoveAll(f.Name())) }()
+	if err := write(f); err != nil {
+		return err
+	}
+	_ = os.Remove(f.Name()) // now, because a closed pipe kills the process; on Windows only the deferred call succeeds
+	copied := make(chan error, 1)
+	go func() { // a write to a full pipe cannot be cancelled
+		_, err := io.Copy(out, io.NewSectionReader(f, 0, math.MaxInt64))
+		copied <- err
+	}()
+	select {
+	case err = <-copied:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		return cli.Failuref("write the backup to standard output: %w", err)
+	}
+	return nil
 }
 
 // writeFileAtomic creates a file atomically and durably. An error from write keeps its own exit
