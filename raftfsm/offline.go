@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -108,6 +109,9 @@ type Recovery struct {
 // table. A corrupt or invalid file changes nothing (ErrDamaged). A member that is running in dir
 // (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
 // restarted from the beginning.
+//
+// If file is the state file in a stopped member's directory, the later entries of that member's log
+// are applied too. The file and the log are never modified.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
 	r, err := datadir.Restore(ctx, file, dir, datadir.RestoreOptions(o))
 	return Restored(r), err
@@ -125,6 +129,11 @@ type RestoreOptions struct {
 	Progress func(uint64)
 	// Logger, if not nil, receives the progress of converting a backup of an earlier release.
 	Logger *slog.Logger
+	// AcceptDamage restores the readable part of a corrupt file; see Restored.Losses.
+	AcceptDamage bool
+	// From, if not nil, supplies the backup, and the file name serves only for messages. A truncated
+	// stream is rejected even with AcceptDamage.
+	From io.Reader
 }
 
 // Restored is the result of Restore.
@@ -135,6 +144,8 @@ type Restored struct {
 	Tokens []storage.Token
 	// Again is set if the directory held an interrupted restore, which this call has restarted.
 	Again bool
+	// Losses lists the data that could not be read.
+	Losses []storage.Loss
 }
 
 // NeedsMigration reports whether the state file in a data directory has the layout of an earlier

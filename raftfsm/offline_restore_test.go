@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -62,6 +63,33 @@ func TestRestore_ABackupBecomesACluster(t *testing.T) {
 			t.Errorf("a retry is %v, want a duplicate", out.Status)
 		}
 		c.regrow(first, want)
+	})
+}
+
+func TestRestore_KeepsWritesThatAreOnlyInTheLog(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 1, nil)
+		m := c.leader()
+		c.ingest(testBatch(t, 1, 1, "flushed", 5))
+		m.backup(window.Linearizable)
+		c.ingest(testBatch(t, 1, 1, "flushed", 5))
+		c.ingest(testBatch(t, 1, 2, "logged", 2))
+		m.kill()
+		path := datadir.StatePath(m.dir)
+		b, err := os.ReadFile(path)
+		if err := errors.Join(err, os.WriteFile(path, bytes.ReplaceAll(b, []byte("flushed"), []byte("flushee")), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		m.dir = c.newDir()
+		if _, err := Restore(t.Context(), path, m.dir, RestoreOptions{}); !errors.Is(err, ErrDamaged) {
+			t.Fatalf("Restore = %v, want ErrDamaged", err)
+		}
+		if r, err := Restore(t.Context(), path, m.dir, RestoreOptions{AcceptDamage: true}); err != nil || len(r.Losses) > 0 {
+			t.Fatalf("Restore with AcceptDamage = %+v, %v; want no losses", r, err)
+		}
+		m.start()
+		c.leader()
+		c.awaitCounts(map[string]uint64{"flushed": 5, "logged": 2})
 	})
 }
 

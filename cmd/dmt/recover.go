@@ -13,8 +13,10 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 type recoverArgs struct {
@@ -55,7 +57,8 @@ together they may still form a second cluster that serves queries and writes.
 Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
 in that case. It also verifies every page, record and log entry, and fails on corruption
 unless --accept-damage is given. Corrupt records then remain corrupt, and the log is
-truncated before its first corrupt entry.`,
+truncated before its first corrupt entry. To get rid of corrupt records, use
+"dmt restore DIR/group-0/state.db --dir NEW --accept-damage" instead.`,
 		Example: "  dmt recover --dir dmt-data --dry-run\n  dmt recover --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -86,7 +89,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	cli.AnnounceConversion(s, stateFile(a.dir))
 	r, err := raftfsm.Recover(ctx, a.dir, o)
 	if err != nil {
-		return recoverError(err)
+		return recoverError(err, a.dir)
 	}
 	if !a.dryRun && !a.force {
 		if err := checkNoQuorum(ctx, s, &a.peerConnection, &r); err != nil {
@@ -96,11 +99,14 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	if !a.dryRun {
 		o.DryRun = false
 		if r, err = raftfsm.Recover(ctx, a.dir, o); err != nil {
-			return recoverError(err)
+			return recoverError(err, a.dir)
 		}
 	}
 	if !r.Alone || r.Dropped > 0 {
 		cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "this member's last log entry", time.Now()))
+	}
+	if len(r.Damaged) > 0 {
+		cli.Notef(s.Err, "warning: the corrupt records remain, and can stop the member again; %s", restoreAdvice(a.dir))
 	}
 	t := recoveryTable(&r, a.dryRun)
 	if err := t.WriteFields(s); err != nil {
@@ -113,11 +119,16 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	return err
 }
 
-func recoverError(err error) error {
-	if errors.Is(err, raftfsm.ErrDamaged) {
-		return cli.Failuref("%w; see \"dmt verify --dir\", and use --accept-damage if there is no better survivor", err)
+func recoverError(err error, dir string) error {
+	if errors.Is(err, raftfsm.ErrDamaged) || errors.Is(err, fileops.ErrPages) || errors.As(err, new(*storage.DamagedError)) {
+		return cli.Failuref("%w; if there is no better survivor, %s", err, restoreAdvice(dir))
 	}
 	return cli.DirError(err)
+}
+
+func restoreAdvice(dir string) string {
+	return fmt.Sprintf(`"dmt restore %s --dir NEW --accept-damage" copies everything readable to a new directory and lists the losses`,
+		shell.Quote(stateFile(dir)))
 }
 
 // recoveryTable returns the recovery report as a table of fields and values.
@@ -143,6 +154,8 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	}
 	t.Add("other members", cmp.Or(strings.Join(others, ", "), "none"))
 	switch {
+	case r.Alone && len(r.Damaged) > 0:
+		t.Add("recovered", "nothing to do: it is the only member already, but its state file is damaged")
 	case r.Alone:
 		t.Add("recovered", "nothing to do: it is the only member already; start it")
 	case dryRun:

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -14,17 +16,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 type restoreArgs struct {
-	file, dir string
+	file, dir     string
+	stdin         bool
+	output        cli.Output
+	hasOutputFlag bool
 	raftfsm.RestoreOptions
 }
 
 func newRestoreCmd(s cli.Streams) *cobra.Command {
 	a := &restoreArgs{}
 	cmd := &cobra.Command{
-		Use:   "restore FILE --dir DIR",
+		Use:   "restore {FILE | --stdin} --dir DIR",
 		Short: "Create a cluster from a backup",
 		Long: `Restore creates DIR as the data directory of a one-member cluster with the contents of
 the backup. To add members, start this one, then start the others with empty directories
@@ -41,6 +47,13 @@ the command; if DIR was empty before, no member can start there until then. A ba
 from an earlier release is not modified, but DIR gets the current layout, which that
 release cannot open.
 
+With --stdin, the backup is read from a pipe. A truncated stream is always rejected.
+
+With --accept-damage, restore keeps everything readable of a corrupt FILE, and lists the
+lost metrics and time spans. FILE may be group-0/state.db in the directory of a stopped
+member; the writes that are only in that member's log are then restored too. FILE itself
+is never changed. For other programs, use --json or -o csv; DMT_OUTPUT has no effect.
+
 The log clock jumps from the time of the backup to the present. Data that is then past
 its retention expires a day later, or after "dmt clock accept". Use "dmt retention set"
 to keep it longer.
@@ -50,13 +63,31 @@ again. Restore lists the valid tokens.
 
 A running cluster cannot be restored in place. Stop all members, restore one with
 --force, delete the directories of the others, and let them rejoin.`,
-		Example: "  dmt restore dmt-2026-11-23.db --dir dmt-data\n  dmt restore dmt-2026-11-23.db --dir drill --new-cluster",
-		Args:    cli.ExactArgs("FILE"),
+		Example: `  dmt restore dmt-2026-11-23.db --dir dmt-data
+  dmt restore dmt-2026-11-23.db --dir drill --new-cluster
+  zstd -dc today.db.zst | dmt restore --stdin --dir dmt-data
+  dmt restore dmt-data/group-0/state.db --dir repaired --accept-damage`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			// This runs before the environment is applied. Scripts that set DMT_OUTPUT rely on the text.
+			a.hasOutputFlag = cmd.Flags().Changed("output") || cmd.Flags().Changed("json")
+			return fileUnlessPiped(&a.stdin)(cmd, args)
+		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
 			}
-			a.file = args[0]
+			if !a.hasOutputFlag {
+				a.output.Format = "table"
+			}
+			switch {
+			case !a.stdin:
+				a.file = args[0]
+				cli.AnnounceConversion(s, a.file)
+			case s.InTerminal:
+				return cli.Usagef("--stdin needs a pipe or a file, but standard input is a terminal")
+			default:
+				a.file, a.From = "standard input", cli.ReaderUntil(cmd.Context(), s.In)
+			}
 			return runRestore(cmd.Context(), s, a)
 		},
 	}
@@ -65,6 +96,9 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 	f.StringVar(&a.ID, "id", "", "member `name` (default: the name of the replaced member, or a random one)")
 	f.BoolVar(&a.NewCluster, "new-cluster", false, "give the cluster a new ID")
 	f.BoolVar(&a.Force, "force", false, "overwrite an existing member in the directory")
+	f.BoolVar(&a.stdin, "stdin", false, "read the backup from standard input instead of FILE")
+	f.BoolVar(&a.AcceptDamage, "accept-damage", false, "restore the readable part of a corrupt file, and list the losses")
+	a.output.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
@@ -73,10 +107,12 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	lines := cli.ProgressLines{Streams: s}
 	a.Progress = func(n uint64) { lines.Update(a.file, cli.WithThousands(n)+" records checked") }
 	a.Logger = cli.ProgressLogger(s)
-	cli.AnnounceConversion(s, a.file)
 	r, err := raftfsm.Restore(ctx, a.file, a.dir, a.RestoreOptions)
 	if errors.Is(err, raftfsm.ErrNotEmpty) {
 		return cli.Failuref("%w; use another directory, or --force to overwrite it", err)
+	}
+	if errors.Is(err, raftfsm.ErrDamaged) {
+		return cli.Failuref("%w; if there is no intact backup, --accept-damage restores the readable part of a damaged one", err)
 	}
 	if err != nil {
 		return cli.DirError(err)
@@ -85,11 +121,77 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 		cli.Notef(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
 	cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
+	return writeRestored(s, a, &r)
+}
+
+// restoreResult is the JSON output of "dmt restore".
+type restoreResult struct {
+	ID           string       `json:"id"`
+	ClusterID    string       `json:"cluster_id"`
+	AppliedIndex uint64       `json:"applied_index,string"`
+	Clock        time.Time    `json:"clock"`
+	Lost         []lossResult `json:"lost"`
+}
+
+// lossResult is a storage.Loss. Open ends are empty, and so is the metric if any may be affected.
+type lossResult struct {
+	Kind   string `json:"kind"`
+	Metric string `json:"metric,omitempty"`
+	From   string `json:"from,omitempty"`
+	To     string `json:"to,omitempty"`
+}
+
+var lossExplanations = map[storage.LossKind]string{
+	storage.LossOfValues:        "results for the listed spans may be wrong, and queries will not say so: keep this list",
+	storage.LossOfResolution:    "all values remain, but queries widen their windows to whole buckets in the listed spans",
+	storage.LossOfName:          "the values remain under the substitute names lost_metric_N or lost-node-N",
+	storage.LossOfLiveness:      "some idle series may appear absent in past results",
+	storage.LossOfGaps:          "past rates may show a spike after a sender's outage",
+	storage.LossOfCheckpoints:   "the next point of each OpenTelemetry or Prometheus stream is only a baseline",
+	storage.LossOfDeduplication: "clients' pending batches from before that time are rejected, and idempotency keys are forgotten",
+	storage.LossOfWrites:        "the log is unreadable or absent, so any writes that arrived from that time on are missing",
+}
+
+func writeRestored(s cli.Streams, a *restoreArgs, r *raftfsm.Restored) error {
+	formatEnd := func(unix int64) string {
+		if unix <= window.MinTime || unix >= window.MaxTime {
+			return ""
+		}
+		return a.output.Time(unix)
+	}
+	result := restoreResult{r.ID, r.State.Cluster.ID, r.State.Index, time.UnixMilli(r.State.ClockMs).UTC(), []lossResult{}}
+	lost := cli.Table{Header: []string{"lost", "metric", "from", "to"}}
+	explained := make(map[storage.LossKind]bool)
+	for _, l := range r.Losses {
+		row := lossResult{string(l.Kind), string(l.Metric), formatEnd(l.Span.From), formatEnd(l.Span.To)}
+		result.Lost = append(result.Lost, row)
+		lost.Add(row.Kind, cmp.Or(row.Metric, "*"), row.From, row.To)
+		if !explained[l.Kind] {
+			explained[l.Kind] = true
+			cli.Notef(s.Err, "warning: lost %s: %s", l.Kind, lossExplanations[l.Kind])
+		}
+	}
+	switch a.output.Format {
+	case "json":
+		return json.NewEncoder(s.Out).Encode(result)
+	case "csv":
+		return lost.WriteCSV(s.Out)
+	}
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)
-	t.Add("holds", fmt.Sprintf("everything up to log entry %d, of %s", r.State.Index, time.UnixMilli(r.State.ClockMs).Local().Format("2006-01-02 15:04:05 -0700")))
-	if err := t.WriteFields(s); err != nil {
+	holds := fmt.Sprintf("everything up to log entry %d, of %s", r.State.Index, a.output.Time(result.Clock.Unix()))
+	if len(r.Losses) > 0 {
+		holds += ", except:"
+	}
+	if t.Add("holds", holds); a.AcceptDamage && len(r.Losses) == 0 {
+		t.Add("lost", "nothing")
+	}
+	err := t.WriteFields(s)
+	if err == nil && len(r.Losses) > 0 {
+		err = lost.WriteText(s.Out)
+	}
+	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprint(s.Out, cli.Printable(fmt.Sprintf(`

@@ -55,6 +55,9 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if err != nil {
 		return Recovery{}, err
 	}
+	if report.File.State.Index == 0 && len(report.File.Damaged) > 0 {
+		return Recovery{}, fmt.Errorf("%w: the state file cannot be loaded: %w", ErrDamaged, report.File.Damaged[0])
+	}
 	r, err := planRecovery(&report)
 	if err != nil {
 		return r, err

@@ -30,11 +30,13 @@ import (
 
 // RestoreOptions is documented at raftfsm.RestoreOptions.
 type RestoreOptions struct {
-	ID         string
-	NewCluster bool
-	Force      bool
-	Progress   func(uint64)
-	Logger     *slog.Logger
+	ID           string
+	NewCluster   bool
+	Force        bool
+	Progress     func(uint64)
+	Logger       *slog.Logger
+	AcceptDamage bool
+	From         io.Reader
 }
 
 // Restored is documented at raftfsm.Restored.
@@ -43,6 +45,7 @@ type Restored struct {
 	State  storage.FlushedState
 	Tokens []storage.Token
 	Again  bool
+	Losses []storage.Loss
 }
 
 // Names of the temporary directories and files of a restore.
@@ -50,6 +53,8 @@ const (
 	// a restore writes here, and finally renames it to the member's directory group-0
 	stagingDirName  = "restoring"
 	replacedDirName = "replaced" // directory that holds the previous member's group-0 until it is deleted
+
+	receivedName = "received.db" // file in the staging directory that holds a streamed backup
 
 	// restoreLockName is the name of the lock file in the staging directory, which the running
 	// restore holds.
@@ -61,10 +66,14 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 	if err := roster.CheckOptionalID(o.ID); err != nil {
 		return Restored{}, err
 	}
-	if isInsideDir(file, dir) {
-		return Restored{}, fmt.Errorf("raftfsm: restore: %s is inside %s, which will be replaced: move it out first", file, dir)
+	if o.From == nil && isInsideDir(file, dir) {
+		return Restored{}, fmt.Errorf("raftfsm: restore: %s is inside %s, which will be replaced: move it out first, "+
+			"or restore into another directory", file, dir)
 	}
 	r := &restoreJob{backupPath: file, dir: dir, o: o, unlock: func() error { return nil }}
+	if o.From == nil {
+		r.sourceDir = memberDirOf(file)
+	}
 	release, err := r.lockExistingMember()
 	if err != nil {
 		return Restored{}, err
@@ -81,7 +90,9 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 // restoreJob holds the state of one call to Restore.
 type restoreJob struct {
 	backupPath, dir string
+	sourceDir       string // set if the backup is the state file of the member in this directory
 	o               RestoreOptions
+	isDamaged       bool
 	dirHasMember    bool // the directory already holds a member
 	// the files of the member that is being replaced were moved away, so the restore can no longer
 	// be undone
@@ -100,7 +111,11 @@ func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := ReadIdentity(r.dir)
 	// default to the old member's ID, which its command-line flags may name
-	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+roster.RandomHex(4))
+	var source Identity
+	if r.sourceDir != "" && r.o.AcceptDamage {
+		source, _ = ReadIdentity(r.sourceDir) // any ID will do if this file is damaged too
+	}
+	r.o.ID = cmp.Or(r.o.ID, ident.ID, source.ID, "m-"+roster.RandomHex(4))
 	state := StatePath(r.dir)
 	some := pathExists(state)
 	r.Again = pathExists(filepath.Join(GroupDir(r.dir), identityFile)) || !some && pathExists(r.stagingDir())
@@ -108,6 +123,8 @@ func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	switch {
 	case r.dirHasMember && !r.Again && !r.o.Force:
 		return nil, fmt.Errorf("%w: %s, %q", ErrNotEmpty, r.dir, ident.ID)
+	case r.dirHasMember && !r.Again && r.o.AcceptDamage && r.o.From != nil:
+		return nil, fmt.Errorf("raftfsm: restore: %s may hold the only copy of the damaged file: restore into another directory", r.dir)
 	case some:
 		release, err = storage.Hold(state)
 	}
@@ -178,48 +195,85 @@ func (r *restoreJob) undo() error {
 	return err
 }
 
-// checkBackup verifies every page and record of the backup.
+// checkBackup receives the backup if it is a stream, and verifies every page and record.
 func (r *restoreJob) checkBackup(ctx context.Context) error {
-	report, err := storage.CheckFile(ctx, r.backupPath, r.o.Progress)
-	r.ID, r.State = r.o.ID, report.State
-	switch {
-	case err != nil:
-		return fmt.Errorf("raftfsm: restore: %w", err)
-	case len(report.Damaged) > 0:
-		return fmt.Errorf("%w: %s: %d records are corrupt; the first is %w", ErrDamaged, r.backupPath, len(report.Damaged)+report.More, report.Damaged[0])
-	case r.State.Cluster.ID == "":
-		return fmt.Errorf("raftfsm: restore: the backup %s has no initialised cluster", r.backupPath)
+	name := r.backupPath
+	if r.o.From != nil {
+		r.backupPath = filepath.Join(r.stagingDir(), receivedName)
+		if err := writeFile(r.backupPath, r.o.From); err != nil {
+			return fmt.Errorf("raftfsm: restore: receive %s: %w", name, err)
+		}
 	}
-	if r.o.NewCluster {
-		r.State.Cluster.ID = roster.RandomHex(16)
+	report, err := storage.CheckFile(ctx, r.backupPath, r.o.Progress)
+	r.ID, r.isDamaged = r.o.ID, err != nil || len(report.Damaged) > 0
+	switch {
+	case err != nil && (ctx.Err() != nil || errors.Is(err, storage.ErrLocked) || errors.As(err, new(*fs.PathError))):
+		return fmt.Errorf("raftfsm: restore: %w", err)
+	case err != nil && r.o.From != nil: // a transfer can be repeated, so its failure is never accepted as damage
+		return fmt.Errorf("raftfsm: restore: %s is not a complete backup: %w", name, cmp.Or(errors.Unwrap(err), err))
+	case r.isDamaged && r.o.AcceptDamage:
+	case err != nil:
+		return fmt.Errorf("raftfsm: restore: %w%.0w", err, ErrDamaged)
+	case r.isDamaged:
+		return fmt.Errorf("%w: %s: %d records are corrupt; the first is %w",
+			ErrDamaged, name, len(report.Damaged)+report.More, report.Damaged[0])
+	case report.State.Cluster.ID == "":
+		return fmt.Errorf("raftfsm: restore: the backup %s has no initialised cluster", name)
 	}
 	return nil
 }
 
 // writeMemberFiles writes the files of the new member to the staging directory.
 func (r *restoreJob) writeMemberFiles(ctx context.Context) error {
-	ident := Identity{ID: r.ID, UUID: roster.RandomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
-	if err := r.writeRaftFiles(ctx, ident); err != nil {
+	path := filepath.Join(r.stagingDir(), "state.db")
+	err := r.clearStagingDir()
+	if err == nil {
+		err = r.writeStateFile(ctx, path)
+	}
+	if err == nil {
+		err = r.writeRaftFiles(path)
+	}
+	if err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
 	return nil
 }
 
-func (r *restoreJob) writeRaftFiles(ctx context.Context, ident Identity) (err error) {
-	if err := r.clearStagingDir(); err != nil {
+func (r *restoreJob) writeStateFile(ctx context.Context, path string) (err error) {
+	switch {
+	case r.isDamaged:
+		if r.Losses, err = storage.Rebuild(ctx, r.backupPath, path); err == nil && r.o.From != nil {
+			err = os.Remove(r.backupPath)
+		}
+	case r.o.From != nil:
+		err = os.Rename(r.backupPath, path)
+	default:
+		err = copyFile(path, r.backupPath)
+	}
+	if err == nil {
+		// Migrate now, so that a lack of disk space is detected before the existing member is replaced.
+		err = storage.Migrate(ctx, path, r.o.Logger)
+	}
+	if err == nil && r.sourceDir != "" {
+		r.Losses, err = replayLog(ctx, r.sourceDir, path, r.Losses)
+	}
+	return err
+}
+
+func (r *restoreJob) writeRaftFiles(path string) error {
+	db, err := storage.OpenReadOnly(path)
+	if err != nil {
 		return err
 	}
-	path := filepath.Join(r.stagingDir(), "state.db")
-	if err := copyFile(path, r.backupPath); err != nil {
+	r.State, _ = db.FlushedState()
+	r.Tokens = db.Tokens()
+	if err := db.Close(); err != nil {
 		return err
 	}
-	// Migrate now, so that a lack of disk space is detected before the existing member is replaced.
-	if err := storage.Migrate(ctx, path, r.o.Logger); err != nil {
-		return err
+	if r.o.NewCluster {
+		r.State.Cluster.ID = roster.RandomHex(16)
 	}
-	if r.Tokens, err = readTokens(path, nil); err != nil {
-		return err
-	}
+	ident := Identity{ID: r.ID, UUID: roster.RandomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
 	if err := storage.SetClusterID(path, ident.ClusterID); err != nil {
 		return err
 	}
@@ -242,7 +296,7 @@ func (r *restoreJob) clearStagingDir() error {
 	}
 	names, err := os.ReadDir(r.stagingDir())
 	for _, name := range names {
-		if name.Name() != restoreLockName {
+		if name.Name() != restoreLockName && (name.Name() != receivedName || r.o.From == nil) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(r.stagingDir(), name.Name())))
 		}
 	}
@@ -328,7 +382,12 @@ func copyFile(to, from string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, in.Close()) }()
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	return writeFile(to, in)
+}
+
+// writeFile writes a stream to a file, and syncs it.
+func writeFile(path string, in io.Reader) error {
+	out, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
