@@ -108,7 +108,7 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 func (db *DB) KeptFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.appliedState.oldestRetainedTime(false)
+	return db.appliedState.oldestRetainedTime(nodeRows)
 }
 
 // Coarse returns the recorded spans of coarse values.

@@ -88,7 +88,7 @@ func (s *state) checkSetClock(ms int64) error {
 		return fmt.Errorf("the expiry clock has reached %s, more than %v after the requested time: "+
 			"deduplication would mistake new producers for expired ones", at(expiryMs), maxClockRewind)
 	}
-	if cutoffMs := max(s.oldestRetainedTime(false), s.oldestRetainedTime(true)) * 1000; cutoffMs >= ms {
+	if cutoffMs := max(s.oldestRetainedTime(nodeRows), s.oldestRetainedTime(fleetRows)) * 1000; cutoffMs >= ms {
 		return fmt.Errorf("everything before %s has expired, so values written at the requested time would not be visible", at(cutoffMs))
 	}
 	return nil

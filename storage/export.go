@@ -153,7 +153,7 @@ type nodeBatch struct {
 }
 
 func (e *sketchExporter) run(p *planner) error {
-	grid, span, err := p.resolveSpan(false)
+	grid, span, err := p.resolveSpan(nodeRows)
 	if err != nil {
 		return err
 	}
@@ -275,7 +275,7 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 		for _, m := range v.metrics {
 			t, err := w.readMetric(m)
 			if err == nil {
-				err = w.eachLogicalBucket(t, v.newRowGrid(true, t.row.LowResolutionSpans), allTime, w.emitFleetRow)
+				err = w.eachLogicalBucket(t, v.newRowGrid(fleetRows, t.row.LowResolutionSpans), allTime, w.emitFleetRow)
 			}
 			if err != nil {
 				return err
@@ -287,7 +287,7 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 			}
 		}
 		slices.SortStableFunc(head, func(a, b nodeRowOrDelta) int { return cmp.Compare(a.bucket.Start, b.bucket.Start) })
-		for logical, cover := range v.newRowGrid(false, nil).logicalRuns(allTime) {
+		for logical, cover := range v.newRowGrid(nodeRows, nil).logicalRuns(allTime) {
 			if err := w.walkNodeRows(logical, cover, head); err != nil {
 				return err
 			}

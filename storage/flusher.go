@@ -320,7 +320,7 @@ func (f *flushTx) packCompletedFleetRows() {
 // dropExpiredRows deletes rows that have expired and are rolled up, oldest first, within the
 // transaction's row budget.
 func (f *flushTx) dropExpiredRows() {
-	nodes, fleets := f.newState.rowDropCutoffs(false), f.newState.rowDropCutoffs(true)
+	nodes, fleets := f.newState.rowDropCutoffs(nodeRows), f.newState.rowDropCutoffs(fleetRows)
 	note := func(n int, done bool) {
 		f.rowsDropped += n
 		f.flusher.hasMaintenanceBacklog = f.flusher.hasMaintenanceBacklog || !done

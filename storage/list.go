@@ -69,7 +69,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	all = make(map[string]int)
 	first, _, err = db.listMetrics(ctx, Filter{}, func(l *listingEvaluator) ([]*metric, error) {
 		var chosen []*metric // the alphabetically first metrics so far, sorted
-		for _, m := range l.catalogue.metricsWithSeries(l.snapshotState.retainedSpan(true)) {
+		for _, m := range l.catalogue.metricsWithSeries(l.snapshotState.retainedSpan(fleetRows)) {
 			if !l.metricVisibility.includes(m) {
 				continue
 			}
@@ -102,7 +102,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEva
 			if err != nil {
 				return err
 			}
-			if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(true) {
+			if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(fleetRows) {
 				continue // the metric was deleted, has expired, or is newer than the snapshot
 			}
 			infos = append(infos, MetricInfo{
@@ -194,8 +194,8 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 				return err
 			}
 			for _, c := range series {
-				known = known || expired || c.Last >= v.snapshotState.oldestRetainedTime(true)
-				if expired || c.Last >= v.snapshotState.oldestRetainedTime(false) {
+				known = known || expired || c.Last >= v.snapshotState.oldestRetainedTime(fleetRows)
+				if expired || c.Last >= v.snapshotState.oldestRetainedTime(nodeRows) {
 					all.add(c)
 				}
 			}
@@ -418,7 +418,7 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		if values, _ := l.catalogue.timeBounds(l.matchingInFamily()...); !values.Empty() {
-			first = min(first, max(values.From, l.snapshotState.oldestRetainedTime(true)))
+			first = min(first, max(values.From, l.snapshotState.oldestRetainedTime(fleetRows)))
 		}
 		return nil
 	})
@@ -438,7 +438,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 		allNodes := []string{window.AllNodes}
 		for _, m := range l.matchingInFamily() {
 			values, live := l.catalogue.timeBounds(m)
-			ids, active := allNodes, l.timeFilter(true).acceptsSpan(values) || live.Overlaps(f.Span)
+			ids, active := allNodes, l.timeFilter(fleetRows).acceptsSpan(values) || live.Overlaps(f.Span)
 			if active && l.filter.Node != nil {
 				numbers, err := l.activeNodesOf(m)
 				if err != nil {

@@ -80,9 +80,9 @@ func (l *listingEvaluator) needEntries(n int) error {
 
 // timeFilter accepts the ranges of buckets that overlap the filter's span and have not all expired.
 // fleet chooses the retention of fleet rows instead of node rows.
-func (l *listingEvaluator) timeFilter(fleet bool) timeFilter {
+func (l *listingEvaluator) timeFilter(kind rowKind) timeFilter {
 	from := max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base()) + 1
-	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, l.snapshotState.oldestRetainedTime(fleet))}
+	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, l.snapshotState.oldestRetainedTime(kind))}
 }
 
 // hasValuesMatchingFilter reports whether the counters of a metric show values in the filter's
@@ -98,12 +98,12 @@ func (l *listingEvaluator) hasValuesMatchingFilter(m *metric) (bool, error) {
 	}
 	c := row.Counters
 	// If the stored rows already match, skip the head: more data cannot undo a match.
-	if c.Count == 0 || !l.timeFilter(true).accepts(c.First, c.Last) {
+	if c.Count == 0 || !l.timeFilter(fleetRows).accepts(c.First, c.Last) {
 		for _, bucket := range l.headBuckets(m.number) {
 			c.Add(1, bucket.start, true)
 		}
 	}
-	return c.Count > 0 && l.timeFilter(true).accepts(c.First, c.Last), l.countRow()
+	return c.Count > 0 && l.timeFilter(fleetRows).accepts(c.First, c.Last), l.countRow()
 }
 
 // candidateNodes returns the nodes that may still be listed. Initially these are the nodes whose
@@ -113,7 +113,7 @@ func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
 	if l.candidateNodeSet != nil {
 		return l.candidateNodeSet
 	}
-	l.candidateNodeSet = l.catalogue.activeNodes(l.nodes.Len(), l.timeFilter(false), l.cluster.Tiers)
+	l.candidateNodeSet = l.catalogue.activeNodes(l.nodes.Len(), l.timeFilter(nodeRows), l.cluster.Tiers)
 	for group := range l.candidateNodeSet.Words() {
 		l.candidateNodeGroups.Add(group)
 	}
@@ -150,7 +150,7 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 	spans, err := l.valueSpansOf(m)
 	nodes := l.nodeBuf[:0]
 	for node, s := range spans {
-		if l.timeFilter(false).accepts(s.From, s.To-int64(l.cluster.Tiers.Base())) {
+		if l.timeFilter(nodeRows).accepts(s.From, s.To-int64(l.cluster.Tiers.Base())) {
 			nodes = append(nodes, node)
 		}
 	}
@@ -160,7 +160,7 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 // valueSpansOf returns the time from the first to the last value of each candidate node in a metric.
 // It may omit nodes without values in the filter's span.
 func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, error) {
-	nodes, incomplete := l.catalogue.appendNodesOf(l.nodeBuf[:0], m, l.timeFilter(true), l.candidateNodes())
+	nodes, incomplete := l.catalogue.appendNodesOf(l.nodeBuf[:0], m, l.timeFilter(fleetRows), l.candidateNodes())
 	l.nodeBuf = nodes
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.acceptsNode(n) })
 	if err := l.countRow(); err != nil || !incomplete && len(nodes) == 0 {
@@ -307,7 +307,7 @@ func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, e
 	mayBeLive := false
 	for i := n; i > 0; {
 		var live bool
-		i, live = l.catalogue.findLastMetric(i, metricAt, l.timeFilter(true), l.retainedLivenessSpan())
+		i, live = l.catalogue.findLastMetric(i, metricAt, l.timeFilter(fleetRows), l.retainedLivenessSpan())
 		if mayBeLive = mayBeLive || live; i < 0 || !l.isSelectedAndVisible(position(i)) {
 			continue
 		}

@@ -98,7 +98,7 @@ func (l *familyLister) applyNodeFilter() {
 
 // retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
 func (l *listingEvaluator) retainedLivenessSpan() window.Span {
-	return window.Span{From: max(l.filter.Span.From, l.snapshotState.oldestRetainedTime(false)), To: l.filter.Span.To}
+	return window.Span{From: max(l.filter.Span.From, l.snapshotState.oldestRetainedTime(nodeRows)), To: l.filter.Span.To}
 }
 
 // livenessEventIndex finds the unflushed liveness events of a metric. It chains each metric's

@@ -40,7 +40,7 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 		for slot := range rows.SetBits(row.Present) {
 			s := seriesName{v.metrics[k.Metric].name, v.nodes.ID(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
-				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.snapshotState.retainedSpan(false)))...)
+				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.snapshotState.retainedSpan(nodeRows)))...)
 			}
 		}
 	})

@@ -36,7 +36,7 @@ func (w *livenessWriter) write(tx *rowTx, log livenessLog) error {
 		return nil
 	}
 	updater := &livenessRowUpdater{baseWidth: tx.tiers.Base()}
-	cutoff := tx.newState.oldestRetainedTime(false)
+	cutoff := tx.newState.oldestRetainedTime(nodeRows)
 	for i := 0; len(runs) > 0; i++ {
 		tx.yielder.maybeYield(i, livenessRowsPerYield)
 		key := runs[0].key
@@ -125,7 +125,7 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
 	updater := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
-	cutoff := v.snapshotState.oldestRetainedTime(false)
+	cutoff := v.snapshotState.oldestRetainedTime(nodeRows)
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
 			updater.applyEvents(runs[0].eventsIn(logs))

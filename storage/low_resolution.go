@@ -217,12 +217,12 @@ type rowGrid struct {
 }
 
 // newRowGrid returns the grid of the view's selection. Only fleet rows have low-resolution spans.
-func (v *view) newRowGrid(fleet bool, lowResolution []rows.LowResolutionSpan) *rowGrid {
-	finder := finestTierFinder{tiers: v.cluster.Tiers, cutoffs: v.snapshotState.cutoffs.forRowKind(fleet), lowResolutionSpans: lowResolution}
+func (v *view) newRowGrid(kind rowKind, lowResolution []rows.LowResolutionSpan) *rowGrid {
+	finder := finestTierFinder{tiers: v.cluster.Tiers, cutoffs: v.snapshotState.cutoffs.forRowKind(kind), lowResolutionSpans: lowResolution}
 	if v.selection != nil {
 		finder.coarseSpans = v.snapshotState.coarseSpans.forName(v.selection.selector.Name())
 	}
-	return &rowGrid{finder, v.fileState.rowDropCutoffs(fleet), v.fileState.rolledUpUntil}
+	return &rowGrid{finder, v.fileState.rowDropCutoffs(kind), v.fileState.rolledUpUntil}
 }
 
 // cover returns the fewest stored buckets that make up each of the ascending, aligned spans.

@@ -92,7 +92,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 // check verifies that a cover tiles the span using only rows that the file has for a metric with
 // these low-resolution spans.
 func (c *coarsenedCase) check(t *rapid.T, description string, span window.Span, runs []window.Run, coarsened []rows.LowResolutionSpan) {
-	dropped, at := c.file.rowDropCutoffs(true), span.From
+	dropped, at := c.file.rowDropCutoffs(fleetRows), span.From
 	for _, r := range runs {
 		tier := slices.IndexFunc(c.tiers, func(o window.Tier) bool { return o.Width == r.Width })
 		if r.Span.From != at || r.Width.Floor(at) != at || r.Width.Floor(r.Span.To) != r.Span.To || r.Span.From >= r.Span.To {
@@ -123,7 +123,7 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 		for _, list := range c.coarsened {
 			all = unionLowResolutionSpans(all, list)
 		}
-		grid, from := v.newRowGrid(true, all), c.now-rapid.Int64Range(0, 12_000).Draw(t, "from")
+		grid, from := v.newRowGrid(fleetRows, all), c.now-rapid.Int64Range(0, 12_000).Draw(t, "from")
 		span := grid.alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
 		step := rapid.SampledFrom([]window.Width{0, 10, 70, 600}).Draw(t, "step")
 		if !span.Empty() {
@@ -132,7 +132,7 @@ func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 		}
 		for _, list := range c.coarsened {
 			at := c.shown.cutoffs.fleetRows[len(c.tiers)-1]
-			for run, cover := range v.newRowGrid(true, list).logicalRuns(allTime) {
+			for run, cover := range v.newRowGrid(fleetRows, list).logicalRuns(allTime) {
 				if run.Span.From != at {
 					t.Fatalf("regions leave out %d to %d", at, run.Span.From)
 				}

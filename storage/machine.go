@@ -461,7 +461,7 @@ func (sm *stateMachine) appendLivenessEvent(e livenessEvent) {
 	if sm.cluster.Format < ClusterFormat2 {
 		return
 	}
-	h, clock := sm.currentHead, livenessLogTime{sm.appliedState.clockMs / 60_000, sm.appliedState.oldestRetainedTime(false)}
+	h, clock := sm.currentHead, livenessLogTime{sm.appliedState.clockMs / 60_000, sm.appliedState.oldestRetainedTime(nodeRows)}
 	l := &h.liveness
 	if n := len(l.logTimes); n == 0 || l.logTimes[n-1] != clock {
 		l.logTimes = append(l.logTimes, clock)

@@ -474,7 +474,7 @@ func (c *layoutMigration) convertFleetRows(tier int, w window.Width) error {
 	if _, _, err := c.writer.Fleet(w).Pack(c.state.lateDataCutoff(tier), c.state.lateDataCutoff(tier), 0); err != nil {
 		return err
 	}
-	f := fleetRowMigration{layoutMigration: c, width: w, retentionCutoff: c.state.rowDropCutoffs(true)[tier]}
+	f := fleetRowMigration{layoutMigration: c, width: w, retentionCutoff: c.state.rowDropCutoffs(fleetRows)[tier]}
 	all := make(map[uint32]*fleetMigrationProgress)
 	var pending fleetProgressHeap
 	if t := c.sourceTx.Bucket([]byte(c.currentTable)); t != nil {

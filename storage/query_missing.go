@@ -61,7 +61,7 @@ func (f missingNodeFinder) estimateMissingValues(c *window.Completeness, missing
 	if len(missing) == 0 || f.plan.onlyNamesMissingNodes {
 		return nil
 	}
-	grid := f.newRowGrid(false, nil)
+	grid := f.newRowGrid(nodeRows, nil)
 	before := grid.alignOutward(f.plan.previousSpan)
 	if c.Unknown = before.Empty(); c.Unknown {
 		return nil
@@ -73,7 +73,7 @@ func (f missingNodeFinder) estimateMissingValues(c *window.Completeness, missing
 			some[i] = missing[i*len(missing)/maxSampledMissingNodes]
 		}
 	}
-	metrics, err := f.chooseMetrics(before, nil, false, newNodeSet(some))
+	metrics, err := f.chooseMetrics(before, nil, nodeRows, newNodeSet(some))
 	if err != nil {
 		return err
 	}

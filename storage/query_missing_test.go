@@ -30,7 +30,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	about := func(f modelDelta) bool { return selects(sel, q, f.metric) && match.Match(f.node) }
 	fleet := match.All() && !q.Weighs()
 	before := window.Span{From: covered.From - length, To: covered.From}
-	seen, counted := m.outward(before, m.kept.forRowKind(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.nodeRows)
+	seen, counted := m.outward(before, m.cutoffs(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.nodeRows)
 	if seen.Empty() {
 		return nil
 	}

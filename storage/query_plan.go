@@ -91,11 +91,10 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	if !p.query.ByNode && !p.query.Weighs() && p.selectsAllNodes() {
 		plan.rowKind = fleetRows
 	}
-	fleet := plan.rowKind == fleetRows
-	if plan.grid, plan.span, err = p.resolveSpan(fleet); err != nil {
+	if plan.grid, plan.span, err = p.resolveSpan(plan.rowKind); err != nil {
 		return nil, err
 	}
-	plan.storedWindows = p.resolveWindows(plan.grid, fleet)
+	plan.storedWindows = p.resolveWindows(plan.grid, plan.rowKind)
 	if plan.passes, err = p.planPasses(plan, maxSubwindows); err != nil {
 		return nil, err
 	}
@@ -113,7 +112,7 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 		}
 	}
 
-	metrics, err := p.chooseMetrics(read, p.query.GroupBy, fleet, p.nodeFilter.listedSet)
+	metrics, err := p.chooseMetrics(read, p.query.GroupBy, plan.rowKind, p.nodeFilter.listedSet)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +121,7 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	}
 	for i := range plan.groups {
 		g := &plan.groups[i]
-		if !fleet {
+		if plan.rowKind == nodeRows {
 			if g.nodes, err = p.selectNodes(g.metrics, plan.grid, merged); err != nil {
 				return nil, err
 			}
@@ -146,7 +145,7 @@ func (p *planner) selectsAllNodes() bool {
 	}
 	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
 	// filter excludes.
-	span := p.newRowGrid(false, nil).alignOutward(p.query.Span)
+	span := p.newRowGrid(nodeRows, nil).alignOutward(p.query.Span)
 	if span.Empty() || span.From > p.query.Span.From || len(p.catalogue.lowResolutionMetrics(p.selection.family)) > 0 {
 		return false
 	}
@@ -156,22 +155,22 @@ func (p *planner) selectsAllNodes() bool {
 
 // resolveSpan returns the grid of the query's fleet rows or node rows, and the query's span widened
 // to that grid.
-func (p *planner) resolveSpan(fleet bool) (grid *rowGrid, span window.Span, err error) {
+func (p *planner) resolveSpan(kind rowKind) (grid *rowGrid, span window.Span, err error) {
 	var lowResolution []rows.LowResolutionSpan
-	if err = p.checkMetricKnown(); err == nil && fleet {
+	if err = p.checkMetricKnown(); err == nil && kind == fleetRows {
 		lowResolution, err = p.findLowResolutionSpans()
 	}
 	if err != nil {
 		return nil, span, err
 	}
-	if grid = p.newRowGrid(fleet, lowResolution); !p.query.Span.IsAll() {
+	if grid = p.newRowGrid(kind, lowResolution); !p.query.Span.IsAll() {
 		span = grid.alignOutward(p.query.Span)
 		if p.query.Align == window.Strict && span != p.query.Span {
 			err = alignmentError(grid, p.query.Span, span)
 		}
 		return grid, span, err
 	}
-	if span, err = p.findSpanOfValues(fleet); !span.Empty() {
+	if span, err = p.findSpanOfValues(kind); !span.Empty() {
 		span = grid.alignOutward(span)
 	}
 	return grid, span, err
@@ -244,15 +243,15 @@ func alignmentError(grid *rowGrid, requested, aligned window.Span) error {
 }
 
 // findSpanOfValues returns the time from the first to the last value of the selected metrics and nodes.
-func (p *planner) findSpanOfValues(fleet bool) (span window.Span, _ error) {
-	filter, retained := p.nodeFilter, p.snapshotState.retainedSpan(fleet)
-	readsAllSeries := !fleet && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
+func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
+	filter, retained := p.nodeFilter, p.snapshotState.retainedSpan(kind)
+	readsAllSeries := kind == nodeRows && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
 	for _, m := range p.matchingMetricsIn(retained, filter.listedSet) {
 		t, err := p.readMetric(m)
 		// Skip a metric whose values have all expired. Some members may still list it as a candidate,
 		// but all members must give the same result.
 		if err == nil && !t.endsBefore(retained.From) {
-			if fleet && t.row.Count > 0 {
+			if kind == fleetRows && t.row.Count > 0 {
 				span = enclosingSpan(span, t.row.Span(p.cluster.Tiers.Base()))
 			}
 			err = p.eachValueSpan(p.ctx, m, filter.listed, readsAllSeries, func(node uint32, s window.Span) {
@@ -269,11 +268,11 @@ func (p *planner) findSpanOfValues(fleet bool) (span window.Span, _ error) {
 }
 
 // resolveWindows maps the listed windows to buckets.
-func (p *planner) resolveWindows(grid *rowGrid, fleet bool) []StoredWindow {
+func (p *planner) resolveWindows(grid *rowGrid, kind rowKind) []StoredWindow {
 	if len(p.windows) == 0 {
 		return nil
 	}
-	expired := window.Span{From: p.query.Span.From, To: p.snapshotState.oldestRetainedTime(fleet)}
+	expired := window.Span{From: p.query.Span.From, To: p.snapshotState.oldestRetainedTime(kind)}
 	lostValues := expired.From < expired.To && len(p.matchingMetricsIn(expired, p.nodeFilter.listedSet)) > 0
 	stored := make([]StoredWindow, len(p.windows))
 	for i, w := range p.windows {

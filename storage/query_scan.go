@@ -141,8 +141,8 @@ func (s *scanner) readMetric(m *metric) (*metricSnapshot, error) {
 
 // chooseMetrics returns the totals that can serve a query in a span, or else the selected metrics
 // that may have values there. If nodes is not nil, it skips metrics that have none of those nodes.
-func (s *scanner) chooseMetrics(span window.Span, groupBy []string, fleet bool, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
-	if totals, ok, err := s.totalsForSpan(span, groupBy, fleet); ok || err != nil {
+func (s *scanner) chooseMetrics(span window.Span, groupBy []string, kind rowKind, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
+	if totals, ok, err := s.totalsForSpan(span, groupBy, kind); ok || err != nil {
 		return totals, cmp.Or(err, s.memory.Need(querymem.LabelSets, len(totals), labelSetBytes))
 	}
 	metrics := s.matchingMetricsIn(span, nodes)
@@ -195,7 +195,7 @@ func (s *scanner) headRow(m *metric, start int64, node uint32, sketch []byte) ev
 	return evaluate.Row{Sketch: sketch, Metric: m.name, Bucket: s.cluster.Tiers.Base().Bucket(start), Node: node, Unflushed: true}
 }
 
-// rowKind names the rows that a scan yields.
+// rowKind distinguishes fleet rows from node rows.
 type rowKind uint8
 
 const (

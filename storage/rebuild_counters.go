@@ -80,7 +80,7 @@ func (r *rebuilder) areCountersPlausible(stored rows.Counters, found rowCounters
 	if r.fileState.cutoffs.nodeRows[0] == window.MinTime { // nothing has expired
 		return stored == found.Counters
 	}
-	hasExpiredValues := stored.First < r.storedSpan(len(r.tiers)-1, false).From
+	hasExpiredValues := stored.First < r.storedSpan(len(r.tiers)-1, nodeRows).From
 	coversRows := found.Count == 0 || stored.First < found.firstBucket.End() && stored.Last >= found.Last
 	return coversRows && (stored.Count == found.Count || hasExpiredValues && stored.Count >= found.Count-found.estimatedCount)
 }
@@ -89,7 +89,7 @@ func (r *rebuilder) areCountersPlausible(stored rows.Counters, found rowCounters
 // finest node rows. Where no node rows are left, the nodes of a fleet row get equal shares.
 func (r *rebuilder) countRows(m *metric) (whole rowCounters, byNode map[uint32]rowCounters, err error) {
 	byNode = make(map[uint32]rowCounters)
-	fleetCutoffs, nodeCutoffs := r.fileState.rowDropCutoffs(true), r.fileState.rowDropCutoffs(false)
+	fleetCutoffs, nodeCutoffs := r.fileState.rowDropCutoffs(fleetRows), r.fileState.rowDropCutoffs(nodeRows)
 	finder := finestTierFinder{tiers: r.tiers, cutoffs: fleetCutoffs, lowResolutionSpans: r.metricRows[m].LowResolutionSpans}
 	for _, s := range finder.tierSpans() {
 		err = cmp.Or(err, r.eachFleetRow(m, s.tier, s.span, func(row rows.FleetRowAt, nodes []uint32) error {

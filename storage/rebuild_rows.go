@@ -66,8 +66,8 @@ func unshadowedName(m *metric) window.Metric {
 }
 
 // storedSpan returns the time for which a tier must have all its fleet rows, or node rows.
-func (r *rebuilder) storedSpan(tier int, fleet bool) window.Span {
-	span := window.Span{From: r.fileState.rowDropCutoff(tier, fleet), To: window.MaxTime}
+func (r *rebuilder) storedSpan(tier int, kind rowKind) window.Span {
+	span := window.Span{From: r.fileState.rowDropCutoff(tier, kind), To: window.MaxTime}
 	if tier > 0 {
 		span.To = r.fileState.rolledUpUntil[tier]
 	}
@@ -76,7 +76,7 @@ func (r *rebuilder) storedSpan(tier int, fleet bool) window.Span {
 
 // hasFinerRows reports whether a metric's fleet rows at a time must agree with the next finer tier.
 func (r *reconciler) hasFinerRows(tier int, m *metric, at int64) bool {
-	return r.comparesTiers && tier > 0 && r.storedSpan(tier-1, true).Contains(at) && r.storedSpan(tier, true).Contains(at) &&
+	return r.comparesTiers && tier > 0 && r.storedSpan(tier-1, fleetRows).Contains(at) && r.storedSpan(tier, fleetRows).Contains(at) &&
 		finestTierAfterDeletes(r.metricRows[m].LowResolutionSpans, at) < tier
 }
 
@@ -85,7 +85,7 @@ func (r *reconciler) holesOf(tier int, m *metric) (fleet, nodes spanset.Set) {
 	w := r.tiers[tier].Width
 	fleet = r.holesByTable[rows.FleetTable(w)].SpansOf(m.number, rows.ChunkBuckets*w)
 	fleet = spanset.AddAll(fleet, r.holesByTable[rows.RecentTable(w)].SpansOf(m.number, w))
-	expired := window.Span{From: window.MinTime, To: r.storedSpan(tier, false).From}
+	expired := window.Span{From: window.MinTime, To: r.storedSpan(tier, nodeRows).From}
 	return fleet, spanset.Add(r.holesByTable[rows.NodeTable(w)].SpansOf(m.number, w), expired)
 }
 
@@ -93,11 +93,11 @@ func (r *reconciler) holesOf(tier int, m *metric) (fleet, nodes spanset.Set) {
 // fleet rows and their node rows are in holes. At all other times, the tier either makes up for the
 // losses of finer tiers, or reconcileBucket notices that it cannot.
 func (r *reconciler) updateLossesFromHoles(tier int, m *metric) {
-	stored := spanset.Add(nil, r.storedSpan(tier, true))
+	stored := spanset.Add(nil, r.storedSpan(tier, fleetRows))
 	unknown := spanset.Intersect(stored, spanset.Intersect(r.holesOf(tier, m)))
 	if r.comparesTiers && tier > 0 {
 		r.lost[m] = spanset.Subtract(r.lost[m], spanset.Subtract(stored, unknown))
-		finer := spanset.Add(nil, r.storedSpan(tier-1, true))
+		finer := spanset.Add(nil, r.storedSpan(tier-1, fleetRows))
 		for _, low := range r.metricRows[m].LowResolutionSpans {
 			if low.Tier >= tier {
 				finer = spanset.Subtract(finer, spanset.Set{low.Span})
@@ -127,7 +127,7 @@ func (r *reconciler) findMismatches(tier int) (starts []int64, metrics []uint32,
 		byStart[k.Start] += weight
 		byMetric[metric] += weight
 	}
-	withNodes := r.storedSpan(tier, false)
+	withNodes := r.storedSpan(tier, nodeRows)
 	for record, err := range r.nodeRows(tier).Records(rows.Key{Start: withNodes.From}, withNodes.To) {
 		if err != nil {
 			return nil, nil, err
@@ -187,7 +187,7 @@ func (r *reconciler) readRows(tier int, m *metric, span window.Span) (bucketCont
 
 // eachNodeRow calls fn for a metric's unexpired node rows in a span, whether or not a fleet row lists them.
 func (r *reconciler) eachNodeRow(tier int, m *metric, span window.Span, fn func(rows.Record)) error {
-	span = span.Intersect(r.storedSpan(tier, false))
+	span = span.Intersect(r.storedSpan(tier, nodeRows))
 	for start := span.From; start < span.To; start += int64(r.tiers[tier].Width) {
 		for row, err := range r.nodeRows(tier).Records(rows.Key{Start: start, Metric: m.number}, start+1) {
 			if err != nil {
@@ -222,7 +222,7 @@ func (r *reconciler) reconcileBucket(tier int, m *metric, start int64) error {
 	case inNodeHole && len(b.fleetNodes) == 1:
 		b.byNode = map[uint32][][]byte{b.fleetNodes[0]: b.fleet}
 	}
-	if r.storedSpan(tier, false).Contains(start) {
+	if r.storedSpan(tier, nodeRows).Contains(start) {
 		for node, sketches := range finer.byNode {
 			if countValues(sketches...) > countValues(b.byNode[node]...) {
 				b.byNode[node] = sketches
@@ -257,10 +257,10 @@ func (r *reconciler) replaceRows(tier int, m *metric, span window.Span, b bucket
 		r.eachNodeRow(tier, m, span, func(row rows.Record) { r.nodeRows(tier).Delete(row.Key) }),
 		r.eachFleetRow(m, tier, span, func(row rows.FleetRowAt, _ []uint32) error { return r.deleteFleetRow(tier, m, row.Start) }),
 	)
-	if err != nil || len(b.fleet) == 0 || !r.storedSpan(tier, true).Contains(span.From) {
+	if err != nil || len(b.fleet) == 0 || !r.storedSpan(tier, fleetRows).Contains(span.From) {
 		return err
 	}
-	if r.storedSpan(tier, false).Contains(span.From) {
+	if r.storedSpan(tier, nodeRows).Contains(span.From) {
 		for _, node := range slices.Sorted(maps.Keys(b.byNode)) {
 			if err := r.mergeForRollup(&r.mergedSketch, b.byNode[node]); err != nil {
 				return err

@@ -18,8 +18,8 @@ import (
 // retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
 type retentionCutoffs struct{ nodeRows, fleetRows []int64 }
 
-func (h retentionCutoffs) forRowKind(fleet bool) []int64 {
-	if fleet {
+func (h retentionCutoffs) forRowKind(kind rowKind) []int64 {
+	if kind == fleetRows {
 		return h.fleetRows
 	}
 	return h.nodeRows

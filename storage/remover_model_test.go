@@ -28,7 +28,7 @@ type modelCounters struct {
 }
 
 func (m *tierModel) finest(metric string, fleet bool) func(int64) int {
-	cutoffs := m.kept.forRowKind(fleet)
+	cutoffs := m.cutoffs(fleet)
 	return func(t int64) int {
 		tier := len(cutoffs) - 1
 		for i := range cutoffs {

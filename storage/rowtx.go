@@ -144,7 +144,7 @@ func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row
 // skipped a lost row, checkNoRowSkipped returns rows.ErrMissing, and sets row.Start to the lost
 // row's start. Expired rows do not count as lost.
 func (tx *rowTx) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
-	span.From = max(span.From, tx.fileState.rowDropCutoff(tier, true))
+	span.From = max(span.From, tx.fileState.rowDropCutoff(tier, fleetRows))
 	if start, ok := ends.CheckNoneSkipped(span, *row); ok {
 		row.Start = start
 		return rows.ErrMissing
@@ -162,7 +162,7 @@ func (tx *rowTx) putFleetRow(tier int, m *metric, start int64) error {
 	// be detected afterwards; see rows.Ends.CheckNoneSkipped. Ignore a read error, because later
 	// reads will report it.
 	ends := &record.Ends[tier]
-	if ends.Exists && ends.Last < start && ends.Last >= tx.fileState.rowDropCutoff(tier, true) {
+	if ends.Exists && ends.Last < start && ends.Last >= tx.fileState.rowDropCutoff(tier, fleetRows) {
 		if last, err := tx.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
 			return tx.rowError(tier, m, fleetRowNodeNumber, ends.Last, rows.ErrMissing)
 		}

@@ -38,7 +38,7 @@ func (tx *rowTx) writeRows(metrics map[uint32]map[int64]*headBucket, beforeWrite
 		slices.SortFunc(parts, func(a, b bucketWrite) int {
 			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric.number, b.metric.number))
 		})
-		from := tx.fileState.rowDropCutoffs(false)[tier]
+		from := tx.fileState.rowDropCutoffs(nodeRows)[tier]
 		for i := range parts {
 			p := &parts[i]
 			p.concatenatePendingDeltas()
@@ -133,7 +133,7 @@ func (p *bucketWrite) concatenatePendingDeltas() {
 func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendingBucket) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := tx.tiers[tier].Width
-	from := tx.fileState.rowDropCutoffs(true)[tier]
+	from := tx.fileState.rowDropCutoffs(fleetRows)[tier]
 	for i := range pending {
 		c := &pending[i]
 		start := w.Floor(c.start)

@@ -97,18 +97,18 @@ type state struct {
 
 // rowDropCutoffs returns, per tier, the time before which rows may be deleted from the file.
 // Expired rows stay until they are rolled up into the next tier.
-func (s *state) rowDropCutoffs(fleet bool) []int64 {
-	dropped := make([]int64, len(s.cutoffs.forRowKind(fleet)))
+func (s *state) rowDropCutoffs(kind rowKind) []int64 {
+	dropped := make([]int64, len(s.cutoffs.forRowKind(kind)))
 	for tier := range dropped {
-		dropped[tier] = s.rowDropCutoff(tier, fleet)
+		dropped[tier] = s.rowDropCutoff(tier, kind)
 	}
 	return dropped
 }
 
 // rowDropCutoff returns the time before which the node rows or fleet rows of one tier may be
 // deleted from the file.
-func (s *state) rowDropCutoff(tier int, fleet bool) int64 {
-	cutoffs := s.cutoffs.forRowKind(fleet)
+func (s *state) rowDropCutoff(tier int, kind rowKind) int64 {
+	cutoffs := s.cutoffs.forRowKind(kind)
 	if tier == len(cutoffs)-1 {
 		return cutoffs[tier]
 	}
@@ -378,16 +378,14 @@ func (s *state) lateDataCutoff(tier int) int64 {
 	return s.clockMs/1000 - int64(window.SealGrace.Seconds())
 }
 
-// retainedSpan returns the span for which some tier retains fleet rows, or node rows if fleet is
-// false.
-func (s *state) retainedSpan(fleet bool) window.Span {
-	return window.Span{From: s.oldestRetainedTime(fleet), To: window.MaxTime}
+// retainedSpan returns the span for which some tier retains rows of a kind.
+func (s *state) retainedSpan(kind rowKind) window.Span {
+	return window.Span{From: s.oldestRetainedTime(kind), To: window.MaxTime}
 }
 
-// oldestRetainedTime returns the time before which all fleet rows have expired, or all node rows if
-// fleet is false.
-func (s *state) oldestRetainedTime(fleet bool) int64 {
-	cutoffs := s.cutoffs.forRowKind(fleet)
+// oldestRetainedTime returns the time before which all rows of a kind have expired.
+func (s *state) oldestRetainedTime(kind rowKind) int64 {
+	cutoffs := s.cutoffs.forRowKind(kind)
 	if len(cutoffs) == 0 {
 		return window.MinTime
 	}

@@ -131,7 +131,7 @@ func (db *DB) censusAt(t int64) Census {
 }
 
 func (db *DB) oldestTimeCountedAsLive(t int64) int64 {
-	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.oldestRetainedTime(false))
+	return max(AliveFrom(min(t, db.appliedState.clockMs/1000)), db.appliedState.oldestRetainedTime(nodeRows))
 }
 
 // Labelled returns the number of live label sets of a metric name, as counted by Census.

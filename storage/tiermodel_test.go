@@ -189,7 +189,7 @@ func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 	a := window.Answer{Metric: q.Metric, Asked: q.Span, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare}
 	fleet := len(q.Nodes)+len(q.Exclude) == 0 && !q.ByNode && !q.Weighs()
-	cutoffs := m.kept.forRowKind(fleet)
+	cutoffs := m.cutoffs(fleet)
 	groups, labels, known := m.selectDeltas(q)
 	finest := m.finestOf(q, fleet)
 	if !known {
@@ -234,9 +234,16 @@ func (m *tierModel) expectedResult(q window.Query) (window.Answer, error) {
 	return a, nil
 }
 
+func (m *tierModel) cutoffs(fleet bool) []int64 {
+	if fleet {
+		return m.kept.fleetRows
+	}
+	return m.kept.nodeRows
+}
+
 // expired reports whether all rows of a metric, or of one node of it, have expired.
 func (m *tierModel) expired(metric, node string, fleet bool) bool {
-	oldest := m.kept.forRowKind(fleet)[len(m.tiers)-1]
+	oldest := m.cutoffs(fleet)[len(m.tiers)-1]
 	return !slices.ContainsFunc(m.facts, func(f modelDelta) bool {
 		return f.metric == metric && (node == "" || f.node == node) && f.start >= oldest
 	})
@@ -351,7 +358,7 @@ func (m *tierModel) rows() map[string][]byte {
 	values := make(map[string][]int64)
 	for _, f := range m.facts {
 		for _, fleet := range []bool{false, true} {
-			cutoffs := m.kept.forRowKind(fleet)
+			cutoffs := m.cutoffs(fleet)
 			if f.start < cutoffs[len(cutoffs)-1] {
 				continue
 			}

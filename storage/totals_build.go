@@ -171,7 +171,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, e
 // none. The oldest argument is the start of all unbuilt time. A span that begins there also gets
 // the bucket that contains its start.
 func (b *totalsBuilder) bucketsStartingIn(span window.Span, oldest int64) []window.Run {
-	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(true)
+	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(fleetRows)
 	for tier, t := range b.tiers {
 		from := t.Width.Ceil(span.From)
 		if span.From == oldest {
@@ -245,7 +245,7 @@ func (b *totalsBuilder) rebuildTotalInBuckets(t unbuiltTotal, tier int, run wind
 	}
 	nodesFrom := window.MaxTime
 	if t.totalSet.hasNodeRows {
-		nodesFrom = b.fileState.rowDropCutoffs(false)[tier]
+		nodesFrom = b.fileState.rowDropCutoffs(nodeRows)[tier]
 	}
 	buckets, err := b.readSourceRows(t, run, nodesFrom)
 	if err != nil {

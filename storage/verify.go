@@ -249,12 +249,12 @@ func (v *verifier) checkTables() {
 	})
 	v.recomputedSeriesCounters, v.recomputedMetricRows = make(map[rows.SeriesKey]rows.Counters), make(map[uint32]rows.Counters)
 	v.seriesCountByMetric = make(map[uint32]uint32)
-	v.fleetDropCutoffs = v.state.rowDropCutoffs(true)
+	v.fleetDropCutoffs = v.state.rowDropCutoffs(fleetRows)
 	v.rollupChecks = make(map[tierAndMetric]*rollupCheck)
 	v.prepareTotalChecks()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
-		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(false)[tier]
+		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(nodeRows)[tier]
 		v.firstAndLastRowByMetric, v.fleetCursorsByMetric = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
 		v.fleetRowValueCount, v.nodeRowValueCount, v.nodesExpectedInBucket, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.nodesExpectedInBucket[:0], 0, 0
 		v.checkFleetRows()

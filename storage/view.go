@@ -360,8 +360,8 @@ func (v *view) quarantineApplies(r *Ruling, later quarantineRuleList, requested 
 
 // totalsForSpan returns totals that can serve a query of fleet rows, or of node rows, in a span. It
 // returns false if the individual metrics must be read.
-func (v *view) totalsForSpan(span window.Span, groupBy []string, fleet bool) ([]*metricSnapshot, bool, error) {
-	usable := usableTotals{needNodeRows: !fleet, storedSets: v.fileState.numTotalSets, oldestHead: math.MaxUint64}
+func (v *view) totalsForSpan(span window.Span, groupBy []string, kind rowKind) ([]*metricSnapshot, bool, error) {
+	usable := usableTotals{needNodeRows: kind != fleetRows, storedSets: v.fileState.numTotalSets, oldestHead: math.MaxUint64}
 	for _, h := range v.heads {
 		if h.deltaCount > 0 {
 			usable.oldestHead = min(usable.oldestHead, h.head.sequenceNumber)
