@@ -55,7 +55,7 @@ func TestSalvage_RequestsWithReusedNumbers(t *testing.T) {
 			t.Fatalf("request %d is %v", id, p.Status)
 		}
 		b := p.Settle[0]
-		b.Deltas = testBatch(t, 0, 1, fmt.Sprint("r", id), 1).Deltas
+		b.Deltas = oneValue(fmt.Sprint("r", id))
 		h.apply(t, storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{b}})
 	}
 	for id := range uint64(20) {
@@ -97,7 +97,7 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 		group := filepath.Join(w.dir, "group-0")
 		w.forked = true
 		for i := range 30 {
-			b := testBatch(t, 1, uint64(i+1), fmt.Sprint("b", i), 1)
+			b := storage.Batch{Producer: storage.ProducerID{1}, Seq: uint64(i + 1), SeenMs: 1 << 50, Deltas: oneValue(fmt.Sprint("b", i))}
 			w.old.apply(t, storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{b}})
 			if w.old.sync(t); i == 14 { // reopening drains the journal into raft.db
 				if err := w.old.logs.Close(); err != nil {

@@ -159,8 +159,7 @@ func (w *salvageWorld) step(fresh bool) {
 	c := w.clients[w.r.IntN(len(w.clients))]
 	if fresh && c.producer.next <= c.producer.low+maxClientInFlight && len(c.inFlight) < 4 {
 		w.batches++
-		b := testBatch(w.t, 0, 1, fmt.Sprint("b", w.batches), 1)
-		b.Hash = uint64(w.batches)
+		b := storage.Batch{SeenMs: 1 << 50, Hash: uint64(w.batches), Deltas: oneValue(fmt.Sprint("b", w.batches))}
 		c.number(&salvageSent{batch: b})
 	}
 	if len(c.inFlight) == 0 {
@@ -334,21 +333,12 @@ func (w *salvageWorld) run(t *testing.T) {
 // expired.
 var testStart = time.Now().Unix() / 10 * 10
 
-// testBatch returns a batch with n values of one node.
-func testBatch(t testing.TB, producer byte, seq uint64, node string, n int) storage.Batch {
-	t.Helper()
+// oneValue returns the deltas of a batch with one value of a node.
+func oneValue(node string) []storage.Delta {
 	s := sketch.New(7)
-	for i := range n {
-		s.AddInt(int64(seq)*1000 + int64(i))
-	}
-	b, err := s.AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return storage.Batch{
-		Producer: storage.ProducerID{producer, 1}, Seq: seq, SeenMs: 1 << 50, Hash: uint64(producer)<<32 | seq,
-		Deltas: []storage.Delta{{Metric: "m", Node: node, Start: testStart, Sketch: b, Count: uint64(n)}},
-	}
+	s.AddInt(1)
+	encoded, _ := s.AppendBinary(nil) // encoding never fails
+	return []storage.Delta{{Metric: "m", Node: node, Start: testStart, Sketch: encoded, Count: 1}}
 }
 
 // countsByNode returns the number of values per node in the stored rows, excluding quarantined
