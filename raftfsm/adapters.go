@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -36,7 +37,8 @@ func (n *Node) UpgradeHandler() http.Handler {
 	return n.streamLayer
 }
 
-// transportAdapter implements transport.Member and raftshim.Member without adding to the API of Node.
+// transportAdapter implements transport.Member, raftshim.Member and raftshim.State without adding to
+// the API of Node.
 type transportAdapter struct{ *Node }
 
 func (m transportAdapter) LocalID() raft.ServerID { return m.localID }
@@ -87,6 +89,20 @@ func (m transportAdapter) HasPeer(id raft.ServerID) bool {
 }
 func (m transportAdapter) HasDiverged(id raft.ServerID) bool { return m.divergence.has(id) }
 func (m transportAdapter) Go(f func()) bool                  { return m.goroutinesUsingRaft.start(f) }
+
+func (m transportAdapter) Applied() (index, term uint64) { return m.db.Applied() }
+
+// WaitApplied also accepts an entry that a suspended state machine has left in the log.
+func (m transportAdapter) WaitApplied(ctx context.Context, index uint64) error {
+	for m.logStore.Committed() < index {
+		step, cancel := context.WithTimeout(ctx, catchUpCheckInterval)
+		err := m.db.WaitApplied(step, index)
+		if cancel(); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 func (n *Node) disconnect(server raft.ServerID) {
 	if n.streamLayer != nil {

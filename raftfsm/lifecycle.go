@@ -138,7 +138,10 @@ func (n *Node) storeLogBase(state storage.FlushedState) {
 
 // buildParts creates the parts that Raft may call as soon as it starts.
 func (n *Node) buildParts() (err error) {
-	n.verifier = verifier{tasks: &n.tasks, log: n.log, db: n.db, logStore: n.logStore, view: &n.clusterView, self: n.Identity()}
+	n.verifier = verifier{
+		tasks: &n.tasks, log: n.log, db: n.db, logStore: n.logStore, view: &n.clusterView, self: n.Identity(),
+		memberFile: n.memberFile, faults: storedFaults(n.memberFile.Differing()),
+	}
 	n.divergence = divergenceDetector{
 		id: n.id, log: n.log, db: n.db, logStore: n.logStore, disconnect: n.disconnect, alarmTextByMember: make(map[raft.ServerID]string),
 	}
@@ -206,7 +209,7 @@ func (n *Node) openRaft() error {
 	config := n.raftConfig()
 	stable := &raftshim.StableStore{StableStore: n.logStore}
 	n.shim = raftshim.NewTransport(network, raftshim.Config{
-		Member: transportAdapter{n}, Log: n.logStore, State: n.db, Stable: stable, Stopping: n.ctx.Done(),
+		Member: transportAdapter{n}, Log: n.logStore, State: transportAdapter{n}, Stable: stable, Stopping: n.ctx.Done(),
 		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
 	})
 	if err := n.replayCommittedLog(); err != nil {

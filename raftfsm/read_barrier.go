@@ -85,11 +85,11 @@ func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.
 	if err := n.repairer.withdrawnError(); err != nil {
 		return err
 	}
+	if n.db.Health().Halted && (read != window.Stale || !n.isInitialised()) {
+		return errStateDamaged
+	}
 	if read == window.Stale {
 		return n.CheckAge(maxStale)
-	}
-	if n.db.Health().Halted {
-		return errStateDamaged
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc

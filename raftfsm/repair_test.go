@@ -179,6 +179,11 @@ var damageKinds = map[string]func(*repairTest, *testMember){
 	},
 	"catalogue at start": func(r *repairTest, m *testMember) { r.damageAndRestart(m, "catalogue/nodes") },
 	"meta at start":      func(r *repairTest, m *testMember) { r.damageAndRestart(m, "meta") },
+	"truncated at start": func(r *repairTest, m *testMember) {
+		m.kill()
+		r.must(os.Truncate(datadir.StatePath(m.dir), 20_000))
+		m.start()
+	},
 	"garbage at start": func(r *repairTest, m *testMember) {
 		m.kill()
 		r.must(os.WriteFile(datadir.StatePath(m.dir), bytes.Repeat([]byte("garbage!"), 1<<14), 0o600))
@@ -226,7 +231,7 @@ func TestRepair_WaitingMemberVotesButNeitherLeadsNorServes(t *testing.T) {
 				r.blockRepairs()
 				bad := r.leader()
 				damage(r, bad)
-				r.wantAlarm(bad, "truncated")
+				r.wantAlarm(bad, "not repaired: copy from")
 				bad.kill()
 				if s := bad.start().Status(); !slices.Contains(s.Alarms, alarmDamaged) {
 					t.Errorf("alarms after a restart = %v, want %s", s.Alarms, alarmDamaged)
@@ -256,6 +261,11 @@ func TestRepair_TwoUnreadableFilesAndALaggingSource(t *testing.T) {
 		}
 		r.members[0].kill()
 		r.members[1].kill()
+		r.members[0].start()
+		r.wantAlarm(r.members[0], "no healthy member")
+		if err := r.members[0].running().CatchUp(r.t.Context(), window.Stale); !errors.Is(err, ErrTooStale) {
+			r.t.Errorf("stale read of an unloaded state = %v, want ErrTooStale", err)
+		}
 		r.startAll()
 		r.wantHealthy()
 	})
@@ -353,10 +363,17 @@ func TestRepair_KeepsBatchesThatTheOthersLack(t *testing.T) {
 			t.Fatalf("verdict %s, want differ", v.Verdict)
 		}
 		time.Sleep(2 * healthCheckInterval)
-		r.damageRow(bad)
+		other := r.followers()[1]
+		r.damageAndRestart(other, "catalogue/nodes")
+		r.ready()
+		if source, err := other.running().repairer.findSource(); err != nil || !other.running().repairer.differs(bad.running().localID) {
+			t.Errorf("findSource after a restart = %v, %v; want %s excluded", source, err, bad.id)
+		}
+		r.damageAndRestart(bad, "catalogue/nodes")
 		r.wantAlarm(bad, "values that the other members lack")
-		r.wantRepairs(bad, 0)
-		r.damageAndRestart(bad, "catalogue/nodes") // this forgets the verification
+		r.must(bad.running().memberFile.SetDiffering(nil)) // as if there had been no verification
+		bad.kill()
+		bad.start()
 		r.wantAlarm(bad, "lacks batches")
 		r.wantRepairs(bad, 0)
 	})
@@ -415,6 +432,38 @@ func TestRepair_SnapshotHealsAnUnreadableMember(t *testing.T) {
 		r.damageAndRestart(bad, "meta") // the log now begins after the snapshot
 		r.write(1)
 		r.wantHealthy()
+	})
+}
+
+func TestRepair_EitherMetaPageMayBeLostAfterATruncation(t *testing.T) {
+	runRepairTest(t, func(_ *testing.T, r *repairTest) {
+		m := r.followers()[0]
+		r.write(10)
+		r.wantHealthy()
+		r.truncateLogs(m)
+		m.kill()
+		path := datadir.StatePath(m.dir)
+		sound, err := os.ReadFile(path)
+		r.must(err)
+		for _, offset := range []int{40, 16<<10 + 40} {
+			flipped := slices.Clone(sound)
+			flipped[offset] ^= 1
+			r.must(os.WriteFile(path, flipped, 0o600))
+			m.start()
+			r.wantHealthy()
+			m.kill()
+		}
+	})
+}
+
+func TestRepair_BackpressureIgnoresASuspendedStateMachine(t *testing.T) {
+	runRepairTest(t, func(t *testing.T, r *repairTest) {
+		r.blockRepairs()
+		bad := r.followers()[0]
+		r.damageAndRestart(bad, "meta")
+		ctx, cancel := context.WithTimeout(t.Context(), 3*tickInterval)
+		defer cancel()
+		r.must(transportAdapter{bad.running()}.WaitApplied(ctx, r.leader().running().raft.LastIndex()+1))
 	})
 }
 

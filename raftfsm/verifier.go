@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -28,11 +29,12 @@ import (
 // have found on any member.
 type verifier struct {
 	*tasks
-	log      *slog.Logger
-	db       *storage.DB
-	logStore *logstore.Store
-	view     *clusterView
-	self     Identity
+	log        *slog.Logger
+	db         *storage.DB
+	logStore   *logstore.Store
+	view       *clusterView
+	self       Identity
+	memberFile *datadir.MemberFile
 
 	faults verificationFaults
 
@@ -211,6 +213,14 @@ type memberFaults struct {
 	repairedAfter            VerificationID // the corruption that this verification found is gone
 }
 
+func storedFaults(differing []string) verificationFaults {
+	byMember := make(map[string]memberFaults)
+	for _, id := range differing {
+		byMember[id] = memberFaults{hashDiffers: true}
+	}
+	return verificationFaults{faultsByMember: byMember}
+}
+
 func (f *verificationFaults) of(server raft.ServerID) memberFaults {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -253,7 +263,9 @@ func (vf *verifier) watchVerifications() {
 		return // the next call of watchVerifications requests the results again
 	}
 	before := vf.faults.alarmNames()
-	vf.faults.recordResults(&v)
+	if err := vf.memberFile.SetDiffering(vf.faults.recordResults(&v)); err != nil {
+		vf.log.Warn("cannot record the members that differ", "error", err)
+	}
 	if alarms := vf.faults.alarmNames(); len(alarms) > 0 && !slices.Equal(alarms, before) {
 		vf.log.Error("verification found faulty members",
 			"verification", id.String(), "index", v.Index, "alarms", alarms, "members", v.Members)
@@ -266,8 +278,9 @@ func (f *verificationFaults) isVerificationFinished(id VerificationID) bool {
 	return f.lastFinishedID == id
 }
 
-// recordResults updates the faults of all members from the current results of a verification.
-func (f *verificationFaults) recordResults(v *Verification) {
+// recordResults updates the faults of all members from the current results of a verification. It
+// returns the IDs of the members whose content differs.
+func (f *verificationFaults) recordResults(v *Verification) (differing []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	running := v.Verdict == VerdictRunning
@@ -294,13 +307,16 @@ func (f *verificationFaults) recordResults(v *Verification) {
 		}
 		faults.fileCorrupt = faults.fileCorrupt || len(m.Damaged) > 0 && faults.repairedAfter != v.ID
 		faults.hashDiffers = faults.hashDiffers || m.Differs
-		next[m.ID] = faults
+		if next[m.ID] = faults; faults.hashDiffers {
+			differing = append(differing, m.ID)
+		}
 		final = final && m.Phase != PhaseSilent
 	}
 	f.faultsByMember = next
 	if final {
 		f.lastFinishedID = v.ID
 	}
+	return differing
 }
 
 // alarmNames returns the sorted names of the alarms for the recorded faults.

@@ -124,8 +124,8 @@ func (db *DB) Compact(ctx context.Context) error {
 		return err
 	}
 	defer db.unlockWriter()
-	if err := db.Health().Damage; err != nil {
-		return fmt.Errorf("compact a damaged state file: %w", err)
+	if hasAlarm(db.path) {
+		return newDamagedError("all", "see "+db.path+alarmSuffix, errors.New("a damaged file is not compacted, which could lose records"))
 	}
 	db.beginMaintenance()
 	defer db.endWrite()

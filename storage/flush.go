@@ -63,6 +63,22 @@ func (db *DB) Flush(ctx context.Context) error {
 	return nil
 }
 
+// FlushForTruncation flushes, and then commits an empty transaction. If bbolt's newest meta page is
+// damaged, bbolt silently opens the previous transaction, which must not need truncated log entries.
+func (db *DB) FlushForTruncation(ctx context.Context) error {
+	if err := db.Flush(ctx); err != nil {
+		return err
+	}
+	if err := db.lockWriter(ctx); err != nil {
+		return err
+	}
+	defer db.unlockWriter()
+	if err := new(rowTx).update(db.file, func() error { return nil }); err != nil {
+		return db.fail(err)
+	}
+	return nil
+}
+
 // freezeHead moves the current head to DB.frozenHead, starts a new head, and records the state as
 // of the frozen head's last entry. It returns a nil head if there is nothing to write. writeLock is
 // held.

@@ -43,6 +43,12 @@ const (
 	damagedSuffix = ".damaged" // the last damaged state file that was replaced
 )
 
+// hasAlarm reports whether this or an earlier process has found damage in a state file.
+func hasAlarm(path string) bool {
+	_, err := os.Stat(path + alarmSuffix)
+	return err == nil
+}
+
 // isDamage reports whether an error means corruption, given that the file was a valid state file.
 func isDamage(err error) bool {
 	return errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages) || errors.Is(err, errNoMetaTable) ||

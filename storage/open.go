@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
@@ -98,6 +100,13 @@ func (db *DB) openAndLoad() error {
 		return errors.Join(fmt.Errorf("open %s: %w", db.path, err), file.Close())
 	}
 	db.installFile(file, l)
+	if db.Health().Unconfirmed {
+		// The known damage may make writes unsafe, so do not leave that question to the background.
+		err := file.Read(func(tx *bbolt.Tx) error { return boltfile.CheckPages(tx, file.Disk, nil) })
+		if err != nil {
+			db.health.recordDamage(file, err, errors.Is(err, boltfile.ErrAllocation))
+		}
+	}
 	return nil
 }
 
@@ -144,7 +153,7 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 	if err := boltfile.RemoveCompacted(db.path); err != nil {
 		db.log.Warn("cannot remove the temporary file of an interrupted compaction", "path", db.path, "error", err)
 	}
-	if !g.IsWorthCompacting() || db.Health().Damage != nil {
+	if !g.IsWorthCompacting() || hasAlarm(db.path) {
 		return g, nil
 	}
 	began := time.Now()

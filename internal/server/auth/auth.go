@@ -46,6 +46,7 @@ const (
 // Store is the part of the replicated state that authorisation reads.
 type Store interface {
 	Tokens() []storage.Token
+	Health() storage.Health
 	Cluster() (storage.Cluster, bool)
 }
 

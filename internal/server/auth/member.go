@@ -57,7 +57,7 @@ func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
 	switch evidence := proxy.Evidence(r); {
 	case evidence == "":
 		return &Caller{role: tokens.RoleAdmin}, nil
-	case a.HasTokens():
+	case a.HasTokens(), a.cfg.Store.Health().Halted && !a.TokensSynced(): // the tokens may be unreadable
 		return deny("the request came through a proxy (%s): members must reach each other directly", evidence)
 	}
 	return a.anonymousCaller(""), nil

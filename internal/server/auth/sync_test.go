@@ -2,6 +2,8 @@ package auth
 
 import (
 	"context"
+	"net/http"
+	"net/http/httptest"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -24,9 +26,11 @@ type fakeMember struct {
 	ageErr   error
 	catchUp  func() // nil simulates a cluster without a leader
 	upgraded bool
+	halted   bool
 }
 
 func (m *fakeMember) Tokens() []storage.Token                  { return m.tokens }
+func (m *fakeMember) Health() storage.Health                   { return storage.Health{Halted: m.halted} }
 func (m *fakeMember) Cluster() (storage.Cluster, bool)         { return storage.Cluster{}, false }
 func (m *fakeMember) FormatEnabled(storage.ClusterFormat) bool { return m.upgraded }
 func (m *fakeMember) Now() time.Time                           { return time.Now() }
@@ -88,4 +92,15 @@ func TestRefreshTokens_IsSharedByConcurrentCallers(t *testing.T) {
 			t.Errorf("%d calls of CatchUp, want one for the first caller and one for the rest", calls)
 		}
 	})
+}
+
+func TestIdentifyMember_UnreadableTokensDoNotAdmitProxies(t *testing.T) {
+	r := httptest.NewRequest(http.MethodGet, "/raft", nil)
+	r.Header.Set("X-Forwarded-For", "192.0.2.1")
+	for _, halted := range []bool{false, true} {
+		member := &fakeMember{halted: halted}
+		if _, err := New(Config{Store: member, Node: member}).identifyMember(r); (err != nil) != halted {
+			t.Errorf("halted %v: identifyMember = %v, want an error only if halted", halted, err)
+		}
+	}
 }

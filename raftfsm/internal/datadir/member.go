@@ -40,8 +40,9 @@ type memberFile struct {
 	// LogEnds is nil in the file of an older version, which disables that check.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
 
-	LogBase *logBase    `json:"log_base,omitempty"`
-	Repairs []time.Time `json:"repairs,omitempty"` // times of the latest repairs of the state file
+	LogBase   *logBase    `json:"log_base,omitempty"`
+	Repairs   []time.Time `json:"repairs,omitempty"`           // times of the latest repairs of the state file
+	Differing []string    `json:"differing_members,omitempty"` // IDs of the members whose content is known to differ
 }
 
 // logBase repeats the facts about a flushed state that Raft needs to continue with the log. A member
@@ -176,6 +177,14 @@ func (f *MemberFile) RepairsSince(t time.Time) int {
 	return len(slices.DeleteFunc(slices.Clone(f.content.Load().Repairs), t.After))
 }
 
+// SetDiffering records the members whose content differs, so that no repair copies it after a restart.
+func (f *MemberFile) SetDiffering(ids []string) error {
+	return f.update(func(m *memberFile) { m.Differing = ids })
+}
+
+// Differing returns the IDs passed to SetDiffering.
+func (f *MemberFile) Differing() []string { return f.content.Load().Differing }
+
 // update changes member.json, unless change has no effect.
 func (f *MemberFile) update(change func(*memberFile)) error {
 	f.saveMu.Lock()
@@ -184,7 +193,7 @@ func (f *MemberFile) update(change func(*memberFile)) error {
 	m := *old
 	change(&m)
 	if m.Identity == old.Identity && (m.LogEnds == nil) == (old.LogEnds == nil) && slices.Equal(m.LogEnds, old.LogEnds) &&
-		m.LogBase == old.LogBase && slices.Equal(m.Repairs, old.Repairs) {
+		m.LogBase == old.LogBase && slices.Equal(m.Repairs, old.Repairs) && slices.Equal(m.Differing, old.Differing) {
 		return nil
 	}
 	if err := m.save(f.dir); err != nil {

@@ -242,7 +242,7 @@ func (Flush) Persist(sink raft.SnapshotSink) error {
 		return fmt.Errorf("raftfsm: unexpected snapshot sink type %T", sink)
 	}
 	s.store.hooks.AdvanceAppliedIndex(s.meta.Index, s.meta.Term, s.meta.Configuration)
-	if err := s.store.db.Flush(context.Background()); err != nil {
+	if err := s.store.db.FlushForTruncation(context.Background()); err != nil {
 		return fmt.Errorf("raftfsm: snapshot at %d: %w", s.meta.Index, err)
 	}
 	if state, ok := s.store.db.FlushedState(); !ok || state.Index < s.meta.Index {

@@ -93,7 +93,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
 		return nil, fmt.Errorf("%w: %s: stop that process, or choose another directory", ErrLocked, path)
-	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum), errors.Is(err, berrors.ErrVersionMismatch):
+	case isNotBolt(err), errors.Is(err, berrors.ErrChecksum), errors.Is(err, berrors.ErrVersionMismatch):
 		return nil, fmt.Errorf("open %s: %w: %w", path, fileops.ErrPages, err)
 	case err != nil:
 		return nil, fmt.Errorf("open %s: %w", path, err)

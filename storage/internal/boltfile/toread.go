@@ -25,11 +25,15 @@ func OpenToRead(path string) (*File, error) {
 	if errors.Is(err, berrors.ErrTimeout) {
 		return nil, ErrLocked
 	}
-	// bbolt has no sentinel for a file that is shorter than two pages.
-	if errors.Is(err, berrors.ErrInvalid) || err != nil && strings.Contains(err.Error(), "file size too small") {
+	if isNotBolt(err) {
 		return nil, fmt.Errorf("%w: damaged, compressed, or a file of another kind", berrors.ErrInvalid)
 	}
 	return f, err
+}
+
+// isNotBolt reports whether bbolt found no database. It has no sentinel for a file of under two pages.
+func isNotBolt(err error) bool {
+	return errors.Is(err, berrors.ErrInvalid) || err != nil && strings.Contains(err.Error(), "file size too small")
 }
 
 // View opens a file read-only and calls fn with a read transaction and the file handle, under
