@@ -3,7 +3,9 @@ package server
 import (
 	"log/slog"
 	"math"
+	"net"
 	"net/http"
+	"runtime"
 	"time"
 
 	"connectrpc.com/connect"
@@ -69,7 +71,7 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 	protocols.SetHTTP2(true)
 	return &http.Server{
 		Handler:           s.rejectionReporter.Wrap(httpjson.Wrap(mux)),
-		ConnState:         s.listener.ConnState,
+		ConnState:         s.onConnState,
 		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,
 		ReadHeaderTimeout: readHeaderTimeout,
@@ -82,4 +84,23 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 		// level.
 		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
+}
+
+// onConnState is the hook for http.Server.ConnState. With HTTP/1.1, the goroutine that is about to
+// serve a request reports StateActive.
+func (s *Server) onConnState(c net.Conn, state http.ConnState) {
+	if state == http.StateActive {
+		growStack()
+	}
+	s.listener.ConnState(c, state)
+}
+
+// growStack grows the stack to the 16 KiB that a request needs, while there are few frames to copy.
+// A new connection has a small stack, and the garbage collector shrinks that of an idle one. Growing
+// it deep inside a handler takes a tenth of the CPU time of a small write (BenchmarkOwnClients).
+//
+//go:noinline
+func growStack() {
+	var frame [8 << 10]byte
+	runtime.KeepAlive(&frame)
 }
