@@ -92,7 +92,7 @@ func (s *sender) scheduleFlush(a *sourceState, now time.Time) {
 func (s *sender) nextFlushTime(a *sourceState) time.Time {
 	scale := float64(a.flushEvery) / float64(api.SendInterval)
 	spread := max(scale*float64(api.DefaultSendSpread), min(scale, 1)*float64(s.sendSpread))
-	return a.intervalEnd.Add(time.Duration(a.flushJitter * spread))
+	return a.intervalEnd.Add(api.SendDelay(time.Duration(spread), a.flushJitter))
 }
 
 // runTicker is the goroutine that starts a new bucket every ten seconds and triggers periodic

@@ -44,6 +44,7 @@ func TestRecorder_FollowsTheSendSpread(t *testing.T) {
 	f(10*time.Second, []uint32{0, 3000, 0, 0, 0, 0}, 500, 500, 1500, 1000, 500, 500)
 	f(10*time.Second, []uint32{8000, 0, 8000, 8000}, 500, 4000, 3500, 4000) // a new leader
 	f(10*time.Second, []uint32{math.MaxUint32, 0}, 500, 4000)
+	f(10*time.Second, []uint32{4180, 0}, 500, 2000)
 	f(5*time.Second, []uint32{8000, 8000, 8000}, 250, 2000, 2000)
 	f(time.Minute, []uint32{2000, 8000, 8000}, 3000, 3000, 4000)
 }

@@ -33,8 +33,8 @@ const (
 	// fsyncs on every member.
 	lingerTime = time.Millisecond
 
-	// busyLingerTime replaces lingerTime while clients spread their batches. Those arrive one by one,
-	// and a log entry for each would cost more CPU time than the request itself.
+	// busyLingerTime replaces lingerTime while clients spread their batches. Few of those arrive
+	// during one commit, so they would otherwise take many small log entries.
 	busyLingerTime = 20 * time.Millisecond
 )
 
