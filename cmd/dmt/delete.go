@@ -89,13 +89,17 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 			if err != nil {
 				return err
 			}
-			if format := storage.ClusterFormat(status.ClusterFormat); format < storage.ClusterFormat7 {
-				metrics, err := metricsToDelete(requestCtx, c, sel, deletion, format)
-				if err != nil {
-					return err
-				}
+			format := storage.ClusterFormat(status.ClusterFormat)
+			metrics, err := metricsToDelete(requestCtx, c, sel, deletion, format)
+			if err != nil {
+				return err
+			}
+			if format < storage.ClusterFormat7 {
 				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
 			}
+			var cancel context.CancelFunc
+			requestCtx, cancel = context.WithTimeout(ctx, a.Timeout*time.Duration(1+len(metrics)/metricsPerTimeout))
+			defer cancel()
 		}
 		requestCtx, answer := api.WithRawResponse(requestCtx)
 		done, err := c.Delete(requestCtx, deletion)
@@ -130,6 +134,9 @@ func clearNodePatternsIfAllMatch(r *dmtv1.DeleteRequest) (all bool) {
 func toClientDeletion(d api.Deletion) client.Deletion {
 	return client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Outward: d.Align == window.Outward}
 }
+
+// metricsPerTimeout is the number of metrics for which the delete of a selector gets one --timeout.
+const metricsPerTimeout = 1000
 
 // deleteConcurrency is the number of metrics deleted in parallel. One flush executes all pending
 // deletes, so parallel requests need fewer flushes.
