@@ -110,8 +110,8 @@ type Recovery struct {
 // (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
 // restarted from the beginning.
 //
-// If file is the state file in a stopped member's directory, the later entries of that member's log
-// are applied too. The file and the log are never modified.
+// With AcceptDamage, if file is the state file in a stopped member's directory, the later entries of
+// that member's log are applied too. The file and the log are never modified.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
 	r, err := datadir.Restore(ctx, file, dir, datadir.RestoreOptions(o))
 	return Restored(r), err
@@ -146,6 +146,13 @@ type Restored struct {
 	Again bool
 	// Losses lists the data that could not be read.
 	Losses []storage.Loss
+
+	// LogIgnored is set if the file is a member's state file, and was restored without AcceptDamage.
+	LogIgnored bool
+	// LogEntries counts the entries applied from the member's log. The last ones may be uncommitted.
+	LogEntries uint64
+	// LogErr says why the rest of that log could not be applied. Losses then has a storage.LossOfWrites.
+	LogErr error
 }
 
 // NeedsMigration reports whether the state file in a data directory has the layout of an earlier

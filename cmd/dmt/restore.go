@@ -120,6 +120,17 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	if r.Again {
 		cli.Notef(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
+	if r.LogIgnored {
+		cli.Notef(s.Err, "warning: %s is a member's state file, and its log may hold later writes; "+
+			"only --accept-damage restores those too", a.file)
+	}
+	if r.LogEntries > 0 {
+		cli.Notef(s.Err, "applied %s later entries of the member's log; the last ones may never have been acknowledged, "+
+			"and other members may have more", cli.WithThousands(r.LogEntries))
+	}
+	if r.LogErr != nil {
+		cli.Notef(s.Err, "warning: read the member's log: %v", r.LogErr)
+	}
 	cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
 	return writeRestored(s, a, &r)
 }

@@ -46,6 +46,10 @@ type Restored struct {
 	Tokens []storage.Token
 	Again  bool
 	Losses []storage.Loss
+
+	LogIgnored bool
+	LogEntries uint64
+	LogErr     error
 }
 
 // Names of the temporary directories and files of a restore.
@@ -71,8 +75,10 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 			"or restore into another directory", file, dir)
 	}
 	r := &restoreJob{backupPath: file, dir: dir, o: o, unlock: func() error { return nil }}
-	if o.From == nil {
-		r.sourceDir = memberDirOf(file)
+	if source := memberDirOf(file); source != "" && o.From == nil {
+		if r.LogIgnored = !o.AcceptDamage; o.AcceptDamage {
+			r.sourceDir = source
+		}
 	}
 	release, err := r.lockExistingMember()
 	if err != nil {
@@ -90,7 +96,7 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 // restoreJob holds the state of one call to Restore.
 type restoreJob struct {
 	backupPath, dir string
-	sourceDir       string // set if the backup is the state file of the member in this directory
+	sourceDir       string // directory of the member whose log is applied, or ""
 	o               RestoreOptions
 	isDamaged       bool
 	dirHasMember    bool // the directory already holds a member
@@ -112,7 +118,7 @@ func (r *restoreJob) lockExistingMember() (release func() error, err error) {
 	ident, identErr := ReadIdentity(r.dir)
 	// default to the old member's ID, which its command-line flags may name
 	var source Identity
-	if r.sourceDir != "" && r.o.AcceptDamage {
+	if r.sourceDir != "" {
 		source, _ = ReadIdentity(r.sourceDir) // any ID will do if this file is damaged too
 	}
 	r.o.ID = cmp.Or(r.o.ID, ident.ID, source.ID, "m-"+roster.RandomHex(4))
@@ -255,7 +261,7 @@ func (r *restoreJob) writeStateFile(ctx context.Context, path string) (err error
 		err = storage.Migrate(ctx, path, r.o.Logger)
 	}
 	if err == nil && r.sourceDir != "" {
-		r.Losses, err = replayLog(ctx, r.sourceDir, path, r.Losses)
+		err = r.replayLog(ctx, path)
 	}
 	return err
 }

@@ -18,7 +18,8 @@ import (
 )
 
 // A member's state file, unlike a backup, lacks the writes since its last flush. They are in the log
-// beside it, from which a restore applies them. Like a recovery, it keeps uncommitted entries too.
+// beside it, from which a restore with AcceptDamage applies them. Like a recovery, it keeps uncommitted
+// entries too, because the stored commit index lags behind the acknowledgements.
 
 // memberDirOf returns the data directory whose state file is at path, or "" for any other file.
 func memberDirOf(path string) string {
@@ -33,40 +34,48 @@ func memberDirOf(path string) string {
 type logReplay struct {
 	db      *storage.DB
 	start   storage.FlushedState
-	losses  []storage.Loss
 	skipped map[string]spanset.Set // by metric, the buckets of the writes that could not be applied
+
+	lacksCheckpoints, lacksProducers bool
 }
 
-// replayLog applies the log of the member in dir to the state file at path, which has the given losses.
-// It returns the losses afterwards. An unreadable log is a loss, and not an error.
-func replayLog(ctx context.Context, dir, path string, losses []storage.Loss) ([]storage.Loss, error) {
+// replayLog applies the source member's log to the state file at path. An unreadable log is a loss,
+// and not an error.
+func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 	db, err := storage.Open(path, storage.Options{FlushEvery: -1, OnFatal: func(error) {}}) // Apply and Close return the error
 	if err != nil {
-		return nil, err
+		return err
 	}
-	r := logReplay{db: db, skipped: make(map[string]spanset.Set)}
-	r.losses = slices.DeleteFunc(losses, func(l storage.Loss) bool { return l.Kind == storage.LossOfWrites })
-	r.start, _ = db.FlushedState()
-	logErr := raftlog.CheckPages(GroupDir(dir))
-	if logErr == nil {
-		logErr = raftlog.View(GroupDir(dir), func(log raftlog.Reader, journalErr error) error {
-			return errors.Join(r.applyLog(ctx, log), journalErr)
+	r.Losses = slices.DeleteFunc(r.Losses, func(l storage.Loss) bool { return l.Kind == storage.LossOfWrites })
+	hasLost := func(kind storage.LossKind) bool {
+		return slices.ContainsFunc(r.Losses, func(l storage.Loss) bool { return l.Kind == kind })
+	}
+	replay := logReplay{
+		db: db, skipped: make(map[string]spanset.Set),
+		lacksCheckpoints: hasLost(storage.LossOfCheckpoints), lacksProducers: hasLost(storage.LossOfDeduplication),
+	}
+	replay.start, _ = db.FlushedState()
+	if r.LogErr = raftlog.CheckPages(GroupDir(r.sourceDir)); r.LogErr == nil {
+		r.LogErr = raftlog.View(GroupDir(r.sourceDir), func(log raftlog.Reader, journalErr error) error {
+			return errors.Join(replay.applyLog(ctx, log), journalErr)
 		})
 	}
-	if errors.Is(logErr, storage.ErrLocked) || errors.Is(logErr, fs.ErrPermission) {
-		return nil, errors.Join(logErr, db.Close())
+	if errors.Is(r.LogErr, storage.ErrLocked) || errors.Is(r.LogErr, fs.ErrPermission) {
+		return errors.Join(r.LogErr, db.Close())
 	}
 	err = errors.Join(ctx.Err(), db.Flush(ctx))
-	if end, _ := db.FlushedState(); logErr != nil {
+	end, _ := db.FlushedState()
+	r.LogEntries = end.Index - replay.start.Index
+	if r.LogErr != nil {
 		span := window.Span{From: end.ClockMs / 1000, To: window.MaxTime}
-		r.losses = append(r.losses, storage.Loss{Kind: storage.LossOfWrites, Span: span})
+		r.Losses = append(r.Losses, storage.Loss{Kind: storage.LossOfWrites, Span: span})
 	}
-	for _, metric := range slices.Sorted(maps.Keys(r.skipped)) {
-		for _, span := range r.skipped[metric] {
-			r.losses = append(r.losses, storage.Loss{Kind: storage.LossOfValues, Metric: window.Metric(metric), Span: span})
+	for _, metric := range slices.Sorted(maps.Keys(replay.skipped)) {
+		for _, span := range replay.skipped[metric] {
+			r.Losses = append(r.Losses, storage.Loss{Kind: storage.LossOfValues, Metric: window.Metric(metric), Span: span})
 		}
 	}
-	return r.losses, errors.Join(err, db.Close())
+	return errors.Join(err, db.Close())
 }
 
 // applyLog applies the entries that follow the state file, up to the first unreadable one.
@@ -92,15 +101,14 @@ func (r *logReplay) applyCommand(entry *raft.Log) error {
 		return err
 	}
 	e.Index, e.Term = entry.Index, entry.Term
-	if r.hasLost(storage.LossOfCheckpoints) {
+	if r.lacksCheckpoints {
 		for _, m := range e.Marked {
 			r.noteSkipped(m.Deltas)
 		}
 		e.Marked = nil
 	}
-	lacksProducers := r.hasLost(storage.LossOfDeduplication)
 	e.Batches = slices.DeleteFunc(e.Batches, func(b storage.Batch) bool {
-		mayBeRetry := lacksProducers && b.SeenMs <= r.start.ClockMs
+		mayBeRetry := r.lacksProducers && b.SeenMs <= r.start.ClockMs
 		if mayBeRetry {
 			r.noteSkipped(b.Deltas)
 		}
@@ -108,15 +116,11 @@ func (r *logReplay) applyCommand(entry *raft.Log) error {
 	})
 	outcomes, err := r.db.Apply(&e)
 	for i, b := range e.Batches {
-		if err == nil && lacksProducers && outcomes[i].Status == storage.SeqWindow {
+		if err == nil && r.lacksProducers && outcomes[i].Status == storage.SeqWindow {
 			r.noteSkipped(b.Deltas)
 		}
 	}
 	return err
-}
-
-func (r *logReplay) hasLost(kind storage.LossKind) bool {
-	return slices.ContainsFunc(r.losses, func(l storage.Loss) bool { return l.Kind == kind })
 }
 
 func (r *logReplay) noteSkipped(deltas []storage.Delta) {
