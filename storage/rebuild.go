@@ -6,16 +6,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
+	"maps"
 	"math"
 	"os"
+	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Loss describes data that could not be read from a damaged file.
@@ -350,4 +356,381 @@ func (r *rebuilder) writeState() error {
 
 func (r *rebuilder) addLossUntil(kind LossKind, ms int64) {
 	r.losses = append(r.losses, Loss{Kind: kind, Span: window.Span{From: window.MinTime, To: ms/1000 + 1}})
+}
+
+// reconciler makes the rows that a rebuilder has copied agree with each other. A value is stored in a
+// node row and a fleet row of several tiers. Going from the finest tier to the coarsest, the reconciler
+// rewrites each bucket whose copies differ from the copy with the most values.
+type reconciler struct {
+	*rebuilder
+	includes      func(metric uint32) bool
+	comparesTiers bool
+
+	lost, coarsened map[*metric]spanset.Set
+}
+
+func (r *reconciler) run() error {
+	r.lost, r.coarsened = make(map[*metric]spanset.Set), make(map[*metric]spanset.Set)
+	for tier := range r.tiers {
+		for _, m := range r.catalogue.metrics {
+			if r.includes(m.number) {
+				r.updateLossesFromHoles(tier, m)
+			}
+		}
+		starts, metrics, err := r.findMismatches(tier)
+		if err != nil {
+			return err
+		}
+		for _, start := range starts {
+			for _, n := range metrics {
+				if err := cmp.Or(r.reconcileBucket(tier, r.catalogue.metrics[n], start), r.commitIfDue(0)); err != nil {
+					return err
+				}
+			}
+		}
+		if err := r.commit(); err != nil {
+			return err
+		}
+	}
+	for _, m := range r.catalogue.metrics {
+		r.addLosses(LossOfValues, m, r.lost[m])
+		r.addLosses(LossOfResolution, m, spanset.Subtract(r.coarsened[m], r.lost[m]))
+	}
+	return nil
+}
+
+func (r *rebuilder) addLosses(kind LossKind, m *metric, spans spanset.Set) {
+	for _, span := range spans {
+		r.losses = append(r.losses, Loss{kind, unshadowedName(m), span})
+	}
+}
+
+func unshadowedName(m *metric) window.Metric {
+	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
+}
+
+// storedSpan returns the time for which a tier must have all its fleet rows, or node rows.
+func (r *rebuilder) storedSpan(tier int, kind rowKind) window.Span {
+	span := window.Span{From: r.fileState.rowDropCutoff(tier, kind), To: window.MaxTime}
+	if tier > 0 {
+		span.To = r.fileState.rolledUpUntil[tier]
+	}
+	return span
+}
+
+// hasFinerRows reports whether a metric's fleet rows at a time must agree with the next finer tier.
+func (r *reconciler) hasFinerRows(tier int, m *metric, at int64) bool {
+	return r.comparesTiers && tier > 0 && r.storedSpan(tier-1, fleetRows).Contains(at) && r.storedSpan(tier, fleetRows).Contains(at) &&
+		finestTierAfterDeletes(r.metricRows[m].LowResolutionSpans, at) < tier
+}
+
+// holesOf returns the time in which a metric's fleet rows and its node rows may be incomplete.
+func (r *reconciler) holesOf(tier int, m *metric) (fleet, nodes spanset.Set) {
+	w := r.tiers[tier].Width
+	fleet = r.holesByTable[rows.FleetTable(w)].SpansOf(m.number, rows.ChunkBuckets*w)
+	fleet = spanset.AddAll(fleet, r.holesByTable[rows.RecentTable(w)].SpansOf(m.number, w))
+	expired := window.Span{From: window.MinTime, To: r.storedSpan(tier, nodeRows).From}
+	return fleet, spanset.Add(r.holesByTable[rows.NodeTable(w)].SpansOf(m.number, w), expired)
+}
+
+// updateLossesFromHoles accounts for buckets that may have vanished without a trace, because both their
+// fleet rows and their node rows are in holes. At all other times, the tier either makes up for the
+// losses of finer tiers, or reconcileBucket notices that it cannot.
+func (r *reconciler) updateLossesFromHoles(tier int, m *metric) {
+	stored := spanset.Add(nil, r.storedSpan(tier, fleetRows))
+	unknown := spanset.Intersect(stored, spanset.Intersect(r.holesOf(tier, m)))
+	if r.comparesTiers && tier > 0 {
+		r.lost[m] = spanset.Subtract(r.lost[m], spanset.Subtract(stored, unknown))
+		finer := spanset.Add(nil, r.storedSpan(tier-1, fleetRows))
+		for _, low := range r.metricRows[m].LowResolutionSpans {
+			if low.Tier >= tier {
+				finer = spanset.Subtract(finer, spanset.Set{low.Span})
+			}
+		}
+		unknown = spanset.Subtract(unknown, finer)
+	}
+	for _, span := range unknown {
+		if ends := r.storedEnds[m]; ends != nil {
+			span = ends[tier].Clip(span)
+		}
+		if !span.Empty() {
+			r.lost[m] = spanset.Add(r.lost[m], span.Outward(r.tiers[tier].Width).Intersect(allTime))
+		}
+	}
+}
+
+// findMismatches returns the times and the metrics of a tier's buckets whose value counts differ between
+// the fleet row and the node rows or the finer tier. Like totalCheck, it sums counts with random weights,
+// so that it needs no memory per row.
+func (r *reconciler) findMismatches(tier int) (starts []int64, metrics []uint32, err error) {
+	byStart, byMetric := make(map[int64]uint64), make(map[uint32]uint64)
+	nodesSeed, finerSeed := maphash.MakeSeed(), maphash.MakeSeed()
+	add := func(seed maphash.Seed, metric uint32, at int64, count uint64) {
+		k := rows.Key{Start: r.tiers[tier].Width.Floor(at), Metric: metric}
+		weight := count * (maphash.Comparable(seed, k) | 1)
+		byStart[k.Start] += weight
+		byMetric[metric] += weight
+	}
+	withNodes := r.storedSpan(tier, nodeRows)
+	for record, err := range r.nodeRows(tier).Records(rows.Key{Start: withNodes.From}, withNodes.To) {
+		if err != nil {
+			return nil, nil, err
+		}
+		add(nodesSeed, record.Metric, record.Start, -countValues(record.Value))
+	}
+	for t := max(0, tier-1); t <= tier && err == nil; t++ {
+		err = r.fleetTable(t).Check(func(metric uint32, row rows.FleetRowAt) error {
+			count := countValues(row.Sketch)
+			if t < tier {
+				count = -count
+			} else if withNodes.Contains(row.Start) {
+				add(nodesSeed, metric, row.Start, count)
+			}
+			if r.hasFinerRows(tier, r.catalogue.metrics[metric], row.Start) {
+				add(finerSeed, metric, row.Start, count)
+			}
+			return r.ctx.Err()
+		}, func(table string, key []byte, err error) error { return newDamagedError(table, rows.KeyText(key), err) })
+	}
+	maps.DeleteFunc(byStart, func(_ int64, sum uint64) bool { return sum == 0 })
+	maps.DeleteFunc(byMetric, func(n uint32, sum uint64) bool { return sum == 0 || !r.includes(n) })
+	return slices.Sorted(maps.Keys(byStart)), slices.Sorted(maps.Keys(byMetric)), err
+}
+
+// countValues returns the number of values in compact sketches.
+func countValues(sketches ...[]byte) (sum uint64) {
+	for _, s := range sketches {
+		count, _ := sketch.CompactCount(s) // a malformed sketch fails the merge or the final verification
+		sum += count
+	}
+	return sum
+}
+
+// bucketContent holds a metric's sketches for one bucket, from the bucket's own tier or a finer one.
+type bucketContent struct {
+	fleet      [][]byte
+	fleetNodes []uint32 // nodes that the fleet rows list
+	byNode     map[uint32][][]byte
+}
+
+func (b *bucketContent) nodeSketches() [][]byte {
+	return slices.Concat(slices.Collect(maps.Values(b.byNode))...)
+}
+
+func (r *reconciler) readRows(tier int, m *metric, span window.Span) (bucketContent, error) {
+	b := bucketContent{byNode: make(map[uint32][][]byte)}
+	nodesErr := r.eachNodeRow(tier, m, span, func(row rows.Record) {
+		b.byNode[row.Node] = append(b.byNode[row.Node], bytes.Clone(row.Value))
+	})
+	err := r.eachFleetRow(m, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
+		b.fleet, b.fleetNodes = append(b.fleet, bytes.Clone(row.Sketch)), append(b.fleetNodes, nodes...)
+		return nil
+	})
+	return b, cmp.Or(nodesErr, err)
+}
+
+// eachNodeRow calls fn for a metric's unexpired node rows in a span, whether or not a fleet row lists them.
+func (r *reconciler) eachNodeRow(tier int, m *metric, span window.Span, fn func(rows.Record)) error {
+	span = span.Intersect(r.storedSpan(tier, nodeRows))
+	for start := span.From; start < span.To; start += int64(r.tiers[tier].Width) {
+		for row, err := range r.nodeRows(tier).Records(rows.Key{Start: start, Metric: m.number}, start+1) {
+			if err != nil {
+				return err
+			}
+			if row.Metric != m.number {
+				break
+			}
+			fn(row)
+		}
+	}
+	return nil
+}
+
+func (r *reconciler) reconcileBucket(tier int, m *metric, start int64) error {
+	span := window.Span{From: start, To: start + int64(r.tiers[tier].Width)}
+	var finer bucketContent
+	b, err := r.readRows(tier, m, span)
+	if err == nil && r.hasFinerRows(tier, m, start) {
+		finer, err = r.readRows(tier-1, m, span)
+	}
+	if err != nil {
+		return err
+	}
+	fleetHoles, nodeHoles := r.holesOf(tier, m)
+	want, finerCount := countValues(b.fleet...), countValues(finer.fleet...)
+	switch inFleetHole, inNodeHole := spanset.Overlaps(fleetHoles, span), spanset.Overlaps(nodeHoles, span); {
+	case inFleetHole && !inNodeHole:
+		want = countValues(b.nodeSketches()...)
+	case inFleetHole && r.hasFinerRows(tier, m, start):
+		want = max(want, finerCount)
+	case inNodeHole && len(b.fleetNodes) == 1:
+		b.byNode = map[uint32][][]byte{b.fleetNodes[0]: b.fleet}
+	}
+	if r.storedSpan(tier, nodeRows).Contains(start) {
+		for node, sketches := range finer.byNode {
+			if countValues(sketches...) > countValues(b.byNode[node]...) {
+				b.byNode[node] = sketches
+			}
+		}
+		b.fleet, b.fleetNodes = b.nodeSketches(), slices.Collect(maps.Keys(b.byNode))
+	} else if finerCount > countValues(b.fleet...) {
+		b = finer
+	}
+	count := countValues(b.fleet...)
+	if count != want || count < finerCount {
+		r.lost[m] = spanset.Add(r.lost[m], span)
+	}
+	if count == finerCount || !r.hasFinerRows(tier, m, start) {
+		return r.replaceRows(tier, m, span, b)
+	}
+	// The finer tiers cannot be completed, so they receive the whole bucket as coarse values.
+	if count > 0 {
+		coarse := Coarse{Name: unshadowedName(m).Name(), Width: r.tiers[tier].Width, Span: span}
+		r.newState.coarseSpans = r.newState.coarseSpans.withSpans([]Coarse{coarse}, r.tiers, r.newState.cutoffs)
+		r.coarsened[m] = spanset.Add(r.coarsened[m], span)
+	}
+	for t := finestTierAfterDeletes(r.metricRows[m].LowResolutionSpans, start); t <= tier && err == nil; t++ {
+		err = r.replaceRows(t, m, span, b)
+	}
+	return err
+}
+
+// replaceRows deletes a metric's rows in a span of a tier, and stores b in the span's first bucket.
+func (r *reconciler) replaceRows(tier int, m *metric, span window.Span, b bucketContent) error {
+	err := cmp.Or(
+		r.eachNodeRow(tier, m, span, func(row rows.Record) { r.nodeRows(tier).Delete(row.Key) }),
+		r.eachFleetRow(m, tier, span, func(row rows.FleetRowAt, _ []uint32) error { return r.deleteFleetRow(tier, m, row.Start) }),
+	)
+	if err != nil || len(b.fleet) == 0 || !r.storedSpan(tier, fleetRows).Contains(span.From) {
+		return err
+	}
+	if r.storedSpan(tier, nodeRows).Contains(span.From) {
+		for _, node := range slices.Sorted(maps.Keys(b.byNode)) {
+			if err := r.mergeForRollup(&r.mergedSketch, b.byNode[node]); err != nil {
+				return err
+			}
+			r.nodeRows(tier).Put(rows.Key{Start: span.From, Metric: m.number, Node: node}, r.mergedSketch)
+			r.uncommittedBytes += len(r.mergedSketch)
+		}
+	}
+	if err := r.mergeForRollup(&r.fleetSketch, b.fleet); err != nil {
+		return err
+	}
+	r.nodeSet = *newNodeSet(b.fleetNodes)
+	r.uncommittedBytes += len(r.fleetSketch)
+	return r.putFleetRow(tier, m, span.From)
+}
+
+// recount makes the counters of all metrics and series agree with the rebuilt rows.
+func (r *rebuilder) recount() error {
+	for _, m := range r.catalogue.metrics {
+		if err := cmp.Or(r.ctx.Err(), r.recountMetric(m)); err != nil {
+			return err
+		}
+	}
+	return r.writeCounters()
+}
+
+func (r *rebuilder) recountMetric(m *metric) error {
+	whole, byNode, err := r.countRows(m)
+	if err != nil {
+		return err
+	}
+	series := r.writer.Series(r.newState.nodeCount)
+	for s, err := range series.Of(m.number) {
+		if err != nil {
+			return err
+		}
+		if r.areCountersPlausible(s.Counters, byNode[s.Node]) {
+			byNode[s.Node] = rowCounters{Counters: s.Counters}
+		}
+	}
+	series.Drop(m.number)
+	var sum rows.Counters
+	var renamed spanset.Set
+	if r.storedEnds[m] == nil {
+		renamed = spanset.Set{allTime}
+	}
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		c := byNode[node].Counters
+		series.Put(rows.SeriesKey{Metric: m.number, Node: node}, c)
+		sum.Add(c.Count, c.First, true)
+		sum.Add(0, c.Last, true)
+		if r.renamedNodes.Has(node) {
+			renamed = spanset.Add(renamed, c.Span(r.tiers.Base()))
+		}
+	}
+	r.addLosses(LossOfName, m, renamed)
+	record := r.metricRows[m]
+	if record.Nodes = uint32(len(byNode)); record.Count != sum.Count || !r.areCountersPlausible(record.Counters, whole) {
+		sum.Buckets = min(whole.Buckets, sum.Count)
+		record.Counters = sum
+	}
+	return nil
+}
+
+// rowCounters are counters that were computed from the retained rows.
+type rowCounters struct {
+	rows.Counters
+	firstBucket    window.Bucket
+	estimatedCount uint64 // the part of Count whose node rows have expired
+}
+
+func (c *rowCounters) addBucket(b window.Bucket, isBaseTier bool) {
+	if c.firstBucket.Width == 0 {
+		c.First, c.firstBucket = b.Start, b
+	}
+	if c.Last = b.Start; isBaseTier {
+		c.Buckets++
+	}
+}
+
+// areCountersPlausible reports whether stored counters fit the rows. If so they are preferable, because
+// they also describe expired rows.
+func (r *rebuilder) areCountersPlausible(stored rows.Counters, found rowCounters) bool {
+	if r.fileState.cutoffs.nodeRows[0] == window.MinTime { // nothing has expired
+		return stored == found.Counters
+	}
+	hasExpiredValues := stored.First < r.storedSpan(len(r.tiers)-1, nodeRows).From
+	coversRows := found.Count == 0 || stored.First < found.firstBucket.End() && stored.Last >= found.Last
+	return coversRows && (stored.Count == found.Count || hasExpiredValues && stored.Count >= found.Count-found.estimatedCount)
+}
+
+// countRows computes a metric's counters. Times come from the finest fleet rows, and counts from the
+// finest node rows. Where no node rows are left, the nodes of a fleet row get equal shares.
+func (r *rebuilder) countRows(m *metric) (whole rowCounters, byNode map[uint32]rowCounters, err error) {
+	byNode = make(map[uint32]rowCounters)
+	fleetCutoffs, nodeCutoffs := r.fileState.rowDropCutoffs(fleetRows), r.fileState.rowDropCutoffs(nodeRows)
+	finder := finestTierFinder{tiers: r.tiers, cutoffs: fleetCutoffs, lowResolutionSpans: r.metricRows[m].LowResolutionSpans}
+	for _, s := range finder.tierSpans() {
+		err = cmp.Or(err, r.eachFleetRow(m, s.tier, s.span, func(row rows.FleetRowAt, nodes []uint32) error {
+			bucket, count := r.tiers[s.tier].Width.Bucket(row.Start), countValues(row.Sketch)
+			whole.addBucket(bucket, s.tier == 0)
+			whole.Count += count
+			for i, node := range nodes {
+				c := byNode[node]
+				if c.addBucket(bucket, s.tier == 0); row.Start < nodeCutoffs[len(r.tiers)-1] {
+					share := (count + uint64(i)) / uint64(len(nodes))
+					c.Count, c.estimatedCount = c.Count+share, c.estimatedCount+share
+				}
+				byNode[node] = c
+			}
+			return nil
+		}))
+	}
+	for tier := range r.tiers {
+		err = cmp.Or(err, r.eachFleetRow(m, tier, spanWhereTierIsFinest(nodeCutoffs, tier), func(row rows.FleetRowAt, nodes []uint32) error {
+			for _, node := range nodes {
+				value, err := r.nodeRow(tier, m, node, row.Start)
+				if err != nil {
+					return err
+				}
+				c := byNode[node]
+				c.Count += countValues(value)
+				byNode[node] = c
+			}
+			return nil
+		}))
+	}
+	return whole, byNode, err
 }
