@@ -145,14 +145,17 @@ func (r *rebuilder) commitIfDue(writtenBytes int) error {
 
 // copyValues copies the readable values of a table that is not stored in blocks, and returns their number.
 func (r *rebuilder) copyValues(table string) (count uint64, isIntact bool) {
-	values, isIntact := rows.ReadableValues(r.source, table)
+	values, condition := rows.ReadableValues(r.source, table)
 	for key, value := range values {
 		if old, err := r.writer.Value(table, key); err == nil && old == nil { // a misplaced page may repeat a key
 			count++
 			r.writer.PutSealed(table, key, bytes.Clone(value))
 		}
+		if r.commitIfDue(len(key)+len(value)) != nil {
+			break // the writer keeps the error
+		}
 	}
-	return count, isIntact
+	return count, condition == rows.Intact
 }
 
 // dropTable deletes a table, if it exists.

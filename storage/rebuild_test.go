@@ -177,6 +177,29 @@ func TestRebuild_AdmitsNoRetry(t *testing.T) {
 	}
 }
 
+func TestRebuild_CorrectsNoBitBesideOtherDamage(t *testing.T) {
+	t.Parallel()
+	for otherDamage, wantRenamed := range map[byte]bool{0: false, 1: false, 3: true} {
+		path := filepath.Join(t.TempDir(), "state.db")
+		copyFile(t, damageFixture(t), path)
+		editFile(t, path, func(w *rows.Writer) (err error) {
+			for node, mask := range []byte{1, otherDamage} {
+				key := rows.NumberKey(nil, uint32(node))
+				value := bytes.Clone(w.Table(rows.TableNodes).Get(key))
+				value[0] ^= mask
+				err = cmp.Or(err, w.Table(rows.TableNodes).Put(key, value))
+			}
+			return err
+		})
+		if _, err := Rebuild(ctx, path, path+".new"); err != nil {
+			t.Fatal(err)
+		}
+		if id := mustOpen(t, path+".new", manualFlush(t)).catalogue.nodes.ID(0); (id == "lost-node-0") != wantRenamed {
+			t.Errorf("bits %b flipped in the next record: node is %q, want a substitute: %v", otherDamage, id, wantRenamed)
+		}
+	}
+}
+
 func TestRebuild_SurvivesDamagedPages(t *testing.T) {
 	t.Parallel()
 	path := streamTo(t, newUpgradedDB(t, 12))

@@ -1,19 +1,18 @@
 package boltfile
 
 import (
+	"bytes"
 	"cmp"
 	"io"
 	"iter"
 	"slices"
 )
 
-// Remains reads one committed transaction of a damaged file, without bbolt. It skips everything that
-// is out of bounds, and may yield garbage, so the caller must verify each record.
+// Remains reads one committed transaction of a damaged file, without bbolt. It may yield garbage, so
+// the caller must verify each record. An empty record stands for an unreadable record or page.
 type Remains struct {
 	// IsPrevious is set if the file also has a later transaction.
 	IsPrevious bool
-	// IsWellFormed is set if the structure of all reachable pages is valid.
-	IsWellFormed bool
 
 	file                          io.ReaderAt
 	id, root, freelist, pageCount uint64
@@ -33,9 +32,6 @@ func FindRemains(file io.ReaderAt, sizeBytes int64) (list []*Remains) {
 				pageCount: min(nativeEndian.Uint64(m[40:]), uint64(sizeBytes/PageSize)),
 			})
 		}
-	}
-	for _, r := range list {
-		r.IsWellFormed = r.newChecker().checkTree(r.root, 0, nil, nil, true) == nil
 	}
 	slices.SortFunc(list, func(a, b *Remains) int { return cmp.Compare(b.id, a.id) })
 	if len(list) < 2 || list[0].root == list[1].root { // both meta pages of a backup describe the same transaction
@@ -86,15 +82,43 @@ func (r *Remains) tree(root uint64) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// AllRecords yields the records of all tables from the pages that are not free, whether or not they
-// are reachable. It yields nothing if the free list is unreadable, because free pages are outdated.
-func (r *Remains) AllRecords(yield func(key, value []byte) bool) {
+// Scan returns the records of the leaves that hold a wanted record, whether or not they are reachable.
+// Leaves are in key order, because bbolt takes quadratic time to insert in any other. Free pages are
+// outdated, so Scan finds nothing if the free list is unreadable.
+func (r *Remains) Scan(isWanted func(key, value []byte) bool) iter.Seq2[[]byte, []byte] {
+	type leaf struct {
+		key []byte
+		id  uint64
+	}
+	var leaves []leaf
 	visited := r.newChecker()
 	if visited.checkFreelist(r.freelist) != nil {
-		return
+		return leafRecords(nil)
 	}
 	for id := range r.pageCount {
-		for pages := [][]byte{r.readUnvisitedPage(id, visited)}; len(pages) > 0; pages = pages[1:] {
+		for key, value := range recordsWithInlineTables(r.readUnvisitedPage(id, visited)) {
+			if isWanted(key, value) {
+				leaves = append(leaves, leaf{bytes.Clone(key), id})
+				break
+			}
+		}
+	}
+	slices.SortFunc(leaves, func(a, b leaf) int { return bytes.Compare(a.key, b.key) })
+	return func(yield func(key, value []byte) bool) {
+		visited := r.newChecker()
+		for _, l := range leaves {
+			for key, value := range recordsWithInlineTables(r.readUnvisitedPage(l.id, visited)) {
+				if !yield(key, value) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func recordsWithInlineTables(p []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		for pages := [][]byte{p}; len(pages) > 0; pages = pages[1:] {
 			for key, value := range leafRecords(pages[0]) {
 				if len(pages[0]) >= PageSize && len(value) > tableHeaderSize && len(value) < PageSize && nativeEndian.Uint64(value) == 0 {
 					pages = append(pages, value[tableHeaderSize:]) // the value may be an inline table
@@ -116,7 +140,8 @@ func (r *Remains) readUnvisitedPage(id uint64, visited *pageChecker) []byte {
 	if _, err := r.file.ReadAt(p, int64(id*PageSize)); err != nil {
 		return nil
 	}
-	if more := int(nativeEndian.Uint32(p[12:])); more > 0 && more <= maxOverflowPages {
+	hasHeader := nativeEndian.Uint64(p) == id || nativeEndian.Uint16(p[8:]) == flagLeaf // an overflow page has none
+	if more := int(nativeEndian.Uint32(p[12:])); hasHeader && more > 0 && more <= maxOverflowPages {
 		p = append(p, make([]byte, more*PageSize)...)
 		n, _ := r.file.ReadAt(p[PageSize:], int64((id+1)*PageSize)) // keep the readable part
 		p = p[:PageSize+n]
@@ -142,10 +167,16 @@ func elementOffsets(p []byte, posOffset int) iter.Seq[int] {
 
 func leafRecords(p []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
+		if isLeaf := len(p) >= pageHeaderSize && nativeEndian.Uint16(p[8:]) == flagLeaf; !isLeaf && !yield(nil, nil) {
+			return
+		}
 		for at := range elementOffsets(p, 4) {
 			keySize, size := uint64(nativeEndian.Uint32(p[at+8:])), uint64(nativeEndian.Uint32(p[at+12:]))
-			both, err := elementBytes(0, p, at, uint64(nativeEndian.Uint32(p[at+4:])), keySize+size)
-			if err == nil && keySize > 0 && !yield(both[:keySize], both[keySize:]) {
+			var key, value []byte
+			if from := uint64(at) + uint64(nativeEndian.Uint32(p[at+4:])); keySize > 0 && from+keySize+size <= uint64(len(p)) {
+				key, value = p[from:][:keySize], p[from+keySize:][:size]
+			}
+			if !yield(key, value) {
 				return
 			}
 		}

@@ -13,47 +13,79 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// Condition describes the readable values of a damaged file's table.
+type Condition uint8
+
+// The conditions. A table without a digest always appears intact.
+const (
+	Intact     Condition = iota
+	Incomplete           // unreadable records explain the wrong digest
+	Outdated             // nothing explains it, so any value may be left from a lost disk write
+)
+
+type keysAndValues = iter.Seq2[[]byte, []byte]
+
 // ReadableValues returns the keys and values of a damaged file's table that have valid checksums.
-// isIntact is false if the table has a digest, and the values contradict it.
-func ReadableValues(file *boltfile.Remains, table string) (values iter.Seq2[[]byte, []byte], isIntact bool) {
-	reachable, sequence := file.Table(table)
-	measure := func(values iter.Seq2[[]byte, []byte]) (count int, matchesDigest bool) {
-		d := emptyDigest
-		for _, value := range values {
-			count, d = count+1, d+digestTerm(value)
+func ReadableValues(file *boltfile.Remains, table string) (iter.Seq2[[]byte, []byte], Condition) {
+	records, sequence := file.Table(table)
+	t := damagedTable{table, Digest(sequence)}
+	valid, unreadable, matches := t.measure(records)
+	if !matches && unreadable > 0 {
+		// Any other damage in the table casts doubt on a correction.
+		if n, left, ok := t.measure(t.correct(records)); left == 0 && (ok || !t.digest.exists()) {
+			records, valid, matches = t.correct(records), n, ok
 		}
-		return count, sequence > uint64(digestOmitted) && bits.OnesCount64(uint64(d)^sequence) <= 1 // the digest may have the flipped bit
 	}
-	values = validValues(table, reachable, true)
-	count, isIntact := measure(values)
-	if !isIntact && (Digest(sequence).exists() || !file.IsWellFormed || count == 0) {
+	if !matches {
 		// A damaged branch page hides intact leaves. Their checksums show to which table they belong.
-		scanned := validValues(table, file.AllRecords, false)
-		if n, ok := measure(scanned); ok || n > count {
-			values, isIntact = scanned, ok
+		scanned := file.Scan(t.isValid)
+		if n, _, ok := t.measure(scanned); ok || n > valid {
+			records, matches = scanned, ok
 		}
 	}
-	return values, isIntact || !Digest(sequence).exists()
+	values := func(yield func(key, value []byte) bool) {
+		records(func(key, value []byte) bool { return !t.isValid(key, value) || yield(key, value) })
+	}
+	switch {
+	case matches || !t.digest.exists():
+		return values, Intact
+	case unreadable > 0:
+		return values, Incomplete
+	}
+	return values, Outdated
 }
 
-func validValues(table string, records iter.Seq2[[]byte, []byte], correct bool) iter.Seq2[[]byte, []byte] {
+type damagedTable struct {
+	name   string
+	digest Digest
+}
+
+func (t damagedTable) isValid(key, value []byte) bool {
+	_, err := VerifyChecksum(t.name, key, value)
+	return err == nil
+}
+
+func (t damagedTable) measure(records keysAndValues) (valid, unreadable int, matchesDigest bool) {
+	d := emptyDigest
+	for key, value := range records {
+		if t.isValid(key, value) {
+			valid, d = valid+1, d+digestTerm(value)
+		} else {
+			unreadable++
+		}
+	}
+	return valid, unreadable, t.digest > digestOmitted && bits.OnesCount64(uint64(d^t.digest)) <= 1 // the digest may have the flipped bit
+}
+
+func (t damagedTable) correct(records keysAndValues) keysAndValues {
 	return func(yield func(key, value []byte) bool) {
-		for key, value := range records {
-			_, err := VerifyChecksum(table, key, value)
-			if err != nil && correct {
-				key, value = correctFlippedBit(table, key, value)
-				_, err = VerifyChecksum(table, key, value)
-			}
-			if err == nil && !yield(key, value) {
-				return
-			}
-		}
+		records(func(key, value []byte) bool { return yield(correctFlippedBit(t.name, key, value)) })
 	}
 }
 
-// maxCorrectedBytes limits the records in which a bit is corrected. The chance of mistaking random
-// damage for one flipped bit is the number of bits divided by 2^32: 1 in 260,000 for a typical block.
-const maxCorrectedBytes = 64 << 10
+// maxCorrectedBytes limits the records in which a bit is corrected. Random damage looks like one flipped
+// bit with a chance of the number of bits divided by 2^32, so at most 1 in 131,072.
+const maxCorrectedBytes = 4 << 10
 
 // correctFlippedBit returns a copy of a record in which the one bit is flipped back that explains its
 // wrong checksum. If there is no such bit, it returns the record unchanged.
@@ -64,7 +96,7 @@ func correctFlippedBit(table string, key, value []byte) (_, _ []byte) {
 	}
 	// A CRC is linear, so the difference between the checksums depends only on the bit's distance from the end.
 	difference := binary.LittleEndian.Uint32(value[end:]) ^ checksum(table, key, value[:end])
-	for bit, effect := 8*size-1, uint32(1<<31); bit >= 0; bit-- {
+	for bit, effect := 8*size-1, uint32(1<<31); bit >= 0 && difference != 0; bit-- {
 		if effect == difference {
 			record := slices.Concat(key, value)
 			record[bit/8] ^= 1 << (bit % 8)
@@ -82,7 +114,7 @@ type keyRange struct{ after, last Key }
 
 // ReadBlocks calls visit for the readable records of a damaged file's table of blocks, in no order.
 func ReadBlocks(file *boltfile.Remains, table string, visit func(Record) error) (holes Holes, err error) {
-	values, isIntact := ReadableValues(file, table)
+	values, condition := ReadableValues(file, table)
 	found := []keyRange{{lastKey, lastKey}}
 	for key, value := range values {
 		var b block
@@ -108,13 +140,7 @@ func ReadBlocks(file *boltfile.Remains, table string, visit func(Record) error) 
 		}
 		previous, overlaps = r.last, overlaps || r.after.less(previous)
 	}
-	// Unless unreadable blocks explain a wrong digest, some blocks are outdated, and nothing shows which.
-	unreadable := 1 - len(found)
-	reachable, _ := file.Table(table)
-	for range reachable {
-		unreadable++
-	}
-	if overlaps || !isIntact && (len(holes) == 0 || file.IsWellFormed && unreadable == 0) {
+	if overlaps || condition == Outdated || condition == Incomplete && len(holes) == 0 {
 		return Holes{{firstKey, lastKey}}, nil
 	}
 	return holes, nil
