@@ -112,6 +112,25 @@ func (s *state) dedupCutoffMs() int64 {
 	return expiryMs - dedup.SeenHorizon.Milliseconds()
 }
 
+// noteLostProducers moves dedupCutoffMs past the log clock, because damage has removed producers from the
+// deduplication table. A rewind never leaves the peak of the expiry clock above that of the log clock.
+func (s *state) noteLostProducers() {
+	s.peakClockMs = max(s.peakClockMs, s.clockMs)
+	s.peakExpiryClockMs = max(s.peakExpiryClockMs, s.clockMs+1+dedup.SeenHorizon.Milliseconds())
+}
+
+// classifyBatch decides whether a batch is new, and returns the number of its rejected deltas.
+func (s *state) classifyBatch(producers *dedup.Table, b *Batch) (dedup.Status, uint32) {
+	status, rejected := producers.Classify(b.header(), s.expiryClockMs, s.dedupCutoffMs())
+	// A later batch makes a lost producer known again, but without its first batch.
+	hasLostProducers := s.peakExpiryClockMs > s.peakClockMs
+	if hasLostProducers && status == dedup.Applied && b.SeenMs < s.dedupCutoffMs() &&
+		producers.CountMissing(b.Producer, 1, s.expiryClockMs) > 0 {
+		return dedup.TooOldToDeduplicate, 0
+	}
+	return status, rejected
+}
+
 // producerLastActiveMs returns the time to record as a producer's last activity when its batch b is
 // applied. This is normally the log clock. If an operator has set the log clock back, the batch may
 // be dated later than the clock. The batch's date is then used, limited to the highest time that

@@ -266,7 +266,7 @@ func (sm *stateMachine) evictExpiredProducers() {
 }
 
 func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
-	status, rejected := sm.producers.Classify(b.header(), sm.appliedState.expiryClockMs, sm.appliedState.dedupCutoffMs())
+	status, rejected := sm.appliedState.classifyBatch(sm.producers, b)
 	if status != dedup.Applied {
 		return Outcome{Status: Status(status), Refused: rejected, Index: index}
 	}

@@ -151,7 +151,7 @@ func (b *Books) Follow(e *Entry) []Status {
 	statuses := make([]Status, len(e.Batches))
 	for i := range e.Batches {
 		x := &e.Batches[i]
-		status, _ := b.producers.Classify(x.header(), s.expiryClockMs, s.dedupCutoffMs())
+		status, _ := s.classifyBatch(b.producers, x)
 		if statuses[i] = Status(status); status == dedup.Applied {
 			b.producers.Record(x.header(), s.producerLastActiveMs(x), s.expiryClockMs)
 		}

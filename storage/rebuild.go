@@ -42,7 +42,7 @@ const (
 	LossOfLiveness      LossKind = "liveness"      // idle series may appear absent
 	LossOfGaps          LossKind = "gaps"          // rates may show a spike after a sender's outage
 	LossOfCheckpoints   LossKind = "checkpoints"   // the next point of each stream is only a baseline
-	LossOfDeduplication LossKind = "deduplication" // batches that were created in the span are rejected
+	LossOfDeduplication LossKind = "deduplication" // some producers and idempotency keys of the span are forgotten
 	LossOfWrites        LossKind = "writes"        // writes that arrived in the span are missing, whatever their timestamps
 )
 
@@ -156,14 +156,6 @@ func (r *rebuilder) copyValues(table string) (count uint64, isIntact bool) {
 		}
 	}
 	return count, condition == rows.Intact
-}
-
-// dropTable deletes a table, if it exists.
-func (r *rebuilder) dropTable(table string) error {
-	if r.writer.Table(table); r.writer.Err != nil {
-		return r.writer.Err
-	}
-	return cmp.Or(r.writer.Tx.DeleteBucket([]byte(table)), r.commit())
 }
 
 // copyMeta copies the records without which nothing else can be interpreted.
@@ -302,22 +294,19 @@ func (r *rebuilder) copyLivenessAndGaps() error {
 	return nil
 }
 
-// copyProducers copies the deduplication table only if it is intact, because an outdated row looks
-// like any other and would admit a retry.
+// copyProducers copies the readable producers, unless they may be outdated and would admit a retry.
 func (r *rebuilder) copyProducers() error {
-	_, isIntact := r.copyValues(rows.TableProducers)
-	if _, err := readProducers(r.writer.Tx); err == nil && isIntact {
-		return nil
+	values, condition := rows.ReadableValues(r.source, rows.TableProducers)
+	table, isComplete := dedup.ReadRemains(values)
+	if condition == rows.Outdated || condition == rows.Incomplete && isComplete {
+		table = dedup.NewTable()
 	}
-	// All producers now count as expired, as after the rewind of a clock that ran a week ahead. Their
-	// earlier batches are then rejected as possible retries; see dedupCutoffMs.
-	s := &r.newState
-	s.peakClockMs = max(s.peakClockMs, s.clockMs)
-	s.peakExpiryClockMs = max(s.peakExpiryClockMs, s.clockMs+1+dedup.SeenHorizon.Milliseconds())
-	r.addLossUntil(LossOfDeduplication, s.clockMs)
-	err := r.dropTable(rows.TableProducers)
-	dedup.NewStored(dedup.NewTable()).Write(r.writer)
-	return err
+	dedup.NewStored(table).Write(r.writer)
+	if condition != rows.Intact || !isComplete {
+		r.newState.noteLostProducers()
+		r.addLossUntil(LossOfDeduplication, r.newState.clockMs)
+	}
+	return nil
 }
 
 // copyMarks copies the marks if they are intact. Otherwise it evicts all streams, and sets the
@@ -327,11 +316,16 @@ func (r *rebuilder) copyMarks() error {
 	if s.markCount == 0 {
 		return nil
 	}
-	if count, isIntact := r.copyValues(rows.TableMarks); isIntact && count == uint64(s.markCount) {
-		return nil
+	values, condition := rows.ReadableValues(r.source, rows.TableMarks)
+	count, layouts := uint32(0), make(map[marks.Key][]byte)
+	for key, value := range values {
+		if count++; len(key) == len(marks.Key{}) && layout.IsKey(marks.Key(key)) {
+			layouts[marks.Key(key)] = bytes.Clone(value)
+		}
 	}
-	if err := r.dropTable(rows.TableMarks); err != nil {
-		return err
+	if condition == rows.Intact && count == s.markCount {
+		r.copyValues(rows.TableMarks)
+		return nil
 	}
 	watermark := marks.Watermark{NewestPointMs: s.clockMs, LastChangeMs: s.clockMs}
 	for _, row := range r.metricRows { // a sender's clock may be ahead
@@ -339,16 +333,10 @@ func (r *rebuilder) copyMarks() error {
 	}
 	watermark.Write(r.writer)
 	r.addLossUntil(LossOfCheckpoints, watermark.NewestPointMs)
-	values, _ := rows.ReadableValues(r.source, rows.TableMarks)
-	for key, value := range values {
-		if len(key) == len(marks.Key{}) && layout.IsKey(marks.Key(key)) {
-			r.writer.PutSealed(rows.TableMarks, key, bytes.Clone(value))
-		}
+	for key, value := range layouts {
+		r.writer.PutSealed(rows.TableMarks, key[:], value)
 	}
-	if err := r.commit(); err != nil {
-		return err
-	}
-	s.markCount = uint32(r.writer.Table(rows.TableMarks).Stats().KeyN)
+	s.markCount = uint32(len(layouts)) + 1
 	return nil
 }
 

@@ -166,10 +166,31 @@ func TestRebuild_AdmitsNoRetry(t *testing.T) {
 	t.Parallel()
 	db := newUpgradedDB(t, 2)
 	now := db.appliedState.clockMs
+	const kept = 20 // the first row, which is destroyed, has 16 producers
+	for id := 2; id <= kept; id++ {
+		mustApply(t, db, batches(50+uint64(id), now, batch(id, 1, now)))
+	}
+	mustFlush(t, db)
 	rebuilt, kinds := rebuiltWithout(t, db, rows.TableProducers)
-	out := mustApply(t, rebuilt, batches(100, now+5, batch(1, 2, now), batch(2, 1, now+1)))
-	if !slices.Equal(kinds, []LossKind{LossOfDeduplication}) || out[0].Status != TooOldToDeduplicate || out[1].Status != Applied {
-		t.Errorf("losses %v, outcomes %v; want the retry rejected and the new batch applied", kinds, out)
+	if !slices.Equal(kinds, []LossKind{LossOfDeduplication}) {
+		t.Errorf("losses %v, want only deduplication", kinds)
+	}
+	for i, c := range []struct {
+		name  string
+		batch Batch
+		want  Status
+	}{
+		{"retry of a lost producer", batch(1, 2, now), TooOldToDeduplicate},
+		{"its next batch", batch(1, 3, now+1), Applied},
+		{"retry after that", batch(1, 2, now), TooOldToDeduplicate},
+		{"retry of its first batch", batch(1, 1, now), TooOldToDeduplicate},
+		{"retry of a kept producer", batch(kept, 1, now), Duplicate},
+		{"its pending batch", batch(kept, 2, now), Applied},
+		{"new producer", batch(kept+1, 1, now+1), Applied},
+	} {
+		if got := mustApply(t, rebuilt, batches(100+uint64(i), now+5, c.batch))[0].Status; got != c.want {
+			t.Errorf("%s: status %v, want %v", c.name, got, c.want)
+		}
 	}
 	rebuilt, kinds = rebuiltWithout(t, db, rows.TableMarks)
 	if w := rebuilt.marks.Watermark(); !slices.Equal(kinds, []LossKind{LossOfCheckpoints}) || w.NewestPointMs != now+10_000 {

@@ -107,20 +107,16 @@ func (r *logReplay) applyCommand(entry *raft.Log) error {
 		}
 		e.Marked = nil
 	}
-	e.Batches = slices.DeleteFunc(e.Batches, func(b storage.Batch) bool {
-		mayBeRetry := r.lacksProducers && b.SeenMs <= r.start.ClockMs
-		if mayBeRetry {
-			r.noteSkipped(b.Deltas)
-		}
-		return mayBeRetry
-	})
 	outcomes, err := r.db.Apply(&e)
+	if err != nil || !r.lacksProducers {
+		return err
+	}
 	for i, b := range e.Batches {
-		if err == nil && r.lacksProducers && outcomes[i].Status == storage.SeqWindow {
+		if status := outcomes[i].Status; status == storage.SeqWindow || status == storage.TooOldToDeduplicate {
 			r.noteSkipped(b.Deltas)
 		}
 	}
-	return err
+	return nil
 }
 
 func (r *logReplay) noteSkipped(deltas []storage.Delta) {

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"math"
 	"slices"
@@ -129,6 +130,22 @@ func Load(read func(key []byte) ([]byte, error), damaged func(key string, err er
 		}
 	}
 	return t, nil
+}
+
+// ReadRemains returns the producers in the readable values of a damaged file, and whether no row is
+// missing. It returns no producers if the rows contradict each other.
+func ReadRemains(values iter.Seq2[[]byte, []byte]) (_ *Table, isComplete bool) {
+	t := NewStored(NewTable())
+	var rowCount []byte
+	for key, value := range values {
+		payload, err := rows.VerifyChecksum(rows.TableProducers, key, value)
+		if bytes.Equal(key, producerRowsKey) {
+			rowCount = payload
+		} else if err != nil || t.addRow(payload) != nil {
+			return NewTable(), false
+		}
+	}
+	return t.table, bytes.Equal(rowCount, binary.AppendUvarint(nil, uint64(len(t.rows))))
 }
 
 func (t *Stored) addRow(encoded []byte) error {
