@@ -357,26 +357,27 @@ type reconciler struct {
 	includes      func(metric uint32) bool
 	comparesTiers bool
 
+	holes           []metricHoles // of the current tier, by metric number
 	lost, coarsened map[*metric]spanset.Set
 }
 
 func (r *reconciler) run() error {
 	r.lost, r.coarsened = make(map[*metric]spanset.Set), make(map[*metric]spanset.Set)
 	for tier := range r.tiers {
+		r.holes = make([]metricHoles, len(r.catalogue.metrics))
 		for _, m := range r.catalogue.metrics {
 			if r.includes(m.number) {
+				r.holes[m.number] = r.holesOf(tier, m)
 				r.updateLossesFromHoles(tier, m)
 			}
 		}
-		starts, metrics, err := r.findMismatches(tier)
+		buckets, err := r.findMismatches(tier)
 		if err != nil {
 			return err
 		}
-		for _, start := range starts {
-			for _, n := range metrics {
-				if err := cmp.Or(r.reconcileBucket(tier, r.catalogue.metrics[n], start), r.commitIfDue(0)); err != nil {
-					return err
-				}
+		for _, k := range buckets {
+			if err := cmp.Or(r.reconcileBucket(tier, r.catalogue.metrics[k.Metric], k.Start), r.commitIfDue(0)); err != nil {
+				return err
 			}
 		}
 		if err := r.commit(); err != nil {
@@ -415,13 +416,15 @@ func (r *reconciler) hasFinerRows(tier int, m *metric, at int64) bool {
 		finestTierAfterDeletes(r.metricRows[m].LowResolutionSpans, at) < tier
 }
 
-// holesOf returns the time in which a metric's fleet rows and its node rows may be incomplete.
-func (r *reconciler) holesOf(tier int, m *metric) (fleet, nodes spanset.Set) {
+// metricHoles is the time in which a metric's fleet rows and its node rows may be incomplete.
+type metricHoles struct{ fleet, nodes spanset.Set }
+
+func (r *reconciler) holesOf(tier int, m *metric) metricHoles {
 	w := r.tiers[tier].Width
-	fleet = r.holesByTable[rows.FleetTable(w)].SpansOf(m.number, rows.ChunkBuckets*w)
+	fleet := r.holesByTable[rows.FleetTable(w)].SpansOf(m.number, rows.ChunkBuckets*w)
 	fleet = spanset.AddAll(fleet, r.holesByTable[rows.RecentTable(w)].SpansOf(m.number, w))
 	expired := window.Span{From: window.MinTime, To: r.storedSpan(tier, nodeRows).From}
-	return fleet, spanset.Add(r.holesByTable[rows.NodeTable(w)].SpansOf(m.number, w), expired)
+	return metricHoles{fleet, spanset.Add(r.holesByTable[rows.NodeTable(w)].SpansOf(m.number, w), expired)}
 }
 
 // updateLossesFromHoles accounts for buckets that may have vanished without a trace, because both their
@@ -429,7 +432,7 @@ func (r *reconciler) holesOf(tier int, m *metric) (fleet, nodes spanset.Set) {
 // losses of finer tiers, or reconcileBucket notices that it cannot.
 func (r *reconciler) updateLossesFromHoles(tier int, m *metric) {
 	stored := spanset.Add(nil, r.storedSpan(tier, fleetRows))
-	unknown := spanset.Intersect(stored, spanset.Intersect(r.holesOf(tier, m)))
+	unknown := spanset.Intersect(stored, spanset.Intersect(r.holes[m.number].fleet, r.holes[m.number].nodes))
 	if r.comparesTiers && tier > 0 {
 		r.lost[m] = spanset.Subtract(r.lost[m], spanset.Subtract(stored, unknown))
 		finer := spanset.Add(nil, r.storedSpan(tier-1, fleetRows))
@@ -450,22 +453,37 @@ func (r *reconciler) updateLossesFromHoles(tier int, m *metric) {
 	}
 }
 
-// findMismatches returns the times and the metrics of a tier's buckets whose value counts differ between
-// the fleet row and the node rows or the finer tier. Like totalCheck, it sums counts with random weights,
-// so that it needs no memory per row.
-func (r *reconciler) findMismatches(tier int) (starts []int64, metrics []uint32, err error) {
-	byStart, byMetric := make(map[int64]uint64), make(map[uint32]uint64)
+// findMismatches returns a tier's buckets whose value counts differ between the fleet row and the node
+// rows or the finer tier. A first pass finds their times and metrics, so that other rows need no memory.
+func (r *reconciler) findMismatches(tier int) ([]rows.Key, error) {
+	byStart, byMetric, byBucket := make(map[int64]uint64), make(map[uint32]uint64), make(map[rows.Key]uint64)
+	firstErr := r.weighRows(tier, func(k rows.Key, weight uint64) {
+		byStart[k.Start] += weight
+		byMetric[k.Metric] += weight
+	})
+	err := r.weighRows(tier, func(k rows.Key, weight uint64) {
+		if byStart[k.Start] != 0 && byMetric[k.Metric] != 0 && r.includes(k.Metric) {
+			byBucket[k] += weight
+		}
+	})
+	maps.DeleteFunc(byBucket, func(_ rows.Key, sum uint64) bool { return sum == 0 })
+	return slices.SortedFunc(maps.Keys(byBucket), func(a, b rows.Key) int {
+		return cmp.Or(cmp.Compare(a.Start, b.Start), cmp.Compare(a.Metric, b.Metric))
+	}), cmp.Or(firstErr, err)
+}
+
+// weighRows passes on each row's count times a random factor, like totalCheck. The weights of a bucket
+// sum to 0 if its copies agree.
+func (r *reconciler) weighRows(tier int, visit func(bucket rows.Key, weight uint64)) (err error) {
 	nodesSeed, finerSeed := maphash.MakeSeed(), maphash.MakeSeed()
 	add := func(seed maphash.Seed, metric uint32, at int64, count uint64) {
 		k := rows.Key{Start: r.tiers[tier].Width.Floor(at), Metric: metric}
-		weight := count * (maphash.Comparable(seed, k) | 1)
-		byStart[k.Start] += weight
-		byMetric[metric] += weight
+		visit(k, count*(maphash.Comparable(seed, k)|1))
 	}
 	withNodes := r.storedSpan(tier, nodeRows)
 	for record, err := range r.nodeRows(tier).Records(rows.Key{Start: withNodes.From}, withNodes.To) {
 		if err != nil {
-			return nil, nil, err
+			return err
 		}
 		add(nodesSeed, record.Metric, record.Start, -countValues(record.Value))
 	}
@@ -483,9 +501,7 @@ func (r *reconciler) findMismatches(tier int) (starts []int64, metrics []uint32,
 			return r.ctx.Err()
 		}, func(table string, key []byte, err error) error { return newDamagedError(table, rows.KeyText(key), err) })
 	}
-	maps.DeleteFunc(byStart, func(_ int64, sum uint64) bool { return sum == 0 })
-	maps.DeleteFunc(byMetric, func(n uint32, sum uint64) bool { return sum == 0 || !r.includes(n) })
-	return slices.Sorted(maps.Keys(byStart)), slices.Sorted(maps.Keys(byMetric)), err
+	return err
 }
 
 // countValues returns the number of values in compact sketches.
@@ -547,9 +563,9 @@ func (r *reconciler) reconcileBucket(tier int, m *metric, start int64) error {
 	if err != nil {
 		return err
 	}
-	fleetHoles, nodeHoles := r.holesOf(tier, m)
+	holes := r.holes[m.number]
 	want, finerCount := countValues(b.fleet...), countValues(finer.fleet...)
-	switch inFleetHole, inNodeHole := spanset.Overlaps(fleetHoles, span), spanset.Overlaps(nodeHoles, span); {
+	switch inFleetHole, inNodeHole := spanset.Overlaps(holes.fleet, span), spanset.Overlaps(holes.nodes, span); {
 	case inFleetHole && !inNodeHole:
 		want = countValues(b.nodeSketches()...)
 	case inFleetHole && r.hasFinerRows(tier, m, start):
