@@ -20,10 +20,9 @@ import (
 )
 
 type restoreArgs struct {
-	file, dir     string
-	stdin         bool
-	output        cli.Output
-	hasOutputFlag bool
+	file, dir string
+	stdin     bool
+	output    cli.Output
 	raftfsm.RestoreOptions
 }
 
@@ -69,15 +68,14 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
   dmt restore dmt-data/group-0/state.db --dir repaired --accept-damage`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			// This runs before the environment is applied. Scripts that set DMT_OUTPUT rely on the text.
-			a.hasOutputFlag = cmd.Flags().Changed("output") || cmd.Flags().Changed("json")
+			if f := cmd.Flags(); !f.Changed("output") && !f.Changed("json") {
+				cli.Must(f.Set("output", "table"))
+			}
 			return fileUnlessPiped(&a.stdin)(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
-			}
-			if !a.hasOutputFlag {
-				a.output.Format = "table"
 			}
 			switch {
 			case !a.stdin:
@@ -191,7 +189,7 @@ func writeRestored(s cli.Streams, a *restoreArgs, r *raftfsm.Restored) error {
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)
-	holds := fmt.Sprintf("everything up to log entry %d, of %s", r.State.Index, a.output.Time(result.Clock.Unix()))
+	holds := fmt.Sprintf("everything up to log entry %d, of %s", r.State.Index, result.Clock.Local().Format("2006-01-02 15:04:05 -0700"))
 	if len(r.Losses) > 0 {
 		holds += ", except:"
 	}
