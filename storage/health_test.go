@@ -83,6 +83,28 @@ func TestHealth_AnyFlippedBitIsHarmlessOrRepairable(t *testing.T) {
 	}
 }
 
+// bbolt chooses between its two meta pages anew for each transaction.
+func TestHealth_DamagedMetaPageDoesNotUndoAFlush(t *testing.T) {
+	for _, page := range []int64{0, 1} {
+		db := mustOpen(t, streamTo(t, newDBOfManyNodes(t)), monitored(t))
+		mustApply(t, db, entryOfManyNodes(5))
+		mustFlush(t, db)
+		mustApply(t, db, entryOfManyNodes(6))
+		want := hashOf(t, db)
+		if _, err := db.file.Disk.WriteAt([]byte{0xff}, page*boltfile.PageSize+26); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			if got, _, err := db.Hash(ctx); got != want && !isDamage(err) {
+				t.Errorf("meta page %d: Hash = %x, %v; want %x or damage", page, got, err, want)
+			}
+			if err := db.Flush(ctx); err != nil && !db.Health().Halted {
+				t.Errorf("meta page %d: Flush = %v, but the DB has not halted", page, err)
+			}
+		}
+	}
+}
+
 func TestHealth_DamageSurvivesARestartAndEndsWithASoundFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source := newDBOfManyNodes(t)

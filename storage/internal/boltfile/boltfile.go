@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -52,7 +53,8 @@ type File struct {
 	Closed   chan struct{}
 	CloseErr error
 
-	reservedBytes int64 // initial size of the mapping
+	reservedBytes int64        // initial size of the mapping
+	committedTxID atomic.Int64 // lower bound on the ID of the last committed transaction
 
 	mu                   sync.Mutex // guards the fields below
 	readerCount          int
@@ -136,6 +138,7 @@ func (f *File) Check() error {
 		if info.Size() < tx.Size() {
 			return fmt.Errorf("%w: %s is truncated: it has %d bytes, want %d", fileops.ErrPages, f.Path(), info.Size(), tx.Size())
 		}
+		f.committedTxID.Store(int64(tx.ID()))
 		return checkTableList(tx, f.Disk)
 	})
 	if err != nil {
@@ -144,9 +147,35 @@ func (f *File) Check() error {
 	return nil
 }
 
+// Begin starts a transaction, unless it would lack a commit. bbolt silently returns to the previous
+// commit if the newest meta page is damaged while the file is open.
+func (f *File) Begin(writable bool) (*bbolt.Tx, error) {
+	want := f.committedTxID.Load()
+	tx, err := f.DB.Begin(writable)
+	if err != nil {
+		return nil, err
+	}
+	id := int64(tx.ID())
+	if writable {
+		want++
+		tx.OnCommit(func() { f.committedTxID.Store(id) })
+	}
+	if id < want {
+		return nil, errors.Join(fmt.Errorf("%w: the newest meta page is lost; %w", fileops.ErrPages, ErrAllocation), tx.Rollback())
+	}
+	return tx, nil
+}
+
 // Read calls fn with a read transaction, under fileops.Guard.
 func (f *File) Read(fn func(*bbolt.Tx) error) error {
-	return fileops.Guard(func() error { return f.View(fn) })
+	return fileops.Guard(func() error {
+		tx, err := f.Begin(false)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = tx.Rollback() }() // fails only if the transaction has already ended
+		return fn(tx)
+	})
 }
 
 // Acquire keeps the file open until Release. It returns false if the file is retired.

@@ -55,7 +55,10 @@ func RemoveCopy(temporary string) error {
 
 // Compact replaces f, which is the file at path, with a compacted copy; see Rewrite.
 func (f *File) Compact(path string, open OpenFunc) (*File, error) {
-	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error { return bbolt.Compact(into.DB, f.DB, compactTxBytes) })
+	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error {
+		// bbolt.Compact bypasses Begin, so check afterwards that it has copied the last commit.
+		return errors.Join(bbolt.Compact(into.DB, f.DB, compactTxBytes), f.Read(func(*bbolt.Tx) error { return nil }))
+	})
 	if err != nil {
 		return nil, fmt.Errorf("compact %s: %w", path, err)
 	}
