@@ -32,25 +32,15 @@ const (
 	// flight. Each call becomes a log entry, so a longer time adds latency and saves
 	// fsyncs on every member.
 	lingerTime = time.Millisecond
-
-	// busyLingerTime replaces lingerTime while clients spread their batches. Few of those arrive
-	// during one commit, so they would otherwise take many small log entries.
-	busyLingerTime = 20 * time.Millisecond
 )
-
-// lingerFunc returns how long the oldest request of a group waits for further requests, given whether
-// other calls are in flight.
-type lingerFunc func(hasOtherCalls bool) time.Duration
-
-func noLinger(bool) time.Duration { return 0 }
 
 // coalescer groups small concurrent requests into one call. Forwarding and proposing
 // cost nearly the same for hundreds of batches as for one.
 type coalescer struct {
-	send   sendGroupFunc
-	linger lingerFunc
-	ctx    context.Context // cancelled by close
-	stop   context.CancelFunc
+	send       sendGroupFunc
+	lingerTime time.Duration
+	ctx        context.Context // cancelled by close
+	stop       context.CancelFunc
 
 	mu                 sync.Mutex // guards the fields below
 	queue              []*queuedRequests
@@ -87,8 +77,8 @@ func failedResults(n int, err error, retryAlone bool) []requestResult {
 	return slices.Repeat([]requestResult{{err: err, retryWithoutCoalescing: retryAlone}}, n)
 }
 
-func newCoalescer(send sendGroupFunc, linger lingerFunc) *coalescer {
-	c := &coalescer{send: send, linger: linger}
+func newCoalescer(send sendGroupFunc, linger time.Duration) *coalescer {
+	c := &coalescer{send: send, lingerTime: linger}
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c
 }
@@ -178,7 +168,9 @@ func (c *coalescer) maybeStartSending() {
 
 // sendQueuedRequests takes one group from the queue and sends it.
 func (c *coalescer) sendQueuedRequests() {
-	time.Sleep(c.remainingLinger())
+	if c.lingerTime > 0 && c.hasOtherCallsInFlight() {
+		time.Sleep(c.lingerTime)
+	}
 	if group := c.dequeueRequestsToSend(); group != nil {
 		c.sendGroup(group)
 	}
@@ -188,12 +180,10 @@ func (c *coalescer) sendQueuedRequests() {
 	c.maybeStartSending()
 }
 
-// remainingLinger returns the time until the next group is due. It counts from the arrival of the
-// oldest request, so that lingering does not slow down a backlog. The queue must not be empty.
-func (c *coalescer) remainingLinger() time.Duration {
+func (c *coalescer) hasOtherCallsInFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.linger(c.callsInFlight > 1) - time.Since(c.queue[0].queuedAt)
+	return c.callsInFlight > 1
 }
 
 // dequeueRequestsToSend removes the next group of requests from the queue. It discards cancelled

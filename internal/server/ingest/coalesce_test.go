@@ -75,7 +75,7 @@ func sendBurst(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 func TestCoalescer_GroupsRequestsAndSplitsResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{callDuration: 10 * time.Millisecond}
-		c := newCoalescer(l.send, noLinger)
+		c := newCoalescer(l.send, 0)
 		defer c.close()
 		if err := errors.Join(sendBurst(t.Context(), t, c, 200)...); err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func TestCoalescer_IsolatesRequestErrors(t *testing.T) {
 			}
 			return nil
 		}}
-		c := newCoalescer(l.send, noLinger)
+		c := newCoalescer(l.send, 0)
 		defer c.close()
 		for i, err := range sendBurst(t.Context(), t, c, 64) {
 			if want := i+1 == 33; want != errors.Is(err, rpcerr.ErrNotLeader) || !want && err != nil {
@@ -115,7 +115,7 @@ func TestCoalescer_SharesLeaderErrors(t *testing.T) {
 		l := &slowLeader{callDuration: time.Millisecond, overrideResults: func(reqs []*dmtv1.IngestRequest) []requestResult {
 			return failedResults(len(reqs), rpcerr.ErrNotLeader, false)
 		}}
-		c := newCoalescer(l.send, noLinger)
+		c := newCoalescer(l.send, 0)
 		defer c.close()
 		for i, err := range sendBurst(t.Context(), t, c, 64) {
 			if !errors.Is(err, rpcerr.ErrNotLeader) {
@@ -131,7 +131,7 @@ func TestCoalescer_SharesLeaderErrors(t *testing.T) {
 func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{callDuration: time.Hour}
-		c := newCoalescer(l.send, noLinger)
+		c := newCoalescer(l.send, 0)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
@@ -161,7 +161,7 @@ func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 func TestCoalescer_Lingers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{callDuration: 10 * time.Millisecond}
-		c := newCoalescer(l.send, new(Ingester).commitLinger)
+		c := newCoalescer(l.send, lingerTime)
 		defer c.close()
 		began := time.Now()
 		var all sync.WaitGroup
@@ -184,7 +184,7 @@ func TestCoalescer_Lingers(t *testing.T) {
 func TestCoalescer_QueueTimeCountsAgainstTheTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{callDuration: time.Hour}
-		c := newCoalescer(l.send, noLinger)
+		c := newCoalescer(l.send, 0)
 		defer c.close()
 		began := time.Now()
 		for i, err := range sendBurst(t.Context(), t, c, 100) {
@@ -209,7 +209,7 @@ func TestCoalescer_IsolatesPanics(t *testing.T) {
 			return nil
 		}}
 		s := &Ingester{errMapper: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}
-		c := newCoalescer(s.withRecover(l.send), noLinger)
+		c := newCoalescer(s.withRecover(l.send), 0)
 		defer c.close()
 		for i, err := range sendBurst(t.Context(), t, c, 64) {
 			if want := i+1 == 33; want != (connect.CodeOf(err) == connect.CodeInternal) || !want && err != nil {
@@ -223,7 +223,7 @@ func TestCoalescer_IsolatesPanics(t *testing.T) {
 func TestCoalescer_LargeRequestsDoNotBlockSmallOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{callDuration: 10 * time.Millisecond}
-		c := newCoalescer(l.send, noLinger)
+		c := newCoalescer(l.send, 0)
 		defer c.close()
 		var all sync.WaitGroup
 		for i := range 1000 {

@@ -74,8 +74,8 @@ func New(cfg Config) *Ingester {
 	if in.recordOutcomes = cfg.RecordOutcomes; in.recordOutcomes == nil {
 		in.recordOutcomes = func(*outcome.Tally) {}
 	}
-	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), noLinger)
-	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), in.commitLinger)
+	in.forwardCoalescer = newCoalescer(in.withRecover(in.forwardRequests), 0)
+	in.commitCoalescer = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
 	cfg.Node.BeforeStepDown(in.Drain)
 	var ctx context.Context
 	ctx, in.stopBackground = context.WithCancel(context.Background())
@@ -95,17 +95,6 @@ func (in *Ingester) Close() {
 // SendSpread returns the time over which this member, as the leader, asks clients to spread their
 // batches. It is 0 unless the cluster is busy.
 func (in *Ingester) SendSpread() time.Duration { return in.sendSpread.spread() }
-
-// commitLinger is the lingerFunc of the leader.
-func (in *Ingester) commitLinger(hasOtherCalls bool) time.Duration {
-	switch {
-	case in.SendSpread() > 0:
-		return busyLingerTime
-	case hasOtherCalls:
-		return lingerTime
-	}
-	return 0
-}
 
 // newValidator returns a Validator for the current settings and log clock.
 func (in *Ingester) newValidator() (validate.Validator, error) {

@@ -9,12 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Each producer, and each sketch of its batch, widens the send spread by several times the CPU time
-// that it takes. Larger values lower the peak load, and smaller ones make values visible sooner.
-const (
-	spreadPerProducer = time.Millisecond
-	spreadPerSketch   = 20 * time.Microsecond
-)
+// spreadPerProducer is several times the CPU time of a request. A larger value lowers the peak load,
+// and a smaller one makes values visible sooner.
+const spreadPerProducer = time.Millisecond
 
 // spreadEstimator computes the send spread: the time after the end of a bucket over which clients
 // should spread their batches.
@@ -36,7 +33,7 @@ func (e *spreadEstimator) observe(batches []*validate.Batch) {
 	for _, b := range batches {
 		if _, seen := e.producers[b.Data.Producer]; !seen && e.current < api.MaxSendSpread {
 			e.producers[b.Data.Producer] = struct{}{}
-			e.current += spreadPerProducer + spreadPerSketch*time.Duration(len(b.Data.Deltas))
+			e.current += spreadPerProducer
 		}
 	}
 }

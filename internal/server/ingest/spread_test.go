@@ -35,7 +35,7 @@ func TestSpreadEstimator_DependsOnlyOnTheFleet(t *testing.T) {
 	}
 	f(900, 1, 0)
 	f(1, api.MaxBatchEntries, 0)
-	f(4000, 1, 4080*time.Millisecond)
-	f(200, 1000, 4200*time.Millisecond)
+	f(4000, 1, 4*time.Second)
+	f(200, 1000, 0)
 	f(10_000, 1, api.MaxSendSpread)
 }
