@@ -264,7 +264,8 @@ func (res *requestResources) reserveCapacity(r *http.Request, size int64) error 
 	case size < maxUnchargedBytes && (isFromMember(r) || route.FromContext(r.Context()).Diagnostic):
 		return nil
 	case size < LargeWriteBytes && isFromMember(r):
-		memory, place = &c.smallWriteMemory, time.Time{} // it has had its turn on the other member
+		// It has had its turn on the other member. Its head start is finite, so that local retries get theirs.
+		memory, place = &c.smallWriteMemory, place.Add(-memoryWaitTimeout)
 	case size < LargeWriteBytes && isClientWrite(r):
 		memory, place = &c.smallWriteMemory, res.firstArrival
 	case size < LargeWriteBytes:

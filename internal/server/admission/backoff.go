@@ -17,6 +17,9 @@ const maxWriteWait = 3 * time.Second
 // timeout for the commit.
 func (res *requestResources) remainingWait(r *http.Request) time.Duration {
 	limit := maxWriteWait
+	if c := res.controller; c.requestCount.Load() > c.maxRequests/2 {
+		limit /= 3 // waiting writes must leave requests in flight for queries and small writes
+	}
 	if timeout, ok := timeoutFromHeader(r.Header); ok {
 		limit = min(limit, timeout/2)
 	}
