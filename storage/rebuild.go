@@ -31,7 +31,7 @@ type Loss struct {
 	Span   window.Span   // window.MinTime and window.MaxTime are open ends
 }
 
-// LossKind says what a Loss has taken.
+// LossKind is the kind of data that a Loss concerns.
 type LossKind string
 
 // The kinds of Loss.
