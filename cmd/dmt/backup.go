@@ -53,7 +53,7 @@ entries, which "dmt recover" would keep.
 A running backup prevents the member from reusing free space, so it is aborted if the
 transfer stays below 4 MiB/s for 30 seconds.`,
 		Example: "  dmt backup dmt-2026-11-23.db\n  dmt backup last.db --force --json\n  dmt backup survivor.db --read stale\n" +
-			"  dmt backup --stdout | zstd > today.db.zst",
+			"  dmt backup --stdout | gzip > today.db.gz",
 		Args: fileUnlessPiped(&a.stdout),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if a.file = "-"; !a.stdout {

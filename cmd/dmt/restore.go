@@ -64,7 +64,7 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 --force, delete the directories of the others, and let them rejoin.`,
 		Example: `  dmt restore dmt-2026-11-23.db --dir dmt-data
   dmt restore dmt-2026-11-23.db --dir drill --new-cluster
-  zstd -dc today.db.zst | dmt restore --stdin --dir dmt-data
+  gzip -dc today.db.gz | dmt restore --stdin --dir restored
   dmt restore dmt-data/group-0/state.db --dir repaired --accept-damage`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			// This runs before the environment is applied. Scripts that set DMT_OUTPUT rely on the text.
