@@ -366,8 +366,9 @@ func TestRepair_KeepsBatchesThatTheOthersLack(t *testing.T) {
 		other := r.followers()[1]
 		r.damageAndRestart(other, "catalogue/nodes")
 		r.ready()
-		if source, err := other.running().repairer.findSource(); err != nil || !other.running().repairer.differs(bad.running().localID) {
-			t.Errorf("findSource after a restart = %v, %v; want %s excluded", source, err, bad.id)
+		server, _ := other.running().storedServer(bad.running().localID)
+		if _, ok := other.running().repairer.probe(server, 0); ok {
+			t.Errorf("after a restart, the differing member %s is accepted as a source", bad.id)
 		}
 		r.damageAndRestart(bad, "catalogue/nodes")
 		r.wantAlarm(bad, "values that the other members lack")
