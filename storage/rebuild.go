@@ -132,6 +132,7 @@ func (r *rebuilder) commit() error {
 	tx, err := db.Begin(true)
 	if w.Err = err; err == nil {
 		r.writer, r.uncommittedBytes = newRowWriter(tx), 0
+		r.writer.UseDictionaries = r.cluster.Format >= ClusterFormat7
 	}
 	return err
 }

@@ -70,6 +70,7 @@ func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 		// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
 		defer func() { _ = bolt.Rollback() }()
 		tx.writer = newRowWriter(bolt)
+		tx.writer.UseDictionaries = tx.cluster.Format >= ClusterFormat7
 		if err := write(); err != nil {
 			return err
 		}

@@ -18,7 +18,7 @@ import (
 // The previous start and id form the key of the preceding block, or firstKey for the first block.
 // An id is metric * 2^32 + node. The checksum covers the table name, the key and the preceding
 // bytes. The body holds the records, as block_body.go describes. If compressed, it is one zstd
-// frame.
+// frame, or begins with a dictionary.
 type encodedBlock struct {
 	key, previousBlockKey Key
 	recordCount           int
@@ -26,7 +26,7 @@ type encodedBlock struct {
 	body                  []byte
 }
 
-// targetBlockBytes is the approximate uncompressed size of a block of records. Larger blocks
+// targetBlockBytes is the approximate size of a block of records before zstd. Larger blocks
 // compress better and need fewer keys. But they make access to a single record slower, and leave
 // more of each page unused.
 const targetBlockBytes = 2 << 10

@@ -74,6 +74,21 @@ type recordLocation struct {
 type blockBodyEncoder struct {
 	nodes                          []uint32
 	uncompressedBuf, compressedBuf []byte
+	dictionary                     dictionaryEncoder
+}
+
+// encodeWithDictionary is like encode for sketch rows. It returns false if a dictionary cannot make them smaller.
+func (e *blockBodyEncoder) encodeWithDictionary(records []recordLocation, data []byte, hasSets bool) (body []byte, ok bool) {
+	d := &e.dictionary
+	if !d.compress(records, data, hasSets) {
+		return nil, false
+	}
+	b, plainBytes := d.append(e.compressedBuf[:0]), 0
+	for _, r := range records {
+		plainBytes += int(r.sizeBytes)
+	}
+	e.compressedBuf = append(e.appendRecordHeaders(e.appendNodeList(b, records), d.records), d.data...)
+	return e.compressedBuf, len(b)+len(d.data) < plainBytes
 }
 
 // encode serialises records as the body of a block, taking their values from data. The result is
@@ -128,26 +143,30 @@ func (e *blockBodyEncoder) appendRecordHeaders(b []byte, records []recordLocatio
 	return b
 }
 
-// decode returns the records of a block and their data. The data aliases the body, unless the body
-// is compressed.
-func (eb *encodedBlock) decode() (records []recordLocation, data []byte, err error) {
+// decodeInto sets the records, data and dictionary of b. They alias the body, unless it is a zstd frame.
+func (eb *encodedBlock) decodeInto(b *block) (err error) {
 	body := eb.body
-	if eb.isCompressed {
+	if eb.isCompressed && len(body) > 0 && body[0] == dictionaryTag {
+		if b.dictionary, body = parseDictionary(body); b.dictionary == nil {
+			return errMalformedBlock
+		}
+	} else if eb.isCompressed {
 		if body, err = decompressor.DecodeAll(body, nil); err != nil {
-			return nil, nil, fmt.Errorf("%w: %w", errMalformedBlock, err)
+			return fmt.Errorf("%w: %w", errMalformedBlock, err)
 		}
 	}
 	var buf [64]uint32
 	nodes, body, ok := decodeNodeList(buf[:0], body)
 	if !ok || eb.recordCount > len(body) || len(nodes) > eb.recordCount || len(nodes) == 0 && eb.recordCount > 0 {
-		return nil, nil, errMalformedBlock
+		return errMalformedBlock
 	}
-	records = make([]recordLocation, eb.recordCount)
-	data, ok = decodeRecordHeaders(records, nodes, body)
+	records := make([]recordLocation, eb.recordCount)
+	data, ok := decodeRecordHeaders(records, nodes, body)
 	if n := len(records); !ok || n > 0 && (records[0].id < eb.firstID(eb.key.Start) || records[n-1].id > eb.key.metricAndNodeID()) {
-		return nil, nil, errMalformedBlock
+		return errMalformedBlock
 	}
-	return records, slices.Clip(data), nil
+	b.records, b.data = records, slices.Clip(data)
+	return nil
 }
 
 func decodeNodeList(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) {
@@ -185,7 +204,9 @@ func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (da
 		if size == 0 {
 			size, b = decodeUvarint(b)
 		}
-		if index += gap; index >= width {
+		if index += gap; width == 1 { // saves a division for each recent fleet row
+			metric, index = metric+index, 0
+		} else if index >= width {
 			metric, index = metric+index/width, index%width
 		}
 		if metric > math.MaxUint32 || size == 0 || size > uint64(len(b)) {

@@ -175,11 +175,16 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 			c.earliestNextRowStart = start
 			break
 		}
-		if c.recordIndex++; start >= c.earliestNextRowStart {
-			c.earliestNextRowStart = start + f.bucketSeconds
-			row, err := ParseFleetRow(b.value(c.recordIndex - 1))
-			return FleetRowAt{start, row}, err
+		if start < c.earliestNextRowStart {
+			c.skipEarlierRows()
+			continue
 		}
+		value, err := c.table.value(b, c.recordIndex)
+		if c.recordIndex, c.earliestNextRowStart = c.recordIndex+1, start+f.bucketSeconds; err != nil {
+			return FleetRowAt{Start: start}, err
+		}
+		row, err := ParseFleetRow(value)
+		return FleetRowAt{start, row}, err
 	}
 	return FleetRowAt{}, nil
 }
@@ -191,7 +196,11 @@ func (c *FleetCursor) seek() error {
 	if c.block = nil; f.err != nil {
 		return f.err
 	}
-	t, k := f.tableAndKeyOf(c.metric, c.earliestNextRowStart)
+	// The recent table needs a seek for each bucket, so avoid the divisions of tableAndKeyOf there.
+	t, k := &f.recentRowsTable, Key{Start: c.earliestNextRowStart, Metric: c.metric}
+	if k.Start < f.packedRowsEnd(c.metric) {
+		t, k = f.tableAndKeyOf(c.metric, k.Start)
+	}
 	b, err := t.blockFor(k)
 	switch {
 	case err != nil:
@@ -205,6 +214,16 @@ func (c *FleetCursor) seek() error {
 		c.earliestNextRowStart = b.nextBlockStart
 	}
 	return nil
+}
+
+// skipEarlierRows advances the cursor within its block to c.earliestNextRowStart.
+func (c *FleetCursor) skipEarlierRows() {
+	b, at := c.block, c.recordIndex+1
+	wanted := Key{Metric: c.metric, Node: uint32((c.earliestNextRowStart - b.start) / c.fleet.bucketSeconds)}.metricAndNodeID()
+	for at < len(b.records) && b.records[at].id < wanted {
+		at++
+	}
+	c.recordIndex = at
 }
 
 // skipRestOfBlock advances the cursor to the end of the range of its block.

@@ -27,7 +27,7 @@ type tierTables struct {
 func (r *Reader) Blocks(name string) *Table {
 	t := r.tables[name]
 	if t == nil {
-		t = &Table{name: name, bucket: r.Tx.Bucket([]byte(name)), writer: r.writer}
+		t = &Table{name: name, bucket: r.Tx.Bucket([]byte(name)), writer: r.writer, expandedRows: Slab{isSmall: true}}
 		if t.bucket != nil && t.writer != nil {
 			t.bucket.FillPercent = fillPercentOf(name)
 		}
@@ -76,7 +76,7 @@ func (r *Reader) Series(nodes uint32) Series { return Series{r.Blocks(TableSerie
 // CachedBlocks returns the number of decoded blocks that the tables hold.
 func (r *Reader) CachedBlocks() (n int) {
 	for _, t := range r.tables {
-		n += len(t.cachedBlocks)
+		n += len(t.cachedBlocks) + t.retainedBlockCount
 	}
 	return n
 }

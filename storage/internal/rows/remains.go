@@ -120,14 +120,14 @@ func ReadBlocks(file *boltfile.Remains, table string, visit func(Record) error) 
 		var b block
 		eb, err := parseEncodedBlock(table, key, value)
 		if err == nil {
-			b.records, b.data, err = eb.decode()
+			b, err = eb.decodeAndExpand()
 		}
 		if err != nil {
 			continue // the block becomes a hole
 		}
 		found = append(found, keyRange{eb.previousBlockKey, eb.key})
 		for i, r := range b.records {
-			if err := visit(Record{keyFromID(eb.key.Start, r.id), b.value(i)}); err != nil {
+			if err := visit(Record{keyFromID(eb.key.Start, r.id), b.storedValue(i)}); err != nil {
 				return nil, err
 			}
 		}

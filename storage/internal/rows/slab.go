@@ -11,7 +11,10 @@ const (
 
 // Slab copies small byte slices into large allocations. An allocation stays in memory as long as
 // any of its slices.
-type Slab struct{ buf []byte }
+type Slab struct {
+	buf     []byte
+	isSmall bool // allocations do not grow
+}
 
 // Copy returns a copy of b that later calls do not overwrite.
 func (s *Slab) Copy(b []byte) []byte { return s.commit(append(s.reserve(len(b)), b...)) }
@@ -20,6 +23,9 @@ func (s *Slab) Copy(b []byte) []byte { return s.commit(append(s.reserve(len(b)),
 // it.
 func (s *Slab) reserve(n int) []byte {
 	if n > cap(s.buf)-len(s.buf) {
+		if s.isSmall {
+			s.buf = nil
+		}
 		s.buf = make([]byte, 0, max(firstSlabBytes, min(2*cap(s.buf), maxSlabBytes), n))
 	}
 	return s.buf[len(s.buf):]

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"math"
+	"slices"
 
 	"go.etcd.io/bbolt"
 )
@@ -16,9 +17,10 @@ import (
 // key of the previous block, and covers all keys between that key and its own. An empty block under
 // lastKey ends the chain. So every lookup must find a block that covers its key.
 //
-// A Table caches one decoded block for each Key.Start. Access is fast if the keys of each start are
-// visited in ascending order. Returned values are valid until the transaction ends, and must not be
-// modified. A Table is not safe for concurrent use.
+// A Table caches one decoded block for each Key.Start, so access is fast if the keys of each start are
+// visited in ascending order. A read-only Table also retains earlier blocks, and is fast in any order.
+// Returned values are valid until the transaction ends, and must not be modified. A Table is not safe
+// for concurrent use.
 type Table struct {
 	name   string
 	bucket *bbolt.Bucket // nil if the table is missing
@@ -32,16 +34,26 @@ type Table struct {
 	cachedBlocks  map[int64]*block
 	lastUsedBlock *block
 
+	retainedBlocks     map[int64][]*block // by start, in key order; empty in a write transaction
+	retainedBlockCount int
+
+	expandBuf    []byte
+	expandedRows Slab // small, because each cursor of a query may keep another allocation alive
+
 	recordChangeCount uint64 // counts record changes, which invalidate positions within blocks
 	// Counts the blocks created so far. A cached "no block here" result is valid only while this
 	// count is unchanged.
 	createdBlockCount uint64
 }
 
-// maxCachedBlocks limits the decoded blocks that a Table caches, at about 5 KiB each. Queries and
-// deletes need one cached block per bucket, or they would decode a block for every row. A standard
-// tier has at most 2,880 buckets of node rows.
+// maxCachedBlocks limits the decoded blocks that a Table caches, and those that it retains. Each takes
+// about 5 KiB. Queries and deletes need one cached block per bucket, or they would decode a block for
+// every row. A standard tier has at most 2,880 buckets of node rows.
 const maxCachedBlocks = 4096
+
+// minRecordsToRetain excludes blocks of large sketches from Table.retainedBlocks. They are numerous, and
+// cheap to decode again.
+const minRecordsToRetain = 16
 
 var errBlockMissing = errors.New("the block that should hold the record is missing")
 
@@ -51,8 +63,9 @@ type block struct {
 	start           int64
 	firstID, lastID uint64 // inclusive range of the record IDs that the block may hold
 	records         []recordLocation
-	data            []byte // record values; append-only
-	searchHint      int    // the position after the last record that was looked up
+	data            []byte      // record values; append-only
+	dictionary      *dictionary // if not nil, the values in data are compressed
+	searchHint      int         // where the next search begins
 
 	isStored bool // false if this is only a placeholder for a key range that has no block in bbolt
 	dirty    bool // the stored block is out of date
@@ -62,16 +75,58 @@ type block struct {
 	createdBlockCountAtLookup uint64 // Table.createdBlockCount when the range was found empty
 }
 
-func (b *block) value(at int) []byte {
+func (b *block) storedValue(at int) []byte {
 	r := b.records[at]
 	return b.data[r.offset:][:r.sizeBytes:r.sizeBytes]
+}
+
+func (b *block) covers(id uint64) bool { return b.firstID <= id && id <= b.lastID }
+
+// value returns the value of a block's record.
+func (t *Table) value(b *block, at int) ([]byte, error) {
+	if b.dictionary == nil {
+		return b.storedValue(at), nil
+	}
+	r := b.records[at]
+	if t.expandBuf = b.dictionary.appendRow(t.expandBuf[:0], b.data[r.offset:], int(r.sizeBytes)); len(t.expandBuf) == 0 {
+		return nil, errMalformedBlock
+	}
+	return t.expandedRows.Copy(t.expandBuf), nil
+}
+
+// expand undoes the dictionary compression of all values.
+func (b *block) expand() error {
+	if b.dictionary == nil {
+		return nil
+	}
+	records, data := make([]recordLocation, len(b.records)), make([]byte, 0, (dictionaryRatio+1)*len(b.data))
+	for i, r := range b.records {
+		at := len(data)
+		if data = b.dictionary.appendRow(data, b.data[r.offset:], int(r.sizeBytes)); len(data) <= at {
+			return errMalformedBlock
+		}
+		records[i] = recordLocation{r.id, uint32(at), uint32(len(data) - at)}
+	}
+	b.records, b.data, b.dictionary = records, data, nil
+	return nil
+}
+
+func (eb *encodedBlock) decodeAndExpand() (b block, err error) {
+	if err = eb.decodeInto(&b); err == nil {
+		err = b.expand()
+	}
+	return b, err
 }
 
 // search returns the position of the first record at or after id, and whether it has that ID.
 func (b *block) search(id uint64) (at int, ok bool) {
 	low, high := 0, len(b.records)
-	if h := b.searchHint; h <= high && (h == 0 || b.records[h-1].id < id) && (h == high || id <= b.records[h].id) {
-		low, high = h, h
+	if h := b.searchHint; h <= high && (h == 0 || b.records[h-1].id < id) {
+		if low = h; h == high || id <= b.records[h].id {
+			high = h
+		} else if h+1 == high || id <= b.records[h+1].id {
+			low, high = h+1, h+1
+		}
 	}
 	for low < high {
 		if middle := int(uint(low+high) >> 1); b.records[middle].id < id {
@@ -80,10 +135,8 @@ func (b *block) search(id uint64) (at int, ok bool) {
 			high = middle
 		}
 	}
-	if ok = low < len(b.records) && b.records[low].id == id; ok {
-		b.searchHint = low + 1
-	}
-	return low, ok
+	b.searchHint = low
+	return low, low < len(b.records) && b.records[low].id == id
 }
 
 // findStoredBlock returns the stored block whose range holds a key.
@@ -121,33 +174,55 @@ func (t *Table) blockFor(k Key) (*block, error) {
 	if b == nil || b.start != k.Start {
 		b = t.cachedBlocks[k.Start]
 	}
-	if id := k.metricAndNodeID(); b != nil && b.firstID <= id && id <= b.lastID && (b.isStored || b.createdBlockCountAtLookup == t.createdBlockCount) {
+	if b != nil && b.covers(k.metricAndNodeID()) && (b.isStored || b.createdBlockCountAtLookup == t.createdBlockCount) {
 		t.lastUsedBlock = b
 		return b, nil
 	}
 	switch {
-	case b != nil:
+	case b != nil && t.writer != nil:
 		t.evictBlock(b)
-	case len(t.cachedBlocks) >= maxCachedBlocks:
+	case len(t.cachedBlocks) >= maxCachedBlocks && b == nil:
 		t.evictAllBlocks()
 	}
-	eb, err := t.findStoredBlock(k)
+	b, err := t.loadBlock(k)
 	if err != nil {
 		return nil, err
-	}
-	b = &block{start: k.Start, firstID: eb.firstID(k.Start), lastID: math.MaxUint64}
-	if b.isStored = eb.key.Start == k.Start; b.isStored {
-		b.lastID = eb.key.metricAndNodeID()
-		if b.records, b.data, err = eb.decode(); err != nil {
-			return nil, err
-		}
-	} else {
-		b.nextBlockStart, b.createdBlockCountAtLookup = eb.key.Start, t.createdBlockCount
 	}
 	if t.cachedBlocks == nil {
 		t.cachedBlocks = make(map[int64]*block)
 	}
 	t.cachedBlocks[k.Start], t.lastUsedBlock = b, b
+	return b, nil
+}
+
+// loadBlock returns the block of a key from the retained blocks, or else from bbolt.
+func (t *Table) loadBlock(k Key) (*block, error) {
+	retained, id := t.retainedBlocks[k.Start], k.metricAndNodeID()
+	at, _ := slices.BinarySearchFunc(retained, id, func(b *block, id uint64) int { return cmp.Compare(b.lastID, id) })
+	if at < len(retained) && retained[at].covers(id) {
+		return retained[at], nil
+	}
+	eb, err := t.findStoredBlock(k)
+	if err != nil {
+		return nil, err
+	}
+	b := &block{start: k.Start, firstID: eb.firstID(k.Start), lastID: math.MaxUint64}
+	if b.isStored = eb.key.Start == k.Start; !b.isStored {
+		b.nextBlockStart, b.createdBlockCountAtLookup = eb.key.Start, t.createdBlockCount
+		return b, nil
+	}
+	b.lastID = eb.key.metricAndNodeID()
+	if err := eb.decodeInto(b); err != nil {
+		return nil, err
+	}
+	isOnlyBlockOfStart := b.covers(0) && b.covers(math.MaxUint64)
+	if t.writer == nil && len(b.records) >= minRecordsToRetain && !isOnlyBlockOfStart {
+		if t.retainedBlocks == nil || t.retainedBlockCount >= maxCachedBlocks {
+			t.retainedBlocks, t.retainedBlockCount, retained, at = make(map[int64][]*block), 0, nil, 0
+		}
+		t.retainedBlocks[k.Start] = slices.Insert(retained, at, b)
+		t.retainedBlockCount++
+	}
 	return b, nil
 }
 
@@ -158,7 +233,7 @@ func (t *Table) Get(k Key) ([]byte, error) {
 		return nil, err
 	}
 	if at, ok := b.search(k.metricAndNodeID()); ok {
-		return b.value(at), nil
+		return t.value(b, at)
 	}
 	return nil, nil
 }
@@ -192,7 +267,7 @@ func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
 			switch at, _ := b.search(k.metricAndNodeID()); {
 			case at < len(b.records):
 				b.searchHint, k = at+1, keyFromID(k.Start, b.records[at].id)
-				if !yield(Record{k, b.value(at)}, nil) {
+				if value, err := t.value(b, at); !yield(Record{k, value}, err) || err != nil {
 					return
 				}
 				k = k.next()
@@ -236,7 +311,7 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 		var b block
 		eb, err := parseEncodedBlock(t.name, key, value)
 		if err == nil {
-			b.records, b.data, err = eb.decode()
+			b, err = eb.decodeAndExpand()
 		}
 		follows := !known || eb.previousBlockKey == previous
 		if previous, known = eb.key, err == nil; err == nil && !follows {
@@ -247,7 +322,7 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 			return damaged(key, err)
 		}
 		for i, r := range b.records {
-			if err := visit(Record{keyFromID(eb.key.Start, r.id), b.value(i)}); err != nil {
+			if err := visit(Record{keyFromID(eb.key.Start, r.id), b.storedValue(i)}); err != nil {
 				return err
 			}
 		}

@@ -34,6 +34,7 @@ func update(t testing.TB, db *bbolt.DB, fn func(*Writer)) {
 	t.Helper()
 	if err := db.Update(func(tx *bbolt.Tx) error {
 		w := NewWriter(tx, func(table, key string, err error) error { return fmt.Errorf("%s, %s: %w", table, key, err) })
+		w.UseDictionaries = tx.ID()%4 != 0 // blocks change between the encodings
 		fn(w)
 		return w.Flush()
 	}); err != nil {
@@ -50,6 +51,9 @@ func view(t testing.TB, db *bbolt.DB, fn func(*Reader)) {
 
 // randomValue returns a value that is small or large, and compresses well or not at all.
 func randomValue(r *rand.Rand) []byte {
+	if r.IntN(3) > 0 {
+		return randomExplicit(r)
+	}
 	value := make([]byte, 1+r.IntN([]int{20, 20, 60, 3000}[r.IntN(4)]))
 	for i, spread := 0, []int{2, 256}[r.IntN(2)]; i < len(value); i++ {
 		value[i] = byte(r.IntN(spread))
@@ -140,8 +144,8 @@ func TestTable_ReportsALostBlock(t *testing.T) {
 	db, r := newFile(t), rand.New(rand.NewPCG(1, 1))
 	want := make(map[Key][]byte)
 	update(t, db, func(w *Writer) {
-		for i := range uint32(60) {
-			k := Key{int64(i / 20 * 30), i % 20 / 5, i % 5}
+		for i := range uint32(180) {
+			k := Key{int64(i / 60 * 30), i % 60 / 5, i % 5}
 			want[k] = randomValue(r)
 			w.Nodes(testWidth).Put(k, want[k])
 		}
@@ -209,18 +213,21 @@ func FuzzBlock(f *testing.F) {
 		b := fr.append(nil, "", lastKey.Append(nil))
 		f.Add(b[:len(b)-checksumSize])
 	}
+	compressed := dictionaryBlock(true, pinnedRows()...)
+	seed := compressed.append(nil, "", lastKey.Append(nil))
+	f.Add(seed[:len(seed)-checksumSize])
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		key := lastKey.Append(nil)
 		fr, err := parseEncodedBlock("", key, AppendChecksum("", key, slices.Clone(payload)))
 		if err != nil {
 			return
 		}
-		var b, again block
-		if b.records, b.data, err = fr.decode(); err != nil {
+		b, err := fr.decodeAndExpand()
+		if err != nil {
 			return
 		}
 		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(b.records, b.data, true)
-		if again.records, again.data, err = fr.decode(); err != nil || !slices.Equal(again.records, b.records) || !bytes.Equal(again.data, b.data) {
+		if again, err := fr.decodeAndExpand(); err != nil || !slices.Equal(again.records, b.records) || !bytes.Equal(again.data, b.data) {
 			t.Errorf("%x is accepted, and its records do not survive encoding: %v", payload, err)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Writes change cached blocks, and reach bbolt when a block is evicted from the cache. Each stored
@@ -20,7 +21,7 @@ const maxCachedBlockBytes = 32 * targetBlockBytes
 // Put sets the value of a key to a copy of value, which must not be empty.
 func (t *Table) Put(k Key, value []byte) {
 	b := t.blockForWrite(k)
-	if b == nil || !b.isStored && !t.createBlock(b) {
+	if b == nil || t.noteReadError(k, b.expand()) || !b.isStored && !t.createBlock(b) {
 		return
 	}
 	if len(value) > cap(b.data)-len(b.data) {
@@ -46,7 +47,7 @@ func (t *Table) Delete(k Key) {
 	if b == nil {
 		return
 	}
-	if at, ok := b.search(k.metricAndNodeID()); ok {
+	if at, ok := b.search(k.metricAndNodeID()); ok && !t.noteReadError(k, b.expand()) {
 		b.records, b.searchHint, b.dirty = slices.Delete(b.records, at, at+1), at, true
 		t.recordChangeCount++
 	}
@@ -126,22 +127,38 @@ func (t *Table) removeBlock(eb encodedBlock) {
 
 // storeBlock writes a block, split into blocks of similar size if it has grown.
 func (t *Table) storeBlock(b *block, previous Key) {
+	useDictionary, hasSets := t.writer.UseDictionaries && HoldsSketches(t.name), strings.HasPrefix(t.name, PrefixFleet)
+	estimate := func(r recordLocation) (storedBytes, savedBytes int) {
+		if useDictionary {
+			if _, sketch := splitRow(b.data[r.offset:][:r.sizeBytes], hasSets); isExplicit(sketch) {
+				savedBytes = len(sketch) - len(sketch)/dictionaryRatio
+			}
+		}
+		return int(r.sizeBytes) + recordOverheadBytes - savedBytes, savedBytes
+	}
 	rest, size := b.records, 0
 	for _, r := range rest {
-		size += int(r.sizeBytes) + recordOverheadBytes
+		storedBytes, _ := estimate(r)
+		size += storedBytes
 	}
 	for len(rest) > 0 {
-		n, taken := 0, 0
+		n, taken, saved := 0, 0, 0
 		for share := size / max(1, (size+targetBlockBytes/2)/targetBlockBytes); taken < share; n++ {
-			taken += int(rest[n].sizeBytes) + recordOverheadBytes
+			storedBytes, savedBytes := estimate(rest[n])
+			taken, saved = taken+storedBytes, saved+savedBytes
 		}
 		eb := encodedBlock{key: keyFromID(b.start, rest[n-1].id), previousBlockKey: previous, recordCount: n}
 		if n == len(rest) {
 			eb.key = keyFromID(b.start, b.lastID)
 		}
-		// Do not compress series counters: listings look them up one by one, and they are a small
-		// part of the file.
-		eb.body, eb.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
+		if saved > taken/4 { // zstd saves about as much on other sketches
+			eb.body, eb.isCompressed = t.writer.encoder.encodeWithDictionary(rest[:n], b.data, hasSets)
+		}
+		if !eb.isCompressed {
+			// Do not compress series counters: listings look them up one by one, and they are a small
+			// part of the file.
+			eb.body, eb.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
+		}
 		t.putEncodedBlock(eb)
 		previous, rest, size = eb.key, rest[n:], size-taken
 	}

@@ -29,6 +29,8 @@ type Writer struct {
 	Err error
 	// Damaged builds the error to report when a write finds a corrupt block.
 	Damaged func(table, key string, err error) error
+	// UseDictionaries allows dictionary compression, which releases before cluster format 7 cannot read.
+	UseDictionaries bool
 
 	boltBuckets map[string]*bbolt.Bucket
 	slab        Slab // holds encoded blocks, which bbolt references until the transaction ends
