@@ -172,7 +172,9 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 	if f.seriesCount++; f.nodes.Add(node) {
 		f.nodeCount++
 	}
-	c.requestTotalsPlan(f)
+	if f.seriesCount-f.seriesCountAtPlan > len(f.metrics)/metricsPerUnplannedSeries {
+		c.requestTotalsPlan(f)
+	}
 }
 
 // dropSeries records that all values of a metric were deleted. The metric keeps its number.
@@ -228,8 +230,9 @@ type metricFamily struct {
 	// number of metrics with an open series: one that was written recently and has not ended
 	activeMetricCount int
 
-	totalSets       []*totalSet // this name's sets of totals, including the sets no longer in use
-	needsTotalsPlan bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan
+	totalSets         []*totalSet // this name's sets of totals, including the sets no longer in use
+	needsTotalsPlan   bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan
+	seriesCountAtPlan int         // seriesCount when the totals were last planned
 
 	// These fields track the nodes and series that this metric name ever had. The number of series
 	// per node decides whether the name's total gets node rows.
@@ -261,7 +264,6 @@ func (c *catalogue) addToFamily(m *metric) {
 	f.indexLabels()
 	c.indexEscapedNames(m)
 	c.addToTotals(m)
-	c.requestTotalsPlan(f)
 	m.unit = m.nameWithLabels().Unit()
 	plain := m.nameWithLabels().WithoutResource()
 	if plain == m.nameWithLabels() {

@@ -218,6 +218,17 @@ type totalsPlan struct {
 	metricsForResultLabels []*metric
 }
 
+func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
+	if len(p.totals) <= window.MaxGroups {
+		return false
+	}
+	groups := make(map[string]bool)
+	for _, t := range p.totals {
+		groups[joinLabelValues(t.labels, groupBy)] = true
+	}
+	return len(groups) > window.MaxGroups
+}
+
 // usableTotals describes the sets of totals that a query can read from its view.
 type usableTotals struct {
 	needNodeRows bool
@@ -245,9 +256,8 @@ func (c *catalogue) totalsPlans(s *metricSelection, span window.Span, groupBy []
 			usable.oldestHead < g.firstHeadWithDeltas {
 			continue
 		}
-		// Skip a plan with more than MaxGroups totals. The query may then exceed its limit on
-		// result groups, and only the individual metrics can show whether it does.
-		if p, ok := g.planQuery(s.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
+		// Only the individual metrics can show whether a query exceeds its limit on result groups.
+		if p, ok := g.planQuery(s.filters, distinct, span); ok && !p.mayExceedMaxGroups(groupBy) {
 			plans = append(plans, p)
 		}
 	}

@@ -63,7 +63,7 @@ func TestTotals_TrackVaryingLabels(t *testing.T) {
 			c.ensureMetric(string(genLabelledMetric.Draw(t, "metric")))
 		}
 		f := c.metrics[0].family
-		g := c.newTotalSet(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
+		g := c.newTotalSet(f, totalSetKey{label: rapid.SampledFrom([]string{"", "a", "c", "a c"}).Draw(t, "labels")})
 		c.switchOnTotals(g)
 		for _, m := range rapid.SliceOfN(genLabelledMetric, 0, 5).Draw(t, "later") {
 			c.ensureMetric(string(m))
@@ -71,14 +71,15 @@ func TestTotals_TrackVaryingLabels(t *testing.T) {
 		for _, label := range []string{"a", "b", "c", "__res_a", "__res_c"} {
 			values := make(map[*total]map[string]bool)
 			for _, m := range c.metrics {
-				of := m.nameWithLabels().Group([]string{g.label, label})
-				if len(m.containingTotals) != 1 || m.containingTotals[0].labelValue != of[0].Value {
-					t.Fatalf("%s is in %d totals, want in that of %q", m.name, len(m.containingTotals), of[0].Value)
+				of := m.nameWithLabels().Group(append([]string{label}, g.labelNames()...))
+				want := joinLabelValues(of, g.labelNames())
+				if len(m.containingTotals) != 1 || m.containingTotals[0].labelValue != want {
+					t.Fatalf("%s is in %d totals, want in that of %q", m.name, len(m.containingTotals), want)
 				}
 				if values[m.containingTotals[0]] == nil {
 					values[m.containingTotals[0]] = make(map[string]bool)
 				}
-				values[m.containingTotals[0]][of[1].Value] = true
+				values[m.containingTotals[0]][of[0].Value] = true
 			}
 			for total, set := range values {
 				if total.varyingLabels[label] != (len(set) > 1) {

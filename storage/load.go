@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -241,11 +242,12 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 		if err != nil {
 			return err
 		}
-		f := c.familiesByName[record.Name]
-		if f == nil || f.labelIndexes == nil || record.Label != "" && f.labelIndexes[record.Label] == nil {
+		f, key := c.familiesByName[record.Name], totalSetKey{record.Label, record.AcrossTargets, record.ByNode}
+		isUnknown := func(label string) bool { return f.labelIndexes[label] == nil }
+		if f == nil || f.labelIndexes == nil || slices.ContainsFunc(key.labelNames(), isUnknown) {
 			return newDamagedError(rows.TableTotalSets, fmt.Sprint("total set ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
 		}
-		c.newTotalSet(f, record.Label, record.ByNode)
+		c.newTotalSet(f, key)
 		l.totalSets = append(l.totalSets, storedTotalSet{TotalSet: record})
 	}
 	for n := range l.state.numTotals {

@@ -63,10 +63,7 @@ func (sm *stateMachine) planTotals(policy totalsPolicy) (changed []*totalSet) {
 	defer c.mu.Unlock()
 	for _, f := range c.familiesAwaitingTotalsPlan {
 		p := totalsPlanner{totalsPolicy: policy, catalogue: c, family: f}
-		if p.countLabelSets(); p.labelSetCount >= minMetricsForLabelIndex || len(f.totalSets) > 0 {
-			p.planWholeNameTotal()
-			p.planLabelTotals()
-		}
+		p.plan(sm.cluster.Format)
 		changed, f.needsTotalsPlan = append(changed, p.changedTotalSets...), false
 	}
 	for _, g := range changed {
@@ -202,6 +199,9 @@ func (sm *stateMachine) enableFormat(f ClusterFormat) {
 		sm.cluster.Format = f
 		sm.quarantineRuleIndex = sm.appliedState.quarantineRules.compile(f)
 		sm.currentHead.needsFlush = true
+	}
+	for _, family := range sm.catalogue.familiesByName { // the format may allow further totals
+		sm.catalogue.requestTotalsPlan(family)
 	}
 }
 

@@ -84,6 +84,9 @@ func (tx *rowTx) nextMetricWithRows(tier int, start, end int64, from uint32) (le
 func (tx *rowTx) nextTotalWithRows(tier int, start, end int64, from uint32) (uint32, bool) {
 	for n := max(from, rows.FirstTotal); tx.newState.hasMetricRecord(n); n++ {
 		m := tx.catalogue.metricByNumber(n)
+		if values, _ := tx.catalogue.timeBounds(m); !values.Overlaps(window.Span{From: start, To: end}) {
+			continue // any rows here are stale, and the builder deletes them
+		}
 		_, changed := tx.metricRows[m]
 		if tx.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
 			return n, true

@@ -63,6 +63,7 @@ func (m *tierMachine) ingest() {
 			start:  window.TenSeconds.Floor(m.clockMs/1000 - rapid.Int64Range(-20, age).Draw(m.t, "before")),
 			values: genValues.Draw(m.t, "values"),
 		}
+		f.metric = strings.ReplaceAll(f.metric, "$node", f.node)
 		facts = append(facts, f)
 		b.Deltas = append(b.Deltas, newDelta(f.metric, f.node, f.start, f.values...))
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -16,8 +17,8 @@ import (
 // hidden metric that stores this merge. Merging is exact, so totals change only the cost of a
 // query, not its result.
 //
-// Totals are created in sets; see totalSet. A set has either one total for all metrics of a name,
-// or one total for each value of a label.
+// Totals are created in sets; see totalSet. A set has one total for all metrics of a name, one for
+// each value of a label, or one for each combination of the labels that do not identify the target.
 //
 // Totals are not replicated. Each member chooses and numbers its own totals, and content hashes
 // omit them. The invariants are:
@@ -30,32 +31,20 @@ import (
 //     for that span of time. Queries of an unbuilt span read the metrics instead.
 //   - The builder (totals_build.go) recomputes the unbuilt rows in the background.
 
-// totalsPolicy holds the thresholds at which a metric name gets totals. The threshold for dropping
-// a total is half the threshold for creating it, so that totals are not repeatedly built and
-// dropped.
-type totalsPolicy struct {
-	// minLabelSetsPerValue is the average number of label sets per value that a label needs to get
-	// totals. minLabelSetsPerNode is the average number per node that a name's total needs to get
-	// node rows. With fewer label sets, a total saves queries little, and takes nearly as many rows
-	// as its metrics.
-	//
-	// Totals with node rows cost most, because they must decode every delta. Other totals can use
-	// the sketch that the leader has merged for a batch.
-	minLabelSetsPerValue, minLabelSetsPerNode int
-
-	// maxLabelsPerName limits how many labels of one metric name get totals. Each such label costs
-	// an extra merge per delta.
-	maxLabelsPerName int
+// totalSetKey distinguishes the sets of totals of one name. The fields are those of rows.TotalSet.
+type totalSetKey struct {
+	label                      string
+	acrossTargets, hasNodeRows bool
 }
 
-var defaultTotalsPolicy = totalsPolicy{minLabelSetsPerValue: 8, minLabelSetsPerNode: 16, maxLabelsPerName: 6}
+// labelNames returns the labels whose values the set keeps apart.
+func (k totalSetKey) labelNames() []string { return strings.Fields(k.label) }
 
-// totalSet is a set of totals that partitions the metrics of one name by the value of one label.
+// totalSet is a set of totals that partitions the metrics of one name by the values of some labels.
 type totalSet struct {
-	number      uint32
-	family      *metricFamily
-	label       string // label whose values each have a total; empty if one total covers all metrics of the name
-	hasNodeRows bool
+	totalSetKey
+	number uint32
+	family *metricFamily
 
 	isSwitchedOff bool
 	// sequenceNumber of the first head to which Apply added deltas for these totals
@@ -65,12 +54,11 @@ type totalSet struct {
 	totalsByLabelValue map[string]*total
 }
 
-// total is a hidden metric that pre-aggregates the metrics of one name. It includes either all of
-// them, or those with one value of a label.
+// total is a hidden metric that pre-aggregates the metrics of one name that agree in the labels of its set.
 type total struct {
 	metric
 	totalSet   *totalSet
-	labelValue string
+	labelValue string // see rows.TotalRow
 
 	// included metrics, sorted by number; append-only, and nil while the total is switched off
 	sourceMetrics []*metric
@@ -95,10 +83,10 @@ func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
 // hasNodeRows is false for a total that has only fleet rows.
 func (m *metric) hasNodeRows() bool { return m.asTotal == nil || m.asTotal.totalSet.hasNodeRows }
 
-// newTotalSet adds an empty set of totals for one metric name and label. The set starts switched
-// off, with isSwitchedOff set.
-func (c *catalogue) newTotalSet(f *metricFamily, label string, byNode bool) *totalSet {
-	g := &totalSet{number: uint32(len(c.totalSets)), family: f, label: label, hasNodeRows: byNode, isSwitchedOff: true, totalsByLabelValue: make(map[string]*total)}
+// newTotalSet adds an empty set of totals, which is switched off.
+func (c *catalogue) newTotalSet(f *metricFamily, key totalSetKey) *totalSet {
+	g := &totalSet{totalSetKey: key, number: uint32(len(c.totalSets)), family: f, isSwitchedOff: true}
+	g.totalsByLabelValue = make(map[string]*total)
 	c.totalSets, f.totalSets = append(c.totalSets, g), append(f.totalSets, g)
 	return g
 }
@@ -107,19 +95,29 @@ func (c *catalogue) newTotal(g *totalSet, value string) *total {
 	t := &total{totalSet: g, labelValue: value}
 	t.name = "total of " + g.family.name
 	if g.label != "" {
-		t.name += fmt.Sprintf("{%s=%q}", g.label, value)
+		t.name += fmt.Sprintf("{%s=%q}", g.label, strings.ReplaceAll(value, "\x00", " "))
 	}
 	t.number, t.asTotal, t.nodeSetIncomplete = rows.FirstTotal+uint32(len(c.totals)), t, true
 	c.totals, g.totals, g.totalsByLabelValue[value] = append(c.totals, t), append(g.totals, t), t
 	return t
 }
 
-// ensureTotal returns the total for a label value, creating it if needed.
-func (c *catalogue) ensureTotal(g *totalSet, value string) *total {
-	if t := g.totalsByLabelValue[value]; t != nil {
-		return t
+// joinLabelValues returns the values of the named labels, separated by NUL, which no value contains.
+func joinLabelValues(labels []window.Label, names []string) string {
+	return strings.Join(lists.Map(names, func(name string) string { return valueOrEmpty(labels, name) }), "\x00")
+}
+
+// ensureTotal returns the total for a metric with the given labels, creating it if needed.
+func (c *catalogue) ensureTotal(g *totalSet, labels []window.Label) *total {
+	value := joinLabelValues(labels, g.labelNames())
+	t := g.totalsByLabelValue[value]
+	if t == nil {
+		t = c.newTotal(g, value)
 	}
-	return c.newTotal(g, value)
+	if len(t.sourceMetrics) == 0 {
+		t.labels, t.varyingLabels = labels, make(map[string]bool)
+	}
+	return t
 }
 
 // addToTotals includes a new metric in the totals of its name.
@@ -132,7 +130,7 @@ func (c *catalogue) addToTotals(m *metric) {
 		if g.isSwitchedOff {
 			continue
 		}
-		t := c.ensureTotal(g, valueOrEmpty(labels, g.label))
+		t := c.ensureTotal(g, labels)
 		t.addSourceMetric(m)
 		for _, l := range slices.Concat(labels, t.labels) {
 			if !t.varyingLabels[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
@@ -144,9 +142,6 @@ func (c *catalogue) addToTotals(m *metric) {
 
 // addSourceMetric includes a metric in the total. The caller updates t.varyingLabels.
 func (t *total) addSourceMetric(m *metric) {
-	if len(t.sourceMetrics) == 0 {
-		t.labels, t.varyingLabels = selectableLabels(m.nameWithLabels()), make(map[string]bool)
-	}
 	t.sourceMetrics, m.containingTotals = append(t.sourceMetrics, m), append(m.containingTotals, t)
 	t.extendValueSpan(m.valueSpan)
 }
@@ -157,18 +152,16 @@ func (t *total) addSourceMetric(m *metric) {
 func (c *catalogue) switchOnTotals(g *totalSet) {
 	f := g.family
 	g.isSwitchedOff = false
-	totals := make([]*total, len(f.metrics)) // total of each metric, by position in f.metrics
-	for value, positions := range f.labelIndexes[g.label].All {
-		t := c.ensureTotal(g, value)
-		for _, p := range positions {
-			totals[p] = t
-		}
+	partition := index.NewPartition(len(f.metrics))
+	for _, label := range g.labelNames() {
+		partition = partition.Split(f.labelIndexes[label].Lists())
 	}
-	for p, m := range f.metrics {
-		if totals[p] == nil {
-			totals[p] = c.ensureTotal(g, "")
+	totals := make([]*total, partition.Count)
+	for p, class := range partition.Classes {
+		if totals[class] == nil {
+			totals[class] = c.ensureTotal(g, selectableLabels(f.metrics[p].nameWithLabels()))
 		}
-		totals[p].addSourceMetric(m)
+		totals[class].addSourceMetric(f.metrics[p])
 	}
 	// Find the labels that vary within each total. A label varies if only some of the total's
 	// metrics have a given value of it.
@@ -176,10 +169,11 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 	for label, postings := range f.labelIndexes {
 		for _, positions := range postings.All {
 			for _, p := range positions {
-				if t := totals[p]; t.scratchMetricCount == 0 {
+				t := totals[partition.Classes[p]]
+				if t.scratchMetricCount == 0 {
 					found = append(found, t)
 				}
-				totals[p].scratchMetricCount++
+				t.scratchMetricCount++
 			}
 			for _, t := range found {
 				if t.scratchMetricCount < len(t.sourceMetrics) {
@@ -210,6 +204,48 @@ func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 	}
 }
 
+// metricsPerUnplannedSeries lets a large name gain one series for this many metrics before its totals are
+// planned again. A plan examines every metric, so a larger value blocks Apply more often.
+const metricsPerUnplannedSeries = 256
+
+// totalsPolicy holds the thresholds at which a metric name gets totals. They count label sets that are
+// live together, because only those share rows. Lower thresholds speed up more queries, but each set costs
+// disk space and a merge per delta.
+type totalsPolicy struct {
+	wholeName, byLabel, acrossTargets totalsThreshold
+
+	// With manyLabelSets in its history, a name gets its single total even if few are live together.
+	manyLabelSets int
+	// minLabelSetsPerNode is the average that the single total needs to get node rows, and twice the average
+	// to keep them. Node rows cost most, because they cannot use the leader's merge of a batch.
+	minLabelSetsPerNode int
+	// maxLabelsPerName limits how many labels of one name get a set of their own.
+	maxLabelsPerName int
+	// A label set counts as live for lingerSeconds after its last value or liveness report.
+	lingerSeconds int64
+}
+
+var defaultTotalsPolicy = totalsPolicy{
+	wholeName:     totalsThreshold{createRatio: 8, dropRatio: 3},
+	byLabel:       totalsThreshold{createRatio: 8, dropRatio: 4, minSaved: 32},
+	acrossTargets: totalsThreshold{createRatio: 2.5, dropRatio: 1.75, minSaved: 128},
+	manyLabelSets: 128, minLabelSetsPerNode: 16, maxLabelsPerName: 6, lingerSeconds: 300,
+}
+
+// totalsThreshold says how many rows per bucket a set of totals must save. An existing set needs to save
+// less, so that totals are not repeatedly built and dropped.
+type totalsThreshold struct {
+	createRatio, dropRatio float64 // rows without the set, divided by rows with it
+	minSaved               int     // their difference; half of it keeps a set
+}
+
+func (t totalsThreshold) isMet(without, with int, exists bool) bool {
+	if exists {
+		return float64(without) > t.dropRatio*float64(with) && without-with >= t.minSaved/2
+	}
+	return float64(without) >= t.createRatio*float64(with) && without-with >= t.minSaved
+}
+
 // totalsPlanner decides which totals one metric name should have.
 type totalsPlanner struct {
 	totalsPolicy
@@ -217,63 +253,134 @@ type totalsPlanner struct {
 	family           *metricFamily
 	changedTotalSets []*totalSet
 
-	// Label sets with only liveness reports have no rows to merge, so the planner does not count
-	// them.
-	metricHasValues []bool // indexed by position in family.metrics
-	labelSetCount   int    // number of label sets that have values
+	// The plan rests on a sample: the label sets that are live at one moment. The lists hold positions in it.
+	sample        index.Partition       // has one class
+	listsByLabel  map[string][][]uint32 // one list for each value
+	listsByNode   map[uint32][]uint32   // each label set is listed under its newest node
+	labelSetsEver int
 }
 
-func (p *totalsPlanner) countLabelSets() {
-	p.metricHasValues = make([]bool, len(p.family.metrics))
-	for i, m := range p.family.metrics {
-		if p.metricHasValues[i] = !m.valueSpan.Empty(); p.metricHasValues[i] {
-			p.labelSetCount++
+func (p *totalsPlanner) plan(format ClusterFormat) {
+	p.family.seriesCountAtPlan = p.family.seriesCount
+	if p.takeSample(); p.sample.Count == 0 {
+		return
+	}
+	p.planWholeNameTotal()
+	if format >= ClusterFormat7 {
+		p.planTotalsAcrossTargets()
+	}
+	p.planLabelTotals()
+}
+
+func (p *totalsPlanner) takeSample() {
+	f := p.family
+	spans := make([]window.Span, len(f.metrics))
+	for i, m := range f.metrics {
+		if !m.valueSpan.Empty() { // a label set with only liveness reports has no rows to merge
+			spans[i] = enclosingSpan(m.valueSpan, m.liveSpan)
+			p.labelSetsEver++
 		}
 	}
-}
-
-// countLabelValues returns how many distinct values a label has among the label sets with data. An
-// absent label counts as one value.
-func (p *totalsPlanner) countLabelValues(postings *index.Postings) (values int) {
-	labelled := 0
-	for _, positions := range postings.All {
-		before := labelled
-		for _, at := range positions {
-			if p.metricHasValues[at] {
-				labelled++
+	moment := chooseTypicalMoment(spans, p.lingerSeconds)
+	p.listsByLabel, p.listsByNode = make(map[string][][]uint32), make(map[uint32][]uint32)
+	positions, size := make([]uint32, len(spans)), uint32(0) // in the sample, plus 1
+	for i, s := range spans {
+		if s.Overlaps(moment) {
+			for _, newest := range f.metrics[i].nodesWithValues.Runs {
+				p.listsByNode[newest] = append(p.listsByNode[newest], size)
+				break
+			}
+			size++
+			positions[i] = size
+		}
+	}
+	p.sample = index.NewPartition(int(size))
+	for label, postings := range f.labelIndexes {
+		if strings.HasPrefix(label, window.ResourcePrefix) {
+			continue // it is indexed without the prefix too
+		}
+		list := make([]uint32, 0, min(int(size), postings.MetricCount()))
+		for _, all := range postings.All {
+			for _, i := range all {
+				if positions[i] > 0 {
+					list = append(list, positions[i]-1)
+				}
+			}
+			if len(list) > 0 {
+				p.listsByLabel[label], list = append(p.listsByLabel[label], list), list[len(list):]
 			}
 		}
-		if labelled > before {
-			values++
-		}
 	}
-	if labelled < p.labelSetCount {
-		values++
-	}
-	return values
 }
 
-// findTotalSet returns this metric name's set of totals for a label, or nil if the set never
-// existed.
-func (p *totalsPlanner) findTotalSet(label string, byNode bool) *totalSet {
+// chooseTypicalMoment returns a recent span of the given length that overlaps a typical number of the
+// spans. Typical is the upper quartile of their last week, which neither a roll-out nor a quiet weekend changes.
+func chooseTypicalMoment(spans []window.Span, seconds int64) window.Span {
+	const moments, week = 32, 7 * 24 * 3600
+	var all window.Span
+	for _, s := range spans {
+		all = enclosingSpan(all, s)
+	}
+	moment := func(i int) window.Span { // the newest is 0
+		end := all.To - min(all.Seconds(), week)*int64(i)/moments
+		return window.Span{From: end - seconds, To: end}
+	}
+	counts := make([]int, moments)
+	for i := range counts {
+		at := moment(i)
+		for _, s := range spans {
+			if s.Overlaps(at) {
+				counts[i]++
+			}
+		}
+	}
+	typical := slices.Sorted(slices.Values(counts))[moments*3/4]
+	if counts[0] > 2*typical { // the fleet has grown: a roll-out at most doubles it
+		return moment(0)
+	}
+	return moment(slices.IndexFunc(counts, func(n int) bool { return max(n-typical, typical-n) <= typical/8 }))
+}
+
+// split divides the classes of the sample by the values of some labels.
+func (p *totalsPlanner) split(partition index.Partition, labels ...string) index.Partition {
+	for _, label := range labels {
+		partition = partition.Split(p.listsByLabel[label])
+	}
+	return partition
+}
+
+// countValues returns how many values a label has in the sample. Its absence counts as one value.
+func (p *totalsPlanner) countValues(label string) int {
+	absent := len(p.sample.Classes)
+	for _, list := range p.listsByLabel[label] {
+		absent -= len(list)
+	}
+	return len(p.listsByLabel[label]) + min(absent, 1)
+}
+
+// findActiveSet returns the first matching set that is switched on, or nil.
+func (p *totalsPlanner) findActiveSet(matches func(*totalSet) bool) *totalSet {
 	for _, g := range p.family.totalSets {
-		if g.label == label && g.hasNodeRows == byNode {
+		if !g.isSwitchedOff && matches(g) {
 			return g
 		}
 	}
 	return nil
 }
 
-// switchTotals switches the totals for a label on or off, unless they already are in that state.
-func (p *totalsPlanner) switchTotals(label string, byNode, active bool) {
-	g := p.findTotalSet(label, byNode)
+// switchTotals switches a set of totals on or off, unless it already is in that state.
+func (p *totalsPlanner) switchTotals(key totalSetKey, active bool) {
+	var g *totalSet
+	if i := slices.IndexFunc(p.family.totalSets, func(g *totalSet) bool { return g.totalSetKey == key }); i >= 0 {
+		g = p.family.totalSets[i]
+	}
 	switch {
 	case active == (g != nil && !g.isSwitchedOff):
 		return
 	case !active:
 		g.switchOff()
 	case g == nil:
-		g = p.catalogue.newTotalSet(p.family, label, byNode)
+		g = p.catalogue.newTotalSet(p.family, key)
 		fallthrough
 	default:
 		p.catalogue.switchOnTotals(g)
@@ -284,42 +391,120 @@ func (p *totalsPlanner) switchTotals(label string, byNode, active bool) {
 // planWholeNameTotal gives the metric name one total that includes all its metrics. That total also
 // gets node rows if each node has many of the metrics.
 func (p *totalsPlanner) planWholeNameTotal() {
-	series := p.family.seriesCount
-	if g := p.findTotalSet("", true); g != nil && !g.isSwitchedOff {
+	series, current := p.family.seriesCount, p.findActiveSet(func(g *totalSet) bool { return g.label == "" })
+	if current != nil && current.hasNodeRows {
 		series *= 2
 	}
+	wanted := p.labelSetsEver >= p.manyLabelSets || p.wholeName.isMet(len(p.sample.Classes), 1, current != nil)
 	byNode := series >= p.minLabelSetsPerNode*p.family.nodeCount
-	p.switchTotals("", true, byNode)
-	p.switchTotals("", false, !byNode)
+	p.switchTotals(totalSetKey{hasNodeRows: true}, wanted && byNode)
+	p.switchTotals(totalSetKey{}, wanted && !byNode)
+}
+
+// planTotalsAcrossTargets plans the set that merges the replicas of each service. It keeps every label
+// that varies within a node, and as many of the others as leave enough label sets per total.
+func (p *totalsPlanner) planTotalsAcrossTargets() {
+	savesEnough := func(totals index.Partition, exists bool) bool {
+		return p.acrossTargets.isMet(len(p.sample.Classes), totals.Count, exists)
+	}
+	// A set only gains labels while it saves enough, so that two similar choices cannot alternate.
+	var kept []string
+	current := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets })
+	if current != nil {
+		if kept = current.labelNames(); !savesEnough(p.split(p.sample, kept...), true) {
+			p.switchTotals(current.totalSetKey, false)
+			current, kept = nil, nil
+		}
+	}
+	if len(p.listsByLabel) > window.MaxLabels { // the ranking takes quadratic time
+		return
+	}
+	var ofTarget []string
+	nodes := p.sample.Split(slices.Collect(maps.Values(p.listsByNode)))
+	for label := range p.listsByLabel {
+		switch {
+		case slices.Contains(kept, label):
+		case 2*p.split(nodes, label).Count < 3*nodes.Count: // a new pod may have the address of an old one
+			ofTarget = append(ofTarget, label)
+		default:
+			kept = append(kept, label)
+		}
+	}
+	totals := p.split(p.sample, kept...)
+	if !savesEnough(totals, false) {
+		return
+	}
+	for _, label := range p.rankTargetLabels(ofTarget, totals) {
+		if finer := p.split(totals, label); savesEnough(finer, false) {
+			totals, kept = finer, append(kept, label)
+		}
+	}
+	slices.Sort(kept)
+	key := totalSetKey{label: strings.Join(kept, " "), acrossTargets: true}
+	if totals.Count == 1 || len(key.label) > window.MaxMetricBytes {
+		return
+	}
+	if current != nil {
+		if !slices.ContainsFunc(kept, func(label string) bool { return !current.separatesLabelValues(label) }) {
+			return
+		}
+		p.switchTotals(current.totalSetKey, false)
+	}
+	p.switchTotals(key, true)
+}
+
+// rankTargetLabels sorts labels that are constant per node, so that those of the service come first.
+// The order matters where two labels identify a pod together, as its job and its host do. The job
+// determines more of the other labels, and its pods have the same label sets.
+func (p *totalsPlanner) rankTargetLabels(labels []string, totals index.Partition) []string {
+	determined, totalsPerValue := make(map[string]int), make(map[string]float64)
+	for _, label := range labels {
+		values := p.split(p.sample, label)
+		totalsPerValue[label] = float64(p.split(totals, label).Count) / float64(values.Count)
+		for _, other := range labels {
+			if len(p.listsByLabel[other]) <= values.Count && p.split(values, other).Count == values.Count {
+				determined[label]++
+			}
+		}
+	}
+	slices.SortFunc(labels, func(a, b string) int {
+		return cmp.Or(cmp.Compare(determined[b], determined[a]), cmp.Compare(totalsPerValue[a], totalsPerValue[b]), strings.Compare(a, b))
+	})
+	return labels
 }
 
 // planLabelTotals chooses which labels get totals. Only labels with few values qualify. Among those
 // it prefers the labels with the most values, because their totals can also serve other labels. For
 // example, totals by job can serve a query by namespace.
 func (p *totalsPlanner) planLabelTotals() {
-	f := p.family
-	values := make(map[string]int, len(f.labelIndexes))
-	for label, postings := range f.labelIndexes {
-		values[label] = p.countLabelValues(postings)
-	}
-	var active []*totalSet
-	for _, g := range f.totalSets {
-		switch {
-		case g.isSwitchedOff || g.label == "":
-		case values[g.label]*p.minLabelSetsPerValue > 2*p.labelSetCount:
-			p.switchTotals(g.label, false, false)
-		default:
-			active = append(active, g)
+	rowsWithout := make(map[string]int) // for the labels that the totals across targets serve
+	if g := p.findActiveSet(func(g *totalSet) bool { return g.acrossTargets }); g != nil {
+		count := p.split(p.sample, g.labelNames()...).Count
+		for _, label := range g.labelNames() {
+			rowsWithout[label] = count
 		}
 	}
-	labels := slices.DeleteFunc(slices.Collect(maps.Keys(f.labelIndexes)), func(label string) bool {
-		return strings.HasPrefix(label, window.ResourcePrefix) || values[label] < 2 || values[label]*p.minLabelSetsPerValue > p.labelSetCount
-	})
-	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
-	for _, label := range labels {
-		if len(active) < p.maxLabelsPerName && !slices.ContainsFunc(active, func(g *totalSet) bool { return g.separatesLabelValues(label) }) {
-			p.switchTotals(label, false, true)
-			active = append(active, p.findTotalSet(label, false))
+	savesEnough := func(label string, exists bool) bool {
+		return p.byLabel.isMet(cmp.Or(rowsWithout[label], len(p.sample.Classes)), p.countValues(label), exists)
+	}
+	room := p.maxLabelsPerName
+	for _, g := range p.family.totalSets {
+		switch {
+		case g.isSwitchedOff || g.acrossTargets || g.label == "":
+		case savesEnough(g.label, true):
+			room--
+		default:
+			p.switchTotals(g.totalSetKey, false)
+		}
+	}
+	byValues := func(a, b string) int {
+		return cmp.Or(cmp.Compare(p.countValues(b), p.countValues(a)), strings.Compare(a, b))
+	}
+	for _, label := range slices.SortedFunc(maps.Keys(p.listsByLabel), byValues) {
+		serves := func(g *totalSet) bool { return !g.acrossTargets && g.separatesLabelValues(label) }
+		if room > 0 && p.countValues(label) > 1 && savesEnough(label, false) && p.findActiveSet(serves) == nil {
+			p.switchTotals(totalSetKey{label: label}, true)
+			room--
 		}
 	}
 }
@@ -327,5 +512,5 @@ func (p *totalsPlanner) planLabelTotals() {
 // separatesLabelValues reports whether the totals in g keep the values of a label apart, so that no
 // total mixes two of them.
 func (g *totalSet) separatesLabelValues(label string) bool {
-	return label == g.label || !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varyingLabels[label] })
+	return !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varyingLabels[label] })
 }

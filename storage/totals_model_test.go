@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -13,7 +14,10 @@ import (
 )
 
 // eagerTotals gives the few label sets of a test every kind of total.
-var eagerTotals = totalsPolicy{minLabelSetsPerValue: 2, minLabelSetsPerNode: 2, maxLabelsPerName: 2}
+var eagerTotals = totalsPolicy{
+	byLabel: totalsThreshold{createRatio: 2, dropRatio: 1}, acrossTargets: totalsThreshold{createRatio: 1.1, dropRatio: 1.05},
+	minLabelSetsPerNode: 2, maxLabelsPerName: 2, lingerSeconds: 20_000,
+}
 
 // genLabelSet draws label sets of m that arrive over time, so that labels gain and lose
 // their totals.
@@ -24,6 +28,7 @@ var genLabelSet = rapid.OneOf(genTierMetric, rapid.Custom(func(t *rapid.T) strin
 // genOpenSelector draws selectors that totals may cover.
 var genOpenSelector = rapid.SampledFrom([]string{
 	"m{*}", "m{*}", "m{*}", `m{a="1",*}`, `m{a=~".*"}`, `m{a=~"1|2"}`, `m{b!~"x"}`, `m{b="x",c="",*}`, `m{a!="1",b=~"x|y"}`, `m{job!="x"}`, `m{__res_job="x",*}`,
+	`m{a!="2",pod!="a"}`,
 })
 
 // build runs the totals builder, partly or to completion.
@@ -54,6 +59,9 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		m := &tierMachine{fileMachine: fileMachine{t: rt, dir: dir}, tierModel: new(tierModel), genMetric: genLabelSet, genSelector: genOpenSelector}
 		if rapid.IntRange(0, 3).Draw(rt, "one unit") > 0 {
 			m.genMetric = genLabelSet.Filter(func(text string) bool { return window.Metric(text).Unit() != "ms" })
+		}
+		if rapid.Bool().Draw(rt, "pod label") {
+			m.genMetric = rapid.Map(m.genMetric, strings.NewReplacer("}", `,pod="$node"}`).Replace)
 		}
 		m.begin(ClusterFormat7)
 		defer func() { _ = m.db.Kill() }()

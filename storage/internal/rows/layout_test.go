@@ -41,6 +41,8 @@ func TestRows_ArePinned(t *testing.T) {
 	f("grouping", g.Append(nil), "016d"+"00"+"01")
 	g = TotalSet{Name: "m", Label: "a", Retired: true, Unbuilt: window.Span{From: -600, To: 600}}
 	f("unbuilt grouping", g.Append(nil), "016d"+"0161"+"02"+"af09"+"b009")
+	g = TotalSet{Name: "m", Label: "a b", AcrossTargets: true}
+	f("grouping across targets", g.Append(nil), "016d"+"03612062"+"04")
 	total := TotalRow{TotalSet: 300, Value: "x", Ends: m.Ends}
 	f("total", total.Append(nil), "ac02"+"0178"+"02"+"01"+"13"+"14"+"00")
 	f("seal", AppendChecksum("meta", []byte("k"), []byte("v")), "76"+"aba44706")

@@ -18,14 +18,18 @@ const (
 // FirstTotal is the number of the first total. Metric numbers are lower.
 const FirstTotal = 1 << 31
 
-// TotalSet describes a set of totals for one metric name. The set has either one total for the
-// whole name, or one total per value of a label. The encoding is:
+// TotalSet describes a set of totals for one metric name. The set has one total for each combination
+// of values of some labels. The encoding is:
 //
 //	uvarint length . name . uvarint length . label . uvarint flags
 //	zigzag from . uvarint (to - from)            the span Unbuilt; omitted if it is empty
 type TotalSet struct {
-	Name  string
-	Label string // each value of this label has its own total; if empty, the name has a single total
+	Name string
+	// Label holds the names of the labels, separated by spaces. If it is empty, the name has a single total.
+	Label string
+	// AcrossTargets is true if the labels are all but those that identify the target. Only such a set
+	// has several labels. It needs cluster format 7.
+	AcrossTargets bool
 	// ByNode is true if the totals have node rows as well as fleet rows.
 	ByNode bool
 	// Retired is true if the totals no longer receive values, and their rows are to be deleted.
@@ -38,6 +42,7 @@ type TotalSet struct {
 const (
 	flagByNode = 1 << iota
 	flagRetired
+	flagAcrossTargets
 )
 
 // Append appends the encoding of g to b.
@@ -48,6 +53,9 @@ func (g *TotalSet) Append(b []byte) []byte {
 	}
 	if g.Retired {
 		flags |= flagRetired
+	}
+	if g.AcrossTargets {
+		flags |= flagAcrossTargets
 	}
 	b = append(binread.AppendBytes(binread.AppendBytes(b, g.Name), g.Label), flags)
 	if g.Unbuilt.Empty() {
@@ -60,8 +68,8 @@ func (g *TotalSet) Append(b []byte) []byte {
 func ParseTotalSet(b []byte) (TotalSet, error) {
 	r := binread.Reader{Rest: b}
 	g := TotalSet{Name: string(r.Bytes("name", window.MaxMetricBytes)), Label: string(r.Bytes("label", window.MaxMetricBytes))}
-	flags := r.Number("flags", flagByNode|flagRetired)
-	g.ByNode, g.Retired = flags&flagByNode != 0, flags&flagRetired != 0
+	flags := r.Number("flags", flagByNode|flagRetired|flagAcrossTargets)
+	g.ByNode, g.Retired, g.AcrossTargets = flags&flagByNode != 0, flags&flagRetired != 0, flags&flagAcrossTargets != 0
 	if r.Err == nil && len(r.Rest) > 0 {
 		g.Unbuilt.From = r.Varint("unbuilt from")
 		g.Unbuilt.To = g.Unbuilt.From + int64(r.Number("unbuilt to", MaxSeconds))
@@ -76,7 +84,7 @@ func ParseTotalSet(b []byte) (TotalSet, error) {
 }
 
 // TotalRow is the catalogue record of a total. It holds the number of the total's TotalSet, its
-// label value, and the time range of its rows in each tier.
+// label values separated by NUL, and the time range of its rows in each tier.
 //
 //	uvarint TotalSet . uvarint length . Value . Ends, encoded as in MetricRow
 type TotalRow struct {
@@ -84,6 +92,9 @@ type TotalRow struct {
 	Value    string
 	Ends     []Ends
 }
+
+// maxTotalValueBytes allows for the label values of a metric, and a separator for each label of the set.
+const maxTotalValueBytes = 2 * window.MaxMetricBytes
 
 // Append appends the encoding of t to b.
 func (t *TotalRow) Append(b []byte) []byte {
@@ -94,7 +105,7 @@ func (t *TotalRow) Append(b []byte) []byte {
 // ParseTotalRow is the inverse of TotalRow.Append.
 func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
-	t := TotalRow{TotalSet: uint32(r.Number("total set", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
+	t := TotalRow{TotalSet: uint32(r.Number("total set", math.MaxUint32)), Value: string(r.Bytes("value", maxTotalValueBytes))}
 	if t.Ends = readRowTimeRanges(&r); r.Err == nil && len(t.Ends) == 0 {
 		r.Fail("total record has no tiers")
 	}
