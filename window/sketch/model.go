@@ -157,6 +157,7 @@ func estimateCountUpTo(list []binDistribution, v float64, strict bool) (whole ui
 func (s *distributionModel) valueAtRank(rank, low, high float64) float64 {
 	low, high = max(low, min(s.from, high)), min(high, max(s.to, low))
 	first, last := floatOrdinal(low), floatOrdinal(high)
+	first, last = s.narrowSearch(rank, first, last)
 	below, active := s.countBelow, s.bins
 	for first < last {
 		low, high = floatFromOrdinal(first), floatFromOrdinal(last)
@@ -179,6 +180,32 @@ func (s *distributionModel) valueAtRank(rank, low, high float64) float64 {
 		}
 	}
 	return floatFromOrdinal(first)
+}
+
+// narrowSearch narrows the search of valueAtRank, if linear interpolation is nearly right. That is so
+// for the buckets of one classic histogram.
+func (s *distributionModel) narrowSearch(rank float64, first, last uint64) (uint64, uint64) {
+	guess, below := s.to, s.countBelow
+	for i := range s.bins {
+		x := &s.bins[i]
+		// Only on a linear axis is the count monotone in every bit, so that all searches agree.
+		if x.logOfEndRatio != 0 || x.densitySlope != 0 || i > 0 && x.from < s.bins[i-1].to {
+			return first, last
+		}
+		if float64(below) < rank && rank <= float64(below+x.count) {
+			guess = x.from + (x.to-x.from)*(rank-float64(below))/float64(x.count)
+		}
+		below += x.count
+	}
+	at := min(max(floatOrdinal(guess), first), last-1)
+	for step := uint64(1); first <= at && at < last; step *= 4 {
+		if whole, part := estimateCountUpTo(s.bins, floatFromOrdinal(at), false); float64(s.countBelow+whole)+part >= rank {
+			last, at = at, at-step
+		} else {
+			first, at = at+1, at+step
+		}
+	}
+	return first, last
 }
 
 // floatOrdinal maps float64 values to integers in the same order.

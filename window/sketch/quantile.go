@@ -110,6 +110,45 @@ func interpolateExact(a, b Number, fraction float64) (down, up Number) {
 		}
 		return Int(floor), Int(floor + 1)
 	}
+	if down, up, ok := interpolateFloats(a.Float64(), b.Float64(), fraction); ok {
+		return finiteNumber(down), finiteNumber(up)
+	}
+	return interpolateBig(a, b, fraction)
+}
+
+// interpolateFloats is interpolateExact in float64 arithmetic that keeps every rounding error. It
+// returns false for extreme magnitudes, and if the errors are too close to cancelling out.
+func interpolateFloats(a, b, fraction float64) (down, up float64, ok bool) {
+	for _, x := range [...]float64{a, b, fraction} {
+		if x = math.Abs(x); x >= maxSafeInt/2 || x != 0 && x < 0x1p-200 {
+			return 0, 0, false
+		}
+	}
+	width, widthError := addWithError(b, -a)
+	step, smallStep := float64(width*fraction), float64(widthError*fraction)
+	sum, sumError := addWithError(a, step)
+	rest, e1 := addWithError(sumError, math.FMA(width, fraction, -step))
+	rest, e2 := addWithError(rest, smallStep)
+	sum, rest = addWithError(sum, rest)
+	// The exact result differs from sum + rest by less than doubt.
+	switch doubt := 2 * (math.Abs(e1) + math.Abs(e2) + math.Abs(math.FMA(widthError, fraction, -smallStep))); {
+	case rest > doubt:
+		return sum, math.Nextafter(sum, math.Inf(1)), true
+	case rest < -doubt:
+		return math.Nextafter(sum, math.Inf(-1)), sum, true
+	default:
+		return sum, sum, doubt == 0
+	}
+}
+
+// addWithError returns the rounded sum of a and b, and the exact remainder.
+func addWithError(a, b float64) (sum, rest float64) {
+	sum = a + b
+	part := sum - a
+	return sum, (a - (sum - part)) + (b - part)
+}
+
+func interpolateBig(a, b Number, fraction float64) (down, up Number) {
 	z := new(big.Float).SetPrec(exactFloatPrecision)
 	z.Sub(b.big(), a.big())
 	z.Mul(z, new(big.Float).SetPrec(exactFloatPrecision).SetFloat64(fraction))
