@@ -33,9 +33,9 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	a, err := db.runQuery(ctx, queryRequest{query: byNode}, func(r *queryRun) error {
 		collected = r.evaluator.NewOutliers()
 		for _, g := range r.plan.groups {
-			for nodes := range slices.Chunk(g.nodes, r.plan.maxNodesPerScan()) {
+			for nodes := range slices.Chunk(g.nodes, maxNodesPerScan(r.plan.passes)) {
 				collected.SetNodes(r.scanner.idsOf(nodes))
-				if err := r.scan(r.scanner.newSketchScan(g.metrics, nodeRows, nodes), collected); err != nil {
+				if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRows, nodes), collected, r.plan.passes...); err != nil {
 					return err
 				}
 			}
@@ -85,7 +85,7 @@ func (db *DB) runQuery(ctx context.Context, req queryRequest, run func(*queryRun
 		r := &queryRun{plan: plan, scanner: p.scanner, probe: p.probe, nodeFilter: p.nodeFilter}
 		r.evaluator = evaluate.New(r.scanner, evaluate.Options{
 			Query: plan.query, Precision: p.cluster.Precision, CountsOnly: req.countsOnly, Batching: db.queryBatching.merging,
-			Memory: p.memory, InParts: req.inParts,
+			Memory: p.memory, InParts: req.inParts, Numbers: req.numbers,
 		})
 		defer r.evaluator.Close()
 		if err = run(r); err == nil {
@@ -119,13 +119,17 @@ func (r *queryRun) evaluate(batchSize int, afterBatch func() error) error {
 // evaluateGroup computes the results of a group. A query by node proceeds in batches of nodes, in
 // the order of their IDs. Any other query has one batch.
 func (r *queryRun) evaluateGroup(g metricGroup, nextBatchSize func() int, afterBatch func() error) error {
+	return r.eachBatch(g, nextBatchSize, func(nodes []uint32) error { return r.evaluateBatch(g, nodes, afterBatch) })
+}
+
+func (r *queryRun) eachBatch(g metricGroup, nextBatchSize func() int, visit func(nodes []uint32) error) error {
 	if !r.plan.query.ByNode {
-		return r.evaluateBatch(g, g.nodes, afterBatch)
+		return visit(g.nodes)
 	}
 	for rest := r.scanner.sortedByID(g.nodes); len(rest) > 0; {
-		n := max(1, min(nextBatchSize(), r.plan.maxNodesPerScan(), len(rest)))
+		n := max(1, min(nextBatchSize(), maxNodesPerScan(r.plan.passes), len(rest)))
 		slices.Sort(rest[:n]) // the order of storage
-		if err := r.evaluateBatch(g, rest[:n], afterBatch); err != nil {
+		if err := visit(rest[:n]); err != nil {
 			return err
 		}
 		rest = rest[n:]
@@ -133,21 +137,20 @@ func (r *queryRun) evaluateGroup(g metricGroup, nextBatchSize func() int, afterB
 	return nil
 }
 
-func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
-	var ids []string
+// seriesNodes returns the IDs of the nodes, if the evaluation needs them.
+func (r *queryRun) seriesNodes(nodes []uint32) []string {
 	if r.plan.query.ByNode || r.plan.query.Weighs() {
-		ids = r.scanner.idsOf(nodes)
+		return r.scanner.idsOf(nodes)
 	}
-	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, ids)
-	if err := r.scan(scan, evaluation); err != nil {
+	return nil
+}
+
+func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
+	scan, evaluation := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
+	if err := runPasses(scan, evaluation, r.plan.passes...); err != nil {
 		return err
 	}
-	switch c, err := (missingNodeFinder{r.probe, r.plan, r.nodeFilter}).find(g, &scan.seenNodes); {
-	case err == nil:
-		r.completeness = c
-	case r.probe.reachedRowLimit(err):
-		r.warnings = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}
-	default:
+	if err := r.findMissingNodes(g, scan); err != nil {
 		return err
 	}
 	toBound := r.completeness
@@ -160,9 +163,22 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 	return done()
 }
 
-// scan runs all passes of the plan.
-func (r *queryRun) scan(scan *sketchScan, sink evaluate.Sink) error {
-	for _, p := range r.plan.passes {
+// findMissingNodes sets r.completeness after a scan of the query's window.
+func (r *queryRun) findMissingNodes(g metricGroup, scan *sketchScan) error {
+	switch c, err := (missingNodeFinder{r.probe, r.plan, r.nodeFilter}).find(g, &scan.seenNodes); {
+	case err == nil:
+		r.completeness = c
+	case r.probe.reachedRowLimit(err):
+		r.warnings = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}
+	default:
+		return err
+	}
+	return nil
+}
+
+// runPasses scans the rows of each pass into a sink.
+func runPasses(scan *sketchScan, sink evaluate.Sink, passes ...scanPass) error {
+	for _, p := range passes {
 		if err := scan.seek(p.cover); err != nil {
 			return err
 		}

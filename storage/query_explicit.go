@@ -3,10 +3,12 @@ package storage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -63,18 +65,14 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	if len(q.Windows) == 0 {
 		return onPart(WindowsPart{})
 	}
-	cluster, ok := db.Cluster()
-	if !ok {
-		return unknownMetricError(q.Name, false)
-	}
-	req, err := q.request(cluster.Tiers.Base())
+	req, err := q.request(db)
 	if err != nil {
 		return err
 	}
 	var stored []StoredWindow
 	a, err := db.runQuery(ctx, req, func(r *queryRun) error {
 		stored = r.plan.storedWindows
-		resultsPerPart := db.queryBatching.maxEstimatesPerPart / req.query.Estimates()
+		resultsPerPart := db.queryBatching.maxEstimatesPerPart / max(1, req.query.Estimates())
 		err := r.evaluate(resultsPerPart/len(stored), func() error {
 			if n := len(r.evaluator.Results); n == 0 || n < resultsPerPart && !req.query.ByNode {
 				return nil
@@ -94,8 +92,137 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, onPart func(Wind
 	return onPart(WindowsPart{a, stored})
 }
 
+// QueryNumbers is QueryWindows for this module's PromQL evaluation. It passes the results to n.OnSeries
+// as plain numbers, and returns only their metadata. The query must not weight nodes.
+func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbers) (part WindowsPart, _ error) {
+	if len(q.Windows) == 0 {
+		return part, nil
+	}
+	req, err := q.request(db)
+	if err != nil {
+		return part, err
+	}
+	req.numbers, req.countsOnly = &n, req.countsOnly && !n.Extremes
+	part.Answer, err = db.runQuery(ctx, req, func(r *queryRun) error {
+		part.Windows = r.plan.storedWindows
+		run := newNumbersRun(r, db.queryBatching)
+		for _, g := range r.plan.groups {
+			if err := r.eachBatch(g, run.batchSize, func(nodes []uint32) error { return run.addUp(g, nodes) }); err != nil {
+				return err
+			}
+		}
+		if q.OnGap == nil {
+			return nil
+		}
+		return r.evaluateGaps(q.OnGap)
+	})
+	return part, err
+}
+
+// numbersRun scans the rows of a plan into an evaluate.Table.
+type numbersRun struct {
+	*queryRun
+	batching queryBatching
+	windows  []window.Span
+	table    *evaluate.Table
+	cover    []window.Run
+	passes   []scanPass // nil until rows must be merged as sketches
+}
+
+func newNumbersRun(r *queryRun, batching queryBatching) *numbersRun {
+	run, stored := &numbersRun{queryRun: r, batching: batching}, r.plan.storedWindows
+	seen := make(map[window.Span]bool, len(stored))
+	add := func(w window.Span) {
+		if !w.Empty() && !seen[w] {
+			seen[w], run.windows = true, append(run.windows, w)
+		}
+	}
+	for _, w := range stored {
+		add(w.Outer)
+	}
+	for i := 0; i < len(stored) && r.plan.numbers.InnerWindows; i++ {
+		add(stored[i].Inner)
+	}
+	run.table = r.evaluator.NewTable(run.windows)
+	run.cover = r.plan.grid.cover(run.table.Spans()...)
+	return run
+}
+
+// batchSize returns how many nodes of a query by node are read at once.
+func (r *numbersRun) batchSize() int {
+	return min(maxNodesPerTable, r.batching.maxEstimatesPerPart/max(1, r.plan.query.Estimates())/max(1, len(r.windows)))
+}
+
+// maxNodesPerTable limits a batch of nodes. A larger one needs fewer scans of the fleet rows, and more memory.
+const maxNodesPerTable = 1 << 10
+
+// addUp computes the numbers of some nodes of a group as vectors, or else from sketches.
+func (r *numbersRun) addUp(g metricGroup, nodes []uint32) error {
+	scan, before := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), *r.scanner
+	err := r.table.Begin(g.labels, r.seriesNodes(nodes))
+	if err == nil {
+		err = scan.readAll(r.cover, !r.plan.previousSpan.Empty(), r.table.Add)
+	}
+	if err == nil {
+		return r.finish(g, scan)
+	}
+	if !errors.Is(err, evaluate.ErrNeedsSketches) {
+		return err
+	}
+	r.scanner.rowsRead, r.scanner.rowsYielded = before.rowsRead, before.rowsYielded
+	if r.passes == nil {
+		r.planPasses()
+	}
+	g.nodes = nodes
+	return r.eachBatch(g, func() int { return maxNodesPerScan(r.passes) }, func(nodes []uint32) error { return r.mergeSketches(g, nodes) })
+}
+
+func (r *numbersRun) planPasses() {
+	q := r.plan.query
+	if !r.plan.listsSeveralWindows() {
+		for _, w := range slices.Backward(r.windows) { // the last pass shows the nodes of the outer window
+			r.passes = append(r.passes, scanPass{evaluate.StepPass(q, w, nil), r.plan.grid.cover(w)})
+		}
+		return
+	}
+	for windows := range slices.Chunk(r.windows, evaluate.MaxEstimates/max(1, q.Estimates())) {
+		for _, pass := range evaluate.WindowPasses(q, windows, r.batching.maxSubwindows) {
+			r.passes = append(r.passes, scanPass{pass, r.plan.grid.cover(pass.Spans()...)})
+		}
+	}
+}
+
+func (r *numbersRun) mergeSketches(g metricGroup, nodes []uint32) error {
+	scan, ids := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.seriesNodes(nodes)
+	if err := r.table.Begin(g.labels, ids); err != nil {
+		return err
+	}
+	for _, p := range r.passes {
+		evaluation := r.evaluator.Start(g.labels, ids)
+		if err := runPasses(scan, evaluation, p); err != nil {
+			return err
+		}
+		if err := evaluation.Finish(nil); err != nil {
+			return err
+		}
+		r.table.TakeResults()
+	}
+	return r.finish(g, scan)
+}
+
+func (r *numbersRun) finish(g metricGroup, scan *sketchScan) error {
+	if err := r.findMissingNodes(g, scan); err != nil {
+		return err
+	}
+	return r.table.Finish(func(s evaluate.Series) error { return callUnguarded(r.plan.numbers.OnSeries, s) })
+}
+
 // request validates q, which has windows, and converts it.
-func (q WindowsQuery) request(base window.Width) (req queryRequest, err error) {
+func (q WindowsQuery) request(db *DB) (req queryRequest, err error) {
+	cluster, ok := db.Cluster()
+	if !ok {
+		return req, unknownMetricError(q.Name, false)
+	}
 	req = queryRequest{query: q.Query, windows: q.Windows, countsOnly: q.Query.Estimates() == 0, onlyNamesMissingNodes: true}
 	req.inParts = true
 	req.labelConditions, req.nodeConditions = splitConditions(q.Labels, q.Node)
@@ -107,8 +234,8 @@ func (q WindowsQuery) request(base window.Width) (req queryRequest, err error) {
 		span.From, span.To = min(span.From, w.From), max(span.To, w.To)
 	}
 	req.query.Metric, req.query.Span, req.query.Step, req.query.Range = window.Metric(q.Name+"{*}"), span, 0, 0
-	req.query, err = req.query.Check(time.Time{}, base)
-	if len(q.Query.Quantiles) == 0 && !req.countsOnly {
+	req.query, err = req.query.Check(time.Time{}, cluster.Tiers.Base())
+	if len(q.Query.Quantiles) == 0 {
 		req.query.Quantiles = nil // remove the default median that Check added
 	}
 	return req, err

@@ -26,6 +26,7 @@ type queryRequest struct {
 	windows               []window.Span               // replace the steps of the query
 	groupKey              func([]window.Label) string // as in WindowsQuery; it selects nothing
 	countsOnly            bool                        // see evaluate.Options
+	numbers               *evaluate.Numbers           // set by QueryNumbers, which plans its own passes
 	onlyNamesMissingNodes bool                        // missing nodes are counted and named, but not examined further
 }
 
@@ -67,9 +68,9 @@ type metricGroup struct {
 }
 
 // maxNodesPerScan returns how many nodes of a query by node fit in memory in every pass.
-func (p *queryPlan) maxNodesPerScan() int {
+func maxNodesPerScan(passes []scanPass) int {
 	most := math.MaxInt32
-	for _, pass := range p.passes {
+	for _, pass := range passes {
 		most = min(most, pass.MaxNodes())
 	}
 	return most
@@ -300,6 +301,7 @@ func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) (passes []scanP
 		}
 	}
 	switch {
+	case p.numbers != nil:
 	case p.listsSeveralWindows():
 		for _, w := range plan.storedWindows {
 			add(w.Outer)

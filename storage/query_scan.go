@@ -8,6 +8,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
@@ -210,8 +211,9 @@ type sketchScan struct {
 	*scanner
 	sources    []*metricSnapshot
 	nodeReader *nodeRowReader // nil for fleet rows
-	cursors    []bucketCursor
-	seenNodes  rows.NodeSet // in the last call of ReadUntil
+	// A cursor is active from its first row to its last, so a short-lived metric costs nothing at other times.
+	active, waiting []*bucketCursor
+	seenNodes       rows.NodeSet // in the last call of ReadUntil
 }
 
 // newSketchScan returns a scan that is empty until seek is called. For node rows, nodes must ascend.
@@ -224,50 +226,81 @@ func (s *scanner) newSketchScan(metrics []*metricSnapshot, kind rowKind, nodes [
 
 // seek positions the scan at the first bucket of a cover.
 func (s *sketchScan) seek(cover []window.Run) error {
-	s.cursors = slices.Grow(s.cursors[:0], len(s.sources))
+	s.active, s.waiting = s.active[:0], make([]*bucketCursor, 0, len(s.sources))
 	for _, t := range s.sources {
 		c := s.newBucketCursor(t, cover)
 		if err := cmp.Or(c.next(), s.countRow()); err != nil {
 			return err
 		}
 		if c.hasBucket {
-			s.cursors = append(s.cursors, c)
+			s.waiting = append(s.waiting, &c)
+		}
+	}
+	slices.SortStableFunc(s.waiting, func(a, b *bucketCursor) int { return cmp.Compare(a.Start, b.Start) })
+	return nil
+}
+
+func (s *sketchScan) NextStart() (int64, bool) {
+	least := window.MaxTime
+	if len(s.waiting) > 0 {
+		least = s.waiting[0].Start
+	}
+	for _, c := range s.active {
+		least = min(least, c.Start)
+	}
+	return least, len(s.active)+len(s.waiting) > 0
+}
+
+func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) error {
+	s.seenNodes.Reset()
+	before := len(s.active)
+	for ; len(s.waiting) > 0 && s.waiting[0].Start < end; s.waiting = s.waiting[1:] {
+		s.active, s.waiting[0] = append(s.active, s.waiting[0]), nil
+	}
+	if len(s.active) > before { // restore the order of storage
+		slices.SortFunc(s.active, func(a, b *bucketCursor) int { return cmp.Compare(a.metric.number, b.metric.number) })
+	}
+	for _, c := range s.active {
+		if err := s.readCursor(c, end, true, yield); err != nil {
+			return err
+		}
+	}
+	s.active = slices.DeleteFunc(s.active, func(c *bucketCursor) bool { return !c.hasBucket })
+	return s.Aborted()
+}
+
+// readAll yields the rows of a cover metric by metric, which needs only one cursor at a time.
+func (s *sketchScan) readAll(cover []window.Run, notesNodes bool, yield func(int, evaluate.Row) error) error {
+	for _, t := range s.sources {
+		c := s.newBucketCursor(t, cover)
+		if err := cmp.Or(c.next(), s.countRow()); err != nil {
+			return err
+		}
+		if err := s.readCursor(&c, window.MaxTime, notesNodes, yield); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (s *sketchScan) NextStart() (int64, bool) {
-	least, some := window.MaxTime, false
-	for i := range s.cursors {
-		if c := &s.cursors[i]; c.hasBucket {
-			least, some = min(least, c.Start), true
+// readCursor yields the rows of a cursor that start before a time. With notesNodes, it adds their nodes to s.seenNodes.
+func (s *sketchScan) readCursor(c *bucketCursor, end int64, notesNodes bool, yield func(int, evaluate.Row) error) (err error) {
+	for err == nil && c.hasBucket && c.Start < end {
+		if s.nodeReader != nil {
+			err = s.nodeReader.read(c.bucketRows, func(at int, r evaluate.Row) error {
+				s.seenNodes.Add(r.Node)
+				return yield(at, r)
+			})
+		} else if err = s.readFleetRows(&c.bucketRows, yield); err == nil && notesNodes {
+			err = s.addNodesOf(&c.bucketRows, &s.seenNodes)
+		} else if err == nil {
+			err = s.countRow()
+		}
+		if err == nil {
+			err = c.next()
 		}
 	}
-	return least, some
-}
-
-func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) (err error) {
-	s.seenNodes.Reset()
-	for i := range s.cursors {
-		for c := &s.cursors[i]; c.hasBucket && c.Start < end; {
-			if s.nodeReader == nil {
-				err = s.readFleetRows(&c.bucketRows, yield)
-			} else {
-				err = s.nodeReader.read(c.bucketRows, func(at int, r evaluate.Row) error {
-					s.seenNodes.Add(r.Node)
-					return yield(at, r)
-				})
-			}
-			if err == nil {
-				err = c.next()
-			}
-			if err != nil {
-				return err
-			}
-		}
-	}
-	return s.Aborted()
+	return err
 }
 
 func (s *sketchScan) Nodes() (int, iter.Seq2[uint32, uint64]) {
@@ -300,7 +333,7 @@ func (s *sketchScan) readFleetRows(b *bucketRows, yield func(int, evaluate.Row) 
 			}
 		}
 	}
-	return s.addNodesOf(b, &s.seenNodes)
+	return nil
 }
 
 // mergeHeadBucket returns a cached merge of most deltas of a head bucket. Queries and the flush
@@ -485,6 +518,18 @@ type bucketCursor struct {
 
 // newBucketCursor returns a cursor before the first bucket of a metric or total.
 func (v *view) newBucketCursor(t *metricSnapshot, cover []window.Run) bucketCursor {
+	// Skip the runs before and after the metric's life. Every bucket ends after first, and starts by last.
+	first, last := window.MaxTime, window.MinTime
+	if n := len(t.headBuckets); n > 0 {
+		first, last = t.headBuckets[0].start, t.headBuckets[n-1].start
+	}
+	for i, tier := range v.cluster.Tiers {
+		if ends := t.row.EndsOf(i); ends.Exists {
+			first, last = min(first, ends.First+int64(tier.Width)-1), max(last, ends.Last)
+		}
+	}
+	cover = cover[sort.Search(len(cover), func(i int) bool { return cover[i].Span.To > first }):]
+	cover = cover[:sort.Search(len(cover), func(i int) bool { return cover[i].Span.From > last })]
 	return bucketCursor{view: v, snapshot: t, remainingBucketRuns: cover, remainingHeadBuckets: t.headBuckets}
 }
 

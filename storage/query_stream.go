@@ -57,7 +57,7 @@ func (r *queryRun) streamByNode(batching queryBatching, send sendFunc[window.Ans
 	counter := estimateCounter{perResult: r.plan.query.Estimates()}
 	estimatesPerNode := make([]int, len(r.plan.groups))
 	for i, g := range r.plan.groups {
-		if err := r.scan(r.scanner.newSketchScan(g.metrics, nodeRowKeys, g.nodes), &counter); err != nil {
+		if err := runPasses(r.scanner.newSketchScan(g.metrics, nodeRowKeys, g.nodes), &counter, r.plan.passes...); err != nil {
 			return err
 		}
 		if counter.perNode > evaluate.MaxEstimates {

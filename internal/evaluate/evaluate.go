@@ -7,6 +7,8 @@
 //
 //	Scan --rows--> Pass.Run --rows, boundaries--> Evaluation --> Evaluator.Results
 //
+// A Table gives plain numbers instead of results, and needs no Evaluation for classic histograms.
+//
 // The order of the rows within a window, and their division into sketches, do not affect a result.
 // No type is safe for concurrent use.
 package evaluate
@@ -23,10 +25,10 @@ import (
 // Evaluation finishes.
 type Row struct {
 	Sketch []byte
+	Bucket window.Bucket
 
 	// The other fields only serve Source.RowError.
 	Metric    string
-	Bucket    window.Bucket
 	Node      uint32
 	Unflushed bool
 }
@@ -71,6 +73,7 @@ type Options struct {
 	Query      window.Query // validated
 	Precision  int          // of all sketches
 	CountsOnly bool         // results get no estimates, so only the headers of sketches are decoded
+	Numbers    *Numbers     // if set, the results are for a Table
 	Batching   Batching     // the zero value means the defaults
 
 	Memory  *querymem.Account
@@ -84,13 +87,14 @@ type Evaluator struct {
 	Results []window.Result
 
 	query   window.Query
+	numbers *Numbers
 	inParts bool
 	merger  *merger
 }
 
 // New returns an Evaluator, which the caller must close.
 func New(source Source, o Options) *Evaluator {
-	return &Evaluator{query: o.Query, inParts: o.InParts, merger: newMerger(source, o)}
+	return &Evaluator{query: o.Query, numbers: o.Numbers, inParts: o.InParts, merger: newMerger(source, o)}
 }
 
 // Close releases the buffers of e. Its results stay valid.
@@ -120,7 +124,11 @@ func (e *Evaluator) Describe(r *window.Result, sketches [][]byte) (int, error) {
 }
 
 func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {
-	if r.Count = acc.Count(); r.Count > 0 && !e.merger.countsOnly {
+	switch r.Count = acc.Count(); {
+	case r.Count == 0 || e.merger.countsOnly:
+	case e.numbers != nil:
+		e.describeForNumbers(r, acc)
+	default:
 		e.query.Describe(r, acc)
 		r.Explain(acc, e.merger.precision)
 	}

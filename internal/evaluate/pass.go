@@ -3,6 +3,7 @@ package evaluate
 import (
 	"iter"
 	"slices"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -127,27 +128,44 @@ func WindowPasses(q window.Query, windows []window.Span, maxSubwindows int) (pas
 }
 
 func newWindowPass(windows []window.Span) *windowPass {
-	ends := make([]int64, 0, 2*len(windows))
-	for _, w := range windows {
-		ends = append(ends, w.From, w.To)
-	}
-	slices.Sort(ends)
-	ends = slices.Compact(ends)
-	p := &windowPass{windows: windows, lengths: make([]int, len(windows))}
-	for i, w := range windows {
-		first, _ := slices.BinarySearch(ends, w.From)
-		last, _ := slices.BinarySearch(ends, w.To)
-		p.lengths[i], p.maxLength = last-first, max(p.maxLength, last-first)
-	}
-	for i := range len(ends) - 1 {
-		for windows[0].To <= ends[i] {
-			windows = windows[1:]
-		}
-		if windows[0].From <= ends[i] {
-			p.subwindows = append(p.subwindows, window.Span{From: ends[i], To: ends[i+1]})
-		}
+	subwindows, ranges := divideWindows(windows)
+	p := &windowPass{windows: windows, subwindows: subwindows, lengths: make([]int, len(windows))}
+	for i, r := range ranges {
+		p.lengths[i], p.maxLength = r[1]-r[0], max(p.maxLength, r[1]-r[0])
 	}
 	return p
+}
+
+// divideWindows returns the subwindows of non-empty windows, and the half-open range of them in each window.
+func divideWindows(windows []window.Span) (subwindows []window.Span, ranges [][2]int) {
+	starts, ends := make([]int64, len(windows)), make([]int64, len(windows))
+	for i, w := range windows {
+		starts[i], ends[i] = w.From, w.To
+	}
+	slices.Sort(starts)
+	slices.Sort(ends)
+	for from := window.MinTime; len(ends) > 0; {
+		to, isInWindow := ends[0], len(starts) < len(ends)
+		if len(starts) > 0 && starts[0] < to {
+			to, starts = starts[0], starts[1:]
+		} else {
+			ends = ends[1:]
+		}
+		if isInWindow && from < to {
+			subwindows = append(subwindows, window.Span{From: from, To: to})
+		}
+		from = to
+	}
+	ranges = make([][2]int, len(windows))
+	for i, w := range windows {
+		ranges[i] = [2]int{findSpan(subwindows, w.From), findSpan(subwindows, w.To)}
+	}
+	return subwindows, ranges
+}
+
+// findSpan returns the index of the first of the ascending spans that ends after a time.
+func findSpan(spans []window.Span, t int64) int {
+	return sort.Search(len(spans), func(i int) bool { return spans[i].To > t })
 }
 
 func (p *windowPass) Spans() []window.Span { return p.subwindows }

@@ -7,6 +7,7 @@ import (
 
 	prom "github.com/prometheus/prometheus/promql"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -21,68 +22,50 @@ import (
 // Nothing is known about expired values. Estimates leave them out, and bounds allow for any values
 // in their place.
 
-// evaluateSubexpr returns the series of a subexpression, from sketches or from the upstream
-// Prometheus. isRoot is true if p is the whole expression.
-func (v *evaluation) evaluateSubexpr(p subexpr, isRoot bool) ([]prom.Series, error) {
+// planSubexpr returns the function that computes the series of a sketch query, or that fetches them from
+// the upstream Prometheus if sketches cannot. isRoot is true if p is the whole expression.
+func (v *evaluation) planSubexpr(p subexpr, isRoot bool) (seriesFunc, error) {
 	r := p.sketchQuery
-	if r == nil {
-		return v.upstreamSeries(v.ctx, *p.expr, p.instants)
-	}
-	series, err := v.computeSeries(r, isRoot)
-	if errors.Is(err, errNodesCollide) {
-		if _, err := v.assignToUpstreamOrReject(*p.expr, err.Error()); err != nil {
-			return nil, err
+	compute, err := v.planSeries(r, isRoot)
+	return func() ([]prom.Series, error) {
+		series, err := compute()
+		if errors.Is(err, errNodesCollide) {
+			if _, err := v.assignToUpstreamOrReject(*p.expr, err.Error()); err != nil {
+				return nil, err
+			}
+			return v.upstreamSeries(v.ctx, *p.expr, p.instants)
 		}
-		return v.upstreamSeries(v.ctx, *p.expr, p.instants)
-	}
-	if r.coverage != nil && v.readsOtherMetrics() {
-		removeExternalLabels(series, r.coverage.External)
-	}
-	return series, err
+		if r.coverage != nil && v.readsOtherMetrics() {
+			removeExternalLabels(series, r.coverage.External)
+		}
+		return series, err
+	}, err
 }
 
-func (v *evaluation) computeSeries(r *sketchQuery, isRoot bool) ([]prom.Series, error) {
+func (v *evaluation) planSeries(r *sketchQuery, isRoot bool) (seriesFunc, error) {
 	switch r.resultKind {
 	case kindCount:
-		return computeFloatSeries(v, r, r.countCalculator())
+		return planFloatSeries(v, r, r.countCalculator()), nil
 	case kindSum:
-		return computeFloatSeries(v, r, r.sumCalculator())
+		return planFloatSeries(v, r, r.sumCalculator()), nil
 	case kindMean:
-		return computeFloatSeries(v, r, r.meanCalculator())
+		return planFloatSeries(v, r, r.meanCalculator()), nil
 	case kindFraction:
-		return r.fractionSeries(v)
+		return r.planFractionSeries(v), nil
 	case kindQuantile:
-		return r.quantileSeries(v)
+		return r.planQuantileSeries(v), nil
 	case kindPresence:
-		return computeFloatSeries(v, r, constantCalculator(1, 1))
+		return planFloatSeries(v, r, constantCalculator(1, 1)), nil
 	}
-	return v.bucketSeries(r, isRoot)
-}
-
-func computeFloatSeries[R any](v *evaluation, r *sketchQuery, calc windowResultCalculator[R, float64]) ([]prom.Series, error) {
-	groups, err := runSketchQuery(v, r, calc)
-	series := make([]prom.Series, len(groups))
-	for i, g := range groups {
-		series[i] = groupToSeries(g, r.instants, func(value float64) float64 { return value })
-		groups[i].samples = nil
-	}
-	return series, err
-}
-
-func groupToSeries[V any](g labelGroup[V], at Instants, number func(V) float64) prom.Series {
-	points := make([]prom.FPoint, len(g.samples))
-	for i, s := range g.samples {
-		points[i] = prom.FPoint{T: at.At(s.stepIndex), F: number(s.value)}
-	}
-	return prom.Series{Metric: g.labels, Floats: points}
+	return v.planBucketSeries(r, isRoot)
 }
 
 // constantCalculator returns a calculator with two fixed results: one for windows with data, and
 // one for empty windows.
-func constantCalculator(value, valueIfEmpty float64) windowResultCalculator[bool, float64] {
-	return windowResultCalculator[bool, float64]{
-		reduceResult: func(*window.Result) bool { return true },
-		computeValue: func(found, _ bool, _ windowWithStoredSpans) float64 {
+func constantCalculator(value, valueIfEmpty float64) windowResultCalculator[bool] {
+	return windowResultCalculator[bool]{
+		summarise: func(float64, []float64) bool { return true },
+		computeValue: func(found, _ bool, _ *windowWithStoredSpans) float64 {
 			if found {
 				return value
 			}
@@ -94,7 +77,7 @@ func constantCalculator(value, valueIfEmpty float64) windowResultCalculator[bool
 // partialBucketFraction measures how much the requested window covers of the time buckets at its
 // two ends. It returns the covered time as a fraction, counting only the buckets that are partly
 // covered.
-func (c windowWithStoredSpans) partialBucketFraction() float64 {
+func (c *windowWithStoredSpans) partialBucketFraction() float64 {
 	if !c.isWidened() {
 		return 1
 	}
@@ -103,7 +86,7 @@ func (c windowWithStoredSpans) partialBucketFraction() float64 {
 
 // applyRateAndConstantFactors finishes the calculation for a count or sum. For rate and irate, it
 // divides by the window length. It then applies the expression's constant factors, such as "* 100".
-func (r *sketchQuery) applyRateAndConstantFactors(amount float64, w windowWithStoredSpans) float64 {
+func (r *sketchQuery) applyRateAndConstantFactors(amount float64, w *windowWithStoredSpans) float64 {
 	if r.rateFunction != "increase" {
 		amount /= float64(w.requested.Seconds())
 	}
@@ -113,20 +96,20 @@ func (r *sketchQuery) applyRateAndConstantFactors(amount float64, w windowWithSt
 // prorateCountToWindow estimates the count in a window that covers some time buckets only in part.
 // If r selects a bound, it returns that bound instead. It is given two counts: outer includes the
 // partly covered buckets, and inner excludes them.
-func (r *sketchQuery) prorateCountToWindow(outer, inner float64, w windowWithStoredSpans) float64 {
+func (r *sketchQuery) prorateCountToWindow(outer, inner float64, w *windowWithStoredSpans) float64 {
 	most := outer
 	if w.Expired {
 		most = math.Inf(1)
 	}
-	return r.applyRateAndConstantFactors(r.estimateOrBound.pick(inner, inner+w.partialBucketFraction()*(outer-inner), most), w)
+	return r.applyRateAndConstantFactors(r.estimateOrBound.Pick(inner, inner+w.partialBucketFraction()*(outer-inner), most), w)
 }
 
-func (r *sketchQuery) countCalculator() windowResultCalculator[float64, float64] {
-	return windowResultCalculator[float64, float64]{
-		reduceResult:             func(result *window.Result) float64 { return float64(result.Count) },
-		needsFullyCoveredBuckets: r.estimateOrBound != upperBound,
-		computeValue:             r.prorateCountToWindow,
-		addWeighted:              addCounts,
+func (r *sketchQuery) countCalculator() windowResultCalculator[float64] {
+	return windowResultCalculator[float64]{
+		scanNeeds:    scanNeeds{needsFullyCoveredBuckets: r.estimateOrBound != evaluate.Upper},
+		summarise:    func(_ float64, columns []float64) float64 { return columns[0] },
+		computeValue: r.prorateCountToWindow,
+		addWeighted:  addCounts,
 	}
 }
 
@@ -140,44 +123,52 @@ type sumOrMeanStats struct {
 	worstCaseValue float64
 }
 
-func (r *sketchQuery) sumOrMeanStatsOf(result *window.Result) sumOrMeanStats {
-	s := result.Stats[0]
-	least, greatest := extremesOf(result)
-	return sumOrMeanStats{r.estimateOrBound.pick(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()), float64(result.Count), r.estimateOrBound.pick(least, 0, greatest)}
+func (r *sketchQuery) sumOrMeanStatsOf(count float64, columns []float64) sumOrMeanStats {
+	s := sumOrMeanStats{sumOrMean: columns[0], count: count}
+	if n := len(columns); r.estimateOrBound != evaluate.Estimate {
+		s.worstCaseValue = r.estimateOrBound.Pick(columns[n-2], 0, columns[n-1])
+	}
+	return s
+}
+
+// statNeeds returns the needs of a sum or a mean.
+func (r *sketchQuery) statNeeds(s window.Stat) scanNeeds {
+	isBound := r.estimateOrBound != evaluate.Estimate
+	return scanNeeds{
+		query: window.Query{Stats: []window.Stat{s}}, extremes: isBound, needsFullyCoveredBuckets: isBound || s.Kind == window.Sum,
+	}
 }
 
 // resultWhenUnknown returns the result for a window whose values are unknown. A lower bound is then
 // -Inf, an upper bound is +Inf, and an estimate is NaN.
 func (r *sketchQuery) resultWhenUnknown() float64 {
-	return r.estimateOrBound.pick(math.Inf(-1), math.NaN(), math.Inf(1))
+	return r.estimateOrBound.Pick(math.Inf(-1), math.NaN(), math.Inf(1))
 }
 
-func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats, float64] {
-	return windowResultCalculator[sumOrMeanStats, float64]{
-		query: window.Query{Stats: []window.Stat{{Kind: window.Sum}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: true,
-		addWeighted: r.addSums,
-		computeValue: func(outer, inner sumOrMeanStats, w windowWithStoredSpans) float64 {
+func (r *sketchQuery) sumCalculator() windowResultCalculator[sumOrMeanStats] {
+	return windowResultCalculator[sumOrMeanStats]{
+		scanNeeds: r.statNeeds(window.Stat{Kind: window.Sum}), summarise: r.sumOrMeanStatsOf, addWeighted: r.addSums,
+		computeValue: func(outer, inner sumOrMeanStats, w *windowWithStoredSpans) float64 {
 			total := inner.sumOrMean
 			switch additional := outer.count - inner.count; {
-			case r.estimateOrBound == estimate:
+			case r.estimateOrBound == evaluate.Estimate:
 				total += w.partialBucketFraction() * (outer.sumOrMean - inner.sumOrMean)
 			case w.Expired:
 				total = r.resultWhenUnknown()
 			case additional > 0:
-				total += additional * r.estimateOrBound.pick(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
+				total += additional * r.estimateOrBound.Pick(min(0, outer.worstCaseValue), 0, max(0, outer.worstCaseValue))
 			}
 			return r.applyRateAndConstantFactors(total, w)
 		},
 	}
 }
 
-func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats, float64] {
-	return windowResultCalculator[sumOrMeanStats, float64]{
-		query: window.Query{Stats: []window.Stat{{Kind: window.Mean}}}, reduceResult: r.sumOrMeanStatsOf, needsFullyCoveredBuckets: r.estimateOrBound != estimate,
-		addWeighted: r.addMeans,
-		computeValue: func(outer, inner sumOrMeanStats, w windowWithStoredSpans) float64 {
+func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats] {
+	return windowResultCalculator[sumOrMeanStats]{
+		scanNeeds: r.statNeeds(window.Stat{Kind: window.Mean}), summarise: r.sumOrMeanStatsOf, addWeighted: r.addMeans,
+		computeValue: func(outer, inner sumOrMeanStats, w *windowWithStoredSpans) float64 {
 			switch additional := outer.count - inner.count; {
-			case r.estimateOrBound != estimate && w.Expired:
+			case r.estimateOrBound != evaluate.Estimate && w.Expired:
 				return r.resultWhenUnknown()
 			case outer.count == 0:
 				return math.NaN()
@@ -197,34 +188,28 @@ func (r *sketchQuery) meanCalculator() windowResultCalculator[sumOrMeanStats, fl
 // estimate, a lower bound or an upper bound, as the selector requests.
 type fractionCounts struct{ countInRange, totalCount float64 }
 
-// fractionSeries evaluates histogram_fraction: the fraction of the values in (from, to].
-func (r *sketchQuery) fractionSeries(v *evaluation) ([]prom.Series, error) {
+// planFractionSeries plans histogram_fraction: the fraction of the values in (from, to].
+func (r *sketchQuery) planFractionSeries(v *evaluation) seriesFunc {
 	from, to := r.histogramFunctionArgs[0], r.histogramFunctionArgs[1]
 	switch {
 	case math.IsNaN(from) || math.IsNaN(to):
-		return computeFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
+		return planFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
 	case from >= to:
-		return computeFloatSeries(v, r, constantCalculator(0, math.NaN()))
+		return planFloatSeries(v, r, constantCalculator(0, math.NaN()))
 	}
-	return computeFloatSeries(v, r, windowResultCalculator[fractionCounts, float64]{
-		query: window.Query{Counts: []window.Range{{From: floatToReal(from), To: floatToReal(to), OpenFrom: true, OpenTo: math.IsInf(to, 1)}}},
-		reduceResult: func(result *window.Result) fractionCounts {
-			return fractionCounts{r.pickRangeCount(result.Counts[0]), float64(result.Count)}
-		},
-		needsFullyCoveredBuckets: r.estimateOrBound != estimate,
-		addWeighted:              addFractionCounts,
-		computeValue: func(outer, inner fractionCounts, w windowWithStoredSpans) float64 {
-			if r.estimateOrBound != estimate && w.Expired {
-				return r.estimateOrBound.pick(0, 0, 1)
+	counts := []window.Range{{From: floatToReal(from), To: floatToReal(to), OpenFrom: true, OpenTo: math.IsInf(to, 1)}}
+	return planFloatSeries(v, r, windowResultCalculator[fractionCounts]{
+		scanNeeds:   scanNeeds{query: window.Query{Counts: counts}, needsFullyCoveredBuckets: r.estimateOrBound != evaluate.Estimate},
+		summarise:   func(count float64, columns []float64) fractionCounts { return fractionCounts{columns[0], count} },
+		addWeighted: addFractionCounts,
+		computeValue: func(outer, inner fractionCounts, w *windowWithStoredSpans) float64 {
+			if r.estimateOrBound != evaluate.Estimate && w.Expired {
+				return r.estimateOrBound.Pick(0, 0, 1)
 			}
 			additional := max(0, outer.totalCount-inner.totalCount)
-			return (inner.countInRange + r.estimateOrBound.pick(0, 0, additional)) / (inner.totalCount + additional)
+			return (inner.countInRange + r.estimateOrBound.Pick(0, 0, additional)) / (inner.totalCount + additional)
 		},
 	})
-}
-
-func (r *sketchQuery) pickRangeCount(c window.RangeCount) float64 {
-	return r.estimateOrBound.pick(float64(c.Lower), float64(c.Value), float64(c.Upper))
 }
 
 func floatToReal(f float64) sketch.Real {
@@ -244,27 +229,27 @@ func (r *sketchQuery) quantileMethod() window.Method {
 	return window.Linear
 }
 
-func (r *sketchQuery) quantileSeries(v *evaluation) ([]prom.Series, error) {
+func (r *sketchQuery) planQuantileSeries(v *evaluation) seriesFunc {
 	q := r.histogramFunctionArgs[0]
 	if !(q >= 0 && q <= 1) {
 		v.Warn("the quantile %v is not between 0 and 1", q)
 		beyond := q * math.Inf(1)
-		return computeFloatSeries(v, r, constantCalculator(beyond, beyond))
+		return planFloatSeries(v, r, constantCalculator(beyond, beyond))
 	}
 	if r.resultMultiplier == 0 { // multiplying by 0 leaves an empty histogram
-		return computeFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
+		return planFloatSeries(v, r, constantCalculator(math.NaN(), math.NaN()))
 	}
-	if r.estimateOrBound != estimate {
-		return computeFloatSeries(v, r, r.quantileBoundCalculator(q))
+	if r.estimateOrBound != evaluate.Estimate {
+		return planFloatSeries(v, r, r.quantileBoundCalculator(q))
 	}
 	type quantile struct {
 		value float64
 		found bool
 	}
-	return computeFloatSeries(v, r, windowResultCalculator[quantile, float64]{
-		query:        window.Query{Quantiles: []float64{q}, Method: r.quantileMethod()},
-		reduceResult: func(result *window.Result) quantile { return quantile{result.Estimates[0].Float64(), true} },
-		computeValue: func(outer, _ quantile, _ windowWithStoredSpans) float64 {
+	return planFloatSeries(v, r, windowResultCalculator[quantile]{
+		scanNeeds: scanNeeds{query: window.Query{Quantiles: []float64{q}, Method: r.quantileMethod()}},
+		summarise: func(_ float64, columns []float64) quantile { return quantile{columns[0], true} },
+		computeValue: func(outer, _ quantile, _ *windowWithStoredSpans) float64 {
 			if !outer.found {
 				return math.NaN()
 			}
@@ -301,21 +286,20 @@ type quantileBounds struct {
 // The window may also have up to u unread values, of gaps that end after it. In the worst case they
 // all lie beyond the bound. They then count like u*(1-q)/q more values in e for the lower bound,
 // and u*q/(1-q) for the upper. If f exceeds 1, the bound is the extreme of all values.
-func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[quantileBounds, float64] {
-	calc := windowResultCalculator[quantileBounds, float64]{query: window.Query{Method: r.quantileMethod()}, needsFullyCoveredBuckets: true}
+func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[quantileBounds] {
+	var calc windowResultCalculator[quantileBounds]
+	calc.query.Method, calc.needsFullyCoveredBuckets = r.quantileMethod(), true
 	for _, f := range outsideFractions {
-		calc.query.Quantiles = append(calc.query.Quantiles, r.estimateOrBound.pick(q-q*f, q, min(1, q+(1-q)*f)))
+		calc.query.Quantiles = append(calc.query.Quantiles, r.estimateOrBound.Pick(q-q*f, q, min(1, q+(1-q)*f)))
 	}
-	calc.reduceResult = func(result *window.Result) quantileBounds {
-		b := quantileBounds{count: float64(result.Count)}
-		for i, e := range result.Estimates {
-			b.candidateBounds[i] = r.estimateOrBound.pick(lowerBoundOf(e.Estimate), 0, upperBoundOf(e.Estimate))
-		}
+	calc.summarise = func(count float64, columns []float64) quantileBounds {
+		b := quantileBounds{count: count}
+		copy(b.candidateBounds[:], columns)
 		b.extreme = b.candidateBounds[len(outsideFractions)-1]
 		return b
 	}
 	calc.addWeighted = r.addQuantileBounds
-	calc.computeValue = func(outer, inner quantileBounds, w windowWithStoredSpans) float64 {
+	calc.computeValue = func(outer, inner quantileBounds, w *windowWithStoredSpans) float64 {
 		switch {
 		case w.Expired:
 			return r.resultWhenUnknown()
@@ -324,7 +308,7 @@ func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[
 		}
 		outside := outer.count - inner.count
 		if outer.unreadCount > 0 {
-			outside += outer.unreadCount * r.estimateOrBound.pick((1-q)/q, 0, q/(1-q))
+			outside += outer.unreadCount * r.estimateOrBound.Pick((1-q)/q, 0, q/(1-q))
 		}
 		if outside > outer.count-1 {
 			return outer.extreme
@@ -333,28 +317,4 @@ func (r *sketchQuery) quantileBoundCalculator(q float64) windowResultCalculator[
 		return outer.candidateBounds[slices.IndexFunc(outsideFractions[:], func(f float64) bool { return f >= uncertain })]
 	}
 	return calc
-}
-
-// extremesOf returns a lower bound of the minimum and an upper bound of the maximum.
-func extremesOf(result *window.Result) (least, greatest float64) {
-	if x := result.Extremes; x != nil {
-		return lowerBoundOf(x.Min), upperBoundOf(x.Max)
-	}
-	return result.Min.Float64(), result.Max.Float64()
-}
-
-// lowerBoundOf returns the lower bound of e, or -Inf if it is unbounded.
-func lowerBoundOf(e sketch.Estimate) float64 {
-	if e.OpenBelow {
-		return math.Inf(-1)
-	}
-	return e.Lower.Float64()
-}
-
-// upperBoundOf returns the upper bound of e, or +Inf if it is unbounded.
-func upperBoundOf(e sketch.Estimate) float64 {
-	if e.OpenAbove {
-		return math.Inf(1)
-	}
-	return e.Upper.Float64()
 }

@@ -132,9 +132,9 @@ func (e groupEdges) selectBuckets(l labels.Labels, buckets []leBucket) (indexes 
 	return indexes
 }
 
-// bucketSeries computes the x_bucket series of a classic histogram: the number of values up to each
+// planBucketSeries plans the x_bucket series of a classic histogram: the number of values up to each
 // le.
-func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) (series []prom.Series, err error) {
+func (v *evaluation) planBucketSeries(r *sketchQuery, isRoot bool) (_ seriesFunc, err error) {
 	if !r.keepsLabel(LeLabel) && !r.leFilter.selectsAtMostOne() {
 		v.Warn("the sum over several le of %s differs from that of Prometheus, unless the senders have exactly these buckets: "+
 			"keep le with sum by (le)", r.nameAsWritten)
@@ -146,63 +146,39 @@ func (v *evaluation) bucketSeries(r *sketchQuery, isRoot bool) (series []prom.Se
 		buckets = r.leFilter.filterEdges(edges.all)
 	}
 	if err != nil || len(buckets) == 0 {
-		return nil, err
+		return func() ([]prom.Series, error) { return nil, nil }, err
 	}
-	groups, err := runSketchQuery(v, r, r.bucketCalculator(buckets))
-	for _, g := range groups {
-		indexes := edges.selectBuckets(g.labels, buckets)
-		if !r.keepsLabel(LeLabel) && len(indexes) > 0 {
-			series = append(series, groupToSeries(g, r.instants, func(counts []float64) (total float64) {
-				for _, i := range indexes {
-					total += counts[i]
-				}
-				return total
-			}))
-			continue
-		}
-		builder := labels.NewBuilder(g.labels)
-		for _, i := range indexes {
-			g.labels = builder.Set(LeLabel, buckets[i].leValue).Labels()
-			series = append(series, groupToSeries(g, r.instants, func(counts []float64) float64 { return counts[i] }))
-		}
-	}
-	return series, err
-}
-
-func (r *sketchQuery) bucketCalculator(buckets []leBucket) windowResultCalculator[[]float64, []float64] {
-	calc := windowResultCalculator[[]float64, []float64]{
-		needsFullyCoveredBuckets: r.estimateOrBound != upperBound, pointsChargedPerValue: len(buckets),
-	}
-	for _, b := range buckets {
-		// Request no count for the +Inf bucket. It equals the total count, which is cheaper to
-		// read.
-		if b.edge.Infinite() <= 0 {
+	calc, offsets := r.countCalculator(), make([]int, len(buckets))
+	for i, b := range buckets {
+		if offsets[i] = len(calc.query.Counts); b.edge.Infinite() <= 0 {
 			calc.query.Counts = append(calc.query.Counts, window.AtMost(b.edge))
 		}
 	}
-	calc.reduceResult = func(result *window.Result) []float64 {
-		counts, rest := make([]float64, len(buckets)), result.Counts
-		for i, b := range buckets {
-			if counts[i] = float64(result.Count); b.edge.Infinite() <= 0 {
-				counts[i], rest = r.pickRangeCount(rest[0]), rest[1:]
+	calc.pointsChargedPerValue = len(buckets)
+	f := newScanReader(v, r, calc)
+	return func() (series []prom.Series, _ error) {
+		err := f.eachSeries(func(s *scannedSeries) error {
+			for k, i := range edges.selectBuckets(s.labels, buckets) {
+				column := 0 // the +Inf bucket has the total count
+				if buckets[i].edge.Infinite() <= 0 {
+					column = f.firstColumn() + offsets[i]
+				}
+				switch points, err := f.computePoints(s, column); {
+				case err != nil || len(points) == 0:
+					return err
+				case r.keepsLabel(LeLabel):
+					l := labels.NewBuilder(s.labels).Set(LeLabel, buckets[i].leValue).Labels()
+					series = append(series, prom.Series{Metric: l, Floats: points})
+				case k == 0:
+					series = append(series, prom.Series{Metric: s.labels, Floats: points})
+				default:
+					for n, p := range points {
+						series[len(series)-1].Floats[n].F += p.F
+					}
+				}
 			}
-		}
-		return counts
-	}
-	calc.addWeighted = addBucketCounts
-	zeros := make([]float64, len(buckets))
-	calc.computeValue = func(outer, inner []float64, w windowWithStoredSpans) []float64 {
-		if outer == nil {
-			outer = zeros
-		}
-		if inner == nil {
-			inner = zeros
-		}
-		counts := make([]float64, len(buckets))
-		for i := range counts {
-			counts[i] = r.prorateCountToWindow(outer[i], inner[i], w)
-		}
-		return counts
-	}
-	return calc
+			return nil
+		})
+		return series, err
+	}, nil
 }

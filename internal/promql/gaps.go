@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -14,16 +15,11 @@ import (
 // share of the values. For bounds, the values are added to the outer window and removed from the
 // inner one, like those of a partly covered bucket.
 
-// gapSummary holds the values of one label set in one gap.
-type gapSummary[R any] struct {
-	span  window.Span
-	value R
-	// The summary comes from the storage query for the steps in [firstStep, endStep).
-	firstStep, endStep int
+// gapValues holds the values of one label set in one gap.
+type gapValues struct {
+	span    window.Span
+	columns []float64
 }
-
-// summaryPair holds the summaries of an outer and an inner window.
-type summaryPair[R any] struct{ outer, inner R }
 
 // gapShare estimates the fraction of a gap's values that belong to the window w.
 func (r *sketchQuery) gapShare(gap, w window.Span, base window.Width) float64 {
@@ -43,18 +39,18 @@ func (r *sketchQuery) gapShare(gap, w window.Span, base window.Width) float64 {
 }
 
 // gapWeights returns the multiples of a gap's values to add to the outer and the inner window.
-func (f *windowFetcher[R, V]) gapWeights(r *sketchQuery, gap window.Span, w windowWithStoredSpans) (outer, inner float64) {
+func (f *scanReader[R]) gapWeights(gap window.Span, w *windowWithStoredSpans) (outer, inner float64) {
 	stored := func(s window.Span) float64 {
 		if s.From < gap.To && gap.To <= s.To {
 			return 1
 		}
 		return 0
 	}
-	switch {
-	case r.estimateOrBound == estimate && !f.calculator.needsFullyCoveredBuckets:
+	switch r := f.r; {
+	case r.estimateOrBound == evaluate.Estimate && !f.calculator.needsFullyCoveredBuckets:
 		weight := r.gapShare(gap, w.Outer, f.Tiers.Base()) - stored(w.Outer)
 		return weight, weight
-	case r.estimateOrBound == estimate:
+	case r.estimateOrBound == evaluate.Estimate:
 		share := r.gapShare(gap, w.requested, f.Tiers.Base())
 		return share - stored(w.Outer), share - stored(w.Inner)
 	case gap.Intersect(w.requested) == gap || !gap.Overlaps(w.requested):
@@ -65,18 +61,17 @@ func (f *windowFetcher[R, V]) gapWeights(r *sketchQuery, gap window.Span, w wind
 
 // apportionGaps corrects the samples of one label set for its gaps. It adds samples for the steps
 // within a gap.
-func (f *windowFetcher[R, V]) apportionGaps(r *sketchQuery, gaps []gapSummary[R], samples []stepSample[summaryPair[R]],
-	windows []windowWithStoredSpans,
-) ([]stepSample[summaryPair[R]], error) {
-	present, isCut, add := len(samples), false, f.calculator.addWeighted
-	indexByStep := make(map[int]int, present)
+func (f *scanReader[R]) apportionGaps(gaps []gapValues, column int, samples []stepSample[R]) ([]stepSample[R], error) {
+	windows, isCut, add := f.windows, false, f.calculator.addWeighted
+	indexByStep := make(map[int]int, len(samples))
 	for i, s := range samples {
 		indexByStep[s.stepIndex] = i
 	}
 	for _, g := range gaps {
+		value := f.calculator.summarise(g.columns[0], g.columns[column:])
 		first := sort.Search(len(windows), func(i int) bool { return windows[i].Outer.To > g.span.From })
-		for step := max(first, g.firstStep); step < g.endStep && windows[step].Outer.From < g.span.To; step++ {
-			outer, inner := f.gapWeights(r, g.span, windows[step])
+		for step := first; step < len(windows) && windows[step].Outer.From < g.span.To; step++ {
+			outer, inner := f.gapWeights(g.span, &windows[step])
 			changes := outer != 0 || inner != 0
 			if isCut = isCut || changes; !changes || add == nil {
 				continue
@@ -84,14 +79,14 @@ func (f *windowFetcher[R, V]) apportionGaps(r *sketchQuery, gaps []gapSummary[R]
 			i, ok := indexByStep[step]
 			if !ok {
 				i, indexByStep[step] = len(samples), len(samples)
-				samples = append(samples, stepSample[summaryPair[R]]{stepIndex: step})
+				samples = append(samples, stepSample[R]{stepIndex: step})
 			}
-			pair := &samples[i].value
+			pair := &samples[i]
 			if outer != 0 {
-				pair.outer = add(pair.outer, g.value, outer)
+				pair.outer = add(pair.outer, value, outer)
 			}
 			if inner != 0 {
-				pair.inner = add(pair.inner, g.value, inner)
+				pair.inner = add(pair.inner, value, inner)
 			}
 		}
 		if err := f.ctx.Err(); err != nil {
@@ -100,24 +95,15 @@ func (f *windowFetcher[R, V]) apportionGaps(r *sketchQuery, gaps []gapSummary[R]
 	}
 	if isCut {
 		f.addInfo("values of %s arrived after a gap: rates spread them over the gap, quantiles have them at its end, "+
-			"and %s allows for any time within it", r.name, boundLabel)
+			"and %s allows for any time within it", f.r.name, boundLabel)
 	}
-	slices.SortFunc(samples, func(a, b stepSample[summaryPair[R]]) int { return cmp.Compare(a.stepIndex, b.stepIndex) })
-	return samples, f.addToPointCount((len(samples) - present) * max(1, f.calculator.pointsChargedPerValue))
+	slices.SortFunc(samples, func(a, b stepSample[R]) int { return cmp.Compare(a.stepIndex, b.stepIndex) })
+	return samples, nil
 }
 
 // The functions below implement windowResultCalculator.addWeighted.
 
 func addCounts(a, b, weight float64) float64 { return max(0, a+weight*b) }
-
-func addBucketCounts(a, b []float64, weight float64) []float64 {
-	sum := make([]float64, len(b))
-	copy(sum, a)
-	for i := range sum {
-		sum[i] = addCounts(sum[i], b[i], weight)
-	}
-	return sum
-}
 
 func addFractionCounts(a, b fractionCounts, weight float64) fractionCounts {
 	total := addCounts(a.totalCount, b.totalCount, weight)
@@ -160,7 +146,7 @@ func (r *sketchQuery) addQuantileBounds(a, b quantileBounds, weight float64) qua
 
 // widerBound returns the lesser of two lower bounds, or the greater of two upper bounds.
 func (r *sketchQuery) widerBound(a, b float64) float64 {
-	return r.estimateOrBound.pick(min(a, b), 0, max(a, b))
+	return r.estimateOrBound.Pick(min(a, b), 0, max(a, b))
 }
 
 func addHistograms(a, b Histogram, weight float64) Histogram {

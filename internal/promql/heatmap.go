@@ -1,13 +1,16 @@
 package promql
 
 import (
+	"cmp"
 	"encoding/json"
 	"math"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // maxHeatMapRows limits the value ranges (rows) of a heat map.
@@ -53,9 +56,9 @@ func (v *evaluation) planHeatMap(root parser.Expr, at Instants) (*sketchQuery, e
 
 // evaluateHeatMap runs the sketch query that planHeatMap returned.
 func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
-	if r.estimateOrBound != estimate {
+	if r.estimateOrBound != evaluate.Estimate {
 		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
-		r.estimateOrBound = estimate
+		r.estimateOrBound = evaluate.Estimate
 	}
 	if err := v.setMaxWindowEnd(r); err != nil {
 		return nil, err
@@ -64,42 +67,47 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	groups, err := runSketchQuery(v, r, windowResultCalculator[Histogram, Histogram]{
-		query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}},
-		// Most bins are empty, so only a quarter of them count towards the limit maxPoints.
-		reduceResult: r.histogramOf, computeValue: r.applyRateToHistogram, pointsChargedPerValue: 1 + len(edges)/4,
+	f := newScanReader(v, r, windowResultCalculator[Histogram]{
+		scanNeeds: scanNeeds{
+			query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}}, extremes: true,
+			// Most bins are empty, so only a quarter of them count towards the limit maxPoints.
+			pointsChargedPerValue: 1 + len(edges)/4,
+		},
+		summarise:   func(count float64, columns []float64) Histogram { return histogramOf(count, columns, edges, closed) },
 		addWeighted: addHistograms,
 	})
-	if err != nil {
-		return nil, err
-	}
 	result := new(Result)
-	for _, g := range groups {
-		m := HeatMap{g.labels, make([]Histogram, len(g.samples))}
-		for i, s := range g.samples {
-			m.Histograms[i] = s.value
-			m.Histograms[i].T = r.instants.At(s.stepIndex)
+	err = f.eachSeries(func(s *scannedSeries) error {
+		samples, err := f.summariseSteps(s, f.firstColumn())
+		if err != nil || len(samples) == 0 {
+			return err
+		}
+		m := HeatMap{s.labels, make([]Histogram, len(samples))}
+		for i, p := range samples {
+			m.Histograms[i] = r.applyRateToHistogram(p.outer, &f.windows[p.stepIndex])
+			m.Histograms[i].T = r.instants.At(p.stepIndex)
 		}
 		result.HeatMaps = append(result.HeatMaps, m)
-	}
-	return result, v.ctx.Err()
+		return v.addToPointCount(len(samples) * f.pointsChargedPerValue)
+	})
+	return result, cmp.Or(err, v.ctx.Err())
 }
 
-func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
-	h := Histogram{Count: float64(result.Count), Sum: r.sumOrMeanStatsOf(result).sumOrMean, ClosedRight: result.Closed == window.ClosedRight}
-	least, greatest := extremesOf(result)
+// histogramOf converts the columns of a window: its sum, its bins and its extremes.
+func histogramOf(count float64, columns []float64, edges []sketch.Number, closed window.Closed) Histogram {
+	h := Histogram{Count: count, Sum: columns[0], ClosedRight: closed == window.ClosedRight}
+	bins, least, greatest := columns[1:len(columns)-2], columns[len(columns)-2], columns[len(columns)-1]
 	if !h.ClosedRight {
 		greatest = math.Nextafter(greatest, math.Inf(1))
 	}
 	// The query had no bin edges, because the metric was still empty when the edges were chosen.
 	// Put all values into one bin.
-	if result.Histogram == nil {
+	if len(edges) == 0 {
 		h.Bins = []Bin{{least, greatest, h.Count, 0}}
 		return h
 	}
-	edges := result.Histogram.Edges
-	for i, c := range result.Histogram.Counts {
-		if c.Value == 0 {
+	for i, c := range bins {
+		if c == 0 {
 			continue
 		}
 		from, to := least, greatest
@@ -109,7 +117,7 @@ func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
 		if i < len(edges) {
 			to = edges[i].Float64()
 		}
-		h.Bins = append(h.Bins, Bin{from, to, float64(c.Value), i})
+		h.Bins = append(h.Bins, Bin{from, to, c, i})
 	}
 	return h
 }
@@ -117,14 +125,14 @@ func (r *sketchQuery) histogramOf(result *window.Result) Histogram {
 // applyRateToHistogram scales the counts of h as the expression requires: by its rate function and
 // constant factors. If h covers more time than was requested, it also reduces the counts in
 // proportion.
-func (r *sketchQuery) applyRateToHistogram(h, _ Histogram, w windowWithStoredSpans) Histogram {
+func (r *sketchQuery) applyRateToHistogram(h Histogram, w *windowWithStoredSpans) Histogram {
 	if h.Count == 0 {
 		return h
 	}
 	scale := r.applyRateAndConstantFactors(float64(w.requested.Intersect(w.Outer).Seconds())/float64(w.Outer.Seconds()), w)
-	bins := make([]Bin, len(h.Bins)) // copy the bins, because several windows may share h
-	for i, b := range h.Bins {
-		bins[i] = Bin{b.From, b.To, b.Count * scale, b.row}
+	for i := range h.Bins {
+		h.Bins[i].Count *= scale
 	}
-	return Histogram{Count: h.Count * scale, Sum: h.Sum * scale, Bins: bins, ClosedRight: h.ClosedRight}
+	h.Count, h.Sum = h.Count*scale, h.Sum*scale
+	return h
 }

@@ -11,6 +11,7 @@
 package promql
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/display"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -41,6 +43,7 @@ const (
 // Source reads the stored metrics. storage.DB implements it, and documents the methods.
 type Source interface {
 	QueryWindows(context.Context, storage.WindowsQuery, func(storage.WindowsPart) error) error
+	QueryNumbers(context.Context, storage.WindowsQuery, evaluate.Numbers) (storage.WindowsPart, error)
 	LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error)
 	Names(context.Context, storage.Filter) (map[string][]string, error)
 	LabelNames(context.Context, storage.Filter) ([]string, error)
@@ -68,6 +71,8 @@ type Evaluator struct {
 	SenderNodeLabel string
 	// PreferNodeLabel makes results call the node "node" instead of "instance".
 	PreferNodeLabel bool
+	// NeedsStats makes Prometheus' engine apply all operators, so that Result.Stats is set.
+	NeedsStats bool
 }
 
 // Instants are the evaluation times of a query, in Unix milliseconds: From, and every Step up to
@@ -182,6 +187,7 @@ type evaluation struct {
 
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr
+	scans              []*scan
 	isHeatMap          bool // the only subexpression is the whole expression, and yields histograms
 	needsLocalData     bool
 	labelUsage         labelUsage
@@ -277,6 +283,12 @@ func (v *evaluation) evaluatePlan(root *parser.Expr, at Instants) (*Result, erro
 	if err != nil {
 		return nil, err
 	}
+	if !v.NeedsStats && at.Step > 0 {
+		precomputed.foldArithmetic(root)
+		if name, ok := precomputed.plainSeries(*root); ok {
+			return &Result{Value: prom.Matrix(precomputed[name])}, v.ctx.Err()
+		}
+	}
 	return v.runEngine(*root, precomputed, at)
 }
 
@@ -296,18 +308,31 @@ func (v *evaluation) precomputeSubexprs(root *parser.Expr) (precomputedSeries, e
 		return nil, err
 	}
 	all := make(precomputedSeries)
-	for _, p := range append(remote, local...) {
-		series, err := v.evaluateSubexpr(p, p.expr == root)
-		if err == nil {
-			err = v.chargeSeriesTimesSteps(len(series), p.instants)
-		}
-		if err != nil {
+	replace := func(p subexpr, series []prom.Series) error {
+		*p.expr = all.add(series, p)
+		return v.chargeSeriesTimesSteps(len(series), p.instants)
+	}
+	for _, p := range remote {
+		series, err := v.upstreamSeries(v.ctx, *p.expr, p.instants)
+		if err := cmp.Or(err, replace(p, series)); err != nil {
 			return nil, err
 		}
-		if p.sketchQuery == nil && slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
+		if slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
 			v.hasLabelNamedNode = true
 		}
-		*p.expr = all.add(series, p)
+	}
+	compute := make([]seriesFunc, len(local))
+	for i, p := range local {
+		var err error
+		if compute[i], err = v.planSubexpr(p, p.expr == root); err != nil {
+			return nil, err
+		}
+	}
+	for i, p := range local {
+		series, err := compute[i]()
+		if err := cmp.Or(err, replace(p, series)); err != nil {
+			return nil, err
+		}
 	}
 	return all, nil
 }

@@ -9,33 +9,14 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// estimateOrBound selects the estimate, or the lower or upper bound of its certified interval.
-type estimateOrBound int
-
-const (
-	estimate estimateOrBound = iota
-	lowerBound
-	upperBound
-)
-
-var boundsByName = map[string]estimateOrBound{"value": estimate, "lower": lowerBound, "upper": upperBound}
-
-// pick returns lower, value or upper, according to b.
-func (b estimateOrBound) pick(lower, value, upper float64) float64 {
-	switch b {
-	case lowerBound:
-		return lower
-	case upperBound:
-		return upper
-	}
-	return value
-}
+var boundsByName = map[string]evaluate.Bound{"value": evaluate.Estimate, "lower": evaluate.Lower, "upper": evaluate.Upper}
 
 // resolvedSelector is a PromQL selector, resolved against the stored metrics.
 type resolvedSelector struct {
@@ -53,7 +34,7 @@ type resolvedSelector struct {
 	labelConditions     []storage.LabelCondition
 	nodeConditions      []match.Condition
 	leFilter            bucketFilter
-	estimateOrBound     estimateOrBound
+	estimateOrBound     evaluate.Bound
 	matchesNothing      bool // a matcher excludes every series
 
 	upstreamRelation

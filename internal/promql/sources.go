@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -235,7 +236,7 @@ func (v *evaluation) usesFeatureOfDMT(r *sketchQuery) bool {
 	}
 	// Of the histogram functions, only histogram_quantile reads classic buckets in every Prometheus.
 	isClassicForm := r.resultKind == kindDistribution || r.resultKind == kindPresence || r.resultKind == kindQuantile && r.keepsLabel(LeLabel)
-	return r.estimateOrBound != estimate || r.classicSuffix == "_bucket" && !isClassicForm
+	return r.estimateOrBound != evaluate.Estimate || r.classicSuffix == "_bucket" && !isClassicForm
 }
 
 // fetchUpstreamEdges sets r.upstreamEdges, and reports whether the upstream has each le that r lists.

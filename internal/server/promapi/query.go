@@ -108,7 +108,7 @@ func (p *apiRequest) evalExpression(expression string, at promql.Instants, prome
 	}
 	evaluator := promql.Evaluator{
 		Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers,
-		SenderNodeLabel: p.senderNodeLabel, PreferNodeLabel: p.preferNodeLabel,
+		SenderNodeLabel: p.senderNodeLabel, PreferNodeLabel: p.preferNodeLabel, NeedsStats: p.form.Get("stats") != "",
 	}
 	if prometheus != nil {
 		evaluator.Coverage = p.coverage

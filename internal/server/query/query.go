@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -197,6 +198,17 @@ func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, send 
 	}
 	r.observeQuery(window.Stale, merged, time.Since(began))
 	return auth.CallerOf(ctx).Recheck()
+}
+
+// QueryNumbers is QueryWindows with plain numbers as results.
+func (r *Reader) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	began := time.Now()
+	a, err := r.raftNode.Store().QueryNumbers(ctx, q, n)
+	if err != nil {
+		return a, err
+	}
+	r.observeQuery(window.Stale, a.BucketsMerged, time.Since(began))
+	return a, auth.CallerOf(ctx).Recheck()
 }
 
 // SomeNodeIDs returns nodes that match f, in no order. It stops when it has found as many as the

@@ -1,0 +1,113 @@
+package evaluate
+
+import (
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Bound selects an estimate, or one end of its certified interval.
+type Bound uint8
+
+// These are the values of Bound.
+const (
+	Estimate Bound = iota
+	Lower
+	Upper
+)
+
+// Pick returns lower, value or upper, according to b.
+func (b Bound) Pick(lower, value, upper float64) float64 {
+	switch b {
+	case Lower:
+		return lower
+	case Upper:
+		return upper
+	}
+	return value
+}
+
+// of is Pick for a quantile. An open end is infinite.
+func (b Bound) of(e *sketch.Estimate) float64 {
+	if b == Lower && e.OpenBelow || b == Upper && e.OpenAbove {
+		return b.Pick(math.Inf(-1), 0, math.Inf(1))
+	}
+	return b.Pick(e.Lower.Float64(), e.Float64(), e.Upper.Float64())
+}
+
+// Numbers asks for results as plain numbers. Each window of a series then has these columns:
+//
+//	count | each quantile | each count | each statistic | each bin of Query.Edges | minimum, maximum
+type Numbers struct {
+	Bound    Bound
+	Extremes bool // adds a lower bound of the minimum and an upper bound of the maximum
+	// InnerWindows adds the whole buckets within each window that has to be widened.
+	InnerWindows bool
+
+	// OnSeries receives each series that has values, and may keep it. It must not block.
+	OnSeries func(Series) error
+	// OnResult, if not nil, receives the Resolutions of each result of a query for quantiles or counts.
+	OnResult func([]sketch.Resolution)
+}
+
+// Series holds the numbers of one group, or of one of its nodes.
+type Series struct {
+	Labels  []window.Label
+	Node    string
+	Spans   []window.Span // the distinct windows of the query; the same for all series
+	Windows []int32       // indexes of the Spans that have values
+	Values  []float64     // the columns of each of these windows
+}
+
+// Append appends the columns of a result to values.
+func (n *Numbers) Append(values []float64, r *window.Result) []float64 {
+	values = append(values, float64(r.Count))
+	for i := range r.Estimates {
+		values = append(values, n.Bound.of(&r.Estimates[i].Estimate))
+	}
+	for _, c := range r.Counts {
+		values = append(values, n.Bound.Pick(float64(c.Lower), float64(c.Value), float64(c.Upper)))
+	}
+	for _, s := range r.Stats {
+		values = append(values, n.Bound.Pick(s.Lower.Float64(), s.Value.Float64(), s.Upper.Float64()))
+	}
+	if r.Histogram != nil {
+		for _, c := range r.Histogram.Counts {
+			values = append(values, float64(c.Value))
+		}
+	}
+	switch {
+	case !n.Extremes:
+		return values
+	case r.Extremes != nil:
+		return append(values, Lower.of(&r.Extremes.Min), Upper.of(&r.Extremes.Max))
+	}
+	return append(values, r.Min.Float64(), r.Max.Float64())
+}
+
+// observe reports the resolutions of a result to Numbers.OnResult.
+func (e *Evaluator) observe(resolutions []sketch.Resolution) {
+	if e.numbers.OnResult != nil && len(e.query.Quantiles)+len(e.query.Counts) > 0 {
+		e.numbers.OnResult(resolutions)
+	}
+}
+
+// withoutExtremes keeps Query.Describe from computing the intervals of the minimum and maximum.
+type withoutExtremes struct{ *sketch.Accumulator }
+
+func (withoutExtremes) ExactExtremes() bool { return true }
+
+// describeForNumbers computes only those parts of a result that become numbers.
+func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator) {
+	if e.numbers.Extremes {
+		e.query.Describe(r, acc)
+	} else {
+		e.query.Describe(r, withoutExtremes{acc})
+	}
+	if stats := r.Stats; len(r.Estimates)+len(r.Counts) > 0 {
+		r.Stats = nil // the senders' sum is a good estimate, however wide its interval
+		r.Explain(acc, e.merger.precision)
+		r.Stats = stats
+	}
+}

@@ -1,0 +1,158 @@
+package evaluate
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// ErrNeedsSketches means that a row cannot be added to a Table.
+var ErrNeedsSketches = errors.New("the rows must be merged as sketches")
+
+// Table computes the Numbers of one group of series at a time. If only counts are asked for, or if all
+// rows have only explicit buckets, it adds up the rows of each subwindow as vectors. They may then
+// arrive in any order. Otherwise it takes the results of an Evaluation.
+type Table struct {
+	*Evaluator
+	windows    []window.Span
+	subwindows []window.Span // as in windowPass
+	slots      [][2]int      // the range of subwindows in each window
+
+	// If isAdditive is set, the query has only sums, and counts up to these edges.
+	isAdditive bool
+	edges      []float64
+
+	series    []Series
+	vectors   []sketch.Vectors // of each series
+	slot      int              // of the latest row
+	sizeBytes int              // of all vectors
+	buffer    Series
+	indexes   map[window.Span]int32 // of the windows; nil until needed
+}
+
+// NewTable returns the table for distinct windows of whole buckets, which may be in any order.
+func (e *Evaluator) NewTable(windows []window.Span) *Table {
+	t, q := &Table{Evaluator: e, windows: windows}, &e.query
+	t.subwindows, t.slots = divideWindows(windows)
+	t.isAdditive = len(q.Quantiles)+len(q.Edges) == 0 && !e.numbers.Extremes
+	for _, c := range q.Counts {
+		edge, err := sketch.Float(c.To.Float64())
+		t.edges, t.isAdditive = append(t.edges, edge.Float64()), t.isAdditive && err == nil && c == window.AtMost(edge.Real())
+	}
+	for _, s := range q.Stats {
+		t.isAdditive = t.isAdditive && s.Kind == window.Sum && e.numbers.Bound == Estimate
+	}
+	return t
+}
+
+// Spans returns the ascending, disjoint spans to scan. No row may straddle the end of one.
+func (t *Table) Spans() []window.Span { return t.subwindows }
+
+// Begin empties the table for the next group. Its arguments are those of Evaluator.Start.
+func (t *Table) Begin(labels []window.Label, nodes []string) error {
+	if t.series = t.series[:0]; !t.query.ByNode {
+		nodes = []string{window.AllNodes}
+	}
+	t.vectors, t.sizeBytes = append(t.vectors, make([]sketch.Vectors, max(0, len(nodes)-len(t.vectors)))...), 0
+	for i, node := range nodes {
+		t.series = append(t.series, Series{Labels: labels, Node: node, Spans: t.windows})
+		t.vectors[i].Reset(len(t.subwindows), t.merger.precision, t.merger.countsOnly)
+		t.sizeBytes += t.vectors[i].SizeBytes()
+	}
+	return t.merger.memory.Need(querymem.Sketches, 1, t.sizeBytes)
+}
+
+// Add receives a row, as Sink.Add does. After ErrNeedsSketches, the caller must begin the group again,
+// and use TakeResults.
+func (t *Table) Add(node int, r Row) error {
+	if !t.query.ByNode {
+		node = 0
+	}
+	if start := r.Bucket.Start; !t.subwindows[t.slot].Contains(start) {
+		if t.slot++; t.slot == len(t.subwindows) || !t.subwindows[t.slot].Contains(start) {
+			t.slot = findSpan(t.subwindows, start)
+		}
+	}
+	v := &t.vectors[node]
+	before := v.SizeBytes()
+	if !v.Add(t.slot, r.Sketch) {
+		return ErrNeedsSketches
+	}
+	if growth := v.SizeBytes() - before; growth > 0 {
+		t.sizeBytes += growth
+		return t.merger.memory.Need(querymem.Sketches, 1, t.sizeBytes)
+	}
+	return nil
+}
+
+// TakeResults moves the results of a finished Evaluation of the group into the table.
+func (t *Table) TakeResults() {
+	if t.indexes == nil {
+		t.indexes = make(map[window.Span]int32, len(t.windows))
+		for i, w := range t.windows {
+			t.indexes[w] = int32(i)
+		}
+	}
+	s := &t.series[0]
+	for i := range t.Results {
+		r := &t.Results[i]
+		if s.Node != r.Node {
+			s = &t.series[slices.IndexFunc(t.series, func(s Series) bool { return s.Node == r.Node })]
+		}
+		s.Windows, s.Values = append(s.Windows, t.indexes[r.Span]), t.numbers.Append(s.Values, r)
+		t.observe(r.Resolutions)
+	}
+	t.Results = t.Results[:0]
+}
+
+// Finish passes the series of the group to send.
+func (t *Table) Finish(send func(Series) error) error {
+	for i, s := range t.series {
+		v, b := &t.vectors[i], &t.buffer
+		b.Windows, b.Values = b.Windows[:0], b.Values[:0]
+		for k, slots := range t.slots {
+			if count := v.Select(slots[0], slots[1]); count > 0 {
+				b.Windows, b.Values = append(b.Windows, int32(k)), t.appendSelected(b.Values, v, count)
+			}
+			if k%abortCheckInterval == 0 {
+				if err := t.merger.source.Aborted(); err != nil {
+					return err
+				}
+			}
+		}
+		if s.Windows, s.Values = append(s.Windows, b.Windows...), append(s.Values, b.Values...); len(s.Windows) > 0 {
+			if err := send(s); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// appendSelected appends the columns of the values that v has selected.
+func (t *Table) appendSelected(values []float64, v *sketch.Vectors, count uint64) []float64 {
+	plain, ok := append(values, float64(count)), t.isAdditive
+	for i := 0; ok && i < len(t.edges); i++ {
+		count, ok = v.AtMost(t.edges[i])
+		plain = append(plain, float64(count))
+	}
+	for i := 0; ok && i < len(t.query.Stats); i++ {
+		var sum float64
+		sum, ok = v.Sum()
+		plain = append(plain, sum)
+	}
+	if ok {
+		t.observe(nil)
+		return plain
+	}
+	var r window.Result
+	acc := t.merger.workers[0].acc
+	v.MergeInto(acc)
+	t.describe(&r, acc)
+	acc.Reset(t.merger.precision)
+	t.observe(r.Resolutions)
+	return t.numbers.Append(values, &r)
+}

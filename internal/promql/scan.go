@@ -1,0 +1,187 @@
+package promql
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/match"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// scanNeeds describes the numbers that a sketch query needs for each window.
+type scanNeeds struct {
+	query    window.Query // its estimates and method
+	extremes bool
+	// needsFullyCoveredBuckets asks for the inner window too, which lacks the time buckets that the
+	// requested window covers only in part.
+	needsFullyCoveredBuckets bool
+	pointsChargedPerValue    int // weight of one window in the limit maxPoints; 0 means 1
+}
+
+// scan is one storage query. The sketch queries of an expression share it if they have the same series,
+// windows and result labels, as the two sides of x_sum / x_count do.
+type scan struct {
+	*evaluation
+	scanNeeds                 // of all readers together
+	key          string       // equal for queries that may share a scan
+	first        *sketchQuery // any reader, for the selector
+	labelPlan    resultLabelPlan
+	requested    []window.Span
+	numReaders   int  // that have not finished
+	needsLiveSet bool // a reader has results for series without values
+
+	// The other fields are set by fetch.
+	windows      []windowWithStoredSpans
+	spanIndexes  []summaryPair[int32] // of each window, plus 1; 0 stands for an empty window
+	series       []*scannedSeries     // sorted by labels
+	completeness *window.Completeness
+}
+
+// scannedSeries holds the numbers of one label set.
+type scannedSeries struct {
+	labels  labels.Labels
+	numbers evaluate.Series
+	gaps    []gapValues
+	live    spanset.Set
+}
+
+// scanKey identifies the rows that r reads, apart from their time, and the labels of its results.
+func (r *sketchQuery) scanKey(plan resultLabelPlan) string {
+	conditions := lists.Map(r.storageFilter(window.Span{}).Labels, func(l storage.LabelCondition) string {
+		c := l.(match.Condition)
+		return fmt.Sprintf("%q %q %q %t", c.Name, c.Values, c.Pattern, c.Negated)
+	})
+	slices.Sort(conditions)
+	return fmt.Sprint(r.name, conditions, plan, r.estimateOrBound, r.quantileMethod(), r.resultKind == kindPresence, r.rangeDuration == 0)
+}
+
+// joinScan adds the needs of r to a scan. Once all queries have joined, firstColumn returns the position
+// of r's estimates, which must be of one kind if the scan is shared.
+func (v *evaluation) joinScan(r *sketchQuery, needs scanNeeds) (s *scan, firstColumn func() int) {
+	plan, requested, own := v.planResultLabels(r), v.queryWindows(r), &needs.query
+	key := r.scanKey(plan)
+	at := slices.IndexFunc(v.scans, func(s *scan) bool {
+		return s.key == key && slices.Equal(s.requested, requested) &&
+			len(s.query.Counts)+len(own.Counts) <= window.MaxCounts && len(s.query.Stats)+len(own.Stats) <= window.MaxStats
+	})
+	if at < 0 {
+		s = &scan{evaluation: v, key: key, first: r, labelPlan: plan, requested: requested}
+		s.query = window.Query{GroupBy: plan.groupBy, ByNode: len(plan.nodeLabelNames) > 0, Edges: own.Edges, Closed: own.Closed}
+		at, v.scans = len(v.scans), append(v.scans, s)
+	}
+	s = v.scans[at]
+	q, before := &s.query, s.query
+	q.Quantiles, q.Method = append(q.Quantiles, own.Quantiles...), cmp.Or(q.Method, own.Method)
+	q.Counts, q.Stats = append(q.Counts, own.Counts...), append(q.Stats, own.Stats...)
+	s.extremes, s.needsLiveSet = s.extremes || needs.extremes, s.needsLiveSet || !r.dropsEmptyGroups
+	s.needsFullyCoveredBuckets = s.needsFullyCoveredBuckets || needs.needsFullyCoveredBuckets
+	s.pointsChargedPerValue += max(1, needs.pointsChargedPerValue)
+	s.numReaders++
+	return s, func() int {
+		switch {
+		case len(own.Quantiles) > 0:
+			return 1 + len(before.Quantiles)
+		case len(own.Counts) > 0:
+			return 1 + len(q.Quantiles) + len(before.Counts)
+		case len(own.Stats) > 0:
+			return 1 + len(q.Quantiles) + len(q.Counts) + len(before.Stats)
+		}
+		return 0
+	}
+}
+
+// fetch runs the storage query, unless another reader has done so.
+func (s *scan) fetch() error {
+	if s.windows != nil {
+		return nil
+	}
+	// The readers count the points that they compute. Counting here only stops a large query early.
+	defer func(before int) { s.numPoints = before }(s.numPoints)
+	byLabels := make(map[string]*scannedSeries)
+	seriesOf := func(group []window.Label, node string) *scannedSeries {
+		l := s.labelPlan.labelsOf(group, node)
+		key := string(l.Bytes(nil))
+		if byLabels[key] == nil {
+			byLabels[key] = &scannedSeries{labels: l}
+		}
+		return byLabels[key]
+	}
+	var last evaluate.Series
+	r := s.first
+	n := evaluate.Numbers{Bound: r.estimateOrBound, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
+	n.OnResult, n.OnSeries = s.wideIntervals.Add, func(numbers evaluate.Series) error {
+		series := seriesOf(numbers.Labels, numbers.Node)
+		if series.numbers.Windows != nil {
+			return errNodesCollide
+		}
+		series.numbers, last = numbers, numbers
+		points := len(numbers.Windows) * len(s.requested) / max(len(s.requested), len(numbers.Spans)) // without inner windows
+		return cmp.Or(s.addToPointCount(points*s.pointsChargedPerValue), s.memory.Need(querymem.Points, len(byLabels), seriesBytes))
+	}
+	q := r.storageQuery(s.query)
+	if q.Windows, q.GroupKey = s.requested, s.labelPlan.groupKeyFunc(); r.resultKind != kindPresence {
+		q.OnGap = func(result *window.Result) error {
+			series := seriesOf(result.Labels, result.Node)
+			series.gaps = append(series.gaps, gapValues{result.Span, n.Append(nil, result)})
+			return s.addToPointCount(s.pointsChargedPerValue)
+		}
+	}
+	a, err := s.Source.QueryNumbers(s.ctx, q, n)
+	if err := ignoreUnknownMetric(err); err != nil {
+		return err
+	}
+	if s.completeness = a.Completeness; len(a.Units) > 0 {
+		s.Warn("%s mixes the units %s: select one with unit=%q, or group by unit", r.name, strings.Join(a.Units, ", "), a.Units[0])
+	}
+	s.setWindows(a.Windows, last.Spans)
+	isFull := len(q.Query.GroupBy) == 0 && !q.Query.ByNode && len(last.Windows) == len(last.Spans) &&
+		!slices.ContainsFunc(s.spanIndexes, func(i summaryPair[int32]) bool { return i.outer == 0 })
+	if s.needsLiveSet && !isFull {
+		live, err := s.fetchLiveGroups()
+		if err != nil {
+			return err
+		}
+		for _, l := range live {
+			series := seriesOf(l.Labels, l.Node)
+			series.live = spanset.AddAll(series.live, l.Spans)
+		}
+	}
+	s.series = slices.SortedFunc(maps.Values(byLabels), func(a, b *scannedSeries) int { return labels.Compare(a.labels, b.labels) })
+	return nil
+}
+
+// setWindows maps the requested windows to the spans of the results. Both arguments may be empty.
+func (s *scan) setWindows(stored []storage.StoredWindow, spans []window.Span) {
+	indexes := make(map[window.Span]int32, len(spans))
+	for i, span := range spans {
+		indexes[span] = int32(i + 1)
+	}
+	s.windows, s.spanIndexes = make([]windowWithStoredSpans, len(s.requested)), make([]summaryPair[int32], len(s.requested))
+	for i, w := range s.requested {
+		s.windows[i].requested = w
+	}
+	for i, w := range stored {
+		s.windows[i].StoredWindow, s.spanIndexes[i] = w, summaryPair[int32]{indexes[w.Outer], indexes[w.Inner]}
+	}
+}
+
+// fetchLiveGroups returns the times at which each label set was live, with or without values.
+func (s *scan) fetchLiveGroups() ([]storage.LiveGroup, error) {
+	span := window.Span{From: s.requested[0].From, To: s.requested[len(s.requested)-1].To}
+	filter := s.first.storageFilter(span)
+	if since := s.Now.Unix() - livenessGapSeconds; s.first.rangeDuration == 0 && span.To > since {
+		filter.PendingSince, filter.Span.From = since, min(span.From, since)
+	}
+	live, err := s.Source.LiveGroups(s.ctx, filter, s.query.GroupBy, s.query.ByNode)
+	return live, cmp.Or(err, s.memory.Need(querymem.Points, len(live), seriesBytes))
+}

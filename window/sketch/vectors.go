@@ -1,0 +1,292 @@
+package sketch
+
+import (
+	"math"
+	"math/bits"
+	"slices"
+)
+
+// maxVectorColumns limits the distinct buckets of a Vectors. With more, most counters would be zero,
+// and merging sketches is cheaper. It is below MaxRanges, so a merge would not round any edge.
+const maxVectorColumns = 256
+
+// Vectors merges sketches that have only explicit buckets, by adding their counts. Each sketch goes
+// into a numbered slot, in any order. The slots then become running totals, so the merge of any run
+// of slots takes one subtraction per bucket.
+//
+// Call Reset, then Add for all sketches, then Select and the other methods for each run. Their
+// results equal those of the merged sketch. Vectors is not safe for concurrent use.
+type Vectors struct {
+	precisionShift uint8
+	countsOnly     bool
+	first, end     int // slots outside [first, end) are empty
+	isCumulative   bool
+
+	// Slot i is at index i+1 of the counts and sums. All elements of unused slots are zero.
+	counts  []uint64
+	sums    []shortSum
+	columns []vectorColumn // sorted by bucket
+	spare   [][]uint64
+
+	// Extremes cannot be subtracted. Slot i is at index len(counts)+i of a tree in which element k
+	// merges 2k and 2k+1.
+	extremes    []slotExtremes
+	hasExtremes bool // a sender has reported an extreme
+
+	selected rangeSet
+	sum      shortSum // of the selected slots
+}
+
+// vectorColumn holds the counts of one bucket.
+type vectorColumn struct {
+	valueRange
+	counts []uint64
+}
+
+type slotExtremes struct {
+	min, max  rangeExtreme
+	hasValues bool
+}
+
+func (e *slotExtremes) add(o slotExtremes) {
+	if !e.hasValues {
+		*e = o
+	} else if o.hasValues {
+		e.min, e.max = e.min.moreExtreme(o.min, -1), e.max.moreExtreme(o.max, +1)
+	}
+}
+
+// Reset empties v, and gives it a number of slots. With countsOnly, it accepts every kind of sketch,
+// and Select is the only method that reads it.
+func (v *Vectors) Reset(slots, precision int, countsOnly bool) {
+	if len(v.counts) != slots+1 || v.countsOnly != countsOnly {
+		if *v = (Vectors{counts: make([]uint64, slots+1), countsOnly: countsOnly}); !countsOnly {
+			v.sums, v.extremes = make([]shortSum, slots+1), make([]slotExtremes, 2*(slots+1))
+		}
+	}
+	from, to := min(v.first, v.end), v.end+1
+	if clear(v.counts[from:to]); !countsOnly {
+		clear(v.sums[from:to])
+		clear(v.extremes[len(v.counts):][from:to])
+	}
+	for _, c := range v.columns {
+		clear(c.counts[from:to])
+		v.spare = append(v.spare, c.counts)
+	}
+	v.precisionShift, v.columns = uint8(maxScale-precision), v.columns[:0]
+	v.first, v.end, v.isCumulative, v.hasExtremes = slots, 0, false, false
+}
+
+// SizeBytes returns the memory that v holds.
+func (v *Vectors) SizeBytes() int {
+	return 8*len(v.counts)*(1+len(v.columns)+len(v.spare)) + 32*len(v.sums) + 40*len(v.extremes)
+}
+
+// Add merges a compact sketch into a slot. It returns false if v cannot hold the sketch, or if
+// Accumulator.MergeCompact would reject it. v must then be reset.
+func (v *Vectors) Add(slot int, compact []byte) bool {
+	v.first, v.end = min(v.first, slot), max(v.end, slot+1)
+	if v.countsOnly {
+		count, err := CompactCount(compact)
+		v.counts[slot+1] += count
+		return err == nil
+	}
+	if len(compact) < 2 || compact[0] != tagGeneral|layeredVersion || compact[1] != flagRanges|v.precisionShift {
+		return false
+	}
+	in, r := byteReader{unread: compact[2:]}, &v.selected
+	sum, ok := readShortSum(&in)
+	if !ok || in.readByte() != 0 || r.decode(in.unread) != nil || r.edgeRoundingBits > 0 {
+		return false
+	}
+	v.counts[slot+1] += r.count
+	v.sums[slot+1].add(&sum)
+	v.extremes[len(v.counts)+slot].add(slotExtremes{r.min, r.max, true})
+	v.hasExtremes = v.hasExtremes || in.unread[0] != 0
+	at := 0
+	for _, x := range r.ranges {
+		for at < len(v.columns) && v.columns[at].sortsBefore(x) {
+			at++
+		}
+		if (at == len(v.columns) || x.sortsBefore(v.columns[at].valueRange)) && !v.insertColumn(at, x) {
+			return false
+		}
+		v.columns[at].counts[slot+1] += x.count
+		at++
+	}
+	return true
+}
+
+func (v *Vectors) insertColumn(at int, bucket valueRange) bool {
+	if len(v.columns) == maxVectorColumns {
+		return false
+	}
+	if len(v.spare) == 0 {
+		v.spare = append(v.spare, make([]uint64, len(v.counts)))
+	}
+	last := len(v.spare) - 1
+	v.columns, v.spare = slices.Insert(v.columns, at, vectorColumn{bucket, v.spare[last]}), v.spare[:last]
+	return true
+}
+
+// accumulate turns the used slots into running totals.
+func (v *Vectors) accumulate() {
+	v.isCumulative = true
+	addUp := func(counts []uint64) {
+		for i := v.first; i < v.end; i++ {
+			counts[i+1] += counts[i]
+		}
+	}
+	addUp(v.counts)
+	for _, c := range v.columns {
+		addUp(c.counts)
+	}
+	for i := v.first; i < v.end && !v.countsOnly; i++ {
+		v.sums[i+1].add(&v.sums[i])
+	}
+	// Select reads only elements whose slots all lie in [first, end).
+	for from, to := len(v.counts)+v.first, len(v.counts)+v.end; v.hasExtremes && from < to; {
+		from, to = (from+1)/2, to/2
+		for k := from; k < to; k++ {
+			v.extremes[k] = v.extremes[2*k]
+			v.extremes[k].add(v.extremes[2*k+1])
+		}
+	}
+}
+
+// Select merges the slots in [from, to), and returns their number of values. Unless that is 0, the
+// methods below then describe these values.
+func (v *Vectors) Select(from, to int) uint64 {
+	if from, to = max(from, v.first), min(to, v.end); from >= to {
+		return 0
+	}
+	if !v.isCumulative {
+		v.accumulate()
+	}
+	count, r := v.counts[to]-v.counts[from], &v.selected
+	if count == 0 || v.countsOnly {
+		return count
+	}
+	r.ranges, r.count, v.sum = r.ranges[:0], count, v.sums[to].minus(&v.sums[from])
+	for i := range v.columns {
+		if c := &v.columns[i]; c.counts[to] > c.counts[from] {
+			r.ranges = append(r.ranges, valueRange{c.low, c.high, c.counts[to] - c.counts[from]})
+		}
+	}
+	var e slotExtremes
+	e.min.value, e.max.value = r.outermostEdges()
+	for from, to = len(v.counts)+from, len(v.counts)+to; v.hasExtremes && from < to; from, to = (from+1)/2, to/2 {
+		if from%2 == 1 {
+			e.add(v.extremes[from])
+		}
+		if to%2 == 1 {
+			e.add(v.extremes[to-1])
+		}
+	}
+	r.min, r.max = e.min, e.max
+	return count
+}
+
+// MergeInto adds the selected values to an accumulator.
+func (v *Vectors) MergeInto(a *Accumulator) {
+	var sum exactSum
+	copy(sum[shortSumFirstLimb:], v.sum[:])
+	a.mutableLayers().addRangesAndSum(&v.selected, &sum)
+}
+
+// AtMost returns the exact number of selected values up to an edge, or false if the edge cuts a bucket.
+func (v *Vectors) AtMost(edge float64) (count uint64, ok bool) {
+	for _, x := range v.selected.ranges {
+		if x.low >= edge {
+			break
+		}
+		if count += x.count; x.high > edge {
+			return 0, false
+		}
+	}
+	return count, true
+}
+
+// Sum returns the estimate of Profile.Sum for the selected values. It returns false if that needs
+// exact bounds, because the senders' sum lies at the limit of what their buckets allow.
+func (v *Vectors) Sum() (sum float64, ok bool) {
+	// An exact minimum replaces the least upper end, and an exact maximum the greatest lower end.
+	var lower, upper, size float64
+	r, leastHigh, greatestLow := &v.selected, math.Inf(1), math.Inf(-1)
+	for _, x := range r.ranges {
+		low, high, _ := r.clip(x)
+		n := float64(x.count)
+		lower, upper = lower+n*low, upper+n*high
+		if low < 0 && isFinite(low) {
+			size -= n * low
+		}
+		if high < 0 {
+			size -= n * high
+		}
+		if greatestLow = low; high < leastHigh {
+			leastHigh = high
+		}
+	}
+	if r.min.isExact {
+		upper, size = upper+r.min.value-leastHigh, size+math.Abs(leastHigh)
+	}
+	if r.max.isExact {
+		lower += r.max.value - greatestLow
+	}
+	sum = v.sum.roundDown()
+	margin := (sum + size) * 0x1p-32 // far above the rounding errors of the bounds
+	return sum, lower < sum-margin && sum+margin < upper && sum < maxSafeInt
+}
+
+// shortSum holds the limbs of a non-negative exactSum from 2^-114 to 2^142.
+type shortSum [4]uint64
+
+const shortSumFirstLimb = 15
+
+// readShortSum decodes an exactSum. It returns false unless the sum fits the first three limbs. The
+// last one is for carries.
+func readShortSum(r *byteReader) (s shortSum, ok bool) {
+	n := r.readUvarint()
+	if n == 0 {
+		return s, true
+	}
+	first, digits := r.readVarint()+sumUnitsByteIndex-8*shortSumFirstLimb, r.readBytes(n)
+	if len(digits) == 0 || first < 0 || first > int64(8*(len(s)-1)-len(digits)) || digits[n-1] >= 0x80 {
+		return s, false
+	}
+	for i, d := range digits {
+		at := uint(first) + uint(i)
+		s[at/8] |= uint64(d) << (at % 8 * 8)
+	}
+	return s, true
+}
+
+func (s *shortSum) add(o *shortSum) {
+	carry := uint64(0)
+	for i := range s {
+		s[i], carry = bits.Add64(s[i], o[i], carry)
+	}
+}
+
+func (s *shortSum) minus(o *shortSum) (d shortSum) {
+	borrow := uint64(0)
+	for i := range s {
+		d[i], borrow = bits.Sub64(s[i], o[i], borrow)
+	}
+	return d
+}
+
+// roundDown returns the greatest float64 that is at most s.
+func (s *shortSum) roundDown() float64 {
+	top := len(s) - 1
+	for top > 0 && s[top] == 0 {
+		top--
+	}
+	zeros := bits.LeadingZeros64(s[top])
+	leading := s[top] << zeros
+	if top > 0 {
+		leading |= s[top-1] >> (64 - zeros)
+	}
+	const dropped = 64 - 53
+	return math.Ldexp(float64(leading>>dropped), 64*(shortSumFirstLimb+top)+unitExponent-zeros+dropped)
+}
