@@ -193,8 +193,12 @@ const (
 	pointsPerMarkToFlush = 4
 
 	// maxDeferredFlushes is how many periodic flushes in a row may be skipped. With the default
-	// interval, flushes are then at most a minute apart.
-	maxDeferredFlushes = 11
+	// interval, flushes are then at most three minutes apart.
+	maxDeferredFlushes = 35
+
+	// maxIdleDeferredFlushes is how many may be skipped after the last point. With a smaller value,
+	// a flush would follow each scrape of a lone target.
+	maxIdleDeferredFlushes = 11
 )
 
 // shouldDeferFlush reports whether the periodic flush should wait for the next tick.
@@ -205,8 +209,11 @@ func (db *DB) shouldDeferFlush() bool {
 	// Checkpoint updates alone would undercount the points, because one update can cover many
 	// points of a stream.
 	points := max(h.changedMarks.UpdateCount(), int(h.deltaCount))
+	if points > h.deferredPointCount {
+		h.deferredPointCount, h.idleFlushAt = points, h.skippedFlushCount+maxIdleDeferredFlushes
+	}
 	if h.changedMarks.Len() < minMarksToDefer || points >= pointsPerMarkToFlush*h.changedMarks.Len() ||
-		h.skippedFlushCount >= maxDeferredFlushes || len(db.flushedState.pendingRemovals) > 0 {
+		h.skippedFlushCount >= min(maxDeferredFlushes, h.idleFlushAt) || len(db.flushedState.pendingRemovals) > 0 {
 		return false
 	}
 	h.skippedFlushCount++

@@ -84,6 +84,7 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 		{minMarksToDefer - 1, 15 * time.Second, 5 * time.Second},
 		{minMarksToDefer, time.Second, 5 * time.Second},
 		{minMarksToDefer, 7 * time.Second, 25 * time.Second},
+		{minMarksToDefer, 31 * time.Second, 95 * time.Second},
 		{minMarksToDefer, time.Hour, time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -71,10 +71,13 @@ type head struct {
 
 	changedMarks      marks.Changes
 	skippedFlushCount int // number of periodic flushes that were skipped
-	liveness          livenessLog
-	gaps              []rows.Gap // in log order; append-only
-	producerChanges   []dedup.Change
-	needsFlush        bool // true if the head has changes other than marks and an advanced log clock
+	// deferredPointCount is the number of points at the last skipped flush. Without further points,
+	// the flush runs when skippedFlushCount reaches idleFlushAt.
+	deferredPointCount, idleFlushAt int
+	liveness                        livenessLog
+	gaps                            []rows.Gap // in log order; append-only
+	producerChanges                 []dedup.Change
+	needsFlush                      bool // true if the head has changes other than marks and an advanced log clock
 
 	// stateAtFreeze, cluster and raftConfig are copies taken when the head was frozen.
 	stateAtFreeze state
