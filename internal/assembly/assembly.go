@@ -8,7 +8,6 @@
 package assembly
 
 import (
-	"container/list"
 	"slices"
 	"sync"
 	"time"
@@ -45,6 +44,11 @@ type Series struct {
 	Node    string
 	Stream  stream.Identity // Stream.Sender must not be nil
 	Replica uint64
+
+	// Labels is an optional key for Assembler.Lookup. It must determine all the fields above.
+	Labels string
+
+	histogram *histogram // set in a result of Assembler.Lookup
 }
 
 // Part identifies the kind of series within a classic histogram that a sample belongs to.
@@ -124,13 +128,24 @@ type Batch struct {
 	HasBacklog bool
 
 	histograms []*histogram
+	numPoints  int
 	// hasSampleTimes records which sets of histograms are already in the map LastSampleAt, so that
 	// each set is added only once.
 	hasSampleTimes map[*sameNameHistograms]bool
 }
 
 // IsFull reports whether further scrapes may be ready that did not fit into b.
-func (b *Batch) IsFull() bool { return len(b.Points) >= maxBatchPoints }
+func (b *Batch) IsFull() bool { return b.numPoints >= maxBatchPoints }
+
+// buildPoints converts the collected scrapes. Points are large, so their slice is allocated once.
+func (b *Batch) buildPoints() {
+	b.Points = slices.Grow(b.Points, b.numPoints)
+	for _, h := range b.histograms {
+		for _, sc := range h.readyScrapes {
+			b.Points = append(b.Points, h.toPoint(sc))
+		}
+	}
+}
 
 // Assembler holds classic histograms while their samples arrive. The zero value is ready
 // for use. It is safe for concurrent use.
@@ -138,19 +153,33 @@ type Assembler struct {
 	// MaxBytes bounds the estimated memory of the histograms. Zero means DefaultMaxBytes.
 	MaxBytes int
 
+	index labelIndex
+
 	mu                     sync.Mutex // guards the fields below, and all state reachable from them
 	histogramsByID         map[seriesID]*histogram
 	sameNameHistogramsByID map[targetAndMetricName]*sameNameHistograms
-	idleHistograms         list.List // histograms without pending or ready scrapes, least recently used first
-	busyHistograms         list.List // histograms with pending or ready scrapes
+	idleHistograms         histogramList // histograms without pending or ready scrapes, least recently used first
+	busyHistograms         histogramList // histograms with pending or ready scrapes
 	sizeBytes              int
 	busyBytes              int // the share of busyHistograms in sizeBytes
 	newestScrapeAtByTarget map[targetID]int64
 	orphanSums             orphanSumCache
-	gaugeDeclaredAtByName  map[string]time.Time
+	gaugeDeclaredAtByName  map[string]instant
 	numDrains              int  // calls to BeginDrain without EndDrain
 	isSealed               bool // see Seal
 	numAddCalls            uint64
+	epoch                  time.Time // origin of all instants
+}
+
+// instant is a positive time since Assembler.epoch. Unlike a time.Time, it is small and has no
+// pointer for the garbage collector to follow.
+type instant = time.Duration
+
+func (a *Assembler) toInstant(t time.Time) instant {
+	if a.epoch.IsZero() {
+		a.epoch = t.Add(-time.Hour) // concurrent callers may pass earlier times
+	}
+	return t.Sub(a.epoch)
 }
 
 type seriesID struct {
@@ -175,8 +204,8 @@ func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 			continue
 		}
 		last = s.Series
-		if id := last.id(); a.histogramsByID[id] == nil && !listed[id.streamKey] {
-			keys, listed[id.streamKey] = append(keys, id.streamKey), true
+		if key := last.Stream.Key; a.findHistogram(last) == nil && !listed[key] {
+			keys, listed[key] = append(keys, key), true
 		}
 	}
 	return keys
@@ -185,9 +214,10 @@ func (a *Assembler) UnknownStreams(in Input) []stream.Key {
 // Add records the samples of a request. It returns the scrapes of those samples' histograms that
 // are now ready to be committed. The argument stored maps each stream listed by UnknownStreams to
 // the bucket edges in its checkpoint.
-func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.Time) *Batch {
+func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, t time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	now := a.toInstant(t)
 	a.declareGauges(in.GaugeNames, now)
 	b, numLagging := new(Batch), a.countLaggingSamples(in.Samples)
 	var touched []*histogram
@@ -208,13 +238,14 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 	for _, h := range touched {
 		a.collectReadyScrapes(h, b, nil, now)
 	}
+	b.buildPoints()
 	return a.evictAndReportSize(b)
 }
 
 // addSample records a sample and returns its histogram. A bucket sample creates the histogram if
 // necessary. The result is nil if the sample is not admitted, or belongs to no known histogram.
-func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]stream.Layout, b *Batch, now time.Time) *histogram {
-	h := a.histogramsByID[s.Series.id()]
+func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]stream.Layout, b *Batch, now instant) *histogram {
+	h := a.findHistogram(s.Series)
 	if h == nil && s.Part != Bucket {
 		a.orphanSums.add(s)
 		return nil
@@ -233,6 +264,9 @@ func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]s
 	}
 	a.moveToList(&a.busyHistograms, h)
 	h.lastUsedAt = now
+	if s.Series != &h.Series && s.Series.Labels != h.indexedLabels {
+		a.index.set(h, s.Series.Labels)
+	}
 	if !h.addSample(s, b, now) {
 		b.Events[Overflow]++
 	} else if startsScrape {
@@ -257,15 +291,15 @@ func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layo
 	if ok {
 		h.initExpectedEdges(layout)
 	}
-	a.histogramsByID[h.id()] = h
+	h.Labels, h.histogram, a.histogramsByID[h.id()] = "", h, h
 	a.addToSameNameSet(h, ok && layout.Replica == h.Replica)
 	return h
 }
 
-func (a *Assembler) declareGauges(names []string, now time.Time) {
+func (a *Assembler) declareGauges(names []string, now instant) {
 	for _, name := range names {
 		if a.gaugeDeclaredAtByName == nil {
-			a.gaugeDeclaredAtByName = make(map[string]time.Time)
+			a.gaugeDeclaredAtByName = make(map[string]instant)
 		}
 		if _, known := a.gaugeDeclaredAtByName[name]; known || len(a.gaugeDeclaredAtByName) < maxGaugeNames {
 			a.gaugeDeclaredAtByName[name] = now
@@ -276,31 +310,32 @@ func (a *Assembler) declareGauges(names []string, now time.Time) {
 // Due returns the scrapes that have waited long enough, and the scrapes whose commit has failed. It
 // also removes idle histograms. Call it about once a second. If the batch is full and its commit
 // succeeds, call it again immediately.
-func (a *Assembler) Due(now time.Time) *Batch {
+func (a *Assembler) Due(t time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	now := a.toInstant(t)
 	b, stalls := new(Batch), a.findStalledTargets()
-	for e := a.busyHistograms.Front(); e != nil && !b.IsFull(); {
-		h := histogramOf(e)
-		e = e.Next() // advance first, because collectReadyScrapes may move h to the idle list
+	for h := a.busyHistograms.first; h != nil && !b.IsFull(); {
+		next := h.next // collectReadyScrapes may move h to the idle list
 		a.collectReadyScrapes(h, b, stalls, now)
+		h = next
 	}
-	for a.idleHistograms.Len() > 0 && now.Sub(histogramOf(a.idleHistograms.Front()).lastUsedAt) >= idleTimeout {
-		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
+	for a.idleHistograms.first != nil && now-a.idleHistograms.first.lastUsedAt >= idleTimeout {
+		a.removeHistogram(a.idleHistograms.first)
 	}
 	for name, declared := range a.gaugeDeclaredAtByName {
-		if now.Sub(declared) >= idleTimeout {
+		if now-declared >= idleTimeout {
 			delete(a.gaugeDeclaredAtByName, name)
 		}
 	}
+	b.buildPoints()
 	return a.evictAndReportSize(b)
 }
 
 // collectReadyScrapes adds the scrapes of h that need no more samples to the batch b. A histogram
 // is in at most one batch at a time, so that its points are committed in order.
-func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now time.Time) {
-	_, declared := a.gaugeDeclaredAtByName[h.Metric.Name()]
-	isGauge := h.isGauge || declared
+func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now instant) {
+	isGauge := h.isGauge || len(a.gaugeDeclaredAtByName) > 0 && a.gaugeDeclaredAtByName[h.Metric.Name()] != 0
 	for len(h.pendingScrapes) > 0 {
 		event, ok := h.classifyOldestScrape(stalls, now, a.isSealed || len(h.pendingScrapes) > maxPendingScrapes)
 		if !ok {
@@ -315,10 +350,7 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 		h.queueProvisionalBaseline()
 	}
 	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && (a.isSealed || !h.mustWaitForOlderHistogram(now)) {
-		appeared := h.earliestCreationTime()
-		for _, sc := range h.readyScrapes {
-			b.Points = intake.Append(b.Points, h.toPoint(sc, appeared))
-		}
+		b.numPoints += len(h.readyScrapes)
 		if !h.hasCheckpoint {
 			b.addLastSampleTimes(h.sameNameHistograms)
 		}
@@ -333,7 +365,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
-		if a.histogramsByID[h.id()] != h {
+		if h.list == nil {
 			continue // a call to Assembler.Reset has discarded this histogram during the commit
 		}
 		if !retry {
@@ -354,12 +386,13 @@ func (a *Assembler) BeginDrain() {
 }
 
 // AwaitsSamples reports whether a scrape lacks expected samples that are likely to arrive soon.
-func (a *Assembler) AwaitsSamples(now time.Time) bool {
+func (a *Assembler) AwaitsSamples(t time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for e := a.busyHistograms.Front(); e != nil && !a.isSealed; e = e.Next() {
-		if h := histogramOf(e); len(h.pendingScrapes) > 0 {
-			if sc := h.pendingScrapes[len(h.pendingScrapes)-1]; !h.isComplete(sc) && now.Sub(sc.firstArrivalAt) < quietPeriod {
+	now := a.toInstant(t)
+	for h := a.busyHistograms.first; h != nil && !a.isSealed; h = h.next {
+		if len(h.pendingScrapes) > 0 {
+			if sc := h.pendingScrapes[len(h.pendingScrapes)-1]; !h.isComplete(sc) && now-sc.firstArrivalAt < quietPeriod {
 				return true
 			}
 		}
@@ -373,7 +406,7 @@ func (a *Assembler) Seal() (isEmpty bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.isSealed = true
-	return a.busyHistograms.Len() == 0
+	return a.busyHistograms.first == nil
 }
 
 // EndDrain undoes BeginDrain and Seal.
@@ -390,17 +423,18 @@ func (a *Assembler) Reset() *outcome.Tally {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	lost := new(outcome.Tally)
-	for e := a.busyHistograms.Front(); e != nil; e = e.Next() {
-		h := histogramOf(e)
+	for h := a.busyHistograms.first; h != nil; h = h.next {
 		for _, sc := range slices.Concat(h.readyScrapes[h.numScrapesBeingCommitted:], h.pendingScrapes) {
 			if sc.needsOutcome() {
 				lost.Add(reasonLeaderChange, h.describe(sc.scrapedAt))
 			}
 		}
 	}
+	for _, h := range a.histogramsByID {
+		h.unlink()
+	}
+	a.index.reset()
 	a.histogramsByID, a.sameNameHistogramsByID, a.newestScrapeAtByTarget, a.gaugeDeclaredAtByName = nil, nil, nil, nil
 	a.orphanSums, a.sizeBytes, a.busyBytes = orphanSumCache{}, 0, 0
-	a.idleHistograms.Init()
-	a.busyHistograms.Init()
 	return lost
 }

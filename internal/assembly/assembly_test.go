@@ -398,7 +398,7 @@ func TestAssembler_EstimatesItsMemory(t *testing.T) {
 		a, before := new(Assembler), heap()
 		for set := range n {
 			s := labelSet(set)
-			s.Stream.Group = uint32(set % groups)
+			s.Stream.Group, s.Labels = uint32(set%groups), fmt.Sprintf("%200d", set)
 			a.Add(samples(s, 0, "1=0 2=0 3=0 4=0 5=0 6=0 7=0 8=0 9=0 10=0 11=0 inf=0 sum=0"), nil, noon)
 		}
 		if got := heap() - before; got > a.sizeBytes*11/10 || got < a.sizeBytes*2/3 {
@@ -521,4 +521,28 @@ func TestAssembler_Drains(t *testing.T) {
 	f.send(2, "2=2 sum=2", "")
 	f.send(3, "1=3 inf=3", "")
 	f.send(3, "2=3 sum=3", "3:[1 2][3 0 0]3")
+}
+
+func TestAssembler_ForgetsLabelsWithTheirHistogram(t *testing.T) {
+	for name, forget := range map[string]func(*Assembler){
+		"reset": func(a *Assembler) { a.Reset() },
+		"idle":  func(a *Assembler) { a.Due(noon.Add(time.Hour)) },
+	} {
+		a, s := new(Assembler), labelSet(0)
+		for _, s.Labels = range []string{"a b", "b a"} {
+			a.Finish(a.Add(samples(s, 0, "1=0 inf=0"), nil, noon), false)
+		}
+		a.Finish(a.Due(noon.Add(quietPeriod)), false)
+		known := a.Lookup([]byte("b a"))
+		if known == nil || len(a.index.histograms) != 1 {
+			t.Fatalf("index = %v, want only the last labels", a.index.histograms)
+		}
+		if forget(a); len(a.index.histograms) != 0 || a.sizeBytes != 0 {
+			t.Errorf("%s: index = %v with %d bytes, want nothing", name, a.index.histograms, a.sizeBytes)
+		}
+		in := samples(known, 1, "1=1 inf=1") // a request that was decoded earlier
+		if keys, b := a.UnknownStreams(in), a.Add(in, nil, noon.Add(time.Hour)); len(keys) != 1 || len(b.Points) != 1 {
+			t.Errorf("%s: %d unknown streams and %d points, want one of each", name, len(keys), len(b.Points))
+		}
+	}
 }

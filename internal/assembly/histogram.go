@@ -2,7 +2,6 @@ package assembly
 
 import (
 	"cmp"
-	"container/list"
 	"math"
 	"slices"
 	"sort"
@@ -57,7 +56,8 @@ var (
 // histogram is the assembly state of one Series. Its int64 times are sample timestamps in Unix
 // nanoseconds.
 type histogram struct {
-	Series
+	Series                    // constant, because Assembler.Lookup shares it
+	indexedLabels      string // key in Assembler.index, or empty
 	sameNameHistograms *sameNameHistograms
 
 	expectedSeries   []bucketSeries // series that each scrape should have, in ascending order of le
@@ -83,12 +83,12 @@ type histogram struct {
 	hasCheckpoint bool
 	isGauge       bool
 
-	lastUsedAt time.Time
+	lastUsedAt instant
 	// lastAddCallNumber is the value of Assembler.numAddCalls when this histogram last received a
 	// sample. It lets Add list each histogram only once per call.
 	lastAddCallNumber uint64
-	idleOrBusyList    *list.List
-	listElement       *list.Element
+	list              *histogramList // the idle or the busy list; nil once the histogram has left the Assembler
+	previous, next    *histogram
 	sizeBytes         int
 	scrapesBytes      int // the share of the pending and ready scrapes in sizeBytes
 }
@@ -99,8 +99,8 @@ type bucketSeries struct {
 	// firstSampleAt is the time of the series' oldest sample. It is 0 if the series was learned
 	// from the stream's checkpoint instead of from a sample.
 	firstSampleAt  int64
-	newestSampleAt int64     // time of the series' newest sample
-	lastArrivalAt  time.Time // wall-clock time at which the newest sample arrived
+	newestSampleAt int64   // time of the series' newest sample
+	lastArrivalAt  instant // wall-clock time at which the newest sample arrived
 	newestValue    float64
 	isCount        bool // the edge is +Inf, but no sample of that bucket has arrived, so _count is expected instead
 }
@@ -111,7 +111,7 @@ type scrape struct {
 	samples              []scrapeSample // samples in ascending order of le
 	// firstArrivalAt is the wall-clock time at which the scrape's first sample arrived.
 	// quietPeriodStartedAt is the wall-clock time at which the wait for further samples last began.
-	firstArrivalAt, quietPeriodStartedAt time.Time
+	firstArrivalAt, quietPeriodStartedAt instant
 
 	// numBaselineSamples is the number of samples in the last copy of this scrape that was queued
 	// as a provisional baseline. A new copy is queued only when more samples have arrived.
@@ -151,7 +151,8 @@ func (h *histogram) findEdge(le float64) (int, bool) {
 }
 
 func (h *histogram) findScrape(at int64) (int, bool) {
-	return slices.BinarySearchFunc(h.pendingScrapes, at, func(sc *scrape, at int64) int { return cmp.Compare(sc.scrapedAt, at) })
+	i := sort.Search(len(h.pendingScrapes), func(i int) bool { return h.pendingScrapes[i].scrapedAt >= at })
+	return i, i < len(h.pendingScrapes) && h.pendingScrapes[i].scrapedAt == at
 }
 
 func (h *histogram) scrapeAt(at int64) *scrape {
@@ -163,7 +164,7 @@ func (h *histogram) scrapeAt(at int64) *scrape {
 
 // addSample records a sample, and adds the outcome of a repeated scrape to b. It returns false if
 // the histogram has too many edges.
-func (h *histogram) addSample(s *Sample, b *Batch, now time.Time) bool {
+func (h *histogram) addSample(s *Sample, b *Batch, now instant) bool {
 	v := newScrapeSample(s)
 	isSpareCount := v.isCount && h.expectsInfBucket()
 	if s.At <= h.lastResolvedScrapeAt {
@@ -218,13 +219,13 @@ func newScrapeSample(s *Sample) scrapeSample {
 }
 
 func (h *histogram) expectsInfBucket() bool {
-	i, found := h.findEdge(infEdge)
-	return found && !h.expectedSeries[i].isCount
+	last := len(h.expectedSeries) - 1
+	return last >= 0 && h.expectedSeries[last].le == infEdge && !h.expectedSeries[last].isCount
 }
 
 // observeEdge adds the series of v to the expected series, and updates its sample times. The
 // argument at is the timestamp of v. observeEdge returns false if the histogram has too many edges.
-func (h *histogram) observeEdge(v scrapeSample, at int64, now time.Time) bool {
+func (h *histogram) observeEdge(v scrapeSample, at int64, now instant) bool {
 	le := v.le
 	i, found := h.findEdge(le)
 	if !found {
@@ -269,8 +270,16 @@ func (sc *scrape) nonStaleValueAtEdge(le float64) (float64, bool) {
 // isEndMarker reports whether the scrape has a stale marker for +Inf, which means that the
 // histogram has disappeared.
 func (sc *scrape) isEndMarker() bool {
-	i, found := sc.findSample(infEdge)
-	return found && sc.samples[i].isStale
+	total := sc.totalSample()
+	return total != nil && total.isStale
+}
+
+// totalSample returns the sample of the +Inf bucket or of _count, or nil.
+func (sc *scrape) totalSample() *scrapeSample {
+	if last := len(sc.samples) - 1; last >= 0 && sc.samples[last].le == infEdge {
+		return &sc.samples[last]
+	}
+	return nil
 }
 
 // lacksSampleOf reports whether the series e existed at the time of the scrape, but has no sample
@@ -311,20 +320,20 @@ func (h *histogram) queueForCommit(sc *scrape) {
 //
 // The map stalls holds the targets whose samples are arriving late. If the map is nil, a scrape
 // whose bucket edges have changed keeps waiting.
-func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now time.Time, isOverdue bool) (Event, bool) {
+func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now instant, isOverdue bool) (Event, bool) {
 	sc := h.pendingScrapes[0]
-	if !isOverdue && h.isInConflict(sc) && now.Sub(sc.quietPeriodStartedAt) < quietPeriod {
+	if !isOverdue && h.isInConflict(sc) && now-sc.quietPeriodStartedAt < quietPeriod {
 		return 0, false // the samples of the other series may follow
 	}
 	if sc.isEndMarker() && (!sc.samples[len(sc.samples)-1].isCount || !h.expectsInfBucket()) {
 		return Complete, true
 	}
 	if h.changesExpectedEdges(sc) {
-		if stalls.isTargetStalled(h, sc) && now.Sub(sc.firstArrivalAt) < partialScrapeTimeout {
+		if stalls.isTargetStalled(h, sc) && now-sc.firstArrivalAt < partialScrapeTimeout {
 			// restart the wait, because the late samples may arrive in several requests
 			sc.quietPeriodStartedAt = now
 		}
-		if !isOverdue && (stalls == nil || now.Sub(sc.quietPeriodStartedAt) < quietPeriod || h.hasLaggingSeries(sc, now)) {
+		if !isOverdue && (stalls == nil || now-sc.quietPeriodStartedAt < quietPeriod || h.hasLaggingSeries(sc, now)) {
 			return 0, false
 		}
 		if h.isRedundantFirstScrape(sc) {
@@ -341,7 +350,7 @@ func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now time.Time
 	following := h.pendingScrapes[1:min(len(h.pendingScrapes), maxLookahead)]
 	later := slices.IndexFunc(following, h.isComplete)
 	if later < 0 {
-		if !isOverdue && (now.Sub(sc.firstArrivalAt) < partialScrapeTimeout || h.hasLaggingSeries(sc, now)) {
+		if !isOverdue && (now-sc.firstArrivalAt < partialScrapeTimeout || h.hasLaggingSeries(sc, now)) {
 			return 0, false
 		}
 		h.forgetSeriesSilentSince(sc.scrapedAt)
@@ -355,15 +364,24 @@ func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now time.Time
 
 // isComplete reports whether sc has a sample of +Inf and of each expected edge.
 func (h *histogram) isComplete(sc *scrape) bool {
-	_, found := sc.findSample(infEdge)
-	return found && !slices.ContainsFunc(h.expectedSeries, sc.lacksSampleOf)
+	if sc.totalSample() == nil {
+		return false
+	}
+	for i := range h.expectedSeries {
+		// A sample usually has the position of its series, which saves the search.
+		e := &h.expectedSeries[i]
+		if (i >= len(sc.samples) || sc.samples[i].le != e.le || sc.samples[i].isCount) && sc.lacksSampleOf(*e) {
+			return false
+		}
+	}
+	return true
 }
 
 // changesExpectedEdges reports whether sc may have a new set of buckets, so that the expected edges
 // cannot show whether it is complete. That applies to the first scrape, to a scrape with a new
 // edge, and to a scrape with stale markers for some edges.
 func (h *histogram) changesExpectedEdges(sc *scrape) bool {
-	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok {
+	if total := sc.totalSample(); total == nil || total.isStale {
 		return false
 	}
 	if !h.edgesLearnedFromScrape {
@@ -386,9 +404,9 @@ func (h *histogram) isRedundantFirstScrape(sc *scrape) bool {
 
 // hasLaggingSeries reports whether sc lacks a bucket whose series is still catching up. Such a
 // series has recently delivered samples that are older than sc, so its sample for sc may follow.
-func (h *histogram) hasLaggingSeries(sc *scrape, now time.Time) bool {
+func (h *histogram) hasLaggingSeries(sc *scrape, now instant) bool {
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
-		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt.After(sc.firstArrivalAt) && now.Sub(e.lastArrivalAt) < partialScrapeTimeout && sc.lacksSampleOf(e)
+		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt > sc.firstArrivalAt && now-e.lastArrivalAt < partialScrapeTimeout && sc.lacksSampleOf(e)
 	})
 }
 
@@ -422,7 +440,7 @@ func (sc *scrape) validate(outcome Event) Event {
 	if outcome == Skipped || outcome == Gauge {
 		return outcome
 	}
-	if _, ok := sc.nonStaleValueAtEdge(infEdge); !ok || !sc.hasBuckets() {
+	if total := sc.totalSample(); total == nil || total.isStale || !sc.hasBuckets() {
 		return Incomplete
 	}
 	var below uint64
@@ -444,10 +462,10 @@ func (sc *scrape) validate(outcome Event) Event {
 }
 
 // toPoint converts a scrape to a point of the histogram's stream.
-func (h *histogram) toPoint(sc *scrape, appeared int64) intake.Point {
+func (h *histogram) toPoint(sc *scrape) intake.Point {
 	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: sc.isProvisionalBaseline, End: sc.isEndMarker()}
 	if !p.End {
-		p.Start, p.Appeared, p.Explicit, p.Conflicting = sc.startedAt, appeared, sc.toExplicitBuckets(), sc.isConflicting
+		p.Start, p.Appeared, p.Explicit, p.Conflicting = sc.startedAt, h.earliestCreationTime(), sc.toExplicitBuckets(), sc.isConflicting
 	}
 	return intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: p}
 }

@@ -2,16 +2,15 @@ package assembly
 
 import (
 	"cmp"
-	"container/list"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.
 const (
-	histogramBytes    = 680 // one histogram, its map and list entries, and one sameNameHistograms struct
-	scrapeBytes       = 128
-	bucketSeriesBytes = 64
+	histogramBytes    = 680 // one histogram, its map entries, and one sameNameHistograms struct
+	scrapeBytes       = 88
+	bucketSeriesBytes = 48
 	sampleBytes       = 24
 )
 
@@ -54,8 +53,8 @@ func (a *Assembler) countLaggingSamples(samples []Sample) int {
 // evictAndReportSize evicts idle histograms until the estimated memory is within the limit, records
 // the result in b, and returns b. It never evicts a histogram that holds scrapes.
 func (a *Assembler) evictAndReportSize(b *Batch) *Batch {
-	for a.sizeBytes > a.maxBytes() && a.idleHistograms.Len() > 0 {
-		a.removeHistogram(histogramOf(a.idleHistograms.Front()))
+	for a.sizeBytes > a.maxBytes() && a.idleHistograms.first != nil {
+		a.removeHistogram(a.idleHistograms.first)
 		b.Events[Evicted]++
 	}
 	b.SizeBytes = a.sizeBytes
@@ -66,7 +65,7 @@ func (sc *scrape) sizeBytes() int { return scrapeBytes + cap(sc.samples)*sampleB
 
 // updateSize updates the memory estimate after h has changed, which only a busy histogram does.
 func (a *Assembler) updateSize(h *histogram) {
-	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*bucketSeriesBytes + h.scrapesBytes
+	size := histogramBytes + len(h.Metric) + len(h.Node) + len(h.indexedLabels) + cap(h.expectedSeries)*bucketSeriesBytes + h.scrapesBytes
 	a.sizeBytes += size - h.sizeBytes
 	a.busyBytes += size - h.sizeBytes
 	h.sizeBytes = size
@@ -81,25 +80,44 @@ func (a *Assembler) updateSizeAndIdleState(h *histogram) {
 	}
 }
 
+// histogramList is a doubly linked list. Each request moves histograms between two lists, for which
+// container/list would allocate.
+type histogramList struct{ first, last *histogram }
+
 // moveToList moves h to the end of list l, unless h is already in l.
-func (a *Assembler) moveToList(l *list.List, h *histogram) {
-	if h.idleOrBusyList == l {
+func (a *Assembler) moveToList(l *histogramList, h *histogram) {
+	if h.list == l {
 		return
 	}
-	if h.idleOrBusyList != nil {
-		h.idleOrBusyList.Remove(h.listElement)
+	if h.list != nil {
+		h.unlink()
 	}
 	if l == &a.busyHistograms {
 		a.busyBytes += h.sizeBytes
 	} else {
 		a.busyBytes -= h.sizeBytes
 	}
-	h.idleOrBusyList, h.listElement = l, l.PushBack(h)
+	if l.last == nil {
+		l.first = h
+	} else {
+		l.last.next = h
+	}
+	h.list, h.previous, l.last = l, l.last, h
 }
 
-func histogramOf(e *list.Element) *histogram {
-	h, _ := e.Value.(*histogram)
-	return h
+// unlink removes h from its list.
+func (h *histogram) unlink() {
+	if h.previous == nil {
+		h.list.first = h.next
+	} else {
+		h.previous.next = h.next
+	}
+	if h.next == nil {
+		h.list.last = h.previous
+	} else {
+		h.next.previous = h.previous
+	}
+	h.list, h.previous, h.next = nil, nil, nil
 }
 
 // removeHistogram removes an idle histogram.
@@ -107,7 +125,8 @@ func (a *Assembler) removeHistogram(h *histogram) {
 	if a.newestScrapeAtByTarget[h.targetID()] <= h.lastResolvedScrapeAt {
 		delete(a.newestScrapeAtByTarget, h.targetID())
 	}
-	h.idleOrBusyList.Remove(h.listElement)
+	h.unlink()
+	a.index.set(h, "")
 	a.removeFromSameNameSet(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes

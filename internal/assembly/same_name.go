@@ -3,7 +3,6 @@ package assembly
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
@@ -100,8 +99,8 @@ func (h *histogram) queueProvisionalBaseline() {
 // mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram with
 // the same target and metric name. Package stream can recognise h as a new label set only after
 // such a histogram has a checkpoint.
-func (h *histogram) mustWaitForOlderHistogram(now time.Time) bool {
-	return !h.sameNameHistograms.hasCheckpoint && h.firstSampleAt > h.sameNameHistograms.firstSampleAt && now.Sub(h.readyScrapes[0].firstArrivalAt) < partialScrapeTimeout
+func (h *histogram) mustWaitForOlderHistogram(now instant) bool {
+	return !h.sameNameHistograms.hasCheckpoint && h.firstSampleAt > h.sameNameHistograms.firstSampleAt && now-h.readyScrapes[0].firstArrivalAt < partialScrapeTimeout
 }
 
 // stallTimeByTarget maps each target to the time of its oldest scrape that lacks expected samples.
@@ -115,8 +114,8 @@ func (s *Series) targetID() targetID { return targetID{s.Stream.Sender.ID, s.Rep
 
 func (a *Assembler) findStalledTargets() stallTimeByTarget {
 	stalls := make(stallTimeByTarget)
-	for e := a.busyHistograms.Front(); e != nil; e = e.Next() {
-		if h := histogramOf(e); len(h.pendingScrapes) > 0 && h.showsLaggingShard(h.pendingScrapes[0]) {
+	for h := a.busyHistograms.first; h != nil; h = h.next {
+		if len(h.pendingScrapes) > 0 && h.showsLaggingShard(h.pendingScrapes[0]) {
 			at := h.pendingScrapes[0].scrapedAt
 			stalls[h.targetID()] = min(at, cmp.Or(stalls[h.targetID()], at))
 		}

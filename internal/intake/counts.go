@@ -14,6 +14,9 @@ const (
 // RoundCount converts a count that was sent as a float. It returns false if v is negative, too
 // large, or further from a whole number than a rounding error explains.
 func RoundCount(v float64) (uint64, bool) {
+	if n := int64(v); float64(n) == v && uint64(n) <= maxFloatCount {
+		return uint64(n), true
+	}
 	n := math.Round(v)
 	if !(v >= 0 && v <= maxFloatCount) || math.Abs(v-n) > n*countRoundingError {
 		return 0, false

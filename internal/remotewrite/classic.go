@@ -1,6 +1,7 @@
 package remotewrite
 
 import (
+	"bytes"
 	"math"
 	"strconv"
 	"strings"
@@ -21,13 +22,15 @@ const (
 	// maxEdgeTextBytes limits the length of an le label that is parsed. A float64 written out in
 	// full has fewer than 400 digits.
 	maxEdgeTextBytes = 512
+
+	// maxKeyBytes limits the labels that the assembler keeps, since merged labels may have any length.
+	// A histogram with longer labels is identified in each request.
+	maxKeyBytes = 8 << 10
 )
 
-// classicSeries caches the identity of one classic histogram, or the reason for rejecting it, for
-// all its series in a request.
+// classicSeries holds the identity of one classic histogram, and the reason for rejecting it, if any.
 type classicSeries struct {
-	assembly.Series
-	name      string
+	*assembly.Series
 	rejection *intake.Rejection
 }
 
@@ -59,15 +62,15 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	part.Series = &s.Series
+	part.Series = s.Series
 	for _, v := range t.samples {
 		part.Value, part.Stale, part.At = v.value, isStale(v.value), timestampToNanos(v.timestampMs)
 		part.Start = d.startTime(v.startMs, part.At)
 		switch {
 		case s.rejection != nil:
-			d.request.Report.rejectSample(&part, s.name, s.rejection)
+			d.request.Report.rejectSample(&part, name, s.rejection)
 		case part.At == 0:
-			d.request.Report.rejectSample(&part, s.name, errTime)
+			d.request.Report.rejectSample(&part, name, errTime)
 		default:
 			d.request.Classic.Samples = intake.Append(d.request.Classic.Samples, part)
 		}
@@ -79,8 +82,9 @@ func (d *decoder) addClassicSamples() (isBucket bool, err error) {
 // named like a bucket, each sample gets an outcome.
 func (d *decoder) ignoreOtherSeries() error {
 	t, reason := &d.currentSeries, reasonBadEdge
-	name, isNamedBucket := strings.CutSuffix(metricNameOf(t.labels), "_bucket")
-	if isNamedBucket && labelValueOf(t.labels, "vmrange") != "" {
+	name, _ := t.labels.nameAndEdge()
+	name, isNamedBucket := strings.CutSuffix(name, "_bucket")
+	if isNamedBucket && labelValueOf(t.labels.all(), "vmrange") != "" {
 		reason = reasonVMRange
 	} else if t.metricType == gaugeType {
 		reason = assembly.ReasonGauge
@@ -100,7 +104,7 @@ func (d *decoder) ignoreClassicSeries(kind Kind, reason outcome.Reason, name str
 	}
 	for _, v := range d.currentSeries.samples {
 		if !isStale(v.value) {
-			d.request.Report.outcomes.Add(reason, describe(&s.Series, name, timestampToNanos(v.timestampMs)))
+			d.request.Report.outcomes.Add(reason, describe(s.Series, name, timestampToNanos(v.timestampMs)))
 		}
 	}
 	return nil
@@ -121,7 +125,7 @@ func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, o
 	if t.metricType == gaugeType || t.metricType == summaryType {
 		return "", s, false
 	}
-	full, le := metricNameOf(t.labels), labelValueOf(t.labels, edgeLabel)
+	full, le := t.labels.nameAndEdge()
 	if name, ok = strings.CutSuffix(full, "_bucket"); ok {
 		s.Edge, ok = parseEdge(le)
 		return name, s, ok
@@ -145,30 +149,48 @@ func parseEdge(text string) (float64, bool) {
 	return edge, err == nil && edge > math.Inf(-1)
 }
 
-// classicSeriesOf returns the classic histogram that the current series belongs to. The result is
-// cached for the histogram's other series in the request.
-func (d *decoder) classicSeriesOf(name string) (*classicSeries, error) {
-	labels := d.currentSeries.labels
-	if err := d.memoryEstimate.Add(labelBytes(labels)); err != nil {
-		return nil, err
+// classicSeriesOf returns the classic histogram that the current series belongs to.
+func (d *decoder) classicSeriesOf(name string) (_ classicSeries, err error) {
+	labels := &d.currentSeries.labels
+	if err := d.memoryEstimate.Add(labelBytes(labels.decoded)); err != nil {
+		return classicSeries{}, err
 	}
-	d.keyBuffer = binread.AppendBytes(d.keyBuffer[:0], name)
-	for _, l := range labels {
-		if l.name != nameLabel && l.name != edgeLabel {
-			d.keyBuffer = binread.AppendBytes(binread.AppendBytes(d.keyBuffer, l.name), l.value)
+	// Names are checked for collisions only once some name has needed sanitising. All keys change at
+	// that moment, so that each known histogram is identified again, and checked.
+	var checksNames byte
+	if c := d.options.Collisions; c != nil && c.Active() {
+		checksNames = 1
+	}
+	d.key = labels.appendOthers(binread.AppendBytes(append(d.key[:0], checksNames), name))
+	if !bytes.Equal(d.key, d.lastKey) {
+		d.lastClassic, err = d.resolveClassicSeries(name)
+		d.key, d.lastKey = d.lastKey, d.key
+	}
+	return d.lastClassic, err
+}
+
+// resolveClassicSeries looks up the histogram with the key d.key, or derives its identity from the
+// labels of the current series.
+func (d *decoder) resolveClassicSeries(name string) (classicSeries, error) {
+	if a := d.options.Assembler; a != nil {
+		if s := a.Lookup(d.key); s != nil {
+			return classicSeries{Series: s}, nil
 		}
 	}
-	if s := d.classicByLabels[string(d.keyBuffer)]; s != nil {
+	if s, ok := d.classicByLabels[string(d.key)]; ok {
 		return s, nil
 	}
 	d.labelBuffer = append(d.labelBuffer[:0], label{nameLabel, name})
-	for _, l := range labels {
+	for _, l := range d.currentSeries.labels.all() {
 		if l.name != nameLabel && l.name != edgeLabel {
 			d.labelBuffer = append(d.labelBuffer, l)
 		}
 	}
-	s := &classicSeries{name: name}
-	s.Series, s.rejection = d.seriesIdentifier.identify(d.labelBuffer, &d.options)
-	d.classicByLabels[string(d.keyBuffer)] = s
-	return s, d.memoryEstimate.AddPoint(&intake.Point{Metric: s.Metric})
+	s, rejection := d.seriesIdentifier.identify(d.labelBuffer, &d.options)
+	key := string(d.key)
+	if len(key) <= maxKeyBytes {
+		s.Labels = key
+	}
+	d.classicByLabels[key] = classicSeries{&s, rejection}
+	return classicSeries{&s, rejection}, d.memoryEstimate.AddPoint(&intake.Point{Metric: s.Metric})
 }

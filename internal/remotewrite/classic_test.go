@@ -24,6 +24,7 @@ func TestDecode_ClassicAndNativeFormsShareAStream(t *testing.T) {
 	r := decodeBoth(t, Options{}, append(series, writetest.Histogram(latLabels("path", "/", "prometheus_replica", "b"), noon, nativeHistogramOf(t, 1.1, 1, 3)))...)
 	native := r.Points[0]
 	want := &assembly.Series{Metric: `lat{path="/"}`, Node: "a", Stream: native.Stream, Replica: native.Replica}
+	want.Labels = r.Classic.Samples[0].Series.Labels
 	at := noon.UnixNano()
 	if got, want := r.Classic.Samples, []assembly.Sample{
 		{Series: want, Edge: 1, Value: 1, At: at},
@@ -116,12 +117,13 @@ func BenchmarkClassic(b *testing.B) {
 			}
 			b.StartTimer()
 		}
-		r, err := DecodeV1(requests[i%4], Options{})
+		r, err := DecodeV1(requests[i%4], Options{Assembler: &a})
 		if err != nil {
 			b.Fatal(err)
 		}
 		a.UnknownStreams(r.Classic)
 		a.Finish(a.Add(r.Classic, nil, at), false)
+		ReleaseSamples(r.Classic.Samples)
 	}
 	b.ReportMetric(float64(b.Elapsed())/float64(8000*b.N), "ns/sample")
 }

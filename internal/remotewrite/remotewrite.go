@@ -9,6 +9,8 @@ package remotewrite
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"sync"
 
 	"github.com/klauspost/compress/snappy"
 
@@ -43,6 +45,10 @@ type Options struct {
 
 	// Buffers, if not nil, receives the points of one request. It must be empty.
 	Buffers *intake.Buffers
+
+	// Assembler, if not nil, supplies the identities of the classic histograms that it holds. All its
+	// input must have been decoded with the same labels and merge rules.
+	Assembler *assembly.Assembler
 }
 
 // WithDefaults returns o with the default labels in place of unset ones.
@@ -73,8 +79,9 @@ const (
 const SampleBytes = 128
 
 // Decompress decompresses a request body, which Prometheus sends in Snappy's block format. If the
-// result would exceed limit bytes, it returns intake.ErrTooLarge without allocating.
-func Decompress(body []byte, limit int) ([]byte, error) {
+// result would exceed limit bytes, it returns intake.ErrTooLarge without allocating. The result
+// uses the memory of buffer if it fits.
+func Decompress(buffer, body []byte, limit int) ([]byte, error) {
 	n, err := snappy.DecodedLen(body)
 	if err != nil {
 		return nil, fmt.Errorf("decompress the write request: %w", err)
@@ -82,7 +89,7 @@ func Decompress(body []byte, limit int) ([]byte, error) {
 	if n > limit {
 		return nil, intake.ErrTooLarge
 	}
-	b, err := snappy.Decode(nil, body)
+	b, err := snappy.Decode(slices.Grow(buffer[:0], n)[:n], body)
 	if err != nil {
 		return nil, fmt.Errorf("decompress the write request: %w", err)
 	}
@@ -99,17 +106,29 @@ type Request struct {
 	Report *Report
 }
 
+// samplePool holds pointers to empty slices for Request.Classic.
+var samplePool sync.Pool
+
+// ReleaseSamples lets a later request reuse the samples of a Request.Classic.
+func ReleaseSamples(samples []assembly.Sample) {
+	if len(samples) <= intake.MaxReusedPoints {
+		clear(samples)
+		samplePool.Put(new(samples[:0]))
+	}
+}
+
 // decoder builds a Request from the series of either protocol version.
 type decoder struct {
 	options       Options
 	request       Request
 	currentSeries timeSeries
-	// classic histograms seen in this request, keyed by serialised name and labels
-	classicByLabels  map[string]*classicSeries
+	// classic histograms of this request that Options.Assembler lacks, by assembly.Series.Labels
+	classicByLabels  map[string]classicSeries
+	lastClassic      classicSeries // the histogram with the key lastKey
 	seriesIdentifier seriesIdentifier
 
 	// The buffers below are reused for each series.
-	keyBuffer       []byte  // key for looking up classicByLabels
+	key, lastKey    []byte  // assembly.Series.Labels of the current and the previous classic series
 	labelBuffer     []label // labels of the current classic histogram
 	histogramBuffer histogram
 
@@ -119,7 +138,7 @@ type decoder struct {
 
 // timeSeries is one series of a request.
 type timeSeries struct {
-	labels            []label
+	labels            seriesLabels
 	samples           []sample
 	encodedHistograms [][]byte
 	metricType        metricType // metric type from the metadata; sent only in version 2.0
@@ -142,7 +161,10 @@ func decodeRequest(o Options, read func(*decoder) error) (*Request, error) {
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}
-	d := &decoder{options: o, request: Request{Report: new(Report)}, classicByLabels: make(map[string]*classicSeries)}
+	d := &decoder{options: o, request: Request{Report: new(Report)}, classicByLabels: make(map[string]classicSeries)}
+	if samples, ok := samplePool.Get().(*[]assembly.Sample); ok {
+		d.request.Classic.Samples = *samples
+	}
 	if err := read(d); err != nil {
 		return nil, fmt.Errorf("read the write request: %w", err)
 	}
@@ -153,7 +175,8 @@ func decodeRequest(o Options, read func(*decoder) error) (*Request, error) {
 // beginSeries resets the current series, keeping its buffers.
 func (d *decoder) beginSeries() {
 	t := &d.currentSeries
-	*t = timeSeries{labels: t.labels[:0], samples: t.samples[:0], encodedHistograms: t.encodedHistograms[:0]}
+	t.labels = seriesLabels{decoded: t.labels.decoded[:0]}
+	t.samples, t.encodedHistograms, t.metricType, t.startMs = t.samples[:0], t.encodedHistograms[:0], 0, 0
 }
 
 func (d *decoder) addSample(b []byte) error {
@@ -205,11 +228,11 @@ func (d *decoder) endSeries() error {
 // marker among the float samples, or 0.
 func (d *decoder) addNativeHistograms(endedMs int64) error {
 	t, report := &d.currentSeries, d.request.Report
-	if err := d.memoryEstimate.Add(labelBytes(t.labels)); err != nil {
+	if err := d.memoryEstimate.Add(labelBytes(t.labels.all())); err != nil {
 		return err
 	}
-	name := metricNameOf(t.labels)
-	s, seriesRejection := d.seriesIdentifier.identify(t.labels, &d.options)
+	name := metricNameOf(t.labels.all())
+	s, seriesRejection := d.seriesIdentifier.identify(t.labels.all(), &d.options)
 	for _, b := range t.encodedHistograms {
 		h := &d.histogramBuffer
 		if err := h.read(b); err != nil {
@@ -261,7 +284,7 @@ func (d *decoder) ignoresHistogram(h *histogram) (Kind, *outcome.Reason) {
 // lacksNodeLabel reports whether the current series has no label that names its node, as after an
 // aggregation.
 func (d *decoder) lacksNodeLabel() bool {
-	return labelValueOf(d.currentSeries.labels, d.options.NodeLabel) == ""
+	return labelValueOf(d.currentSeries.labels.all(), d.options.NodeLabel) == ""
 }
 
 // startTime returns the start time of a point in nanoseconds, or 0 if unknown. It also returns 0

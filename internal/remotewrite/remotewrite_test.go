@@ -54,7 +54,7 @@ func observe(t testing.TB, o prometheus.HistogramOpts, values []float64) *dto.Hi
 // decodeBoth decodes the series with both protocol versions, and checks that the results agree.
 func decodeBoth(t testing.TB, o Options, series ...[]byte) *Request {
 	t.Helper()
-	body, err := Decompress(writetest.Compressed(series...), 1<<20)
+	body, err := Decompress(nil, writetest.Compressed(series...), 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,13 +202,13 @@ func TestDecode_IgnoresAndRejects(t *testing.T) {
 }
 
 func TestDecompress_ChecksTheLengthFirst(t *testing.T) {
-	if _, err := Decompress(snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
+	if _, err := Decompress(nil, snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
-	if _, err := Decompress([]byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
+	if _, err := Decompress(nil, []byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
 		t.Error("Decompress accepted a length of 4 GB")
 	}
-	if _, err := Decompress([]byte("nonsense"), 1000); err == nil {
+	if _, err := Decompress(nil, []byte("nonsense"), 1000); err == nil {
 		t.Error("Decompress accepted invalid input")
 	}
 }

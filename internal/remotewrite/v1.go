@@ -34,12 +34,12 @@ func DecodeV1(request []byte, o Options) (*Request, error) {
 //	}
 func (d *decoder) readSeriesV1(b []byte) error {
 	d.beginSeries()
-	b = d.readLabelsFastPath(b)
-	if err := eachField(b, func(f protoField) error {
+	labels := &d.currentSeries.labels
+	if err := eachField(labels.scan(b), func(f protoField) error {
 		switch {
-		case f.hasTag(1, protowire.BytesType) && len(d.currentSeries.labels) < maxLabels:
+		case f.hasTag(1, protowire.BytesType) && len(labels.all()) < maxLabels:
 			l, err := readLabel(f.bytes)
-			d.currentSeries.labels = append(d.currentSeries.labels, l)
+			labels.decoded = append(labels.decoded, l)
 			return err
 		case f.hasTag(2, protowire.BytesType):
 			return d.addSample(f.bytes)
@@ -53,23 +53,6 @@ func (d *decoder) readSeriesV1(b []byte) error {
 		return err
 	}
 	return d.endSeries()
-}
-
-// readLabelsFastPath is a fast path for the labels at the start of a series, which make up most of a
-// request. It stops at the first field that is not a short label with exactly a name and a value,
-// and returns the remaining bytes.
-func (d *decoder) readLabelsFastPath(series []byte) []byte {
-	t := &d.currentSeries
-	for len(t.labels) < maxLabels {
-		b, rest, isLabel := cutShortField(series, 1)
-		name, b, hasName := cutShortField(b, 1)
-		value, b, hasValue := cutShortField(b, 2)
-		if !isLabel || !hasName || !hasValue || len(b) > 0 {
-			break
-		}
-		t.labels, series = append(t.labels, label{unsafeString(name), unsafeString(value)}), rest
-	}
-	return series
 }
 
 // readLabel reads a label:

@@ -103,12 +103,13 @@ func (r *readerV2) resolveLabels() error {
 	if len(r.labelRefs)%2 != 0 {
 		return errors.New("a series has an odd number of label references")
 	}
+	labels := &r.currentSeries.labels
 	for i := 0; i < len(r.labelRefs); i += 2 {
 		name, value := r.labelRefs[i], r.labelRefs[i+1]
 		if last := max(name, value); last >= uint64(len(r.symbols)) {
 			return fmt.Errorf("a label refers to symbol %d, but there are only %d", last, len(r.symbols))
 		}
-		r.currentSeries.labels = append(r.currentSeries.labels, label{r.symbols[name], r.symbols[value]})
+		labels.decoded = append(labels.decoded, label{r.symbols[name], r.symbols[value]})
 	}
 	return nil
 }

@@ -56,16 +56,6 @@ func eachField(b []byte, f func(protoField) error) error {
 	return nil
 }
 
-// cutShortField returns the content of the first field of b, and the bytes after it. It
-// returns false unless the field is length-delimited, shorter than 128 bytes, and has the given
-// number, which must be below 16.
-func cutShortField(b []byte, number byte) (content, rest []byte, ok bool) {
-	if len(b) < 2 || b[0] != number<<3|byte(protowire.BytesType) || b[1] >= 0x80 || int(b[1]) > len(b)-2 {
-		return nil, nil, false
-	}
-	return b[2:][:b[1]], b[2:][b[1]:], true
-}
-
 // unsafeString returns b as a string without copying it.
 func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 

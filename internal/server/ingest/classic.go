@@ -43,6 +43,7 @@ var errFutureSample = intake.NewRejection("bad_time", "the sample's timestamp is
 // committed at once. A classic histogram is committed if this request completes its series.
 func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points []intake.Point, report *remoteWriteReport) error {
 	input := report.classicSamples
+	defer remotewrite.ReleaseSamples(input.Samples)
 	input.Samples = in.dropRejectedSamples(token, input.Samples, report.Report)
 	stored, err := in.readStoredLayouts(ctx, in.assembler.UnknownStreams(input))
 	if err != nil {
@@ -68,8 +69,13 @@ func (in *Ingester) dropRejectedSamples(token string, samples []assembly.Sample,
 	allowed := func(*assembly.Series) bool { return true }
 	if token != "" {
 		caller := in.callerByName(token)
+		var last *assembly.Series
+		var isAllowed bool
 		allowed = func(s *assembly.Series) bool {
-			return caller != nil && caller.CheckWrite(string(s.Metric), s.Node) == nil
+			if s != last {
+				last, isAllowed = s, caller != nil && caller.CheckWrite(string(s.Metric), s.Node) == nil
+			}
+			return isAllowed
 		}
 	}
 	newest := in.raftNode.Now().Add(window.MaxFuture).UnixNano()
@@ -112,7 +118,9 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 	defer func() { in.assembler.Finish(b, retry) }()
 	in.metrics.ObserveAssembly(b.Events, b.SizeBytes)
 	in.recordOutcomes(&b.Outcomes)
-	if len(b.Points) > 0 {
+	if len(points) == 0 {
+		points = b.Points
+	} else if len(b.Points) > 0 {
 		// A stream may have both native and classic points. The stable sort puts the native point
 		// first if their times are equal.
 		points = append(points, b.Points...)

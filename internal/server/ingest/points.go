@@ -69,7 +69,7 @@ var commitBufferPool = sync.Pool{New: func() any {
 func (b *commitBuffers) release() {
 	// Do not pool oversized buffers. Clearing their maps would dominate the cost of later small
 	// requests.
-	if cap(b.updates) > min(intake.MaxReusedPoints, 64+8*len(b.updates)) || len(b.newestPointTimeByStream) > intake.MaxReusedPoints {
+	if cap(b.updates) > min(intake.MaxReusedPoints, 1024+8*len(b.updates)) || len(b.newestPointTimeByStream) > intake.MaxReusedPoints {
 		return
 	}
 	clear(b.newestPointTimeByStream)

@@ -52,6 +52,8 @@ type Payload struct {
 
 	// Buffers is reusable memory for the decoded points. It is set when Protocol.Decode is called.
 	Buffers *intake.Buffers
+
+	release func() // if not nil, lets another request reuse Body
 }
 
 // Report collects the outcomes of a request's points, and builds the response from them. It
@@ -78,6 +80,9 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 		payload, err := p.Read(r)
 		if err != nil {
 			return err
+		}
+		if payload.release != nil {
+			defer payload.release()
 		}
 		admission.ShrinkToDecoded(r.Context(), len(payload.Body), 0)
 		body, err := in.submitPayload(r.Context(), p.Name, payload)

@@ -48,6 +48,7 @@ var writtenCountHeaders = [...]string{
 // of a request selects the version. It also registers both versions for forwarded requests, so call
 // it before serving.
 func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
+	o.Assembler = &in.assembler
 	logLimiter := &throttle.Limiter[string]{}
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), reportsWrittenCounts bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
@@ -173,13 +174,16 @@ func checkRemoteWriteHeaders(h http.Header) error {
 	return nil
 }
 
-// maxReusedBodyBytes bounds the size of the buffers in compressedBodyPool. A request with 2,000
-// native histograms takes about a fifth of this size. With a larger bound, a rare large request
+// maxReusedBodyBytes bounds the size of the buffers in the two pools. A request with 2,000
+// series takes about a fifth of this size. With a larger bound, a rare large request
 // leaves more memory in use.
-const maxReusedBodyBytes = 1 << 20
+const maxReusedBodyBytes = 4 << 20
 
 // compressedBodyPool holds the buffers for request bodies before decompression.
 var compressedBodyPool = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
+// bodyPool holds the buffers for decompressed bodies.
+var bodyPool = sync.Pool{New: func() any { return new([]byte) }}
 
 // readRemoteWrite reads a snappy-compressed body.
 func readRemoteWrite(r *http.Request) (Payload, error) {
@@ -195,14 +199,20 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 	if _, err := compressed.ReadFrom(r.Body); err != nil {
 		return Payload{}, err
 	}
-	body, err := remotewrite.Decompress(compressed.Bytes(), api.MaxRequestBytes)
+	buffer := bodyPool.Get().(*[]byte)
+	body, err := remotewrite.Decompress(*buffer, compressed.Bytes(), api.MaxRequestBytes)
 	switch {
 	case errors.Is(err, intake.ErrTooLarge):
 		return Payload{}, errWriteTooLarge()
 	case err != nil:
 		return Payload{}, errInvalidBody("body: %v", err)
 	}
-	return Payload{Body: body}, nil
+	return Payload{Body: body, release: func() {
+		if cap(body) <= maxReusedBodyBytes {
+			*buffer = body
+		}
+		bodyPool.Put(buffer)
+	}}, nil
 }
 
 func errWriteTooLarge() error {
