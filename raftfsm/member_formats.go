@@ -43,6 +43,8 @@ var gatedKinds = map[byte]formatGatedEntryKind{
 	codec.KindMarked: {"marked", storage.ClusterFormat1},
 
 	codec.KindStreams: {"streams", storage.ClusterFormat2},
+
+	codec.KindCompressedStreams: {clusterFormatKey, storage.ClusterFormat7},
 }
 
 // FormatError reports that a member is too old for an entry, or that its version is unknown.
@@ -179,7 +181,10 @@ func (n *Node) formatUpgradeEntryKind() formatGatedEntryKind {
 // members are too old or unreachable. The result is sorted by name.
 func (n *Node) entryKindsAwaitingUpgrade() []HeldBack {
 	var list []HeldBack
-	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.formatUpgradeEntryKind()) {
+	// A kind without a name of its own holds back no feature, and is listed as part of the upgrade.
+	kinds := slices.Collect(maps.Values(gatedKinds))
+	kinds = slices.DeleteFunc(kinds, func(g formatGatedEntryKind) bool { return g.name == clusterFormatKey })
+	for _, g := range append(kinds, layeredSketch, n.formatUpgradeEntryKind()) {
 		held := HeldBack{Entry: g.name}
 		for _, e := range n.membersBlockingEntryKind(g) {
 			if e.Member != "" {
@@ -252,7 +257,7 @@ func (n *Node) CheckSketch(encoded []byte) error {
 // *FormatError if the checkpoint needs a cluster format that is not enabled yet. It works
 // on followers too.
 func (n *Node) CheckCheckpoint(checkpoint []byte) error {
-	if stream.NeedsFormat7(checkpoint) {
+	if !n.FormatEnabled(storage.ClusterFormat7) && stream.NeedsFormat7(checkpoint) {
 		return n.checkMembersSupportEntryKind(formatGatedEntryKind{clusterFormatKey, storage.ClusterFormat7})
 	}
 	if n.FormatEnabled(layeredSketch.minFormat) || !stream.NeedsFormat3(checkpoint) {

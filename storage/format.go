@@ -57,7 +57,7 @@ const (
 	// ClusterFormat7 adds stream checkpoints with evidence about earlier points. It also adds gaps:
 	// Delta.GapSeconds in the log, and the table of gap rows in the file. Marks may hold bucket layouts,
 	// and the state records deletes. The tables of the file have digests.
-	// Deletes and quarantines may have any selector.
+	// Deletes and quarantines may have any selector. Log entries with stream updates may be compressed.
 	ClusterFormat7 ClusterFormat = 7
 
 	latestClusterFormat = ClusterFormat7

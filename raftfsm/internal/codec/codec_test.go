@@ -320,3 +320,28 @@ func TestEntry_DecodesGaps(t *testing.T) {
 		t.Error("MarkedPayload(gaps, format 6) succeeds")
 	}
 }
+
+// pinnedCompressedStreams has three empty updates: two literal bytes, and a copy of eight.
+const pinnedCompressedStreams = "01110002" + "0a" + "040300" + "1101"
+
+func TestEntry_CompressesStreamsFromFormat7(t *testing.T) {
+	if e, err := Decode(withChecksum(pinnedCompressedStreams)); err != nil || len(e.Marked) != 3 {
+		t.Errorf("Decode(%s) = %+v, %v, want three updates", pinnedCompressedStreams, e, err)
+	}
+	list := slices.Repeat(sampleStreams(), 20)
+	for format, kind := range map[storage.ClusterFormat]byte{6: KindStreams, 7: KindCompressedStreams} {
+		p, err := MarkedPayload(list, format)
+		if err != nil {
+			t.Fatal(err)
+		}
+		entry := EncodePayloads(1, &p, &p)
+		if e, err := Decode(entry); err != nil || entry[1] != kind || !reflect.DeepEqual(e.Marked, slices.Concat(list, list)) {
+			t.Errorf("format %d: kind %d decodes to %+v, %v, want kind %d and the same updates", format, entry[1], e, err, kind)
+		}
+	}
+	for _, block := range []string{"", "0a040300", "ffffffff07"} {
+		if _, err := Decode(withChecksum("01110002" + block)); err == nil || !strings.Contains(err.Error(), "compressed body") {
+			t.Errorf("Decode(block %q) = %v, want an error about the compressed body", block, err)
+		}
+	}
+}

@@ -7,13 +7,15 @@ import (
 	"math"
 	"unsafe"
 
+	"github.com/klauspost/compress/s2"
+
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Decode parses one log entry. Sketches and names in the result alias data, which
-// must not change while they are in use. Allocation is proportional to len(data).
+// must not change while they are in use. Allocation is proportional to the decompressed size.
 func Decode(data []byte) (storage.Entry, error) {
 	var e storage.Entry
 	r := entryReader{binread.Reader{Rest: data, AllowOverlong: true}}
@@ -75,6 +77,9 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		e.Kind, e.Token = storage.KindToken, &t
 	case KindMarked, KindStreams:
 		e.Kind, e.Marked = storage.KindMarked, r.readStreamValues(kind)
+	case KindCompressedStreams:
+		r.decompressRest()
+		e.Kind, e.Marked = storage.KindMarked, r.readStreamValues(KindStreams)
 	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
@@ -88,6 +93,20 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		r.Fail("kind %d is unknown: a newer program wrote it, update this member", kind)
 	}
 	return r.Done()
+}
+
+// decompressRest replaces the unread bytes, an S2 block, by their content.
+func (r *entryReader) decompressRest() {
+	size, err := s2.DecodedLen(r.Rest)
+	if err == nil && size > MaxEntryBytes {
+		err = ErrTooLarge
+	}
+	if err == nil {
+		r.Rest, err = s2.Decode(nil, r.Rest)
+	}
+	if err != nil {
+		r.Fail("compressed body: %v", err)
+	}
 }
 
 func (r *entryReader) readCluster() *storage.Cluster {

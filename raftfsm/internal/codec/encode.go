@@ -139,6 +139,9 @@ import (
 // Flag 8 sets storage.Marked.Forget for the removed checkpoints. Flag 16 needs cluster
 // format 7. It announces one uvarint per delta, its GapSeconds, before the reports.
 //
+// kind 17, CompressedStreams: the body of kind 16 as one S2 block. Streams repeat their labels and
+// bucket edges. The decompressed body has at most MaxEntryBytes.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -167,7 +170,8 @@ const (
 	KindToken  = 12
 	KindMarked = 13
 
-	KindStreams = 16
+	KindStreams           = 16
+	KindCompressedStreams = 17
 
 	// KindFormat and KindInitFormat set the cluster format, so they require no minimum format.
 

@@ -30,6 +30,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add(strip(EncodeToken(1, sampleToken())))
 	f.Add(strip(encodeMarked(f, 1, sampleMarked())))
 	f.Add(strip(encodeMarked(f, 1, sampleStreams())))
+	f.Add(strip(withChecksum(pinnedCompressedStreams)))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		data := binary.BigEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))
 		e, err := Decode(data)

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+
+	"github.com/klauspost/compress/s2"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -20,6 +23,7 @@ type Payload struct {
 	itemCount      int
 	body           []byte
 	mergedSketches []encodedMergedSketch
+	mayCompress    bool // the cluster format allows KindCompressedStreams
 }
 
 // Kind returns KindBatches, KindMarked or KindStreams.
@@ -59,7 +63,7 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 	}
 	p := Payload{kind: KindMarked, itemCount: len(list), body: make([]byte, 0, estimateStreamValuesSize(list))}
 	if format >= storage.ClusterFormat2 {
-		p.kind = KindStreams
+		p.kind, p.mayCompress = KindStreams, format >= storage.ClusterFormat7
 	}
 	for i := range list {
 		var err error
@@ -90,6 +94,11 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 		count += p.itemCount
 		sums += len(p.mergedSketches)
 	}
+	if payloads[0].mayCompress && size >= minCompressedBytes {
+		if entry := encodeCompressedStreams(clockMs, count, payloads); entry != nil {
+			return entry
+		}
+	}
 	if sums > 0 {
 		kind = KindSums
 	}
@@ -109,6 +118,30 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 		}
 	}
 	return appendChecksum(b)
+}
+
+// minCompressedBytes is the size from which stream updates are compressed. Smaller entries have few
+// repetitions.
+const minCompressedBytes = 1 << 10
+
+// compressionBuffers holds a body before and after compression.
+type compressionBuffers struct{ body, block []byte }
+
+var compressionBufferPool = sync.Pool{New: func() any { return new(compressionBuffers) }}
+
+// encodeCompressedStreams returns an entry with count stream updates, or nil if compression saves nothing.
+func encodeCompressedStreams(clockMs int64, count int, payloads []*Payload) []byte {
+	buf := compressionBufferPool.Get().(*compressionBuffers)
+	defer compressionBufferPool.Put(buf)
+	buf.body = binary.AppendUvarint(buf.body[:0], uint64(count))
+	for _, p := range payloads {
+		buf.body = append(buf.body, p.body...)
+	}
+	if buf.block = s2.Encode(buf.block[:cap(buf.block)], buf.body); len(buf.block) >= len(buf.body) {
+		return nil
+	}
+	b := appendHeader(make([]byte, 0, entryOverhead+len(buf.block)), KindCompressedStreams, clockMs)
+	return appendChecksum(append(b, buf.block...))
 }
 
 // maxMergedSketchesSize returns an upper bound on the encoded size of the sketches that the leader
