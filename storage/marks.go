@@ -74,7 +74,7 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	file, err := db.acquireFileLocked()
 	index := db.appliedState.index
 	for i, key := range keys {
-		hash, checksum := db.marks.Find(key, db.markExpiryClockMs())
+		hash, version := db.marks.Find(key, db.markExpiryClockMs())
 		m := &list[i]
 		if m.Key, m.Before = key, hash; hash == 0 {
 			continue
@@ -83,7 +83,7 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 			m.Value = db.frozenHead.changedMarks.Value(key)
 		}
 		if m.Value == nil {
-			stored = append(stored, marks.Read{Key: key, Checksum: checksum, Into: &m.Value})
+			stored = append(stored, marks.Read{Key: key, Version: version, Into: &m.Value})
 		}
 	}
 	db.mu.RUnlock()

@@ -14,7 +14,6 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
-	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
@@ -318,12 +317,7 @@ func (r *rebuilder) copyMarks() error {
 		return nil
 	}
 	values, condition := rows.ReadableValues(r.source, rows.TableMarks)
-	count, layouts := uint32(0), make(map[marks.Key][]byte)
-	for key, value := range values {
-		if count++; len(key) == len(marks.Key{}) && layout.IsKey(marks.Key(key)) {
-			layouts[marks.Key(key)] = bytes.Clone(value)
-		}
-	}
+	count, layouts := marks.ReadRemains(values)
 	if condition == rows.Intact && count == s.markCount {
 		r.copyValues(rows.TableMarks)
 		return nil
@@ -335,7 +329,7 @@ func (r *rebuilder) copyMarks() error {
 	watermark.Write(r.writer)
 	r.addLossUntil(LossOfCheckpoints, watermark.NewestPointMs)
 	for key, value := range layouts {
-		r.writer.PutSealed(rows.TableMarks, key[:], value)
+		r.writer.Put(rows.TableMarks, key[:], value)
 	}
 	s.markCount = uint32(len(layouts)) + 1
 	return nil

@@ -131,6 +131,14 @@ func (r Record) Encode() (b []byte) {
 	return b
 }
 
+// EncodedEdges returns the part of an encoded record that holds the edges of its first layout, or nil.
+func EncodedEdges(record []byte) []byte {
+	r := binread.Reader{Rest: record}
+	r.Varint("from")
+	r.Varint("to")
+	return r.Next("edge", 8*int(r.Number("edges", MaxEdges)))
+}
+
 // Decode is the inverse of Record.Encode. Invalid input gives an empty record, which the next point
 // replaces.
 func Decode(b []byte) (record Record) {

@@ -124,7 +124,7 @@ func dropExpiredProcessStates(processes []processState) []processState {
 func encodeProcessStates(processes []processState) []byte {
 	size := 0
 	for i := range processes {
-		size += 24 + processes[i].lastHistogram.sizeHint()
+		size += 24 + processes[i].lastHistogram.sizeHint() + 8*len(processes[i].lastHistogram.layout)
 	}
 	b := append(make([]byte, 0, size), cumulativeVersion)
 	start := int64(0)
@@ -135,7 +135,7 @@ func encodeProcessStates(processes []processState) []byte {
 		if r.valuesIngestedSince != 0 {
 			since = uint64(r.valuesIngestedSince-r.startedAt) + 1
 		}
-		b = r.lastHistogram.appendTo(binary.AppendUvarint(b, since))
+		b = r.lastHistogram.appendWithLayout(binary.AppendUvarint(b, since))
 		start = r.startedAt
 	}
 	return b
@@ -163,7 +163,7 @@ func (buf *binBuffer) decodeProcessStates(b []byte) ([]processState, error) {
 			next.valuesIngestedSince = next.startedAt + int64(since-1)
 			r.failUnless(next.valuesIngestedSince > 0)
 		}
-		next.lastHistogram = r.readHistogram()
+		next.lastHistogram = r.readHistogramWithLayout()
 		r.failUnless((len(processes) == 0 || start < next.startedAt) && len(processes) < maxStartTimes)
 		processes = append(processes, next)
 		start = next.startedAt

@@ -1,6 +1,9 @@
 package stream
 
-import "encoding/binary"
+import (
+	"bytes"
+	"encoding/binary"
+)
 
 // evidence is the part of a checkpoint that describes earlier points, and so tells a restart or a
 // retry from a second sender. Checkpoints store it from cluster format 7 on. The zero value means
@@ -116,8 +119,8 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 	return e, nil
 }
 
-// NeedsFormat7 reports whether a checkpoint has evidence, which needs cluster format 7.
+// NeedsFormat7 reports whether a checkpoint has evidence or a layout, which need cluster format 7.
 func NeedsFormat7(checkpoint []byte) bool {
-	_, encoded, _ := splitCheckpoint(checkpoint)
-	return len(encoded) > 0
+	_, encoded, body := splitCheckpoint(checkpoint)
+	return len(encoded) > 0 || !bytes.Equal(body, withoutLayout(body))
 }

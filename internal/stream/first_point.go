@@ -82,7 +82,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		r.Verdict = Superseded
 		return nil
 	}
-	all, err := newHistogram(p)
+	all, err := st.session.newHistogram(&p)
 	if err != nil {
 		return r.recordInvalidPointError(err)
 	}

@@ -34,6 +34,7 @@ type histogram struct {
 
 	// set for a histogram with explicit buckets, whose exponential fields above are then zero
 	explicitBuckets explicitBuckets
+	layout          []float64 // if not empty, the edges of explicitBuckets and those between its empty buckets
 
 	minimum, maximum, sum float64 // each is NaN if unknown
 	// extremesAreBounds is true if minimum and maximum only bound the values, and need not occur
@@ -267,7 +268,9 @@ func (h histogram) chooseFinerHistogram(later histogram) (best histogram, better
 	switch {
 	case h.isEmpty():
 	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.isAtLeastAsFineAs(later.explicitBuckets):
-		best = h
+		if best = h; h.explicitBuckets.isIdentical(later.explicitBuckets) {
+			best.layout = later.layout
+		}
 	default:
 		better = h.isExplicit()
 	}
@@ -331,6 +334,7 @@ const (
 	flagHasMax = 1 << 6
 	flagHasSum = 1 << 7
 
+	layoutKind    = 29
 	thresholdKind = 30
 	explicitKind  = 31
 )
@@ -355,26 +359,29 @@ const (
 // and then the counts. A count of 0 marks a gap, and is followed by the number of skipped indexes
 // minus one. Most bins therefore take one or two bytes.
 func (h histogram) appendTo(b []byte) []byte {
+	switch {
+	case h.isExplicit():
+		return h.explicitBuckets.appendTo(h.appendSummary(b, explicitKind))
+	case h.zeroThreshold > 0:
+		b = appendDecimal(append(h.appendSummary(b, thresholdKind), byte(h.scale-minScale)), h.zeroThreshold)
+	default:
+		b = h.appendSummary(b, byte(h.scale-minScale))
+	}
+	b = binary.AppendUvarint(b, h.zeroCount)
+	return appendBins(appendBins(b, h.negativeBins), h.positiveBins)
+}
+
+// appendSummary appends the fields that precede the rest.
+func (h *histogram) appendSummary(b []byte, kind byte) []byte {
 	first := len(b)
-	b = append(b, 0)
+	b = append(b, kind)
 	for i, v := range []float64{h.minimum, h.maximum, h.sum} {
 		if isKnown(v) {
 			b[first] |= flagHasMin << i
 			b = binary.BigEndian.AppendUint64(b, math.Float64bits(v))
 		}
 	}
-	switch {
-	case h.isExplicit():
-		b[first] |= explicitKind
-		return h.explicitBuckets.appendTo(b)
-	case h.zeroThreshold > 0:
-		b[first] |= thresholdKind
-		b = appendDecimal(append(b, byte(h.scale-minScale)), h.zeroThreshold)
-	default:
-		b[first] |= byte(h.scale - minScale)
-	}
-	b = binary.AppendUvarint(b, h.zeroCount)
-	return appendBins(appendBins(b, h.negativeBins), h.positiveBins)
+	return b
 }
 
 // sizeHint estimates the length of the encoded histogram in bytes.
@@ -395,8 +402,7 @@ func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
 	return b
 }
 
-// readHistogram decodes a histogram written by histogram.appendTo.
-func (r *decoder) readHistogram() histogram {
+func (r *decoder) readSummary() (_ histogram, kind byte) {
 	first := r.Byte("kind and flags")
 	float := func(flag byte) float64 {
 		if first&flag == 0 {
@@ -404,8 +410,13 @@ func (r *decoder) readHistogram() histogram {
 		}
 		return r.readFloat()
 	}
-	c := histogram{minimum: float(flagHasMin), maximum: float(flagHasMax), sum: float(flagHasSum)}
-	switch kind := first & kindMask; kind {
+	return histogram{minimum: float(flagHasMin), maximum: float(flagHasMax), sum: float(flagHasSum)}, first & kindMask
+}
+
+// readHistogram decodes a histogram written by histogram.appendTo.
+func (r *decoder) readHistogram() histogram {
+	c, kind := r.readSummary()
+	switch kind {
 	case explicitKind:
 		c.explicitBuckets = r.readBuckets()
 		return c

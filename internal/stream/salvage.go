@@ -25,6 +25,8 @@ func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err err
 	own, ownBody := Split(checkpoint)
 	_, fromBody := Split(from)
 	header, toBody := Split(to)
+	// Equal states must have equal bytes, and the restored cluster may have an older format.
+	ownBody, fromBody, toBody = withoutLayout(ownBody), withoutLayout(fromBody), withoutLayout(toBody)
 	if bytes.Equal(checkpoint, from) && !bytes.Equal(from, to) && len(toBody) > 0 {
 		next = toBody // the bodies may be equal, if the write has only confirmed held values
 	} else if next, verdict, err = salvageCheckpointBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {

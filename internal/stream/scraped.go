@@ -151,7 +151,8 @@ func (s scrapedState) startTimeShowsRestart(p Point) bool {
 //	start    startedAt
 //	waiting  waitingForNativeSince
 func (s scrapedState) encode() []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.lastHistogram.sizeHint()), scrapedVersion), uint64(s.lastPointAt))
+	b := make([]byte, 0, 32+s.lastHistogram.sizeHint()+8*len(s.lastHistogram.layout))
+	b = binary.AppendUvarint(append(b, scrapedVersion), uint64(s.lastPointAt))
 	b = binary.AppendUvarint(b, uint64(s.lastPointAt-s.valuesIngestedSince))
 	b = binary.BigEndian.AppendUint64(b, s.activeReplicaHash)
 	lower := uint64(0)
@@ -162,7 +163,7 @@ func (s scrapedState) encode() []byte {
 		b[0] = scrapedExtendedVersion
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.waitingForNativeSince))
 	}
-	return s.lastHistogram.appendTo(b)
+	return s.lastHistogram.appendWithLayout(b)
 }
 
 // needsFormat3Encoding reports whether the checkpoint has a start time or is waiting for a native
@@ -200,7 +201,7 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 		s.startedAt, s.waitingForNativeSince = r.readTime(0), r.readTime(0)
 		r.failUnless(s.needsFormat3Encoding() && s.startedAt <= s.lastPointAt)
 	}
-	s.lastHistogram = r.readHistogram()
+	s.lastHistogram = r.readHistogramWithLayout()
 	if r.Err != nil || len(r.Rest) > 0 || s.lastPointAt == 0 || s.activeReplicaHash == 0 {
 		return scrapedState{}, false, ErrCorrupt
 	}

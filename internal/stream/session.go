@@ -96,7 +96,7 @@ type Change struct {
 // entry. The caller must commit the results of Stream.Change in the order in which it obtained
 // them. A Session is not safe for concurrent use.
 type Session struct {
-	// StoresEvidence must be set from cluster format 7 on.
+	// StoresEvidence must be set from cluster format 7 on. Checkpoints then have layouts too.
 	StoresEvidence bool
 	// HasArrived, if not nil, reports whether the leader has received a point. The checkpoints do
 	// not show that for a point without new values.
@@ -326,7 +326,7 @@ func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 
 // subtractCheckpoint applies a cumulative point to the checkpoint in r.nextState.
 func (s *Session) subtractCheckpoint(p Point, r *Result) error {
-	all, err := newHistogram(p)
+	all, err := s.newHistogram(&p)
 	if err != nil {
 		return r.recordInvalidPointError(err)
 	}

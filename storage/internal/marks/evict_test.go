@@ -20,7 +20,7 @@ func tableOfStreams(n int) *Table {
 		if rank >= n*85/100 {
 			lastMs = dayMs
 		}
-		table.set(keyOf(i), checkpoint(uint64(i/100+1), 1, lastMs), lastMs)
+		table.set(keyOf(i), checkpoint(uint64(i/100+1), 1, lastMs), lastMs, 0)
 	}
 	return table
 }

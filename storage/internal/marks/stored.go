@@ -5,40 +5,56 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
 // Changes holds the marks that were set since a flush began. The zero value is empty.
 type Changes struct {
-	rows        map[Key][]byte // payloads of the changed marks; nil for a deleted mark
+	marks       map[Key]change
+	edges       map[edgesID][]byte // new shared lists; nil for a removed one
 	updateCount int
 	sizeBytes   int64
 }
 
-// changeOverheadBytes is the approximate memory use of a change without its value.
-const changeOverheadBytes = 64
+type change struct {
+	value     []byte // nil for a deleted mark
+	edges     []byte // the shared part of value, or nil
+	changedMs int64
+}
 
-func (c *Changes) add(key Key, value []byte, clockMs int64) {
-	if c.rows == nil {
-		c.rows = make(map[Key][]byte)
+// changeOverheadBytes is the approximate memory use of a change without its value.
+const changeOverheadBytes = 96
+
+func (c *Changes) add(key Key, value []byte, clockMs int64, edges []byte) {
+	if c.marks == nil {
+		c.marks = make(map[Key]change)
 	}
-	var row []byte
-	if len(value) > 0 {
-		row = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), clockMs, value)
+	old, exists := c.marks[key]
+	if c.sizeBytes += int64(len(value) - len(old.value)); !exists {
+		c.sizeBytes += changeOverheadBytes
 	}
-	c.rows[key] = row
+	c.marks[key] = change{append([]byte(nil), value...), edges, clockMs}
 	c.updateCount++
-	c.sizeBytes += int64(len(value)) + changeOverheadBytes
+}
+
+func (c *Changes) setEdges(id edgesID, encoded []byte) {
+	if c.edges == nil {
+		c.edges = make(map[edgesID][]byte)
+	}
+	c.edges[id] = encoded
+	c.sizeBytes += int64(len(encoded))
 }
 
 // Len returns the number of changed marks.
-func (c *Changes) Len() int { return len(c.rows) }
+func (c *Changes) Len() int { return len(c.marks) }
 
 // UpdateCount returns how often a mark was set.
 func (c *Changes) UpdateCount() int { return c.updateCount }
@@ -47,71 +63,139 @@ func (c *Changes) UpdateCount() int { return c.updateCount }
 func (c *Changes) SizeBytes() int64 { return c.sizeBytes }
 
 // Value returns the new value of a mark, or nil if the mark is unchanged or deleted.
-func (c *Changes) Value(key Key) []byte {
-	row := c.rows[key]
-	_, n := binary.Varint(row)
-	return slices.Clip(row[n:])
-}
+func (c *Changes) Value(key Key) []byte { return slices.Clip(c.marks[key].value) }
 
 // Write stores the changes, after which the file has markCount marks. It calls onRow before each row.
 func (c *Changes) Write(w *rows.Writer, markCount uint32, onRow func(i int)) {
-	for i, key := range slices.SortedFunc(maps.Keys(c.rows), func(a, b Key) int { return bytes.Compare(a[:], b[:]) }) {
+	for i, key := range slices.SortedFunc(maps.Keys(c.marks), func(a, b Key) int { return bytes.Compare(a[:], b[:]) }) {
 		onRow(i)
-		if row := c.rows[key]; row != nil {
-			w.Put(rows.TableMarks, key[:], row)
+		if m := c.marks[key]; m.value != nil {
+			w.Put(rows.TableMarks, key[:], m.encode())
 		} else {
 			w.Delete(rows.TableMarks, key[:])
 		}
 	}
+	for _, id := range slices.Sorted(maps.Keys(c.edges)) {
+		if encoded := c.edges[id]; encoded != nil {
+			w.Put(rows.TableMarks, id.key(), slices.Clip(encoded))
+		} else {
+			w.Delete(rows.TableMarks, id.key())
+		}
+	}
 	// drop the empty table, so that releases without marks can read the file
-	if len(c.rows) > 0 && markCount == 0 && w.Err == nil {
+	if len(c.marks) > 0 && markCount == 0 && w.Err == nil {
 		w.Err = w.Tx.DeleteBucket([]byte(rows.TableMarks))
 	}
 }
 
 // Write stores the watermark in a file that has no Table in memory.
 func (w Watermark) Write(to *rows.Writer) {
-	to.Put(rows.TableMarks, evictionWatermarkKey[:], appendMark(nil, w.LastChangeMs, w.encode()))
+	to.Put(rows.TableMarks, evictionWatermarkKey[:], change{value: w.encode(), changedMs: w.LastChangeMs}.encode())
 }
 
-// appendMark appends the payload of a row:
+// sharedRowPrefix is a varint that is not minimal, and so begins no other row.
+const sharedRowPrefix = "\x80\x00"
+
+// encode returns the payload of a mark's row. The clock is that of the last change, in zigzag
+// milliseconds. The second form omits a list of edges from the value, at an offset that is a uvarint.
+// The list is the payload of the row whose key is the ID.
 //
-//	zigzag log clock of the last change (ms) . value
-func appendMark(b []byte, changedMs int64, value []byte) []byte {
-	return append(binary.AppendVarint(b, changedMs), value...)
+//	+-------+-------+      +-----------+----------+--------+-------+-------------------+
+//	| clock | value |      | 0x80 0x00 | ID, 4 BE | offset | clock | rest of the value |
+//	+-------+-------+      +-----------+----------+--------+-------+-------------------+
+func (c change) encode() []byte {
+	b, offset := make([]byte, 0, 24+len(c.value)-len(c.edges)), bytes.Index(c.value, c.edges)
+	if c.edges != nil {
+		b = binary.BigEndian.AppendUint32(append(b, sharedRowPrefix...), markChecksum(c.edges))
+		b = binary.AppendUvarint(b, uint64(offset))
+	}
+	b = append(binary.AppendVarint(b, c.changedMs), c.value[:offset]...)
+	return append(b, c.value[offset+len(c.edges):]...)
 }
 
-func parseMark(b []byte) (changedMs int64, value []byte, err error) {
-	r := binread.Reader{Rest: b}
-	changedMs = r.Varint("changed")
-	if r.Err == nil && (len(r.Rest) == 0 || len(r.Rest) > MaxValueBytes) {
-		r.Fail("mark has an invalid length of %d bytes", len(r.Rest))
+// parseRow decodes the row of a mark, and copies its value. edgesOf returns a shared list, or nil.
+func parseRow(key, row []byte, edgesOf func(edgesID) []byte) (c change, err error) {
+	payload, err := rows.VerifyChecksum(rows.TableMarks, key, row)
+	if err != nil {
+		return c, err
 	}
-	return changedMs, r.Rest, r.Err
+	if len(key) != len(Key{}) {
+		return c, fmt.Errorf("key has an invalid length of %d bytes", len(key))
+	}
+	r, offset := binread.Reader{Rest: payload}, 0
+	if rest, ok := bytes.CutPrefix(payload, []byte(sharedRowPrefix)); ok && len(rest) >= edgesKeySize {
+		id := binary.BigEndian.Uint32(rest)
+		if c.edges = edgesOf(edgesID(id)); id == 0 || markChecksum(c.edges) != id {
+			return c, fmt.Errorf("bucket edges %08x: %w", id, rows.ErrMissing)
+		}
+		r.Rest = rest[edgesKeySize:]
+		offset = int(r.Number("offset", MaxValueBytes))
+	}
+	c.changedMs = r.Varint("changed")
+	start := r.Next("value", offset)
+	if c.value = slices.Concat(start, c.edges, r.Rest); r.Err == nil && (len(c.value) == 0 || len(c.value) > MaxValueBytes) {
+		r.Fail("mark has an invalid length of %d bytes", len(c.value))
+	}
+	return c, r.Err
+}
+
+// readEdges returns the valid shared lists among the rows of the table.
+func readEdges(table iter.Seq2[[]byte, []byte]) func(edgesID) []byte {
+	lists := make(map[edgesID][]byte)
+	for key, row := range table {
+		if len(key) != edgesKeySize {
+			continue
+		}
+		if encoded, err := rows.VerifyChecksum(rows.TableMarks, key, row); err == nil {
+			lists[edgesID(binary.BigEndian.Uint32(key))] = bytes.Clone(encoded)
+		}
+	}
+	return func(id edgesID) []byte { return lists[id] }
+}
+
+// ReadRemains counts the readable marks among the rows of a damaged table. It also returns the layout
+// records, as payloads that need no other row.
+func ReadRemains(table iter.Seq2[[]byte, []byte]) (count uint32, layouts map[Key][]byte) {
+	edgesOf, layouts := readEdges(table), make(map[Key][]byte)
+	for key, row := range table {
+		if m, err := parseRow(key, row, edgesOf); err == nil {
+			if count++; layout.IsKey(Key(key)) {
+				layouts[Key(key)] = change{value: m.value, changedMs: m.changedMs}.encode()
+			}
+		}
+	}
+	return count, layouts
+}
+
+// rowsOf yields the keys and rows of the table of marks, if it exists.
+func rowsOf(tx *bbolt.Tx) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, row []byte) bool) {
+		if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
+			c := t.Cursor()
+			for key, row := c.First(); key != nil && yield(key, row); {
+				key, row = c.Next()
+			}
+		}
+	}
 }
 
 // Load loads the marks of a file, and checks that there are n of them. damaged builds the error for
 // a corrupt record.
 func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*Table, error) {
-	list := NewTable()
-	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
-		if err := t.ForEach(func(key, value []byte) error {
-			payload, err := rows.VerifyChecksum(rows.TableMarks, key, value)
-			if err == nil && len(key) != len(Key{}) {
-				err = fmt.Errorf("key has an invalid length of %d bytes", len(key))
-			}
-			var changedMs int64
-			if err == nil {
-				changedMs, payload, err = parseMark(payload)
-			}
-			if err != nil {
-				return damaged("key "+rows.KeyText(key), err)
-			}
-			list.set(Key(key), payload, changedMs)
-			return nil
-		}); err != nil {
-			return nil, err
+	list, edgesOf := NewTable(), readEdges(rowsOf(tx))
+	for key, row := range rowsOf(tx) {
+		if len(key) == edgesKeySize && edgesOf(edgesID(binary.BigEndian.Uint32(key))) != nil {
+			continue
 		}
+		m, err := parseRow(key, row, edgesOf)
+		if err != nil {
+			return nil, damaged("key "+rows.KeyText(key), err)
+		}
+		id := edgesID(markChecksum(m.edges))
+		if id != 0 {
+			list.edges[id] = edgeList{m.edges, list.edges[id].markCount + 1}
+		}
+		list.set(Key(key), m.value, m.changedMs, id)
 	}
 	if list.Len() != int(n) {
 		return nil, damaged("all", fmt.Errorf("table has %d records, want %d", list.Len(), n))
@@ -119,11 +203,17 @@ func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*T
 	return list, nil
 }
 
+// Version identifies one value of a mark.
+type Version struct {
+	checksum uint32
+	edges    []byte
+}
+
 // Read asks for the stored value of a mark.
 type Read struct {
-	Key      Key
-	Checksum uint32 // from Table.Find
-	Into     *[]byte
+	Key     Key
+	Version Version // from Table.Find
+	Into    *[]byte
 }
 
 // ReadValues reads values from the file. A value with another checksum counts as corrupt, although a
@@ -140,17 +230,14 @@ func ReadValues(tx *bbolt.Tx, reads []Read, damaged func(key string, err error) 
 		if !bytes.Equal(key, m.Key[:]) {
 			row = nil
 		}
-		value, err := rows.VerifyChecksum(rows.TableMarks, m.Key[:], row)
-		if err == nil {
-			_, value, err = parseMark(value)
-		}
-		if err == nil && markChecksum(value) != m.Checksum {
+		stored, err := parseRow(m.Key[:], row, func(edgesID) []byte { return m.Version.edges })
+		if err == nil && markChecksum(stored.value) != m.Version.checksum {
 			err = errors.New("stored value differs from the value that was written")
 		}
 		if err != nil {
 			return damaged("key "+rows.KeyText(m.Key[:]), err)
 		}
-		*m.Into = bytes.Clone(value)
+		*m.Into = stored.value
 	}
 	return nil
 }

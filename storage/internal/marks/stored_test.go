@@ -12,23 +12,30 @@ import (
 
 // These bytes exist in released files.
 func TestMark_LayoutIsPinned(t *testing.T) {
-	if got, want := hex.EncodeToString(appendMark(nil, 1000, []byte("xy"))), "d00f"+"7879"; got != want {
-		t.Errorf("appendMark = %s, want %s", got, want)
+	if got, want := hex.EncodeToString(change{value: []byte("xy"), changedMs: 1000}.encode()), "d00f"+"7879"; got != want {
+		t.Errorf("encode = %s, want %s", got, want)
 	}
 }
 
-func TestChanges_AreWrittenAndLoaded(t *testing.T) {
+func beginTx(t *testing.T) *bbolt.Tx {
+	t.Helper()
 	db, err := bbolt.Open(filepath.Join(t.TempDir(), "db"), 0o600, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer db.Close()
+	t.Cleanup(func() { _ = db.Close() })
 	tx, err := db.Begin(true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer tx.Rollback()
-	damaged := func(_ string, err error) error { return err }
+	t.Cleanup(func() { _ = tx.Rollback() })
+	return tx
+}
+
+func damaged(_ string, err error) error { return err }
+
+func TestChanges_AreWrittenAndLoaded(t *testing.T) {
+	tx := beginTx(t)
 	var changes Changes
 	editor := NewTable().Edit(&changes, 1000)
 	editor.Set(keyOf(1), []byte("kept"), false)
@@ -49,11 +56,11 @@ func TestChanges_AreWrittenAndLoaded(t *testing.T) {
 		t.Errorf("Watermark = %v, want %v", got, want)
 	}
 	var value []byte
-	_, checksum := table.Find(keyOf(1), 1000)
-	if err := ReadValues(tx, []Read{{keyOf(1), checksum, &value}}, damaged); err != nil || string(value) != "kept" {
+	_, version := table.Find(keyOf(1), 1000)
+	if err := ReadValues(tx, []Read{{keyOf(1), version, &value}}, damaged); err != nil || string(value) != "kept" {
 		t.Errorf("ReadValues = %q, %v, want kept", value, err)
 	}
-	if ReadValues(tx, []Read{{keyOf(1), checksum + 1, &value}}, damaged) == nil {
+	if ReadValues(tx, []Read{{keyOf(1), Version{checksum: version.checksum + 1}, &value}}, damaged) == nil {
 		t.Error("ReadValues accepts a replaced value")
 	}
 }

@@ -54,7 +54,8 @@ type header struct {
 	nameAndStartHash       uint32
 	streamEnded            bool
 
-	checksum uint32 // CRC of the value; see markChecksum
+	checksum uint32  // CRC of the value; see markChecksum
+	edges    edgesID // the list that the row refers to
 	// indexInGroup is this stream's position in its list in
 	// Table.streamsByGroup. indexInFamily is its position in
 	// Table.streamsByFamily.
@@ -104,6 +105,7 @@ type Table struct {
 	streamsByGroup            map[groupKey][]uint32
 	streamsByFamily           map[uint64][]uint32
 
+	edges     sharedEdges
 	watermark Watermark
 }
 
@@ -111,7 +113,7 @@ type Table struct {
 func NewTable() *Table {
 	return &Table{
 		activeStreamCountByMinute: make(map[int64]int), streamCountBySender: make(map[uint64]int),
-		streamsByGroup: make(map[groupKey][]uint32), streamsByFamily: make(map[uint64][]uint32),
+		streamsByGroup: make(map[groupKey][]uint32), streamsByFamily: make(map[uint64][]uint32), edges: make(sharedEdges),
 	}
 }
 
@@ -166,13 +168,13 @@ func IsStreamKey(key Key) bool {
 	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key) && !layout.IsKey(key)
 }
 
-// Find returns the Hash of a mark, and the checksum that ReadValues needs. Both are 0 if the mark does
+// Find returns the Hash of a mark, and the Version that ReadValues needs. Both are zero if the mark does
 // not exist or has expired at clockMs. Expiry depends only on the clock; DropExpired merely frees the space.
-func (x *Table) Find(key Key, clockMs int64) (hash uint64, checksum uint32) {
+func (x *Table) Find(key Key, clockMs int64) (hash uint64, v Version) {
 	if m := x.get(key); !m.isExpired(clockMs) {
-		return m.hash, m.checksum
+		return m.hash, Version{m.checksum, x.edges[m.edges].encoded}
 	}
-	return 0, 0
+	return 0, Version{}
 }
 
 // Editor changes a table at one time of the log clock, and records the changes for the next flush.
@@ -186,8 +188,10 @@ type Editor struct {
 func (x *Table) Edit(c *Changes, clockMs int64) Editor { return Editor{x, c, clockMs} }
 
 func (e Editor) set(key Key, value []byte) {
-	e.table.set(key, value, e.clockMs)
-	e.changes.add(key, value, e.clockMs)
+	shared := e.table.edges
+	id := shared.acquire(findEdges(key, value), e.changes)
+	shared.release(e.table.set(key, value, e.clockMs, id), e.changes)
+	e.changes.add(key, value, e.clockMs, shared[id].encoded)
 }
 
 // SetSender replaces the record of a sender, unless it already has the value.
@@ -219,8 +223,8 @@ func (e Editor) DropExpired(expiryMs int64) {
 	}
 }
 
-// set replaces a mark. An empty value removes it.
-func (x *Table) set(key Key, value []byte, changedMs int64) {
+// set replaces a mark, and returns the list that it referred to. An empty value removes the mark.
+func (x *Table) set(key Key, value []byte, changedMs int64, edges edgesID) (previous edgesID) {
 	if key == evictionWatermarkKey {
 		x.watermark = parseEvictionWatermark(value)
 	}
@@ -235,12 +239,14 @@ func (x *Table) set(key Key, value []byte, changedMs int64) {
 		x.markNumbersByKey.Remove(key, x.keyAt)
 		x.freeMarkNumbers = append(x.freeMarkNumbers, number)
 	default:
-		return
+		return 0
 	}
 	if IsStreamKey(key) {
 		x.reindexCheckpoint(number, &m)
 	}
+	previous, m.edges = x.headerAt(number).edges, edges
 	*x.headerAt(number) = m
+	return previous
 }
 
 func newHeader(key Key, value []byte, changedMs int64) header {
