@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -38,7 +39,10 @@ type reportingSchedule struct {
 // sampleReportingSchedule infers how often a few senders of s report. It examines the values that they
 // sent shortly before the given end time.
 func (v *evaluation) sampleReportingSchedule(s *resolvedSelector, end int64) (a reportingSchedule, err error) {
-	base := int64(v.Tiers.Base())
+	base, key := int64(v.Tiers.Base()), fmt.Sprint(s.seriesKey(), end)
+	if a, ok := v.sampledSchedules[key]; ok {
+		return a, nil
+	}
 	// A history of 10 base buckets reveals the common reporting intervals. Slower senders need a
 	// history of 150. That is cheap too, because few of their buckets have values.
 	for _, buckets := range []int64{10, 150} {
@@ -59,6 +63,7 @@ func (v *evaluation) sampleReportingSchedule(s *resolvedSelector, end int64) (a 
 			break
 		}
 	}
+	v.sampledSchedules[key] = a
 	return a, nil
 }
 
@@ -89,7 +94,7 @@ func countByJobQuery(s *resolvedSelector) storage.WindowsQuery {
 
 // bucketStartsBySender finds out when the senders on a few sample nodes reported. For each sender,
 // it returns the start times of the base buckets in which that sender has values.
-func (v *evaluation) bucketStartsBySender(s *resolvedSelector, span window.Span) (map[string][]int64, error) {
+func (v *evaluation) bucketStartsBySender(s *resolvedSelector, span window.Span) (starts [][]int64, _ error) {
 	ids, err := v.Source.SomeNodeIDs(v.ctx, s.storageFilter(span), numSampledNodes)
 	if err != nil || len(ids) == 0 {
 		return nil, err
@@ -99,16 +104,16 @@ func (v *evaluation) bucketStartsBySender(s *resolvedSelector, span window.Span)
 	for t := span.From; t < span.To; t += base {
 		q.Windows = append(q.Windows, window.Span{From: t, To: t + base})
 	}
-	starts := make(map[string][]int64)
-	err = v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
-		for i := range part.Results {
-			if r := &part.Results[i]; r.Span.Seconds() == base {
-				sender := fmt.Sprint(r.Node, r.Labels)
-				starts[sender] = append(starts[sender], r.Span.From)
+	_, err = v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnSeries: func(sender evaluate.Series) error {
+		var own []int64
+		for _, i := range sender.Windows {
+			if bucket := sender.Spans[i]; bucket.Seconds() == base {
+				own = append(own, bucket.From)
 			}
 		}
+		starts = append(starts, own)
 		return nil
-	})
+	}})
 	return starts, ignoreUnknownMetric(err)
 }
 

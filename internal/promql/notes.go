@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -99,7 +100,7 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *window.Completeness) error {
 	last := windows[len(windows)-1]
 	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfterSeconds)), To: last.To}
-	key := fmt.Sprint(r.name, r.selector.LabelMatchers, span)
+	key := fmt.Sprint(r.seriesKey(), span)
 	if v.isCheckedForMissingNodes[key] || r.resultKind == kindPresence {
 		return nil
 	}
@@ -107,14 +108,12 @@ func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *
 	if c == nil || span != last {
 		q := r.storageQuery(window.Query{})
 		q.Windows = []window.Span{span}
-		err := v.Source.QueryWindows(v.ctx, q, func(part storage.WindowsPart) error {
-			c = part.Completeness
-			v.Merge(Notes{Warnings: part.Warnings})
-			return nil
-		})
+		a, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnSeries: func(evaluate.Series) error { return nil }})
 		if err != nil {
 			return ignoreUnknownMetric(err)
 		}
+		c = a.Completeness
+		v.Merge(Notes{Warnings: a.Warnings})
 	}
 	if c == nil || c.Missing == 0 {
 		return v.noteLaggingSenders(r, last)

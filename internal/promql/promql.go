@@ -196,6 +196,7 @@ type evaluation struct {
 	hasLabelNamedNode bool  // some series in the expression has a real label called "node"
 	maxWindowEndUnix  int64 // windows that end near the present are cut off at this Unix time
 
+	sampledSchedules map[string]reportingSchedule // by selector and time
 	// the pairs of selector and window that noteMissingNodes has already checked
 	isCheckedForMissingNodes map[string]bool
 	numPoints                int // points held so far, limited by maxPoints
@@ -216,7 +217,8 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 	}
 	v := &evaluation{
 		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
-		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string), isCheckedForMissingNodes: make(map[string]bool),
+		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string),
+		isCheckedForMissingNodes: make(map[string]bool), sampledSchedules: make(map[string]reportingSchedule),
 	}
 	result, err := v.evaluate(expression, at)
 	if err != nil {

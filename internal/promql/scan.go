@@ -10,8 +10,6 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/lists"
-	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -57,12 +55,7 @@ type scannedSeries struct {
 
 // scanKey identifies the rows that r reads, apart from their time, and the labels of its results.
 func (r *sketchQuery) scanKey(plan resultLabelPlan) string {
-	conditions := lists.Map(r.storageFilter(window.Span{}).Labels, func(l storage.LabelCondition) string {
-		c := l.(match.Condition)
-		return fmt.Sprintf("%q %q %q %t", c.Name, c.Values, c.Pattern, c.Negated)
-	})
-	slices.Sort(conditions)
-	return fmt.Sprint(r.name, conditions, plan, r.estimateOrBound, r.quantileMethod(), r.resultKind == kindPresence, r.rangeDuration == 0)
+	return fmt.Sprint(r.seriesKey(), plan, r.estimateOrBound, r.quantileMethod(), r.resultKind == kindPresence, r.rangeDuration == 0)
 }
 
 // joinScan adds the needs of r to a scan. Once all queries have joined, firstColumn returns the position

@@ -2,6 +2,7 @@ package promql
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -176,6 +178,16 @@ func (s *resolvedSelector) storageFilter(span window.Span) storage.Filter {
 		f.Labels = append(f.Labels, c)
 	}
 	return f
+}
+
+// seriesKey is equal for selectors that differ only in their suffix, le, bound or order of matchers.
+func (s *resolvedSelector) seriesKey() string {
+	conditions := lists.Map(s.storageFilter(window.Span{}).Labels, func(l storage.LabelCondition) string {
+		c := l.(match.Condition)
+		return fmt.Sprintf("%q %q %q %t", c.Name, c.Values, c.Pattern, c.Negated)
+	})
+	slices.Sort(conditions)
+	return fmt.Sprint(s.name, conditions)
 }
 
 // storageQuery returns a query for the series of s. The caller sets its windows.
