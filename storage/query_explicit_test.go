@@ -2,10 +2,13 @@ package storage
 
 import (
 	"context"
+	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -23,6 +26,35 @@ func queryWindows(t fataler, db *DB, q WindowsQuery) (all WindowsPart) {
 		t.Fatalf("QueryWindows(%+v): %v", q, err)
 	}
 	return all
+}
+
+// sameNumbers compares QueryNumbers with the results of QueryWindows for the outer and inner windows.
+func sameNumbers(t fataler, db *DB, q WindowsQuery) {
+	q.Query.Bins, q.Query.BinScale = 0, 0
+	got, want := make(map[string]string), make(map[string]string)
+	variant := q.Windows[0].To / 10
+	n := evaluate.Numbers{Bound: evaluate.Bound(uint64(variant) % 3), Extremes: variant%2 == 0 && q.Query.Estimates() > 0, InnerWindows: true}
+	n.OnSeries = func(s evaluate.Series) error {
+		for i, columns := range slices.Collect(slices.Chunk(s.Values, len(s.Values)/len(s.Windows))) {
+			got[fmt.Sprint(s.Labels, s.Node, s.Spans[s.Windows[i]])] += fmt.Sprint(columns)
+		}
+		return nil
+	}
+	a, err := db.QueryNumbers(context.Background(), q, n)
+	if outer := queryWindows(t, db, q); err != nil || !reflect.DeepEqual(a.Completeness, outer.Completeness) {
+		t.Fatalf("QueryNumbers(%+v) has the completeness %+v, want %+v: %v", q, a.Completeness, outer.Completeness, err)
+	}
+	for _, w := range a.Windows {
+		if !w.Inner.Empty() {
+			q.Windows = append(q.Windows, w.Inner)
+		}
+	}
+	for _, r := range queryWindows(t, db, q).Results {
+		want[fmt.Sprint(r.Labels, r.Node, r.Span)] = fmt.Sprint(n.Append(nil, &r))
+	}
+	if !maps.Equal(got, want) {
+		t.Fatalf("QueryNumbers(%+v) = %v, want %v", q, got, want)
+	}
 }
 
 // sameWindows compares QueryWindows with a Query of each window, for the selection of a query
@@ -45,6 +77,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 	for _, shift := range []int64{-700, 0, 0, 3, 45} {
 		x.Windows = append(x.Windows, window.Span{From: q.Span.From + shift, To: q.Span.To + shift})
 	}
+	sameNumbers(t, db, x)
 	got := queryWindows(t, db, x)
 	for i, w := range x.Windows {
 		stored, want := got.Windows[i], query(q, w)
@@ -64,6 +97,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 	if !matcher.All() {
 		x.Node = matcher.Match
 	}
+	sameNumbers(t, db, x)
 	if got = queryWindows(t, db, x); got.Span != want.Span && !want.Span.Empty() {
 		// The query read fleet rows, which are retained in finer buckets.
 		x.Windows[0] = want.Span

@@ -82,8 +82,8 @@ func (v *Vectors) SizeBytes() int {
 	return 8*len(v.counts)*(1+len(v.columns)+len(v.spare)) + 32*len(v.sums) + 40*len(v.extremes)
 }
 
-// Add merges a compact sketch into a slot. It returns false if v cannot hold the sketch, or if
-// Accumulator.MergeCompact would reject it. v must then be reset.
+// Add merges a compact sketch into a slot. It returns false if v cannot hold or decode the sketch.
+// v must then be reset.
 func (v *Vectors) Add(slot int, compact []byte) bool {
 	v.first, v.end = min(v.first, slot), max(v.end, slot+1)
 	if v.countsOnly {

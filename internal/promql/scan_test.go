@@ -1,0 +1,110 @@
+package promql
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// classicStore has classic histograms of three jobs, which live at different times. The last job also has plain values.
+func classicStore(t *testing.T) *testStore {
+	s, random := newStore(t, window.ForeverTiers()), rand.New(rand.NewPCG(1, 2))
+	for range 120 {
+		job, n := random.Int64N(3), random.Uint64N(9)
+		k, err := sketch.Explicit{Edges: []float64{0.1, 0.5, 2}, Counts: []uint64{n, 1, n % 3, n % 2}}.Sketch(sketch.DefaultPrecision)
+		if err != nil {
+			t.Fatal(err)
+		}
+		encoded, err := k.MarshalBinary()
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.pending.Deltas = append(s.pending.Deltas, storage.Delta{
+			Metric: fmt.Sprintf(`x{code="%d",job="%d"}`, n%2, job), Node: fmt.Sprint("n", random.IntN(2)),
+			Start: begin + 10*(15*job+random.Int64N(30)), Sketch: encoded, Count: k.Count(),
+		})
+	}
+	s.add(`x{code="0",job="2"}`, "n1", begin+500, 0.3, 4)
+	s.commit()
+	return s
+}
+
+// scanCounter counts the storage queries for the windows of a graph.
+type scanCounter struct {
+	Source
+	windows, scans int
+}
+
+func (c *scanCounter) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (storage.WindowsPart, error) {
+	if len(q.Windows) == c.windows {
+		c.scans++
+	}
+	return c.Source.QueryNumbers(ctx, q, n)
+}
+
+func TestScan_IsSharedWithoutChangingResults(t *testing.T) {
+	s, at := classicStore(t), graph(0, 600, 30)
+	parts := []string{
+		`sum by (job) (rate(x_count{code=~"0|1",job!="7"%s}[65s]))`,
+		`sum by (job) (increase(x_sum{job!="7",code=~"1|0"%s}[65s]))`,
+		`sum by (job) (rate(x_bucket{le="0.5",code=~"0|1",job!="7"%s}[65s]))`,
+		`sum by (job) (rate(x_bucket{le="0.3",code=~"0|1",job!="7"%s}[65s]))`,
+		`histogram_quantile(0.9, sum by (le, job) (rate(x_bucket{code=~"0|1",job!="7"%s}[65s])))`,
+		`histogram_avg(sum by (job) (rate(x{code=~"0|1",job!="7"%s}[65s])))`,
+	}
+	eval := func(expression string, wantScans int) string {
+		c := &scanCounter{Source: s.db, windows: at.Len()}
+		r, err := Evaluator{Source: c, Now: time.Unix(s.now, 0), Tiers: s.tiers}.Eval(t.Context(), expression, at)
+		if err != nil || c.scans != wantScans {
+			t.Fatalf("%s takes %d scans, want %d: %v", expression, c.scans, wantScans, err)
+		}
+		return textOf(r)
+	}
+	for _, bound := range []string{"", `,dmt_bound="lower"`, `,dmt_bound="upper"`} {
+		for _, a := range parts {
+			for _, b := range parts {
+				shared := fmt.Sprintf(a+" - 3 * ("+b+")", bound, bound)
+				separate := fmt.Sprintf(a+" - 3 * ("+b+")", bound, bound+`,job!="8"`)
+				if got, want := eval(shared, 1), eval(separate, 2); got != want || got == "" {
+					t.Errorf("%s = %s, want %s", shared, got, want)
+				}
+			}
+		}
+	}
+}
+
+func TestFoldArithmetic_EqualsTheEngine(t *testing.T) {
+	s, random := classicStore(t), rand.New(rand.NewPCG(3, 4))
+	leaves := []string{
+		`2`, `0`, `sum by (job) (rate(x_count[1m]))`, `sum by (job) (rate(x_sum{code="1",job!="0"}[30s] offset 1m))`, `rate(x_count[1m])`,
+		`sum by (job) (rate(x_count[1m] @ end()))`, `group by (job) (x_count)`, `sum by (le) (rate(x_bucket[1m]))`, `unknown`,
+		`max_over_time((sum by (job) (rate(x_sum[1m])) / sum by (job) (rate(x_count[1m])))[2m:20s])`,
+	}
+	operators := []string{"+", "-", "*", "/", "/", "/ on (job)", "- ignoring (job)", "* on () group_left ()", "> bool"}
+	var draw func(depth int) string
+	draw = func(depth int) string {
+		if depth == 0 {
+			return leaves[random.IntN(len(leaves))]
+		}
+		return fmt.Sprintf("(%s %s %s)", draw(random.IntN(depth)), operators[random.IntN(len(operators))], draw(random.IntN(depth)))
+	}
+	for range 400 {
+		expression, texts := draw(2), [2]string{}
+		for i := range texts {
+			e := Evaluator{Source: s.db, Now: time.Unix(s.now, 0), Tiers: s.tiers, NeedsStats: i == 1}
+			if r, err := e.Eval(t.Context(), expression, graph(0, 600, 30)); err == nil {
+				texts[i] = fmt.Sprint(r.Value, r.Notes)
+			}
+		}
+		if texts[0] != texts[1] {
+			t.Fatalf("%s = %s, want %s", expression, texts[0], texts[1])
+		}
+	}
+}
