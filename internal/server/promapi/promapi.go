@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -126,6 +127,9 @@ func Routes(reader query.Source, errMapper rpcerr.Mapper, m *metrics.Metrics, o 
 	return routes
 }
 
+// responseBuffers holds the buffers of responses. Smaller ones would need more system calls.
+var responseBuffers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 64<<10) }}
+
 func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpointFunc) {
 	began := time.Now()
 	write, notes, err := h.callEndpoint(r, e)
@@ -139,7 +143,12 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 	w.Header().Set("Cache-Control", "no-store")
 	to, end := route.Compress(w, r)
 	defer end()
-	b := bufio.NewWriter(to)
+	b := responseBuffers.Get().(*bufio.Writer)
+	b.Reset(to)
+	defer func() {
+		b.Reset(nil)
+		responseBuffers.Put(b)
+	}()
 	jsonTextWriter(`{"status":"success","data":`)(b)
 	write(b)
 	if len(notes.Warnings) > 0 {

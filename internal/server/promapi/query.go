@@ -88,7 +88,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	if p.form.Get("stats") != "" && r.Stats != nil {
 		statistics = jsonText(stats.NewQueryStats(r.Stats))
 	}
-	return func(w *bufio.Writer) { writeResult(w, r, at.Step > 0, statistics) }, nil
+	return func(w *bufio.Writer) { writeResult(w, r, at, statistics) }, nil
 }
 
 // applySeriesLimit truncates the series of a result to the request's limit parameter, and adds a

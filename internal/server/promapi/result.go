@@ -20,15 +20,15 @@ import (
 //
 // Histogram results have the fields "histogram" and "histograms" instead of "value" and "values".
 // See writeHistogram for their format.
-func writeResult(to *bufio.Writer, r *promql.Result, isRangeQuery bool, stats string) {
-	w := resultWriter{Writer: to, timeTextByMillis: make(map[int64]string), edgeTextByBits: make(map[uint64]string)}
+func writeResult(to *bufio.Writer, r *promql.Result, at promql.Instants, stats string) {
+	w := resultWriter{Writer: to, instants: at, timeTexts: make([]string, at.Len()), edgeTextByBits: make(map[uint64]string)}
 	switch value := r.Value.(type) {
 	case prom.Scalar:
 		w.writeText(`{"resultType":"scalar","result":`)
 		w.writeSample(value.T, value.V)
 	case prom.String:
 		w.writeText(`{"resultType":"string","result":`)
-		w.beginSample(value.T)
+		w.writeText(w.sampleStart(value.T))
 		w.writeText(jsonText(value.V) + "]")
 	case prom.Vector:
 		w.writeText(`{"resultType":"vector","result":`)
@@ -41,11 +41,11 @@ func writeResult(to *bufio.Writer, r *promql.Result, isRangeQuery bool, stats st
 		w.writeText(`{"resultType":"matrix","result":`)
 		writeList(&w, value, func(s prom.Series) {
 			w.beginSeries(s.Metric, "values")
-			writeList(&w, s.Floats, func(p prom.FPoint) { w.writeSample(p.T, p.F) })
+			w.writePoints(s.Floats)
 			w.writeText("}")
 		})
 	default:
-		w.writeHeatMaps(r.HeatMaps, isRangeQuery)
+		w.writeHeatMaps(r.HeatMaps, at.Step > 0)
 	}
 	if stats != "" {
 		w.writeText(`,"stats":` + stats)
@@ -84,12 +84,13 @@ func writeList[T any](w *resultWriter, list []T, write func(T)) {
 
 type resultWriter struct {
 	*bufio.Writer
-	scratch []byte
+	scratch  []byte
+	instants promql.Instants
 
 	// Formatting numbers is most of the work of writing a result. Timestamps and bin edges repeat
-	// in every series, so the two maps below cache their text.
-	timeTextByMillis map[int64]string  // formatted timestamps, keyed by Unix milliseconds
-	edgeTextByBits   map[uint64]string // formatted histogram bin edges, keyed by their float64 bits
+	// in every series, so their text is cached.
+	timeTexts      []string          // the beginning of a sample, for each of the instants
+	edgeTextByBits map[uint64]string // formatted histogram bin edges, keyed by their float64 bits
 }
 
 func (w *resultWriter) writeText(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
@@ -106,14 +107,34 @@ func (w *resultWriter) beginSeries(all labels.Labels, field string) {
 	w.writeText(`},"` + field + `":`)
 }
 
-// beginSample writes the opening bracket and the timestamp of a sample.
-func (w *resultWriter) beginSample(ms int64) {
-	text, ok := w.timeTextByMillis[ms]
-	if !ok {
-		text = "[" + formatMillisAsSeconds(ms) + ","
-		w.timeTextByMillis[ms] = text
+// sampleStart returns the opening bracket and the timestamp of a sample.
+func (w *resultWriter) sampleStart(ms int64) string {
+	step := int((ms - w.instants.From) / max(1, w.instants.Step))
+	isInstant := step >= 0 && step < len(w.timeTexts) && w.instants.At(step) == ms
+	if isInstant && w.timeTexts[step] != "" {
+		return w.timeTexts[step]
 	}
-	w.writeText(text)
+	text := "[" + formatMillisAsSeconds(ms) + ","
+	if isInstant {
+		w.timeTexts[step] = text
+	}
+	return text
+}
+
+// writePoints writes the samples of a series. Rates of rare events repeat, and are formatted once.
+func (w *resultWriter) writePoints(points []prom.FPoint) {
+	b := append(w.AvailableBuffer(), '[')
+	var number []byte
+	for i, p := range points {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		if i == 0 || math.Float64bits(p.F) != math.Float64bits(points[i-1].F) {
+			number = w.formatNumber(p.F)
+		}
+		b = append(append(append(b, w.sampleStart(p.T)...), number...), ']')
+	}
+	_, _ = w.Write(append(b, ']')) // fails only if the client has disconnected
 }
 
 func formatMillisAsSeconds(ms int64) string {
@@ -149,7 +170,7 @@ func (w *resultWriter) writeBinEdge(f float64) {
 }
 
 func (w *resultWriter) writeSample(ms int64, f float64) {
-	w.beginSample(ms)
+	w.writeText(w.sampleStart(ms))
 	w.writeNumber(f)
 	w.writeText("]")
 }
@@ -162,7 +183,7 @@ func (w *resultWriter) writeHistogram(h promql.Histogram) {
 		w.writeText(string(h.Raw))
 		return
 	}
-	w.beginSample(h.T)
+	w.writeText(w.sampleStart(h.T))
 	w.writeText(`{"count":`)
 	w.writeNumber(h.Count)
 	w.writeText(`,"sum":`)
