@@ -363,27 +363,44 @@ func (w *rowWalker) walkNodeRows(logical window.Run, cover []window.Run, head []
 		cover = nil // the file is not initialised, and has no tables of rows
 	}
 	for _, run := range cover {
-		for r, err := range w.rowReader.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
-			switch {
-			case err != nil:
-				return newDamagedError(rows.NodeTable(run.Width), "key "+rows.KeyText(r.Append(nil)), err)
-			case r.Metric >= rows.FirstTotal && w.fileState.hasMetricRecord(r.Metric):
-				continue
-			case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.Len():
-				return newDamagedError(rows.NodeTable(run.Width), "key with an unknown metric or node number", rows.ErrNodeSet)
-			}
-			if err := until(r.Start); err != nil {
+		err := w.eachStoredNodeRow(run, func(p nodeRowOrDelta) error {
+			if err := until(p.bucket.Start); err != nil {
 				return err
 			}
-			if err := add(nodeRowOrDelta{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
-				return err
-			}
+			return add(p)
+		})
+		if err != nil {
+			return err
 		}
 	}
 	if err := until(logical.Span.To); err != nil {
 		return err
 	}
 	return w.emitNodeRows(at, pieces)
+}
+
+// eachStoredNodeRow calls fn for the node rows of all metrics in a run, by time, metric and node.
+func (w *rowWalker) eachStoredNodeRow(run window.Run, fn func(nodeRowOrDelta) error) error {
+	table := w.rowReader.Nodes(run.Width)
+	var nodes []uint32
+	for row, err := range w.rowReader.Fleet(run.Width).RowsByTime(run.Span, uint32(len(w.metrics))) {
+		if err == nil {
+			nodes, err = rows.AppendNumbers(nodes[:0], row.Set, w.nodes.Len())
+		}
+		if err != nil {
+			return fleetScanError(run.Width, row.Start, err)
+		}
+		p := nodeRowOrDelta{metric: row.Metric, bucket: window.Bucket{Start: row.Start, Width: run.Width}}
+		for _, p.node = range nodes {
+			if p.sketch, err = row.NodeRow(table, rows.Key{Start: row.Start, Metric: p.metric, Node: p.node}); err != nil {
+				return w.RowError(evaluate.Row{Metric: w.metrics[p.metric].name, Bucket: p.bucket, Node: p.node}, err)
+			}
+			if err := fn(p); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // emitNodeRows merges the stored rows and head deltas of one bucket by metric and node, and emits

@@ -58,6 +58,7 @@ const (
 	// Delta.GapSeconds in the log, and the table of gap rows in the file. Marks may hold bucket layouts,
 	// and the state records deletes. The tables of the file have digests.
 	// Deletes and quarantines may have any selector. Log entries with stream updates may be compressed.
+	// Blocks of rows may have dictionaries, and a bucket with a single node needs no node row.
 	ClusterFormat7 ClusterFormat = 7
 
 	latestClusterFormat = ClusterFormat7
@@ -72,6 +73,9 @@ func (f ClusterFormat) check() error {
 	}
 	return nil
 }
+
+// omitsSoleNodeRows reports whether a bucket with a single node is stored only as a fleet row.
+func (f ClusterFormat) omitsSoleNodeRows() bool { return f >= ClusterFormat7 }
 
 // tableLayout identifies the arrangement of the tables in a file of FormatVersion.
 type tableLayout uint8

@@ -92,6 +92,23 @@ func encode(values ...int64) []byte {
 	return b
 }
 
+// classicSketch returns some values as a classic histogram. Its long edges make even two rows worth a dictionary.
+func classicSketch(values ...int64) *sketch.Sketch {
+	h := sketch.Explicit{Edges: []float64{-1e4 / 3, 1.0 / 3, 100.0 / 3, 5000, 1e6 / 3}, Counts: make([]uint64, 6), Sum: new(0.0)}
+	for _, v := range values {
+		at, _ := slices.BinarySearch(h.Edges, float64(v))
+		h.Counts[at]++
+		*h.Sum += float64(v)
+	}
+	s, _ := h.Sketch(testPrecision) // the edges are valid
+	return s
+}
+
+func deltaOf(metric, node string, start int64, s *sketch.Sketch) Delta {
+	encoded, _ := s.MarshalBinary() // never fails
+	return Delta{Metric: metric, Node: node, Start: start, Sketch: encoded, Count: s.Count()}
+}
+
 // newDelta returns a delta of some values.
 func newDelta(metric, node string, start int64, values ...int64) Delta {
 	return Delta{Metric: metric, Node: node, Start: start, Sketch: encode(values...), Count: uint64(len(values))}

@@ -42,9 +42,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 		}
 		if covered.Contains(f.start) {
 			reported[f.node] = true
-			for _, v := range f.values {
-				held.AddInt(v)
-			}
+			held.Merge(f.sketch())
 		}
 		if seen.Contains(f.start) {
 			expected[f.node] = true

@@ -40,9 +40,7 @@ func (m *tierModel) nodeSketches(q window.Query) (ids []string, parts []*sketch.
 		if byID[f.node] == nil {
 			byID[f.node] = sketch.New(testPrecision)
 		}
-		for _, v := range f.values {
-			byID[f.node].AddInt(v)
-		}
+		byID[f.node].Merge(f.sketch())
 	}
 	for _, id := range slices.Sorted(maps.Keys(byID)) {
 		ids, parts = append(ids, id), append(parts, byID[id])

@@ -401,7 +401,7 @@ func (r *nodeRowReader) readStoredRows(b *bucketRows, yield func(int, evaluate.R
 	table, row := r.rowReader.Nodes(b.Width), evaluate.Row{Metric: b.metric.name, Bucket: b.Bucket}
 	for _, at := range positions {
 		if row.Node = r.selectedNodes[at]; r.kind == nodeRows {
-			if row.Sketch, err = table.GetRequired(rows.Key{Start: b.Start, Metric: b.metric.number, Node: row.Node}); err != nil {
+			if row.Sketch, err = b.fleetRow.NodeRow(table, rows.Key{Start: b.Start, Metric: b.metric.number, Node: row.Node}); err != nil {
 				return r.RowError(row, err)
 			}
 			if len(row.Sketch) <= maxCopiedRowBytes {

@@ -25,9 +25,7 @@ func fillWeightedResult(q window.Query, r *window.Result, facts []modelDelta) *s
 		if byNode[f.node] == nil {
 			byNode[f.node] = sketch.New(testPrecision)
 		}
-		for _, v := range f.values {
-			byNode[f.node].AddInt(v)
-		}
+		byNode[f.node].Merge(f.sketch())
 	}
 	var ids []string
 	var parts []*sketch.Sketch

@@ -422,12 +422,15 @@ func (r *reconciler) holesOf(tier int, m *metric) metricHoles {
 	return metricHoles{fleet, spanset.Add(r.holesByTable[rows.NodeTable(w)].SpansOf(m.number, w), expired)}
 }
 
-// updateLossesFromHoles accounts for buckets that may have vanished without a trace, because both their
-// fleet rows and their node rows are in holes. At all other times, the tier either makes up for the
-// losses of finer tiers, or reconcileBucket notices that it cannot.
+// updateLossesFromHoles accounts for buckets that may have vanished without a trace, because their fleet
+// rows are in holes, and their node rows are too or were omitted. At all other times, the tier either makes
+// up for the losses of finer tiers, or reconcileBucket notices that it cannot.
 func (r *reconciler) updateLossesFromHoles(tier int, m *metric) {
 	stored := spanset.Add(nil, r.storedSpan(tier, fleetRows))
-	unknown := spanset.Intersect(stored, spanset.Intersect(r.holes[m.number].fleet, r.holes[m.number].nodes))
+	unknown := spanset.Intersect(stored, r.holes[m.number].fleet)
+	if !r.cluster.Format.omitsSoleNodeRows() {
+		unknown = spanset.Intersect(unknown, r.holes[m.number].nodes)
+	}
 	if r.comparesTiers && tier > 0 {
 		r.lost[m] = spanset.Subtract(r.lost[m], spanset.Subtract(stored, unknown))
 		finer := spanset.Add(nil, r.storedSpan(tier-1, fleetRows))
@@ -488,7 +491,13 @@ func (r *reconciler) weighRows(tier int, visit func(bucket rows.Key, weight uint
 			if t < tier {
 				count = -count
 			} else if withNodes.Contains(row.Start) {
-				add(nodesSeed, metric, row.Start, count)
+				isOmitted, err := r.isNodeRowOmitted(tier, metric, row)
+				if err != nil {
+					return err
+				}
+				if !isOmitted {
+					add(nodesSeed, metric, row.Start, count)
+				}
 			}
 			if r.hasFinerRows(tier, r.catalogue.metrics[metric], row.Start) {
 				add(finerSeed, metric, row.Start, count)
@@ -497,6 +506,15 @@ func (r *reconciler) weighRows(tier int, visit func(bucket rows.Key, weight uint
 		}, func(table string, key []byte, err error) error { return newDamagedError(table, rows.KeyText(key), err) })
 	}
 	return err
+}
+
+// isNodeRowOmitted reports whether a fleet row is the only copy of an unexpired node row.
+func (r *reconciler) isNodeRowOmitted(tier int, metric uint32, row rows.FleetRowAt) (bool, error) {
+	if _, ok := row.SoleNode(); !ok || !r.cluster.Format.omitsSoleNodeRows() || !r.storedSpan(tier, nodeRows).Contains(row.Start) {
+		return false, nil
+	}
+	first, err := r.nodeRows(tier).First(rows.Key{Start: row.Start, Metric: metric}, row.Start+1)
+	return first.Value == nil || first.Metric != metric, err
 }
 
 // countValues returns the number of values in compact sketches.
@@ -510,9 +528,10 @@ func countValues(sketches ...[]byte) (sum uint64) {
 
 // bucketContent holds a metric's sketches for one bucket, from the bucket's own tier or a finer one.
 type bucketContent struct {
-	fleet      [][]byte
-	fleetNodes []uint32 // nodes that the fleet rows list
-	byNode     map[uint32][][]byte
+	fleet             [][]byte
+	fleetNodes        []uint32 // nodes that the fleet rows list
+	byNode            map[uint32][][]byte
+	hasStoredNodeRows bool
 }
 
 func (b *bucketContent) nodeSketches() [][]byte {
@@ -522,11 +541,15 @@ func (b *bucketContent) nodeSketches() [][]byte {
 func (r *reconciler) readRows(tier int, m *metric, span window.Span) (bucketContent, error) {
 	b := bucketContent{byNode: make(map[uint32][][]byte)}
 	nodesErr := r.eachNodeRow(tier, m, span, func(row rows.Record) {
-		b.byNode[row.Node] = append(b.byNode[row.Node], bytes.Clone(row.Value))
+		b.byNode[row.Node], b.hasStoredNodeRows = append(b.byNode[row.Node], bytes.Clone(row.Value)), true
 	})
 	err := r.eachFleetRow(m, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
 		b.fleet, b.fleetNodes = append(b.fleet, bytes.Clone(row.Sketch)), append(b.fleetNodes, nodes...)
-		return nil
+		isOmitted, err := r.isNodeRowOmitted(tier, m.number, row)
+		if isOmitted {
+			b.byNode[nodes[0]] = append(b.byNode[nodes[0]], b.fleet[len(b.fleet)-1])
+		}
+		return err
 	})
 	return b, cmp.Or(nodesErr, err)
 }
@@ -561,7 +584,10 @@ func (r *reconciler) reconcileBucket(tier int, m *metric, start int64) error {
 	holes := r.holes[m.number]
 	want, finerCount := countValues(b.fleet...), countValues(finer.fleet...)
 	switch inFleetHole, inNodeHole := spanset.Overlaps(holes.fleet, span), spanset.Overlaps(holes.nodes, span); {
-	case inFleetHole && !inNodeHole:
+	case inFleetHole && !inNodeHole && (b.hasStoredNodeRows || !r.cluster.Format.omitsSoleNodeRows()):
+		if r.comparesTiers { // the node rows are complete
+			r.lost[m] = spanset.Subtract(r.lost[m], spanset.Set{span})
+		}
 		want = countValues(b.nodeSketches()...)
 	case inFleetHole && r.hasFinerRows(tier, m, start):
 		want = max(want, finerCount)

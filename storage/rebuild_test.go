@@ -162,6 +162,20 @@ func TestRebuild_DerivesRecordsFromTheirCopies(t *testing.T) {
 	}
 }
 
+func TestRebuild_ReportsTheLossOfASoleNodesRows(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "state.db")
+	copyFile(t, classicFixture(t), path)
+	db := mustOpen(t, path, manualFlush(t))
+	for table, want := range map[string][]LossKind{"fleet/1m/recent": nil, "fleet/10s/recent": {LossOfResolution}} {
+		rebuilt, kinds := rebuiltWithout(t, db, table)
+		q := window.Query{Metric: "m", ByNode: true}
+		if got, all := mustQuery(t, rebuilt, q).Count(), mustQuery(t, db, q).Count(); !slices.Equal(kinds, want) || got != all {
+			t.Errorf("%s: %d values and the losses %v, want %d and %v", table, got, kinds, all, want)
+		}
+	}
+}
+
 func TestRebuild_AdmitsNoRetry(t *testing.T) {
 	t.Parallel()
 	db := newUpgradedDB(t, 2)

@@ -90,9 +90,18 @@ func (tx *rowTx) nodeRows(tier int) *rows.Table { return tx.writer.Nodes(tx.tier
 // fleetTable returns the fleet rows of a tier.
 func (tx *rowTx) fleetTable(tier int) *rows.Fleet { return tx.writer.Fleet(tx.tiers[tier].Width) }
 
-// nodeRow returns a node row that must exist.
+// nodeRow returns a node row that must exist. It prefers a stored one, because the fleet row may be
+// about to be rebuilt from it.
 func (tx *rowTx) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
-	value, err := tx.nodeRows(tier).GetRequired(rows.Key{Start: start, Metric: m.number, Node: node})
+	k := rows.Key{Start: start, Metric: m.number, Node: node}
+	value, err := tx.nodeRows(tier).Get(k)
+	if value == nil && err == nil {
+		var fleet rows.FleetRow
+		if fleet, err = tx.fleetTable(tier).Get(m.number, start); err != nil {
+			return nil, tx.rowError(tier, m, fleetRowNodeNumber, start, err)
+		}
+		value, err = fleet.NodeRow(tx.nodeRows(tier), k)
+	}
 	if err != nil {
 		return nil, tx.rowError(tier, m, node, start, err)
 	}
@@ -153,8 +162,22 @@ func (tx *rowTx) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, r
 	return nil
 }
 
-// putFleetRow stores the fleet row of the nodes in tx.nodeSet and the sketch in tx.fleetSketch.
+// omitsNodeRow reports whether the fleet row of tx.nodeSet is stored without a node row.
+func (tx *rowTx) omitsNodeRow() bool {
+	return tx.nodeSet.Count == 1 && tx.cluster.Format.omitsSoleNodeRows()
+}
+
+// putFleetRow completes a bucket whose node rows are written. It calls storeFleetRow, and deletes a
+// node row that has become redundant.
 func (tx *rowTx) putFleetRow(tier int, m *metric, start int64) error {
+	if tx.omitsNodeRow() && m.hasNodeRows() {
+		tx.nodeRows(tier).Delete(rows.Key{Start: start, Metric: m.number, Node: tx.nodeSet.AppendTo(nil)[0]})
+	}
+	return tx.storeFleetRow(tier, m, start)
+}
+
+// storeFleetRow stores the fleet row of the nodes in tx.nodeSet and the sketch in tx.fleetSketch.
+func (tx *rowTx) storeFleetRow(tier int, m *metric, start int64) error {
 	record, err := tx.metricRow(m)
 	if err != nil {
 		return err
@@ -164,7 +187,7 @@ func (tx *rowTx) putFleetRow(tier int, m *metric, start int64) error {
 	// reads will report it.
 	ends := &record.Ends[tier]
 	if ends.Exists && ends.Last < start && ends.Last >= tx.fileState.rowDropCutoff(tier, fleetRows) {
-		if last, err := tx.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
+		if ok, err := tx.fleetTable(tier).Has(m.number, ends.Last); err == nil && !ok {
 			return tx.rowError(tier, m, fleetRowNodeNumber, ends.Last, rows.ErrMissing)
 		}
 	}

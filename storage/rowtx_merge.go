@@ -101,6 +101,8 @@ type bucketWrite struct {
 	start          int64 // start of the bucket in this tier
 	pendingBuckets []pendingBucket
 	storedNodes    []uint32 // numbers of the nodes in the existing fleet row
+	soleNodeSketch []byte   // the existing fleet sketch, if it has one node and this write needs its node row
+	omitsNodeRow   bool     // true if the new fleet row also serves as the node row
 	isNewBucket    bool     // true if the file has no fleet row for the bucket
 
 	// firstNodeNotRolledUp is 0 unless the bucket's rollup is unfinished. In that case only the
@@ -227,8 +229,8 @@ func seekInSortedSet(set []uint32, n uint32) (rest []uint32, ok bool) {
 	return set, len(set) > 0 && set[0] == n
 }
 
-// writeFleetRow merges p's pending data into the bucket's fleet row, and sets p.storedNodes and
-// p.isNewBucket.
+// writeFleetRow merges p's pending data into the bucket's fleet row, and sets the fields of p that
+// describe the old and the new row.
 func (tx *rowTx) writeFleetRow(p *bucketWrite) error {
 	old, err := tx.fleetTable(p.tier).Get(p.metric.number, p.start)
 	if p.isNewBucket = old.Sketch == nil; !p.isNewBucket {
@@ -249,7 +251,10 @@ func (tx *rowTx) writeFleetRow(p *bucketWrite) error {
 			tx.nodeSet.Add(d.nodeNumber)
 		}
 	}
-	return tx.putFleetRow(p.tier, p.metric, p.start)
+	if p.omitsNodeRow = tx.omitsNodeRow(); len(p.storedNodes) == 1 && !p.omitsNodeRow {
+		p.soleNodeSketch = old.Sketch
+	}
+	return tx.storeFleetRow(p.tier, p.metric, p.start)
 }
 
 // mergeIntoFleetSketch merges the new data in p with the stored sketch, into tx.fleetSketch. It also
@@ -307,6 +312,17 @@ func (tx *rowTx) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged
 // re-encoding.
 func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
 	deltas := p.pendingBuckets[0].deltas
+	if len(p.storedNodes) == 1 {
+		if k := (rows.Key{Start: p.start, Metric: p.metric.number, Node: p.storedNodes[0]}); p.omitsNodeRow {
+			tx.nodeRows(p.tier).Delete(k) // it exists if the bucket was written in an earlier cluster format
+		} else {
+			tx.nodeRows(p.tier).Put(k, p.soleNodeSketch)
+		}
+	}
+	if p.omitsNodeRow {
+		deltas[0].sketch, p.pendingBuckets[0].deltas = p.pendingBuckets[0].fleetSketch, deltas[:1]
+		return tx.writer.Err
+	}
 	merged := deltas[:0]
 	stored := p.storedNodes
 	for i := 0; len(deltas) > 0; i++ {

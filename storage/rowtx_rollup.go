@@ -2,6 +2,7 @@ package storage
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"slices"
 
@@ -16,16 +17,20 @@ func (tx *rowTx) runRollupStep(tier int, target int64, budget int) error {
 	rolledUp, progress := &tx.fileState.rolledUpUntil[tier], &tx.fileState.rollupProgress[tier]
 	start := w.Floor(*rolledUp)
 	end := start + int64(w)
-	number, ok, err := tx.nextMetricWithRows(tier-1, start, end, progress.Metric)
+	finerWidth := tx.tiers[tier-1].Width
+	number, ok, err := tx.fleetTable(tier-1).NextMetric(window.Span{From: start, To: end}, progress.Metric)
 	if err != nil {
-		return err
+		return fleetScanError(finerWidth, start, err)
 	}
-	if !ok || number >= rows.FirstTotal {
-		number, ok = tx.nextTotalWithRows(tier-1, start, end, progress.Metric)
+	if !ok {
+		number = math.MaxUint32
+	}
+	if err := tx.checkNoRowsLost(tier-1, window.Span{From: start, To: end}, progress.Metric, number); err != nil {
+		return err
 	}
 	if ok {
 		if !tx.newState.hasMetricRecord(number) {
-			return newDamagedError(rows.NodeTable(tx.tiers[tier-1].Width), "key with an unknown metric number", rows.ErrNodeSet)
+			return newDamagedError(rows.FleetTable(finerWidth), "key with an unknown metric number", rows.ErrNodeSet)
 		}
 		if number > progress.Metric {
 			*progress = rows.SeriesKey{Metric: number, Node: 0}
@@ -37,18 +42,56 @@ func (tx *rowTx) runRollupStep(tier int, target int64, budget int) error {
 		return err
 	}
 	if ok {
-		*rolledUp = min(target, max(end, w.Floor(next)))
-	} else {
-		*rolledUp = target
+		target = min(target, max(end, w.Floor(next)))
 	}
-	*progress = rows.SeriesKey{}
+	if err := tx.checkNoRowsLost(tier-1, window.Span{From: end, To: target}, 0, math.MaxUint32); err != nil {
+		return err
+	}
+	*rolledUp, *progress = target, rows.SeriesKey{}
 	return nil
 }
 
-// nextBucketStart returns the start of a tier's first bucket at or after from.
+// checkNoRowsLost is called for the metric numbers in [from, to) that have no fleet rows in a span. It fails
+// if the catalogue expects a first or last row there, because the rollup would hide that loss from queries.
+func (tx *rowTx) checkNoRowsLost(tier int, span window.Span, from, to uint32) error {
+	if from >= to || span.Empty() {
+		return nil
+	}
+	all, _ := tx.catalogue.names()
+	stored := tx.fileState.metricCount
+	metrics := slices.Clone(all[min(from, stored):min(to, stored)])
+	for n := max(from, rows.FirstTotal); n < to && tx.fileState.hasMetricRecord(n); n++ {
+		metrics = append(metrics, tx.catalogue.metricByNumber(n))
+	}
+	for _, m := range tx.catalogue.keepMetricsIn(metrics, span, nil) {
+		_, isChanged := tx.metricRows[m]
+		record, err := tx.metricRow(m)
+		if err != nil {
+			return err
+		}
+		if !isChanged { // the record need not be written back
+			delete(tx.metricRows, m)
+		}
+		var row rows.FleetRowAt
+		if err := tx.checkNoRowSkipped(tier, record.Ends[tier], span, &row); err != nil {
+			return tx.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
+		}
+	}
+	return nil
+}
+
+// nextBucketStart returns a lower bound for the start of a tier's first bucket at or after from.
 func (tx *rowTx) nextBucketStart(tier int, from int64) (int64, bool, error) {
-	r, err := tx.firstNodeRow(tier, rows.Key{Start: from}, window.MaxTime)
-	return r.Start, r.Value != nil, err
+	start, err := tx.fleetTable(tier).NextStart(from)
+	if err != nil {
+		return 0, false, fleetScanError(tx.tiers[tier].Width, start, err)
+	}
+	return start, start < window.MaxTime, nil
+}
+
+// fleetScanError returns the error for fleet rows of unknown metrics that could not be read.
+func fleetScanError(w window.Width, from int64, err error) error {
+	return newDamagedError(rows.FleetTable(w), fmt.Sprintf("rows from bucket %v on", w.Bucket(from)), err)
 }
 
 // firstNodeRow returns the first node row at or after from that starts before end.
@@ -58,44 +101,6 @@ func (tx *rowTx) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record, 
 		return r, newDamagedError(rows.NodeTable(tx.tiers[tier].Width), "key "+rows.KeyText(r.Append(nil)), err)
 	}
 	return r, nil
-}
-
-// nextMetricWithRows returns the lowest metric number, at or above from, that has rows in [start,
-// end) of a tier.
-func (tx *rowTx) nextMetricWithRows(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
-	least = math.MaxUint32
-	for at := start; at < end && least > from; {
-		k := rows.Key{Start: at, Metric: from}
-		r, err := tx.firstNodeRow(tier, k, at+1)
-		if err != nil {
-			return 0, false, err
-		}
-		if r.Value != nil {
-			least, found = min(least, r.Metric), true
-		}
-		at = max(at+int64(tx.tiers[tier].Width), tx.nodeRows(tier).SkipGap(k))
-	}
-	return least, found, nil
-}
-
-// nextTotalWithRows finds the next total that has rows in [start, end) of a tier, beginning at the
-// number from. It reads fleet rows, because some totals have no node rows. A total with unreadable
-// rows is returned too, so that the rollup reports the error.
-func (tx *rowTx) nextTotalWithRows(tier int, start, end int64, from uint32) (uint32, bool) {
-	for n := max(from, rows.FirstTotal); tx.newState.hasMetricRecord(n); n++ {
-		m := tx.catalogue.metricByNumber(n)
-		if values, _ := tx.catalogue.timeBounds(m); !values.Overlaps(window.Span{From: start, To: end}) {
-			continue // any rows here are stale, and the builder deletes them
-		}
-		_, changed := tx.metricRows[m]
-		if tx.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
-			return n, true
-		}
-		if !changed { // reading the rows loaded the total's catalogue record, which need not be written back
-			delete(tx.metricRows, m)
-		}
-	}
-	return 0, false
 }
 
 // finerBucket is one input bucket of a metric's rollup.
@@ -117,7 +122,7 @@ func (tx *rowTx) rollUpMetric(tier int, start int64, m *metric, budget int) erro
 		return tx.rowError(tier-1, m, fleetRowNodeNumber, start, rows.ErrMissing)
 	}
 	var nodes []uint32
-	if m.hasNodeRows() {
+	if m.hasNodeRows() && !tx.omitsNodeRow() {
 		nodes = tx.nodeSet.AppendTo(nil)
 	}
 	first, _ := slices.BinarySearch(nodes, progress.Node)
@@ -179,7 +184,7 @@ func (tx *rowTx) rollUpFleetRow(tier int, start int64, m *metric, finer [][]byte
 		return tx.rowError(tier-1, m, fleetRowNodeNumber, start, err)
 	}
 	tx.rowsRolledUp += len(finer)
-	return tx.putFleetRow(tier, m, start)
+	return tx.storeFleetRow(tier, m, start)
 }
 
 // undoPartialRollups deletes the node rows of buckets whose rollup is unfinished. Such a bucket has

@@ -242,3 +242,28 @@ func TestRollUp_SkipsEmptyBuckets(t *testing.T) {
 	}
 	wantRows(t, db, map[string]int{"nodes/10s": 2, "fleet/10s": 2, rows.NodeTable(year): 2, rows.FleetTable(year): 2})
 }
+
+func TestRows_SoleNodeIsStoredOnce(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	check := func(values uint64, want map[string]int) {
+		t.Helper()
+		mustFlush(t, db.DB)
+		wantRows(t, db.DB, want)
+		if got := mustQuery(t, db.DB, window.Query{Metric: "m", ByNode: true}).Count(); got != values {
+			t.Errorf("the nodes have %d values, want %d", got, values)
+		}
+		if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+			t.Errorf("Check = %v, %v", r.Damaged, err)
+		}
+	}
+	db.add(newDelta("m", "a", 0, 1), newDelta("m", "a", 10, 1))
+	check(2, map[string]int{"nodes/10s": 2, "fleet/10s": 2})
+	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat7})
+	db.add(newDelta("m", "a", 10, 2), newDelta("m", "a", 20, 2))
+	check(4, map[string]int{"nodes/10s": 1, "fleet/10s": 3})
+	db.add(newDelta("m", "b", 20, 3))
+	check(5, map[string]int{"nodes/10s": 3, "fleet/10s": 3})
+	index, _ := db.Applied()
+	mustDelete(t, db.DB, deletion(index+1, 100_000, "m", allTime, "a"))
+	check(1, map[string]int{"fleet/10s": 1, "fleet/1m": 1})
+}

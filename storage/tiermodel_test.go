@@ -19,21 +19,34 @@ type modelDelta struct {
 	start        int64
 	values       []int64
 	late         bool // the base bucket's fleet row had already expired on arrival
+	isClassic    bool // the values arrived in explicit buckets
+}
+
+func (f modelDelta) sketch() *sketch.Sketch {
+	if f.isClassic {
+		return classicSketch(f.values...)
+	}
+	s := sketch.New(testPrecision)
+	for _, v := range f.values {
+		s.AddInt(v)
+	}
+	return s
 }
 
 // tierModel computes the expected state from all deltas that were ever applied.
 type tierModel struct {
-	tiers    window.Tiers
-	format   ClusterFormat
-	facts    []modelDelta
-	clockMs  int64
-	expiryMs int64
-	heldMs   int64
-	peakMs   int64 // highest expiry clock so far
-	kept     retentionCutoffs
-	index    uint64
-	entries  []*Entry
-	seq      uint64
+	tiers        window.Tiers
+	format       ClusterFormat
+	classicNodes []string // senders of explicit buckets
+	facts        []modelDelta
+	clockMs      int64
+	expiryMs     int64
+	heldMs       int64
+	peakMs       int64 // highest expiry clock so far
+	kept         retentionCutoffs
+	index        uint64
+	entries      []*Entry
+	seq          uint64
 	removalModel
 	signals map[seriesName][]signalAt // see liveness_model_test.go
 }
@@ -307,17 +320,18 @@ func (m *tierModel) results(q window.Query, facts []modelDelta, span window.Span
 		if sketches[k] == nil {
 			sketches[k], spans[k], nodes[k] = sketch.New(testPrecision), at, map[string]bool{}
 		}
-		for _, v := range f.values {
-			sketches[k].AddInt(v)
-		}
+		sketches[k].Merge(f.sketch())
 		nodes[k][f.node] = true
 	}
 	var results []window.Result
 	for k, s := range sketches {
 		r := window.Result{Node: k.node, Span: spans[k], Nodes: len(nodes[k])}
-		q.Describe(&r, s)
-		if q.Weighs() {
+		if q.Describe(&r, s); q.Weighs() {
 			fillWeightedResult(q, &r, facts)
+		} else if s.Layered() {
+			acc := sketch.NewAccumulator(testPrecision)
+			acc.Merge(s)
+			r.Explain(acc, testPrecision)
 		}
 		results = append(results, r)
 	}
@@ -355,7 +369,7 @@ func addShapeStats(t *rapid.T, q *window.Query) {
 
 // rows returns the logical content: each time in the finest tier that keeps it.
 func (m *tierModel) rows() map[string][]byte {
-	values := make(map[string][]int64)
+	merged := make(map[string]*sketch.Sketch)
 	for _, f := range m.facts {
 		for _, fleet := range []bool{false, true} {
 			cutoffs := m.cutoffs(fleet)
@@ -368,12 +382,15 @@ func (m *tierModel) rows() map[string][]byte {
 				node = window.AllNodes
 			}
 			id := describeRow(f.metric, node, b)
-			values[id] = append(values[id], f.values...)
+			if merged[id] == nil {
+				merged[id] = sketch.New(testPrecision)
+			}
+			merged[id].Merge(f.sketch())
 		}
 	}
 	rows := make(map[string][]byte)
-	for id, vs := range values {
-		rows[id] = encode(vs...)
+	for id, s := range merged {
+		rows[id], _ = s.MarshalBinary() // never fails
 	}
 	return rows
 }

@@ -64,8 +64,9 @@ func (m *tierMachine) ingest() {
 			values: genValues.Draw(m.t, "values"),
 		}
 		f.metric = strings.ReplaceAll(f.metric, "$node", f.node)
+		f.isClassic = slices.Contains(m.classicNodes, f.node)
 		facts = append(facts, f)
-		b.Deltas = append(b.Deltas, newDelta(f.metric, f.node, f.start, f.values...))
+		b.Deltas = append(b.Deltas, deltaOf(f.metric, f.node, f.start, f.sketch()))
 	}
 	b.Sums = sumsOf(m.seq, b.Deltas)
 	e.Batches = []Batch{b}
@@ -258,8 +259,20 @@ func (m *tierMachine) checkHash() {
 // begin opens a store, which the caller kills.
 func (m *tierMachine) begin(format ClusterFormat) {
 	m.tiers, m.format = rapid.SampledFrom(tierSets).Draw(m.t, "tiers"), format
+	if format == ClusterFormat7 { // half of the stores reach it through an upgrade
+		m.format = rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat6}).Draw(m.t, "first format")
+		m.classicNodes = rapid.SampledFrom([][]string{nil, {"a", "b", "c", "node-1", "node-2"}}).Draw(m.t, "classic nodes")
+	}
 	m.open(m.newPath())
 	m.append(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: m.tiers, Format: m.format}}, epoch.UnixMilli())
+	if m.format != format {
+		for range 3 {
+			m.ingest()
+			m.flush()
+		}
+		m.append(&Entry{Kind: KindFormat, Format: format}, 0)
+		m.format = format
+	}
 }
 
 func (m *tierMachine) actions() map[string]func(*rapid.T) {

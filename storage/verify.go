@@ -143,6 +143,7 @@ type verifier struct {
 	bucketValueCount                      uint64   // values in the current bucket's node rows so far
 	currentBucketKey                      rows.Key // key of the current bucket
 	wantBucketValueCount                  uint64   // values in the current bucket's fleet row
+	isBucketCounted                       bool     // its fleet row was already counted as its node row
 }
 
 // rollupCheck counts a metric's values in a tier and in the next finer one, over the time for which
@@ -458,6 +459,9 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	v.firstAndLastRowByMetric[k.Metric] = ends
 	if k.Start >= v.nodeCutoff && v.catalogue.metricOrTotalByNumber(k.Metric).hasNodeRows() {
 		v.fleetRowValueCount += count
+		if node, ok := v.omittedNode(row); ok {
+			v.countNodeRow(rows.Key{Start: k.Start, Metric: k.Metric, Node: node}, count)
+		}
 	}
 	// A total skips the checks below. It is compared with the metrics that it includes.
 	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal {
@@ -500,16 +504,28 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 	if err != nil {
 		return err
 	}
-	v.bucketValueCount += count
+	if v.bucketValueCount += count; !v.isBucketCounted {
+		v.countNodeRow(k, count)
+	}
+	return nil
+}
+
+// omittedNode returns the node for which a fleet row also serves as the node row.
+func (v *verifier) omittedNode(row rows.FleetRow) (uint32, bool) {
+	node, ok := row.SoleNode()
+	return node, ok && v.cluster.Format.omitsSoleNodeRows()
+}
+
+// countNodeRow adds a node row to the checks of its tier, its totals and its series.
+func (v *verifier) countNodeRow(k rows.Key, count uint64) {
 	v.nodeRowValueCount += count
 	v.addToTotalChecks(k, count)
 	if v.tier > 0 || k.Metric >= rows.FirstTotal {
-		return nil
+		return
 	}
 	s := v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}]
 	s.Add(count, k.Start, false)
 	v.recomputedSeriesCounters[rows.SeriesKey{Metric: k.Metric, Node: k.Node}] = s
-	return nil
 }
 
 // beginBucketCheck reads a bucket's fleet row to learn which node rows must follow.
@@ -535,6 +551,7 @@ func (v *verifier) beginBucketCheck(k rows.Key) error {
 	}
 	v.wantBucketValueCount, err = v.sketchValueCount(row.Sketch)
 	v.currentBucketKey, v.bucketValueCount = k, 0
+	_, v.isBucketCounted = v.omittedNode(row.FleetRow)
 	return err
 }
 

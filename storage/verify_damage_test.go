@@ -125,6 +125,8 @@ func TestDamage_FlippedBitNeverChangesAResult(t *testing.T) {
 			fixture = deletingFixture
 		case 1:
 			fixture = totalsFixture
+		case 3:
+			fixture = classicFixture
 		}
 		path := fixture(t)
 		if seed%4 == 2 {
@@ -153,6 +155,20 @@ func TestDamage_FlippedBitNeverChangesAResult(t *testing.T) {
 	if ended > 1 {
 		t.Errorf("%d of %d processes were ended by the runtime", ended, children)
 	}
+}
+
+// classicFixture is a damageFixture that was upgraded, and then received classic histograms from one node at a time.
+func classicFixture(t testing.TB) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "state.db")
+	copyFile(t, damageFixture(t), path)
+	db := variantsDB{mustOpen(t, path, manualFlush(t)), t}
+	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat7})
+	for start := int64(20); start < 700; start += 10 {
+		db.add(deltaOf("m", "node-1", start, classicSketch(start, 7)), deltaOf("n", "node-1", start, classicSketch(0, 7, 20*start)))
+	}
+	mustFlush(t, db.DB)
+	return streamTo(t, db.DB)
 }
 
 // deletingFixture is a damageFixture with an unfinished delete, which the first read continues.

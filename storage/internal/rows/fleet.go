@@ -32,6 +32,24 @@ func ParseFleetRow(value []byte) (FleetRow, error) {
 	return FleetRow{Set: rest[:size:size], Sketch: rest[size:]}, nil
 }
 
+// SoleNode returns the row's node, if it has exactly one. The row then also serves as that node's row.
+func (r FleetRow) SoleNode() (node uint32, ok bool) {
+	if len(r.Set) == 0 || r.Set[0] != encodingList {
+		return 0, false
+	}
+	n, rest := decodeUvarint(r.Set[1:])
+	return uint32(n), len(rest) == 0 && n <= math.MaxUint32
+}
+
+// NodeRow returns the sketch of a node that the row lists. nodes is the tier's table of node rows, which
+// need not hold the row of a sole node.
+func (r FleetRow) NodeRow(nodes *Table, k Key) ([]byte, error) {
+	if node, ok := r.SoleNode(); ok && node == k.Node {
+		return r.Sketch, nil
+	}
+	return nodes.GetRequired(k)
+}
+
 // FleetRowAt is a fleet row with the start of its bucket.
 type FleetRowAt struct {
 	Start int64
@@ -99,6 +117,57 @@ func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
 		return FleetRow{}, err
 	}
 	return ParseFleetRow(value)
+}
+
+// Has reports whether a row exists.
+func (f *Fleet) Has(metric uint32, start int64) (bool, error) {
+	t, k := f.tableAndKeyOf(metric, start)
+	b, err := t.blockFor(k)
+	if err != nil {
+		return false, err
+	}
+	_, ok := b.search(k.metricAndNodeID())
+	return ok, f.err
+}
+
+// NextStart skips the time without rows from the start of a bucket on. It returns the start of the next
+// row, or an earlier bucket of the same chunk. If there is no row, it returns window.MaxTime.
+func (f *Fleet) NextStart(from int64) (int64, error) {
+	for _, t := range []*fleetTable{&f.packedRowsTable, &f.recentRowsTable} {
+		k := Key{Start: t.secondsPerKeyStart.Floor(from)}
+		if b, _, err := t.seek(&k, window.MaxTime); b != nil || err != nil {
+			return max(from, k.Start), err
+		}
+	}
+	return window.MaxTime, f.err
+}
+
+// NextMetric returns the lowest metric number, at or above from, that has rows in a span of whole buckets.
+func (f *Fleet) NextMetric(span window.Span, from uint32) (metric uint32, ok bool, err error) {
+	for ; f.err == nil; from = metric + 1 {
+		metric = math.MaxUint32
+		for _, t := range []*fleetTable{&f.packedRowsTable, &f.recentRowsTable} {
+			for start := t.secondsPerKeyStart.Floor(span.From); start < span.To && metric > from; {
+				k := Key{Start: start, Metric: from}
+				b, _, err := t.seek(&k, start+1)
+				if err != nil {
+					return 0, false, err
+				}
+				if b != nil {
+					metric = min(metric, k.Metric)
+				}
+				start = max(start+int64(t.secondsPerKeyStart), k.Start)
+			}
+		}
+		if metric == math.MaxUint32 || span.From >= f.packedRowsEnd(metric) {
+			return metric, metric != math.MaxUint32, nil
+		}
+		// The metric's packed rows may all lie outside the span, and their recent copies are obsolete.
+		for _, err := range f.Rows(metric, span) {
+			return metric, err == nil, err
+		}
+	}
+	return 0, false, f.err
 }
 
 // Put stores a copy of a row. Like Delete, it reports errors in Writer.Err.
@@ -246,6 +315,49 @@ func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, erro
 				return
 			}
 		}
+	}
+}
+
+// MetricFleetRow is a fleet row with its bucket and its metric.
+type MetricFleetRow struct {
+	Metric uint32
+	FleetRowAt
+}
+
+// RowsByTime yields the rows of the first numMetrics metrics in a span, by time and then by metric. It
+// holds the blocks of ChunkBuckets buckets in memory, and stops after an error.
+func (f *Fleet) RowsByTime(span window.Span, numMetrics uint32) iter.Seq2[MetricFleetRow, error] {
+	return func(yield func(MetricFleetRow, error) bool) {
+		for at := window.Width(f.bucketSeconds).Ceil(span.From); at < span.To; {
+			chunk, cursors, err := f.nextChunk(window.Span{From: at, To: span.To}, numMetrics)
+			if err != nil {
+				yield(MetricFleetRow{FleetRowAt: FleetRowAt{Start: chunk.From}}, err)
+				return
+			}
+			for at = chunk.From; at < chunk.To; at += f.bucketSeconds {
+				for i := range cursors {
+					row, err := cursors[i].Next(window.Span{From: at, To: at + 1})
+					if (row.Sketch != nil || err != nil) && !yield(MetricFleetRow{cursors[i].metric, row}, err) || err != nil {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// nextChunk returns the part of a span that lies in the next chunk with rows, and a cursor for each of its metrics.
+func (f *Fleet) nextChunk(span window.Span, numMetrics uint32) (_ window.Span, cursors []FleetCursor, err error) {
+	if span.From, err = f.NextStart(span.From); err != nil || span.Empty() {
+		return span, nil, err
+	}
+	span.To = min(span.To, f.packedRowsTable.secondsPerKeyStart.Bucket(span.From).End())
+	for from := uint32(0); ; {
+		metric, ok, err := f.NextMetric(span, from)
+		if !ok || metric >= numMetrics {
+			return span, cursors, err
+		}
+		cursors, from = append(cursors, f.Cursor(metric)), metric+1
 	}
 }
 

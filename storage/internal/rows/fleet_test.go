@@ -47,6 +47,26 @@ func (m *fleetModel) compare(t *testing.T, r *rand.Rand, f *Fleet, metric uint32
 	}
 }
 
+func (m *fleetModel) compareByTime(t *testing.T, f *Fleet, span window.Span) {
+	t.Helper()
+	var got, want []Key
+	for start := span.From; start < span.To; start += int64(testWidth) {
+		for metric := range m {
+			if m[metric][start] != nil {
+				want = append(want, Key{Start: start, Metric: uint32(metric)})
+			}
+		}
+	}
+	for row, err := range f.RowsByTime(span, uint32(len(m))) {
+		if got = append(got, Key{Start: row.Start, Metric: row.Metric}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Fatalf("RowsByTime(%v), packed %+v: %v, want %v", span, f.packingProgress, got, want)
+	}
+}
+
 func TestFleet_PackingChangesNoRow(t *testing.T) {
 	const first, length = -1500, 6000 // ten chunk spans around 1970
 	for seed := range uint64(20) {
@@ -85,6 +105,8 @@ func TestFleet_PackingChangesNoRow(t *testing.T) {
 					want.compare(t, r, in.Fleet(testWidth), uint32(metric), window.Span{From: 2 * first, To: 2 * length})
 					rows += len(want[metric])
 				}
+				from := int64(first + 10*r.IntN(length/10))
+				want.compareByTime(t, in.Fleet(testWidth), window.Span{From: from, To: from + int64(10*r.IntN(300))})
 				err := in.Fleet(testWidth).Check(func(uint32, FleetRowAt) error { rows--; return nil }, func(_ string, _ []byte, err error) error { return err })
 				if err != nil || rows != 0 {
 					t.Fatalf("seed %d: Check misses %d rows, %v", seed, rows, err)

@@ -49,7 +49,7 @@ func (r *Reader) tablesOfTier(w window.Width) *tierTables {
 	return r.tiers[len(r.tiers)-1]
 }
 
-// Nodes returns the node rows of a tier. Their values are compact sketches.
+// Nodes returns the node rows of a tier. Their values are compact sketches. See FleetRow.NodeRow.
 func (r *Reader) Nodes(w window.Width) *Table {
 	t := r.tablesOfTier(w)
 	if t.nodes == nil {

@@ -258,26 +258,38 @@ type Record struct {
 // may be modified during the iteration.
 func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		for k := from; k.Start < end; {
-			b, err := t.blockFor(k)
-			if err != nil {
-				yield(Record{Key: k}, err)
-				return
+		for k := from; ; k = k.next() {
+			b, at, err := t.seek(&k, end)
+			var value []byte
+			if b != nil {
+				value, err = t.value(b, at)
 			}
-			switch at, _ := b.search(k.metricAndNodeID()); {
-			case at < len(b.records):
-				b.searchHint, k = at+1, keyFromID(k.Start, b.records[at].id)
-				if value, err := t.value(b, at); !yield(Record{k, value}, err) || err != nil {
-					return
-				}
-				k = k.next()
-			case b.isStored:
-				k = keyFromID(k.Start, b.lastID).next()
-			default:
-				k = Key{Start: b.nextBlockStart}
+			if value == nil && err == nil || !yield(Record{k, value}, err) || err != nil {
+				return
 			}
 		}
 	}
+}
+
+// seek advances k to the first record from there on whose Start is below end, and returns its block and
+// position. The block is nil if there is none. After an error, k is the key that could not be read.
+func (t *Table) seek(k *Key, end int64) (*block, int, error) {
+	for k.Start < end {
+		b, err := t.blockFor(*k)
+		if err != nil {
+			return nil, 0, err
+		}
+		switch at, _ := b.search(k.metricAndNodeID()); {
+		case at < len(b.records):
+			*k = keyFromID(k.Start, b.records[at].id)
+			return b, at, nil
+		case b.isStored:
+			*k = keyFromID(k.Start, b.lastID).next()
+		default:
+			*k = Key{Start: b.nextBlockStart}
+		}
+	}
+	return nil, 0, nil
 }
 
 // First returns the first record that Records yields. Its value is nil if there is none.
@@ -286,16 +298,6 @@ func (t *Table) First(from Key, end int64) (Record, error) {
 		return r, err
 	}
 	return Record{}, nil
-}
-
-// SkipGap returns the lowest Key.Start, from the given key onwards, that may have records. It lets
-// a scan skip empty key ranges. It decodes no later block, so the cached blocks of later starts
-// stay in place.
-func (t *Table) SkipGap(from Key) int64 {
-	if b, err := t.blockFor(from); err == nil && !b.isStored {
-		return b.nextBlockStart
-	}
-	return from.Start // ignore an error here: the next read reports it
 }
 
 // Check visits all blocks of a table, which must not be modified meanwhile. It calls damaged for
