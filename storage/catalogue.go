@@ -203,6 +203,11 @@ type metricFamily struct {
 	name    string
 	metrics []*metric // sorted by metric number
 
+	// spanByMetricGroup encloses the valueSpan and liveSpan of every 64 consecutive metrics, so that a
+	// reader skips the label sets of replaced pods without visiting them. Its elements change under the lock.
+	spanByMetricGroup []window.Span
+	recentlyWritten   rows.NodeSet // positions of the metrics that have a series in catalogue.recentSeries
+
 	// metricsByNonResourceLabels holds the metrics that have resource labels. The key is the metric
 	// with its resource labels removed.
 	metricsByNonResourceLabels map[window.Metric][]*metric
@@ -261,6 +266,9 @@ func (c *catalogue) addToFamily(m *metric) {
 	}
 	m.family, m.indexInFamily = f, uint32(len(f.metrics))
 	f.metrics = append(f.metrics, m)
+	if m.indexInFamily%64 == 0 {
+		f.spanByMetricGroup = append(f.spanByMetricGroup, window.Span{})
+	}
 	f.indexLabels()
 	c.indexEscapedNames(m)
 	c.addToTotals(m)
@@ -361,8 +369,16 @@ func (m *metric) extendValueSpan(s window.Span) {
 		return
 	}
 	m.valueSpan = enclosingSpan(m.valueSpan, s)
+	m.extendGroupSpan(s)
 	for _, t := range m.containingTotals {
 		t.extendValueSpan(s)
+	}
+}
+
+func (m *metric) extendGroupSpan(s window.Span) {
+	if m.family != nil {
+		group := &m.family.spanByMetricGroup[m.indexInFamily/64]
+		*group = enclosingSpan(*group, s)
 	}
 }
 
@@ -371,6 +387,7 @@ func (m *metric) extendValueSpan(s window.Span) {
 func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
 	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
 	m.liveSpan = enclosingSpan(m.liveSpan, span)
+	m.extendGroupSpan(span)
 	c.nodeTimeBounds.Widen(node, span.From, span.To-1)
 }
 
@@ -391,8 +408,8 @@ func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 		}
 	}
 	m.nodeGroupsWithOnlyLiveness.AddTo(groups)
-	for group := range m.recentSeries.seriesByNodeGroup {
-		groups.Add(group)
+	for _, g := range m.recentSeries.seriesByNodeGroup {
+		groups.Add(g.number)
 	}
 }
 

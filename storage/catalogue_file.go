@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -13,13 +14,24 @@ import (
 
 // readMetricRow reads the catalogue record of a metric. For a total, only Ends is set.
 func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
+	return new(metricRowReader).read(tx, n)
+}
+
+// metricRowReader reads catalogue records of one transaction, which must not change them meanwhile. It is
+// fastest for ascending numbers.
+type metricRowReader struct {
+	table  string
+	cursor *bbolt.Cursor
+	number uint32 // of the record that was read last
+	key    [4]byte
+}
+
+func (r *metricRowReader) read(tx *bbolt.Tx, n uint32) (row rows.MetricRow, err error) {
 	if n >= rows.FirstTotal {
-		row, err := readTotalRow(tx, n)
-		return rows.MetricRow{Ends: row.Ends}, err
+		total, err := r.readTotal(tx, n)
+		return rows.MetricRow{Ends: total.Ends}, err
 	}
-	key := rows.NumberKey(nil, n)
-	b, err := rows.VerifyChecksum(rows.TableMetrics, key, tx.Bucket([]byte(rows.TableMetrics)).Get(key))
-	var row rows.MetricRow
+	b, err := r.readPayload(tx, rows.TableMetrics, n)
 	if err == nil {
 		row, err = rows.ParseMetricRow(b)
 	}
@@ -27,6 +39,38 @@ func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
 		return rows.MetricRow{}, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), err)
 	}
 	return row, nil
+}
+
+func (r *metricRowReader) readTotal(tx *bbolt.Tx, n uint32) (row rows.TotalRow, err error) {
+	b, err := r.readPayload(tx, rows.TableTotals, n)
+	if err == nil {
+		row, err = rows.ParseTotalRow(b)
+	}
+	if err != nil {
+		return rows.TotalRow{}, newDamagedError(rows.TableTotals, fmt.Sprint("total ", n-rows.FirstTotal), err)
+	}
+	return row, nil
+}
+
+func (r *metricRowReader) readPayload(tx *bbolt.Tx, table string, n uint32) ([]byte, error) {
+	if r.table != table {
+		t := tx.Bucket([]byte(table))
+		if t == nil {
+			return nil, rows.ErrNoTable
+		}
+		r.table, r.cursor, r.number = table, t.Cursor(), n
+	}
+	var key, value []byte
+	for ; r.number < n && n-r.number <= maxStepsBeforeSeek; r.number++ {
+		key, value = r.cursor.Next()
+	}
+	wanted := rows.NumberKey(r.key[:0], n)
+	if r.number = n; !bytes.Equal(key, wanted) {
+		if key, value = r.cursor.Seek(wanted); !bytes.Equal(key, wanted) {
+			return nil, rows.ErrMissing
+		}
+	}
+	return rows.VerifyChecksum(table, wanted, value)
 }
 
 // storedTotalSet is the file's record of the totals for one metric name and label. It also holds
@@ -39,10 +83,6 @@ type storedTotalSet struct {
 
 func readTotalSet(tx *bbolt.Tx, number uint32) (rows.TotalSet, error) {
 	return readRecord(tx, rows.TableTotalSets, rows.NumberKey(nil, number), fmt.Sprint("total set ", number), rows.ParseTotalSet)
-}
-
-func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
-	return readRecord(tx, rows.TableTotals, rows.NumberKey(nil, number), fmt.Sprint("total ", number-rows.FirstTotal), rows.ParseTotalRow)
 }
 
 // totalSetRecords holds the records of all sets of totals, by totalSet.number.

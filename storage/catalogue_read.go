@@ -3,6 +3,7 @@ package storage
 import (
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -55,6 +56,13 @@ func (c *catalogue) timeBounds(metrics ...*metric) (values, live window.Span) {
 		values, live = enclosingSpan(values, m.valueSpan), enclosingSpan(live, m.liveSpan)
 	}
 	return values, live
+}
+
+// liveSpans returns for each metric a span that encloses the time in which it was live.
+func (c *catalogue) liveSpans(metrics []*metric) []window.Span {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return lists.Map(metrics, func(m *metric) window.Span { return m.liveSpan })
 }
 
 // metricsWithSeries returns the metrics that have series and may have values in a span. It omits
@@ -247,9 +255,9 @@ func (c *catalogue) findLivenessRows(metrics []*metric, span window.Span, nodes,
 		}
 		// Other nodes have only reports, or their values were quarantined or deleted.
 		if m.recentSeries.numSeriesWithoutValues > 0 {
-			for group, g := range m.recentSeries.seriesByNodeGroup {
-				if g.nodeMask&nodes.Word(group) != 0 {
-					add(group, m.number)
+			for _, g := range m.recentSeries.seriesByNodeGroup {
+				if g.nodeMask&nodes.Word(g.number) != 0 {
+					add(g.number, m.number)
 				}
 			}
 		}
@@ -290,16 +298,28 @@ func (p *nodeGroupProgress) add(g *nodeGroupRecentSeries, since int64, base wind
 	p.nodeMask |= g.nodeMask
 }
 
+// keepRecentlyWritten returns those positions of a family whose metrics have a recently written series.
+func (c *catalogue) keepRecentlyWritten(f *metricFamily, positions *rows.NodeSet) *rows.NodeSet {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	kept := new(rows.NodeSet)
+	for i, word := range f.recentlyWritten.Words() {
+		kept.AddWord(i, word&positions.Word(i))
+	}
+	return kept
+}
+
 // addProgress adds the recently written series of some metrics to groups, which is keyed by node / 64.
 func (c *catalogue) addProgress(groups map[uint32]*nodeGroupProgress, metrics []*metric, since int64) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, m := range metrics {
-		for number, g := range m.recentSeries.seriesByNodeGroup {
-			progress := groups[number]
+		for i := range m.recentSeries.seriesByNodeGroup {
+			g := &m.recentSeries.seriesByNodeGroup[i]
+			progress := groups[g.number]
 			if progress == nil {
 				progress = new(nodeGroupProgress)
-				groups[number] = progress
+				groups[g.number] = progress
 			}
 			progress.add(g, since, c.recentSeries.baseWidth)
 		}

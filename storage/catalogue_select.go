@@ -120,15 +120,27 @@ func (c *catalogue) buildLabelFilters(ctx context.Context, f *metricFamily, cond
 }
 
 // matchingMetricIndexes returns the indexes of those of the first n metrics of a name that pass all
-// filters.
-func (c *catalogue) matchingMetricIndexes(filters []labelFilter, n int) *rows.NodeSet {
+// filters. It may omit metrics that neither had values nor were live at the accepted times.
+func (c *catalogue) matchingMetricIndexes(family *metricFamily, n int, filters []labelFilter, times timeFilter) *rows.NodeSet {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
+	passed, listed := make([]uint64, (n+63)/64), make([]uint64, (n+63)/64)
+	for i := range passed {
+		if s := family.spanByMetricGroup[i]; s.Empty() || times.acceptsSpan(s) {
+			passed[i] = 1<<(n-64*i) - 1
+		}
+	}
 	for _, f := range filters {
+		first := slices.IndexFunc(passed, func(word uint64) bool { return word != 0 })
+		if first < 0 {
+			break
+		}
 		clear(listed)
 		for _, value := range f.exceptionValueIndexes {
-			for _, p := range f.index.Positions(value) {
+			for _, p := range slices.Backward(f.index.Positions(value)) {
+				if int(p/64) < first {
+					break
+				}
 				if int(p) < n {
 					listed[p/64] |= 1 << (p % 64)
 				}
@@ -143,9 +155,20 @@ func (c *catalogue) matchingMetricIndexes(filters []labelFilter, n int) *rows.No
 	}
 	indexes := new(rows.NodeSet)
 	for i, word := range passed {
-		indexes.AddWord(uint32(i), word&(1<<(n-64*i)-1))
+		indexes.AddWord(uint32(i), word)
 	}
 	return indexes
+}
+
+// metricsAt returns the metrics at some positions of a list.
+func metricsAt(metrics []*metric, positions *rows.NodeSet) []*metric {
+	found := make([]*metric, 0, positions.Count)
+	for i, word := range positions.Words() {
+		for bit := range rows.SetBits(word) {
+			found = append(found, metrics[64*int(i)+bit])
+		}
+	}
+	return found
 }
 
 // metricSelection is a selector resolved against the catalogue.
@@ -272,13 +295,13 @@ func (g *totalSet) planQuery(filters []labelFilter, distinct []string, span wind
 	p := totalsPlan{totalSet: g}
 	for _, t := range g.totals {
 		rejects := func(f labelFilter) bool {
-			return !t.varyingLabels[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label()))
+			return !t.varies(f.Label()) && !f.accepts(valueOrEmpty(t.labels, f.Label()))
 		}
 		if len(t.sourceMetrics) == 0 || !t.valueSpan.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
 			continue
 		}
-		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varyingLabels[f.Label()] }) ||
-			slices.ContainsFunc(distinct, func(label string) bool { return t.varyingLabels[label] }) {
+		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varies(f.Label()) }) ||
+			slices.ContainsFunc(distinct, func(label string) bool { return t.varies(label) }) {
 			return totalsPlan{}, false
 		}
 		p.totals, p.metricsForResultLabels = append(p.totals, t), append(p.metricsForResultLabels, t.sourceMetrics[0])

@@ -49,7 +49,7 @@ func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 			}
 		}
 		want := slices.DeleteFunc(slices.Clone(c.metrics), func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
-		if got := v.matchingMetrics(); !slices.Equal(got, want) {
+		if got := v.matchingMetrics(allTime); !slices.Equal(got, want) {
 			t.Fatalf("%s selects %d metrics, want %d", sel, len(got), len(want))
 		}
 	})
@@ -82,8 +82,8 @@ func TestTotals_TrackVaryingLabels(t *testing.T) {
 				values[m.containingTotals[0]][of[0].Value] = true
 			}
 			for total, set := range values {
-				if total.varyingLabels[label] != (len(set) > 1) {
-					t.Fatalf("%s: %s varies: %v, with the values %v", total.name, label, total.varyingLabels[label], set)
+				if total.varies(label) != (len(set) > 1) {
+					t.Fatalf("%s: %s varies: %v, with the values %v", total.name, label, total.varies(label), set)
 				}
 			}
 		}

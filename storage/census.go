@@ -3,6 +3,7 @@ package storage
 import (
 	"math/bits"
 	"slices"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -77,12 +78,13 @@ type metricRecentSeries struct {
 	// lastActiveTimesOfSameName points to the entry for this metric's name in
 	// recentSeriesIndex.lastActiveTimesByName. It is nil while the metric has no live series.
 	lastActiveTimesOfSameName *index.TimeMultiset
-	seriesByNodeGroup         map[uint32]*nodeGroupRecentSeries // keyed by node number / 64; empty groups are removed
+	seriesByNodeGroup         []nodeGroupRecentSeries // sorted by number; empty groups are removed
 }
 
 // nodeGroupRecentSeries holds a metric's recently written series for one group of 64 consecutive
 // nodes.
 type nodeGroupRecentSeries struct {
+	number   uint32 // node number / 64
 	nodeMask uint64
 	series   []recentSeries // one element per set bit of nodeMask
 }
@@ -101,9 +103,20 @@ func (s *recentSeries) hasNotEnded() bool { return s.Signal != rows.SignalEnd }
 
 func (s *recentSeries) isCountedInCensus() bool { return s.hasValues && s.hasNotEnded() }
 
+// findGroup returns the position at which a group of nodes is or belongs, and the group or nil.
+func (a *metricRecentSeries) findGroup(number uint32) (int, *nodeGroupRecentSeries) {
+	groups := a.seriesByNodeGroup
+	i := sort.Search(len(groups), func(i int) bool { return groups[i].number >= number })
+	if i == len(groups) || groups[i].number != number {
+		return i, nil
+	}
+	return i, &groups[i]
+}
+
 // find returns the node's series if it was written recently, or else nil.
 func (a *metricRecentSeries) find(node uint32) *recentSeries {
-	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
+	_, g := a.findGroup(node / rows.GroupSize)
+	slot := node % rows.GroupSize
 	if g == nil || g.nodeMask&(1<<slot) == 0 {
 		return nil
 	}
@@ -112,14 +125,12 @@ func (a *metricRecentSeries) find(node uint32) *recentSeries {
 
 // insert adds the series of a node, which must not be present yet.
 func (a *metricRecentSeries) insert(node uint32, span rows.LiveSpan) *recentSeries {
-	g, slot := a.seriesByNodeGroup[node/rows.GroupSize], node%rows.GroupSize
+	i, g := a.findGroup(node / rows.GroupSize)
 	if g == nil {
-		if a.seriesByNodeGroup == nil {
-			a.seriesByNodeGroup = make(map[uint32]*nodeGroupRecentSeries)
-		}
-		g = new(nodeGroupRecentSeries)
-		a.seriesByNodeGroup[node/rows.GroupSize] = g
+		a.seriesByNodeGroup = slices.Insert(a.seriesByNodeGroup, i, nodeGroupRecentSeries{number: node / rows.GroupSize})
+		g = &a.seriesByNodeGroup[i]
 	}
+	slot := node % rows.GroupSize
 	at := g.indexOfNode(slot)
 	g.nodeMask, g.series = g.nodeMask|1<<slot, slices.Insert(g.series, at, recentSeries{LiveSpan: span})
 	return &g.series[at]
@@ -135,6 +146,7 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 		s = m.recentSeries.insert(node, span)
 		m.recentSeries.numSeriesWithoutValues++
 		m.family.livenessNodeGroups.Add(node / rows.GroupSize)
+		m.family.recentlyWritten.Add(m.indexInFamily)
 		x.metricsWithSeries.Add(m.number)
 		x.metricsByNode.Add(node, m.number)
 	}
@@ -260,7 +272,7 @@ func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64)
 
 // removeSeries removes a metric's series for the nodes in mask, within one group of 64 nodes.
 func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
-	g := m.recentSeries.seriesByNodeGroup[group]
+	at, g := m.recentSeries.findGroup(group)
 	if g == nil || g.nodeMask&mask == 0 {
 		return
 	}
@@ -283,10 +295,11 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 		}
 	}
 	if g.nodeMask, g.series = g.nodeMask&^mask, remaining; g.nodeMask == 0 {
-		delete(m.recentSeries.seriesByNodeGroup, group)
+		m.recentSeries.seriesByNodeGroup = slices.Delete(m.recentSeries.seriesByNodeGroup, at, at+1)
 	}
 	if len(m.recentSeries.seriesByNodeGroup) == 0 {
-		m.recentSeries.seriesByNodeGroup = nil // release the memory of the empty map
+		m.recentSeries.seriesByNodeGroup = nil // release the memory of the empty list
+		m.family.recentlyWritten.Remove(m.indexInFamily)
 		x.metricsWithSeries.Remove(m.number)
 	}
 }
@@ -300,7 +313,7 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 	x.lastEvictionMinute = now
 	for _, n := range x.metricsWithSeries.AppendTo(nil) {
 		m := c.metrics[n]
-		for number, g := range m.recentSeries.seriesByNodeGroup {
+		for _, g := range slices.Backward(m.recentSeries.seriesByNodeGroup) { // removing a group moves the later ones
 			var old uint64
 			for slot := range rows.SetBits(g.nodeMask) {
 				s := &g.series[g.indexOfNode(uint32(slot))]
@@ -309,7 +322,7 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 					old |= 1 << slot
 				}
 			}
-			x.removeSeries(m, number, old)
+			x.removeSeries(m, g.number, old)
 		}
 	}
 	x.metricsByNode.Evict(now, x.openSeriesCounts.hasNode)

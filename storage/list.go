@@ -416,6 +416,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 // values were deleted. It is window.MaxTime if the metrics never had a value.
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
+	f.Span = allTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		if values, _ := l.catalogue.timeBounds(l.matchingInFamily()...); !values.Empty() {
 			first = min(first, max(values.From, l.snapshotState.oldestRetainedTime(fleetRows)))
@@ -499,7 +500,9 @@ func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode
 // LiveUntil reads only the in-memory index of the series written in the last hour, and ignores f.Span.
 func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
 	untilByNode := make(map[string]int64)
+	f.Span = allTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		l.labelMatches = l.catalogue.keepRecentlyWritten(l.family, l.labelMatches)
 		groups := make(map[uint32]*nodeGroupProgress)
 		for metrics := range slices.Chunk(l.matchingInFamily(), contextCheckInterval) {
 			l.catalogue.addProgress(groups, metrics, since)

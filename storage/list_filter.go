@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"slices"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -193,7 +194,9 @@ type familyLister struct {
 	*listingEvaluator
 	familySnapshot // includes every metric of the view
 
-	labelMatches *rows.NodeSet // positions of the metrics that meet the label conditions; nil if all do
+	// labelMatches holds the positions of the metrics that meet the label conditions. It may lack those that
+	// neither had values nor were live in the filter's span.
+	labelMatches *rows.NodeSet
 	// matchCache caches the results of hasValuesMatchingFilter, keyed by index in metrics.
 	matchCache map[int]bool
 	// nodeFilterApplied is true once applyNodeFilter has run.
@@ -228,29 +231,27 @@ func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
 // conditions.
 func (l *familyLister) computeLabelMatches() (some bool, err error) {
 	conditions := l.filter.Labels
-	if len(conditions) == 0 {
-		return true, nil
-	}
 	if !l.hasLabelIndex {
 		l.labelMatches = new(rows.NodeSet)
 		for p, m := range l.metrics {
-			if meetsAllConditions(m.nameWithLabels(), conditions) {
+			if len(conditions) == 0 || meetsAllConditions(m.nameWithLabels(), conditions) {
 				l.labelMatches.Add(uint32(p))
 			}
 		}
 		return l.labelMatches.Count > 0, nil
 	}
 	filters, err := l.catalogue.buildLabelFilters(l.ctx, l.family, conditions)
-	if err != nil || len(filters) == 0 {
-		return true, err
+	if err != nil {
+		return false, err
 	}
-	l.labelMatches = l.catalogue.matchingMetricIndexes(filters, len(l.metrics))
+	times := timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base())}
+	l.labelMatches = l.catalogue.matchingMetricIndexes(l.family, len(l.metrics), filters, times)
 	return l.labelMatches.Count > 0, nil
 }
 
 // meetsLabelConditions reports whether the metric at a position meets the label conditions.
 func (l *familyLister) meetsLabelConditions(p int) bool {
-	return p < len(l.metrics) && (l.labelMatches == nil || l.labelMatches.Has(uint32(p)))
+	return l.labelMatches.Has(uint32(p))
 }
 
 // isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
@@ -260,18 +261,13 @@ func (l *familyLister) isSelectedAndVisible(p int) bool {
 }
 
 // matchingInFamily returns the metrics that meet the label conditions and are visible, sorted by
-// number. The caller must not change the slice.
+// number.
 func (l *familyLister) matchingInFamily() []*metric {
-	if l.labelMatches == nil && l.metricVisibility.dependsOnlyOnMetricName {
-		return l.metrics
+	metrics := metricsAt(l.metrics, l.labelMatches)
+	if l.metricVisibility.dependsOnlyOnMetricName {
+		return metrics
 	}
-	var metrics []*metric
-	for p, m := range l.metrics {
-		if l.isSelectedAndVisible(p) {
-			metrics = appendDoubling(metrics, m)
-		}
-	}
-	return metrics
+	return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.metricVisibility.includes(m) })
 }
 
 // collectLabelNamesOrValues adds label names or values to the found set. It adds the key of each
@@ -304,6 +300,8 @@ func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, e
 		}
 		return nil
 	}
+	last := int(l.labelMatches.Floor(int64(len(l.metrics))))
+	n = sort.Search(n, func(i int) bool { return position(i) > last })
 	mayBeLive := false
 	for i := n; i > 0; {
 		var live bool

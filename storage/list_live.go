@@ -6,7 +6,9 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -340,21 +342,66 @@ type liveSeriesGrouper struct {
 func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
 	l.applyNodeFilter()
-	classes, count := l.partitionByLabels(g.groupBy)
+	partition := l.partitionByLabels(metrics, g.groupBy)
 	// labelSets caches, for each class of metrics, the index of its labels in g.labelSets. It
 	// stores the index plus 1, so that 0 means not looked up yet.
-	labelSets := make([]uint32, count)
+	labelSets := make([]uint32, partition.Count)
 	add := func(m *metric, node uint32, spans []window.Span) error {
-		set := &labelSets[classes[m.indexInFamily]]
+		at, _ := slices.BinarySearchFunc(metrics, m, compareMetricNumbers)
+		set := &labelSets[partition.Classes[at]]
 		if *set == 0 {
 			*set = g.labelSetIndexOf(m) + 1
 		}
 		return g.add(l.listingEvaluator, *set-1, node, spans)
 	}
-	if err := l.eachLiveSeries(metrics, add); err != nil {
+	rest := metrics
+	if !g.byNode && l.filter.PendingSince == 0 {
+		// A few metrics usually show that their group was live throughout. The rows of the others need not be read.
+		bounds, within := l.catalogue.liveSpans(metrics), l.retainedLivenessSpan()
+		outermost := findOutermostSpans(partition, bounds, within)
+		if err := l.eachLiveSeries(metricsAt(metrics, outermost), add); err != nil {
+			return err
+		}
+		rest = nil
+		for i, m := range metrics {
+			set, bound := labelSets[partition.Classes[i]], bounds[i].Intersect(within)
+			covers := func(s window.Span) bool { return s.From <= bound.From && bound.To <= s.To }
+			if (set == 0 || !slices.ContainsFunc(g.groups[set-1].Spans, covers)) && !outermost.Has(uint32(i)) {
+				rest = append(rest, m)
+			}
+		}
+	}
+	if err := l.eachLiveSeries(rest, add); err != nil {
 		return err
 	}
 	return l.eachSeriesBeforeFormat2(metrics, add)
+}
+
+// findOutermostSpans returns the positions of the spans that begin first and end last in each class. It
+// considers only the time within a span.
+func findOutermostSpans(p index.Partition, spans []window.Span, within window.Span) *rows.NodeSet {
+	classes := make([]struct {
+		window.Span
+		first, last uint32
+	}, p.Count)
+	for i, s := range spans {
+		c := &classes[p.Classes[i]]
+		if s = s.Intersect(within); s.Empty() {
+			continue
+		}
+		if c.Span = enclosingSpan(c.Span, s); s.From == c.From {
+			c.first = uint32(i)
+		}
+		if s.To == c.To {
+			c.last = uint32(i)
+		}
+	}
+	positions := new(rows.NodeSet)
+	for _, c := range classes {
+		positions.Add(c.first)
+		positions.Add(c.last)
+	}
+	return positions
 }
 
 // labelSetIndexOf returns the index in g.labelSets of the metric's values of the groupBy labels. It
@@ -395,38 +442,19 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 	return l.needEntries(len(g.groups))
 }
 
-// partitionByLabels sorts the metrics into classes that share their values of the given labels. The
-// caller then needs to parse the labels of only one metric per class. classes[i] is the class of
-// l.metrics[i], and all class numbers are less than the second result.
-func (l *familyLister) partitionByLabels(labels []string) (classes []uint32, count uint32) {
-	classes = make([]uint32, len(l.metrics))
-	if !l.hasLabelIndex {
-		for p := range classes {
-			classes[p] = uint32(p)
-		}
-		return classes, uint32(len(classes))
+// partitionByLabels sorts ascending metrics into classes that share their values of the given labels. The
+// caller then needs to parse the labels of only one metric per class.
+func (l *familyLister) partitionByLabels(metrics []*metric, labels []string) index.Partition {
+	partition := index.NewPartition(len(metrics))
+	if len(labels) == 0 {
+		return partition
 	}
-	count = 1
+	subset := index.NewSubset(lists.Map(metrics, func(m *metric) uint32 { return m.indexInFamily }))
 	for _, label := range labels {
-		// Split each class by this label, one label value at a time. Metrics with the current value
-		// move from class c to class successor[c]. An entry less than the variable first is left
-		// over from an earlier value.
-		successor := make([]uint32, count)
-		for _, posting := range l.catalogue.valuePostings(l.familySnapshot, label) {
-			first := count
-			for _, p := range posting.metricIndexes {
-				if !l.meetsLabelConditions(int(p)) {
-					continue
-				}
-				next := &successor[classes[p]]
-				if *next < first {
-					*next, count = count, count+1
-				}
-				classes[p] = *next
-			}
-		}
+		all := lists.Map(l.catalogue.valuePostings(l.familySnapshot, label), func(p posting) []uint32 { return p.metricIndexes })
+		partition = partition.Split(subset.Restrict(all))
 	}
-	return classes, count
+	return partition
 }
 
 // eachSeriesBeforeFormat2 calls fn for each selected series that was live before ClusterFormat2 was

@@ -251,7 +251,7 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 		l.totalSets = append(l.totalSets, storedTotalSet{TotalSet: record})
 	}
 	for n := range l.state.numTotals {
-		row, err := readTotalRow(tx, rows.FirstTotal+n)
+		row, err := new(metricRowReader).readTotal(tx, rows.FirstTotal+n)
 		if err != nil {
 			return err
 		}

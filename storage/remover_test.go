@@ -206,7 +206,7 @@ func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer v.close()
-	m := v.matchingMetrics()[0]
+	m := v.matchingMetrics(allTime)[0]
 	mustDelete(t, db, deletion(4, 1000, "m", allTime))
 	row, err := v.metricRow(m)
 	if err != nil || row.Count != 3 || row.Nodes != 2 {

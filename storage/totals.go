@@ -62,12 +62,14 @@ type total struct {
 
 	// included metrics, sorted by number; append-only, and nil while the total is switched off
 	sourceMetrics []*metric
-	labels        []window.Label  // labels of the first included metric, as returned by selectableLabels
-	varyingLabels map[string]bool // labels whose value differs among the included metrics
+	labels        []window.Label // labels of the first included metric, as returned by selectableLabels
+	varyingLabels []string       // labels whose value differs among the included metrics
 	// used only within switchOnTotals: the number of included metrics that have the current label
 	// value
 	scratchMetricCount int
 }
+
+func (t *total) varies(label string) bool { return slices.Contains(t.varyingLabels, label) }
 
 // metricOrTotalByNumber returns the metric or total with a number, or nil.
 func (c *catalogue) metricOrTotalByNumber(number uint32) *metric {
@@ -115,7 +117,7 @@ func (c *catalogue) ensureTotal(g *totalSet, labels []window.Label) *total {
 		t = c.newTotal(g, value)
 	}
 	if len(t.sourceMetrics) == 0 {
-		t.labels, t.varyingLabels = labels, make(map[string]bool)
+		t.labels = labels
 	}
 	return t
 }
@@ -133,8 +135,8 @@ func (c *catalogue) addToTotals(m *metric) {
 		t := c.ensureTotal(g, labels)
 		t.addSourceMetric(m)
 		for _, l := range slices.Concat(labels, t.labels) {
-			if !t.varyingLabels[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
-				t.varyingLabels[l.Name] = true
+			if !t.varies(l.Name) && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
+				t.varyingLabels = append(t.varyingLabels, l.Name)
 			}
 		}
 	}
@@ -176,8 +178,8 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 				t.scratchMetricCount++
 			}
 			for _, t := range found {
-				if t.scratchMetricCount < len(t.sourceMetrics) {
-					t.varyingLabels[label] = true
+				if t.scratchMetricCount < len(t.sourceMetrics) && !t.varies(label) {
+					t.varyingLabels = append(t.varyingLabels, label)
 				}
 				t.scratchMetricCount = 0
 			}
@@ -283,32 +285,24 @@ func (p *totalsPlanner) takeSample() {
 	}
 	moment := chooseTypicalMoment(spans, p.lingerSeconds)
 	p.listsByLabel, p.listsByNode = make(map[string][][]uint32), make(map[uint32][]uint32)
-	positions, size := make([]uint32, len(spans)), uint32(0) // in the sample, plus 1
+	var positions []uint32
 	for i, s := range spans {
 		if s.Overlaps(moment) {
 			for _, newest := range f.metrics[i].nodesWithValues.Runs {
-				p.listsByNode[newest] = append(p.listsByNode[newest], size)
+				p.listsByNode[newest] = append(p.listsByNode[newest], uint32(len(positions)))
 				break
 			}
-			size++
-			positions[i] = size
+			positions = append(positions, uint32(i))
 		}
 	}
-	p.sample = index.NewPartition(int(size))
+	p.sample = index.NewPartition(len(positions))
+	subset := index.NewSubset(positions)
 	for label, postings := range f.labelIndexes {
 		if strings.HasPrefix(label, window.ResourcePrefix) {
 			continue // it is indexed without the prefix too
 		}
-		list := make([]uint32, 0, min(int(size), postings.MetricCount()))
-		for _, all := range postings.All {
-			for _, i := range all {
-				if positions[i] > 0 {
-					list = append(list, positions[i]-1)
-				}
-			}
-			if len(list) > 0 {
-				p.listsByLabel[label], list = append(p.listsByLabel[label], list), list[len(list):]
-			}
+		if live := subset.Restrict(postings.Lists()); live != nil {
+			p.listsByLabel[label] = live
 		}
 	}
 }
@@ -512,5 +506,5 @@ func (p *totalsPlanner) planLabelTotals() {
 // separatesLabelValues reports whether the totals in g keep the values of a label apart, so that no
 // total mixes two of them.
 func (g *totalSet) separatesLabelValues(label string) bool {
-	return !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varyingLabels[label] })
+	return !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varies(label) })
 }

@@ -41,7 +41,8 @@ type view struct {
 
 	heads [2]headView // the frozen head, then the current head
 
-	rowReader *rows.Reader // reads the row tables of tx
+	rowReader       *rows.Reader // reads the row tables of tx
+	metricRowReader metricRowReader
 }
 
 // errRemovalPending means that a reader must wait for a pending delete or quarantine.
@@ -157,7 +158,7 @@ func (v *view) storedMetricRow(m *metric) (rows.MetricRow, error) {
 	if !v.fileState.hasMetricRecord(m.number) {
 		return rows.MetricRow{Name: m.name}, nil
 	}
-	return readMetricRow(v.tx, m.number)
+	return v.metricRowReader.read(v.tx, m.number)
 }
 
 // eachSeries calls fn for every stored series of a metric, and checks that there are as many as the
@@ -219,14 +220,13 @@ func unknownMetricError(name string, quarantined bool) error {
 }
 
 // matchingMetrics returns the metrics that match the selector and are visible to the caller, sorted
-// by number. The caller may modify the result.
-func (v *view) matchingMetrics() []*metric {
+// by number. It may omit those without values in a span. The caller may modify the result.
+func (v *view) matchingMetrics(span window.Span) []*metric {
 	c := v.selection
 	var found []*metric
 	if c.usesLabelIndex {
-		for _, p := range v.catalogue.matchingMetricIndexes(c.filters, len(c.candidates)).AppendTo(nil) {
-			found = append(found, c.candidates[p])
-		}
+		times := timeFilter{firstBefore: span.To, lastFrom: span.From}
+		found = metricsAt(c.candidates, v.catalogue.matchingMetricIndexes(c.family, len(c.candidates), c.filters, times))
 	} else {
 		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.allowsExtraLabels && !c.matches(m) })
 	}
@@ -240,7 +240,7 @@ func (v *view) matchingMetrics() []*metric {
 // matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not
 // nil, it skips metrics that have none of those nodes.
 func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metric {
-	return v.catalogue.keepMetricsIn(v.matchingMetrics(), span, nodes)
+	return v.catalogue.keepMetricsIn(v.matchingMetrics(span), span, nodes)
 }
 
 // metricSnapshot is a metric or total that a query reads, as of the snapshot.
@@ -322,7 +322,7 @@ func (v *view) findGapReadSpans(span window.Span) map[uint32]window.Span {
 	if !v.catalogue.mayHaveGaps(v.selection.family, span) {
 		return nil
 	}
-	return v.catalogue.gapReadSpans(v.matchingMetrics(), span)
+	return v.catalogue.gapReadSpans(v.matchingMetrics(allTime), span)
 }
 
 // quarantineApplies reports whether the rule r hides values from the query. That requires a queried

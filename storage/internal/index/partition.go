@@ -37,3 +37,44 @@ func (p Partition) Split(lists [][]uint32) Partition {
 	}
 	return Partition{classes, int(count)}
 }
+
+// Subset numbers some positions from 0, so that they can be partitioned without the others.
+type Subset struct {
+	size    int
+	first   uint32
+	numbers []uint32 // for each position from first on, its number plus 1, or else 0
+}
+
+// NewSubset numbers the given ascending positions.
+func NewSubset(positions []uint32) Subset {
+	if len(positions) == 0 {
+		return Subset{}
+	}
+	s := Subset{len(positions), positions[0], make([]uint32, positions[len(positions)-1]-positions[0]+1)}
+	for i, at := range positions {
+		s.numbers[at-s.first] = uint32(i + 1)
+	}
+	return s
+}
+
+// Restrict converts ascending lists of positions to their numbers in the subset. It omits other positions,
+// and lists that become empty.
+func (s Subset) Restrict(lists [][]uint32) (restricted [][]uint32) {
+	length := 0
+	for _, list := range lists {
+		length += len(list)
+	}
+	numbers := make([]uint32, 0, min(s.size, length))
+	for _, list := range lists {
+		i, _ := slices.BinarySearch(list, s.first)
+		for ; i < len(list) && int(list[i]-s.first) < len(s.numbers); i++ {
+			if n := s.numbers[list[i]-s.first]; n > 0 {
+				numbers = append(numbers, n-1)
+			}
+		}
+		if len(numbers) > 0 {
+			restricted, numbers = append(restricted, numbers), numbers[len(numbers):]
+		}
+	}
+	return restricted
+}
