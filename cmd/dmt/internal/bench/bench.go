@@ -85,7 +85,8 @@ The scenarios are ` + strings.Join(allScenarioNames(), ", ") + `, or all.
 Fleet is not part of all. It sends the histograms of a simulated Kubernetes fleet by
 remote write, and runs the queries of a dashboard. With --local it starts one member,
 and with --baseline a second one of another build, which gets the same data and queries.
---baseline-prometheus compares with a Prometheus server instead.
+--baseline-prometheus compares with a Prometheus server instead. --classic sends classic
+histograms with a pod label, and --victoriametrics then adds that server to the comparison.
 
 docs/benchmarks.md describes the scenarios. Scenarios that kill members need --local.`,
 		Example: `  dmt bench all --local
@@ -225,7 +226,7 @@ func (opts *options) runScenario(ctx context.Context, s cli.Streams, sc scenario
 	clientOpts := client.Options{Logger: cli.Discard, MaxMetrics: -1}
 	if opts.startsOwnCluster {
 		defer func() {
-			for _, c := range []*localCluster{b.baselineCluster, b.localCluster} {
+			for _, c := range []*localCluster{b.victoriaCluster, b.baselineCluster, b.localCluster} {
 				if c != nil {
 					err = errors.Join(err, c.close())
 				}

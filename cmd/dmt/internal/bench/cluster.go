@@ -30,7 +30,7 @@ type localCluster struct {
 	cpuProfileDir string // directory for a CPU profile of each member's whole run; empty disables profiling
 	keepFiles     bool   // if true, close leaves the data directory in place
 
-	isPrometheus bool // the only process is a Prometheus server, not a dmt member
+	product product
 }
 
 // startCluster starts three members and waits until all of them are voters.

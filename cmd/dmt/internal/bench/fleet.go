@@ -42,12 +42,12 @@ type fleetManifest struct {
 type fleetRun struct {
 	*scenarioRun
 	options          *fleetOptions
-	servers          []*measuredServer // the build under test, then the server to compare with, if any
+	servers          []*measuredServer // the build under test, then the servers to compare with, if any
 	sentDataManifest fleetManifest
 }
 
 // startFleetMembers starts a single-member cluster for the build under test. It also starts the
-// server to compare with, if --baseline or --baseline-prometheus is set.
+// servers to compare with.
 func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 	o := &b.opts.fleet
 	dir, err := b.opts.fleetDir()
@@ -55,12 +55,21 @@ func (b *scenarioRun) startFleetMembers(ctx context.Context) error {
 		return err
 	}
 	b.localCluster = &localCluster{opts: b.opts, dir: dir, keepFiles: o.dirToKeepDataIn+o.dirWithDataToReuse != ""}
-	if err := b.localCluster.startSingleMember(ctx, ""); err != nil || o.baselineBinary+o.prometheusBinary == "" {
+	if err := b.localCluster.startSingleMember(ctx, ""); err != nil {
 		return err
+	}
+	if o.victoriaBinary != "" {
+		b.victoriaCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, "victoriametrics")}
+		if err := b.victoriaCluster.startPeer(ctx, productVictoriaMetrics, o.victoriaBinary); err != nil {
+			return fmt.Errorf("--victoriametrics: %w", err)
+		}
+	}
+	if o.baselineBinary+o.prometheusBinary == "" {
+		return nil
 	}
 	b.baselineCluster = &localCluster{opts: b.opts, dir: filepath.Join(dir, baselineDir), keepFiles: b.localCluster.keepFiles}
 	if o.prometheusBinary != "" {
-		if err := b.baselineCluster.startPrometheus(ctx, o.prometheusBinary); err != nil {
+		if err := b.baselineCluster.startPeer(ctx, productPrometheus, o.prometheusBinary); err != nil {
 			return fmt.Errorf("--baseline-prometheus: %w", err)
 		}
 		return nil
@@ -77,9 +86,6 @@ func (opts *options) fleetDir() (string, error) {
 	o := &opts.fleet
 	switch {
 	case o.dirWithDataToReuse != "":
-		if _, err := readManifest(o.dirWithDataToReuse); err != nil {
-			return "", err
-		}
 		if _, err := os.Stat(filepath.Join(o.dirWithDataToReuse, baselineDir)); err != nil && o.baselineBinary != "" {
 			return "", cli.Usagef("--reuse: with --baseline, the data must be from a run with both --keep and --baseline: %v", err)
 		}
@@ -148,6 +154,9 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	if b.baselineCluster != nil {
 		r.servers = append(r.servers, b.newMeasuredServer("the baseline", b.baselineCluster))
 	}
+	if b.victoriaCluster != nil {
+		r.servers = append(r.servers, b.newMeasuredServer("VictoriaMetrics", b.victoriaCluster))
+	}
 	if dir := b.opts.cpuProfileDir; dir != "" {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
 			return err
@@ -155,6 +164,11 @@ func (b *scenarioRun) runFleetScenario(ctx context.Context) error {
 	}
 	if err := r.sendOrReuseData(ctx); err != nil {
 		return err
+	}
+	if b.victoriaCluster != nil {
+		if err := r.servers[len(r.servers)-1].mergeVictoriaParts(ctx); err != nil {
+			return err
+		}
 	}
 	failed, err := r.runQueries(ctx)
 	if err != nil {
@@ -203,24 +217,24 @@ type serverMeasurement struct {
 	isMissing bool
 }
 
-// reportComparison reports one measurement of the dmt build under test. If a second server is being
-// compared, it also reports that server's value and the ratio of the two. The callback returns the
+// reportComparison reports one measurement of the dmt build under test. For each other
+// server, it also reports that server's value and the ratio of the two. The callback returns the
 // measurement of r.servers[i].
 func (r *fleetRun) reportComparison(name, unit string, read func(i int) serverMeasurement) {
 	own := read(0)
 	if !own.isMissing {
 		r.reportResult(name, own.value, unit, "%s", own.note)
 	}
-	if len(r.servers) == 1 {
-		return
-	}
-	base := read(1)
-	if base.isMissing {
-		return
-	}
-	r.reportResult(name+"_base", base.value, unit, "%s", base.note)
-	if !own.isMissing && own.value > 0 {
-		r.reportResult(name+"_ratio", base.value/own.value, "times", "%s / %s %s", formatResultValue(base.value), formatResultValue(own.value), unit)
+	for i := 1; i < len(r.servers); i++ {
+		other := read(i)
+		if other.isMissing {
+			continue
+		}
+		r.reportResult(name+r.resultSuffix(i), other.value, unit, "%s", other.note)
+		if !own.isMissing && own.value > 0 {
+			r.reportResult(name+"_ratio"+r.comparisonSuffix(i), other.value/own.value, "times",
+				"%s / %s %s", formatResultValue(other.value), formatResultValue(own.value), unit)
+		}
 	}
 }
 
@@ -247,8 +261,8 @@ func (r *fleetRun) checkValueCount(ctx context.Context) error {
 	r.reportResult("values_sent", float64(r.sentDataManifest.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.WithThousands(r.sentDataManifest.Points), r.sentDataManifest.Name)
 	var failure error
 	for i, s := range r.servers {
-		if s.isPrometheus() {
-			continue // Prometheus stores cumulative totals, so it has no comparable count
+		if s.product() != productDMT {
+			continue // it stores cumulative totals, so it has no comparable count
 		}
 		count, err := s.countValues(ctx, r.sentDataManifest.Name)
 		if err == nil {
@@ -256,7 +270,7 @@ func (r *fleetRun) checkValueCount(ctx context.Context) error {
 			if count != r.sentDataManifest.Values {
 				note, err = "NOT AS SENT", cli.Failuref("%s has %d values, but %d were sent", s.name, count, r.sentDataManifest.Values)
 			}
-			r.reportResult("values_counted"+resultSuffixByServer[i], float64(count), "values", "%s", note)
+			r.reportResult("values_counted"+r.resultSuffix(i), float64(count), "values", "%s", note)
 		}
 		if i == 0 {
 			failure = err
@@ -267,9 +281,21 @@ func (r *fleetRun) checkValueCount(ctx context.Context) error {
 	return failure
 }
 
-// resultSuffixByServer holds the suffix of a result's name for each server: none for the build
-// under test, and "_base" for the baseline server that it is compared with.
-var resultSuffixByServer = [...]string{"", "_base"}
+// resultSuffix ends the names of the results of r.servers[i].
+func (r *fleetRun) resultSuffix(i int) string {
+	if i == 0 {
+		return ""
+	}
+	return cmp.Or(r.comparisonSuffix(i), "_base")
+}
+
+// comparisonSuffix ends the names of the results that compare r.servers[i] with the build under test.
+func (r *fleetRun) comparisonSuffix(i int) string {
+	if r.servers[i].product() == productVictoriaMetrics {
+		return "_vm"
+	}
+	return ""
+}
 
 func (s *measuredServer) countValues(ctx context.Context, name string) (count uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
@@ -292,12 +318,12 @@ func (r *fleetRun) reportDiskSpace(ctx context.Context) error {
 	points := float64(r.sentDataManifest.Points)
 	var used, pages, directory []serverMeasurement
 	for _, s := range r.servers {
-		if s.isPrometheus() {
-			size, err := s.snapshotBytes(ctx)
+		if s.product() != productDMT {
+			size, note, err := s.peerStoredBytes(ctx)
 			if err != nil {
 				return err
 			}
-			pages = append(pages, serverMeasurement{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
+			pages = append(pages, serverMeasurement{value: float64(size) / points, note: note})
 			used, directory = append(used, serverMeasurement{isMissing: true}), append(directory, serverMeasurement{isMissing: true})
 			continue
 		}

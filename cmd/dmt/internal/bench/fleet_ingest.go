@@ -73,8 +73,8 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 		return err
 	}
 	for i, s := range r.servers {
-		r.reportResult("retried"+resultSuffixByServer[i], float64(s.retriedCount.Load()), "requests", "after status 429 or 5xx")
-		r.reportResult("rejected"+resultSuffixByServer[i], float64(s.rejectedCount.Load()), "requests", "in whole or in part")
+		r.reportResult("retried"+r.resultSuffix(i), float64(s.retriedCount.Load()), "requests", "after status 429 or 5xx")
+		r.reportResult("rejected"+r.resultSuffix(i), float64(s.rejectedCount.Load()), "requests", "in whole or in part")
 	}
 	if o.liveDuration == 0 {
 		return nil // sendHistory has already waited for the servers to become idle
@@ -86,6 +86,14 @@ func (r *fleetRun) ingest(ctx context.Context, f *fleet.Fleet) error {
 // have flushed them, so that the flush does not distort later measurements. With --live, it keeps
 // sending current scrapes while it waits.
 func (r *fleetRun) sendHistory(ctx context.Context, f *fleet.Fleet) error {
+	// Without a pause, most of the history would queue up behind the first scrapes.
+	firstRound := min(r.options.scrapeInterval, r.options.historyDuration)
+	if err := r.sendUntil(ctx, f, r.sentDataManifest.Begin+wholeSeconds(firstRound)); err != nil {
+		return err
+	}
+	if err := r.awaitFirstScrapes(ctx); err != nil {
+		return err
+	}
 	if err := r.sendUntil(ctx, f, r.sentDataManifest.Begin+wholeSeconds(r.options.historyDuration)); err != nil {
 		return err
 	}
@@ -149,7 +157,7 @@ func (r *fleetRun) measureIngest(ctx context.Context, phase string, send func() 
 	r.reportComparison(phase+"_written", "B/point", func(i int) serverMeasurement {
 		written := after.countersByServer[i].writtenBytes - before.countersByServer[i].writtenBytes
 		note := "in write calls"
-		if !r.servers[i].isPrometheus() {
+		if r.servers[i].product() == productDMT {
 			note += fmt.Sprintf("; %d flushes", after.flushCountByServer[i]-before.flushCountByServer[i])
 		}
 		return serverMeasurement{value: float64(written) / points, note: note}

@@ -22,7 +22,8 @@ type fleetOptions struct {
 	queryPattern                        string
 	maxRepeats                          int
 	baselineBinary                      string
-	prometheusBinary                    string
+	sendsClassic                        bool
+	prometheusBinary, victoriaBinary    string
 	dirToKeepDataIn, dirWithDataToReuse string
 
 	queryRegexp *regexp.Regexp // the --queries pattern, compiled by checkFleet
@@ -45,10 +46,13 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	f.IntVar(&o.maxRepeats, "repeats", 5, "in fleet: maximum `number` of repeats of each query; repeats stop after 2s in total")
 	f.StringVar(&o.baselineBinary, "baseline", "", "in fleet, with --local: dmt binary `file` to compare with")
 	f.StringVar(&o.prometheusBinary, "baseline-prometheus", "", "in fleet, with --local: Prometheus binary `file` to compare with, version 3.9 or later")
+	f.StringVar(&o.victoriaBinary, "victoriametrics", "", "in fleet, with --local and --classic: VictoriaMetrics `file` to compare with")
+	f.BoolVar(&o.sendsClassic, "classic", false, "in fleet: send classic histograms with a pod label, and query with several filters")
 	f.StringVar(&o.dirToKeepDataIn, "keep", "", "in fleet, with --local: new `directory` in which the data is kept for --reuse")
 	f.StringVar(&o.dirWithDataToReuse, "reuse", "", "in fleet, with --local: send nothing, and query the data that --keep left in this `directory`")
 	cli.Must(cmd.MarkFlagFilename("baseline"))
 	cli.Must(cmd.MarkFlagFilename("baseline-prometheus"))
+	cli.Must(cmd.MarkFlagFilename("victoriametrics"))
 	cli.Must(cmd.MarkFlagDirname("keep"))
 	cli.Must(cmd.MarkFlagDirname("reuse"))
 }
@@ -61,6 +65,10 @@ func (opts *options) checkFleet() error {
 		return cli.Usagef("--baseline, --baseline-prometheus, --keep, --reuse: can be used only in the fleet scenario with --local")
 	case o.prometheusBinary != "" && o.baselineBinary+o.dirToKeepDataIn+o.dirWithDataToReuse != "":
 		return cli.Usagef("--baseline-prometheus: cannot be combined with --baseline, --keep or --reuse")
+	case o.victoriaBinary != "" && (!o.sendsClassic || !opts.startsOwnCluster || !slices.Contains(opts.scenarioNames, "fleet")):
+		return cli.Usagef("--victoriametrics: can be used only in the fleet scenario with --local and --classic")
+	case o.victoriaBinary != "" && o.dirToKeepDataIn+o.dirWithDataToReuse != "":
+		return cli.Usagef("--victoriametrics: cannot be combined with --keep or --reuse")
 	case o.dirToKeepDataIn != "" && o.dirWithDataToReuse != "":
 		return cli.Usagef("--keep: is not needed with --reuse, which leaves the data in place")
 	case o.seriesCount%fleet.SeriesPerPod != 0:
@@ -76,6 +84,16 @@ func (opts *options) checkFleet() error {
 	}
 	if o.historyDuration+o.liveDuration <= o.scrapeInterval {
 		return cli.Usagef("--history, --live: must together be longer than --interval, because the first scrape is only a baseline")
+	}
+	if o.dirWithDataToReuse != "" {
+		m, err := readManifest(o.dirWithDataToReuse)
+		if err != nil {
+			return err
+		}
+		if o.sendsClassic && !m.Classic {
+			return cli.Usagef("--classic: %s has the data of a run without it", o.dirWithDataToReuse)
+		}
+		o.sendsClassic = m.Classic
 	}
 	return o.compileQueries()
 }
@@ -103,7 +121,10 @@ func checkSeconds(flag string, d, minimum, maximum time.Duration) error {
 
 // config returns the fleet's configuration from the flags. The caller sets Name, Begin and Seed.
 func (o *fleetOptions) config() fleet.Config {
-	return fleet.Config{Series: o.seriesCount, Pods: o.podsPerService, IntervalSeconds: wholeSeconds(o.scrapeInterval), LifetimeSeconds: wholeSeconds(o.podLifetime)}
+	return fleet.Config{
+		Series: o.seriesCount, Pods: o.podsPerService, Classic: o.sendsClassic,
+		IntervalSeconds: wholeSeconds(o.scrapeInterval), LifetimeSeconds: wholeSeconds(o.podLifetime),
+	}
 }
 
 func wholeSeconds(d time.Duration) int64 { return int64(d / time.Second) }

@@ -43,7 +43,7 @@ func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) 
 	queries := slices.DeleteFunc(r.sentDataManifest.Queries(end, wholeSeconds(r.options.queryStep)), func(q fleet.Query) bool {
 		return !r.options.queryRegexp.MatchString(q.Name)
 	})
-	var differing []string
+	differing := make([][]string, len(r.servers))
 	for _, q := range queries {
 		results, err := r.measureQuery(ctx, q)
 		if err != nil {
@@ -53,15 +53,18 @@ func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) 
 		if results[0].failure != nil {
 			failed = append(failed, q.Name)
 		}
-		if len(results) > 1 && results[0].firstResult != nil && results[1].firstResult != nil {
-			if diff := results[0].firstResult.Diff(results[1].firstResult); diff != "" {
-				r.reportResult(q.Name+"_differs", 1, "answers", "DIFFERS FROM THE BASELINE: %s", diff)
-				differing = append(differing, q.Name)
+		for i := 1; i < len(results); i++ {
+			if results[0].firstResult == nil || results[i].firstResult == nil {
+				continue
+			}
+			if diff := results[0].firstResult.Diff(results[i].firstResult); diff != "" {
+				r.reportResult(q.Name+"_differs"+r.comparisonSuffix(i), 1, "answers", "DIFFERS FROM THE BASELINE: %s", diff)
+				differing[i] = append(differing[i], q.Name)
 			}
 		}
 	}
-	if len(r.servers) > 1 {
-		r.reportResult("answers_differing", float64(len(differing)), "answers", "%s", strings.Join(differing, ", "))
+	for i := 1; i < len(r.servers); i++ {
+		r.reportResult("answers_differing"+r.comparisonSuffix(i), float64(len(differing[i])), "answers", "%s", strings.Join(differing[i], ", "))
 	}
 	if r.opts.cpuProfileDir != "" {
 		err = r.profileQueries(ctx, slices.DeleteFunc(queries, func(q fleet.Query) bool { return slices.Contains(failed, q.Name) }))
@@ -150,7 +153,7 @@ func (s *measuredServer) executeQuery(ctx context.Context, q fleet.Query) (query
 func (r *fleetRun) reportQuery(name string, results []queryExecutions) {
 	for i, t := range results {
 		if t.failure != nil {
-			r.reportResult(name+"_failed"+resultSuffixByServer[i], 1, "queries", "FAILED after %.1f s: %v", t.totalWallTime.Seconds(), t.failure)
+			r.reportResult(name+"_failed"+r.resultSuffix(i), 1, "queries", "FAILED after %.1f s: %v", t.totalWallTime.Seconds(), t.failure)
 		}
 	}
 	compare := func(figure string, read func(queryExecutions) serverMeasurement) {

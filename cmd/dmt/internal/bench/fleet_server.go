@@ -20,9 +20,12 @@ const (
 	// idleWindowBetweenQueries applies.
 	idleWindowAfterIngest    = 500 * time.Millisecond
 	idleWindowBetweenQueries = 20 * time.Millisecond
+
+	// firstScrapeDelay exceeds the ten seconds for which dmt waits for further buckets of a new classic histogram.
+	firstScrapeDelay = 13 * time.Second
 )
 
-// measuredServer is a dmt member, dmt cluster or Prometheus server that the fleet scenario
+// measuredServer is a dmt member, dmt cluster or other product that the fleet scenario
 // measures.
 type measuredServer struct {
 	run                *scenarioRun
@@ -96,9 +99,9 @@ type flushState struct {
 }
 
 // readFlushState reads the progress of flushes from the member's metrics. It returns zeros for
-// Prometheus, and for a member whose CPU time cannot be measured.
+// another product, and for a member whose CPU time cannot be measured.
 func (s *measuredServer) readFlushState(ctx context.Context) (flushState, error) {
-	if !s.hasProcessCounters || s.isPrometheus() {
+	if !s.hasProcessCounters || s.product() != productDMT {
 		return flushState{}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
@@ -120,7 +123,7 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, pause func() error) error {
 	deadline := time.Now().Add(r.options.waitForIdleTimeout)
 	applied := map[*measuredServer]uint64{}
 	for _, s := range r.servers {
-		if s.hasProcessCounters && !s.isPrometheus() {
+		if s.hasProcessCounters && s.product() == productDMT {
 			st, err := s.cluster.members[0].fetchStatus(ctx)
 			if err != nil {
 				return err
@@ -149,13 +152,29 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, pause func() error) error {
 	return nil
 }
 
+// awaitFirstScrapes waits until dmt has ingested the classic histograms of new pods.
+func (r *fleetRun) awaitFirstScrapes(ctx context.Context) error {
+	if !r.sentDataManifest.Classic || r.options.dirWithDataToReuse != "" {
+		return nil
+	}
+	return sleepUntil(ctx, time.Now().Add(firstScrapeDelay))
+}
+
 // waitUntilFlushedAndIdle waits until the servers have flushed their data and are idle.
 func (r *fleetRun) waitUntilFlushedAndIdle(ctx context.Context) error {
 	r.printProgress("waiting for flushes and background work")
+	if err := r.awaitFirstScrapes(ctx); err != nil {
+		return err
+	}
 	if err := r.awaitFlushes(ctx, func() error { return sleepUntil(ctx, time.Now().Add(time.Second)) }); err != nil {
 		return err
 	}
 	for _, s := range r.servers {
+		if s.product() == productVictoriaMetrics {
+			if err := s.callAdminAPI(ctx, "/internal/force_flush"); err != nil {
+				return err
+			}
+		}
 		if err := s.awaitIdle(ctx, idleWindowAfterIngest); err != nil {
 			return err
 		}

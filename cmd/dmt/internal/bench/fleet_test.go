@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -47,6 +48,8 @@ func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
 		return &measuredServer{run: b, url: b.addrs[0]}
 	}
 	own, base := newFakeServer("1", "/service/"), newFakeServer("2", "/instance/")
+	victoria := newFakeServer("3", "/label/")
+	victoria.cluster = &localCluster{product: productVictoriaMetrics}
 	o := &fleetOptions{seriesCount: 50, podsPerService: 1, podLifetime: 1e9, queryStep: 1e9, queryPattern: "p99_5m|list"}
 	if err := o.compileQueries(); err != nil {
 		t.Fatal(err)
@@ -65,5 +68,18 @@ func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {
 		"list_pods_failed_base list_pods_wall list_pods_wall_base list_pods_wall_ratio answers_differing"
 	if got := strings.Join(got, " "); got != want {
 		t.Errorf("figures are\n%s, want\n%s", got, want)
+	}
+
+	r.servers, r.results.results, got = append(r.servers, victoria), nil, nil
+	if _, err := r.runQueries(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range r.results.results {
+		got = append(got, f.Figure)
+	}
+	for _, name := range strings.Fields(want + " p99_5m_wall_vm p99_5m_wall_ratio_vm p99_5m_differs_vm list_pods_failed_vm") {
+		if !slices.Contains(got, name) {
+			t.Errorf("with VictoriaMetrics, the figures %v lack %s", got, name)
+		}
 	}
 }

@@ -39,6 +39,7 @@ type scenarioRun struct {
 	results         *resultPrinter
 	localCluster    *localCluster // nil if the scenario uses the existing cluster at --addr
 	baselineCluster *localCluster // the server that the fleet scenario compares with, or nil
+	victoriaCluster *localCluster // likewise, for --victoriametrics
 	client          *client.Client
 
 	metric            string

@@ -9,7 +9,7 @@ import (
 
 const (
 	// pointsPerRequest is the number of points at which a request is complete, and equals
-	// Prometheus' default max_samples_per_send. A request may exceed it, because the points of one
+	// Prometheus' default max_samples_per_send. A request may exceed it, because the native histograms of one
 	// pod are never split.
 	pointsPerRequest = 2000
 
@@ -23,7 +23,7 @@ type seriesID struct{ name, pod, route, service, status string }
 // remoteWriteEncoder builds remote write 1.0 requests without allocating for each point:
 //
 //	WriteRequest { 1: TimeSeries }
-//	TimeSeries   { 1: Label { 1: name, 2: value }, 4: Histogram }
+//	TimeSeries   { 1: Label { 1: name, 2: value }, 2: Sample { 1: value, 2: milliseconds }, 4: Histogram }
 //	Histogram    { 1: count, 3: sum, 4: schema, 5: zero threshold, 6: zero count,
 //	               11: Span { 1: offset, 2: length }, 12: deltas, 15: milliseconds }
 type remoteWriteEncoder struct {
@@ -31,20 +31,14 @@ type remoteWriteEncoder struct {
 	requestBeingBuilt []byte
 	openPointCount    int
 
-	seriesBuf, pointBuf, labelOrSpanBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
+	seriesBuf, pointBuf, spanBuf, deltasBuf []byte // buffers that are reused for the nested protobuf messages
 }
 
 // addPoint appends one histogram point to the request that is being built. firstBin is the native
 // histogram index of h.bins[0].
 func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, unixMs int64) {
-	e.seriesBuf = e.seriesBuf[:0]
-	for _, label := range [...][2]string{
-		{"__name__", id.name}, {"instance", id.pod}, {"route", id.route}, {"service", id.service}, {"status", id.status},
-	} {
-		e.labelOrSpanBuf = protowire.AppendString(protowire.AppendTag(e.labelOrSpanBuf[:0], 1, protowire.BytesType), label[0])
-		e.labelOrSpanBuf = protowire.AppendString(protowire.AppendTag(e.labelOrSpanBuf, 2, protowire.BytesType), label[1])
-		e.seriesBuf = appendBytes(e.seriesBuf, 1, e.labelOrSpanBuf)
-	}
+	e.seriesBuf = appendLabels(e.seriesBuf[:0],
+		"__name__", id.name, "instance", id.pod, "route", id.route, "service", id.service, "status", id.status)
 	e.pointBuf = appendVarint(e.pointBuf[:0], 1, h.count)
 	e.pointBuf = appendDouble(e.pointBuf, 3, h.sum)
 	e.pointBuf = appendVarint(e.pointBuf, 4, protowire.EncodeZigZag(nativeSchema))
@@ -55,6 +49,15 @@ func (e *remoteWriteEncoder) addPoint(id seriesID, h *histogram, firstBin int, u
 	e.seriesBuf = appendBytes(e.seriesBuf, 4, e.pointBuf)
 	e.requestBeingBuilt = appendBytes(e.requestBeingBuilt, 1, e.seriesBuf)
 	e.openPointCount++
+}
+
+// addSample appends one float sample of the series with the given encoded labels.
+func (e *remoteWriteEncoder) addSample(labels []byte, value float64, unixMs int64) {
+	e.pointBuf = appendVarint(appendDouble(e.pointBuf[:0], 1, value), 2, uint64(unixMs))
+	e.seriesBuf = appendBytes(append(e.seriesBuf[:0], labels...), 2, e.pointBuf)
+	e.requestBeingBuilt = appendBytes(e.requestBeingBuilt, 1, e.seriesBuf)
+	e.openPointCount++
+	e.closeRequestIfFull()
 }
 
 // appendBins appends the bins of h to e.pointBuf, in the encoding of Prometheus' native histograms.
@@ -72,9 +75,9 @@ func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 			continue
 		}
 		if length > 0 {
-			e.labelOrSpanBuf = appendVarint(e.labelOrSpanBuf[:0], 1, protowire.EncodeZigZag(int64(gap)))
-			e.labelOrSpanBuf = appendVarint(e.labelOrSpanBuf, 2, uint64(length))
-			e.pointBuf = appendBytes(e.pointBuf, 11, e.labelOrSpanBuf)
+			e.spanBuf = appendVarint(e.spanBuf[:0], 1, protowire.EncodeZigZag(int64(gap)))
+			e.spanBuf = appendVarint(e.spanBuf, 2, uint64(length))
+			e.pointBuf = appendBytes(e.pointBuf, 11, e.spanBuf)
 			gap, length = 0, 0
 		}
 		gap++
@@ -82,8 +85,7 @@ func (e *remoteWriteEncoder) appendBins(h *histogram, firstBin int) {
 	e.pointBuf = appendBytes(e.pointBuf, 12, e.deltasBuf)
 }
 
-// closeRequestIfFull closes the open request if it has at least pointsPerRequest points. It is
-// called after the points of each pod.
+// closeRequestIfFull closes the open request if it has at least pointsPerRequest points.
 func (e *remoteWriteEncoder) closeRequestIfFull() {
 	if e.openPointCount >= pointsPerRequest {
 		e.closeRequest()
@@ -103,6 +105,15 @@ func (e *remoteWriteEncoder) takeRequests() [][]byte {
 	done := e.finishedRequests
 	e.finishedRequests = nil
 	return done
+}
+
+// appendLabels appends the labels of a TimeSeries, given as alternating names and values.
+func appendLabels(b []byte, pairs ...string) []byte {
+	var buf [128]byte
+	for ; len(pairs) > 0; pairs = pairs[2:] {
+		b = appendBytes(b, 1, appendBytes(appendBytes(buf[:0], 1, []byte(pairs[0])), 2, []byte(pairs[1])))
+	}
+	return b
 }
 
 func appendBytes(b []byte, field protowire.Number, v []byte) []byte {

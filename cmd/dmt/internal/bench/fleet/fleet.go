@@ -2,7 +2,7 @@
 // would scrape them and send them by remote write.
 //
 // The fleet has one metric name. Every pod has the same routes and statuses, and is replaced by a
-// new pod at the end of its lifetime. A series is the cumulative native histogram of one route and
+// new pod at the end of its lifetime. A series is the cumulative histogram of one route and
 // status on one pod. The package uses no clock: its output depends only on the Config and on the
 // time range that is scraped.
 package fleet
@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 )
 
 // SeriesPerPod is the number of series of each pod, one per route and status.
@@ -53,6 +54,7 @@ type Config struct {
 	LifetimeSeconds int64  `json:"lifetime_seconds"` // time after which a pod is replaced
 	Begin           int64  `json:"begin"`            // Unix time of the first scrape
 	Seed            uint64 `json:"seed,string"`
+	Classic         bool   `json:"classic,omitempty"` // send classic histograms with Kubernetes labels, not native ones
 }
 
 // Service returns the name of a service.
@@ -82,13 +84,13 @@ type Totals struct {
 	Values uint64 `json:"values"`
 }
 
-// Fleet holds the state of all pods, about 350 bytes per series. It is not safe for concurrent use.
+// Fleet holds the state of all pods, about 400 bytes per series. It is not safe for concurrent use.
 type Fleet struct {
 	config          Config
 	random          *rand.Rand
 	pods            []*pod // an element is nil until that pod's first scrape
 	generatedTotals Totals
-	encoder         remoteWriteEncoder
+	shards          [shardCount]remoteWriteEncoder // native histograms use only the first
 }
 
 type pod struct {
@@ -116,7 +118,11 @@ func (f *Fleet) Scrape(from, to int64) [][]byte {
 			f.scrapePod(int(i), at)
 		}
 	}
-	return f.encoder.takeRequests()
+	var requests [][]byte
+	for i := range f.shards {
+		requests = append(requests, f.shards[i].takeRequests()...)
+	}
+	return requests
 }
 
 func (f *Fleet) scrapePod(i int, at int64) {
@@ -129,6 +135,9 @@ func (f *Fleet) scrapePod(i int, at int64) {
 	p := f.pods[i]
 	isNew := p.replacementCount != deployed/c.LifetimeSeconds
 	if isNew {
+		if c.Classic && p.name != "" {
+			f.addClassicScrape(i, at*1000, true)
+		}
 		*p = pod{name: c.Pod(service, replica, at), replacementCount: deployed / c.LifetimeSeconds}
 	}
 	id := seriesID{name: c.Name, pod: p.name, service: Service(service)}
@@ -140,24 +149,28 @@ func (f *Fleet) scrapePod(i int, at int64) {
 			h.simulatePastRequests(f.random, t, deployed%c.LifetimeSeconds)
 		}
 		h.observeRequests(f.random, t, c.IntervalSeconds)
-		if h.count == 0 {
-			continue // omit a series without values, as Prometheus' client libraries do
-		}
-		id.route, id.status = routeNames[route], statusShares[status].code
 		if !isNew {
 			f.generatedTotals.Values += h.count - before
-			if before == 0 {
-				// The series first appears in a later scrape of its pod. Some dmt releases would
-				// treat this first point as a baseline and not ingest it, so send an empty point
-				// before it.
-				f.encoder.addPoint(id, new(histogram), 0, at*1000-1)
-				f.generatedTotals.Points++
-			}
 		}
-		f.encoder.addPoint(id, h, t.firstBinIndex(), at*1000)
+		if c.Classic || h.count == 0 {
+			continue // omit a native histogram without values, as Prometheus' client libraries do
+		}
+		id.route, id.status = routeNames[route], statusShares[status].code
+		if !isNew && before == 0 {
+			// The series first appears in a later scrape of its pod. Some dmt releases would
+			// treat this first point as a baseline and not ingest it, so send an empty point
+			// before it.
+			f.shards[0].addPoint(id, new(histogram), 0, at*1000-1)
+			f.generatedTotals.Points++
+		}
+		f.shards[0].addPoint(id, h, t.firstBinIndex(), at*1000)
 		f.generatedTotals.Points++
 	}
-	f.encoder.closeRequestIfFull()
+	if c.Classic {
+		f.addClassicScrape(i, at*1000, false)
+		f.generatedTotals.Points += uint64(SeriesPerPod)
+	}
+	f.shards[0].closeRequestIfFull()
 }
 
 var routeNames = func() (names [routeCount]string) {
@@ -193,6 +206,17 @@ type histogram struct {
 	count uint64
 	sum   float64
 	bins  [binCount]uint32
+
+	classicBuckets [len(classicEdges)]uint32 // not cumulative
+}
+
+// add records n requests of one latency, which lies in the given bin.
+func (h *histogram) add(bin int, seconds float64, n int) {
+	bucket, _ := slices.BinarySearch(classicEdges[:], seconds)
+	h.bins[bin] += uint32(n)
+	h.classicBuckets[bucket] += uint32(n)
+	h.sum += float64(n) * seconds
+	h.count += uint64(n)
 }
 
 // observeRequests simulates the requests of the given number of seconds, one request at a time.
@@ -201,9 +225,7 @@ func (h *histogram) observeRequests(r *rand.Rand, t trafficModel, seconds int64)
 	least, most := (float64(first)-0.5)/binsPerNaturalLogUnit, (float64(first+binCount)-1.5)/binsPerNaturalLogUnit
 	for range drawPoisson(r, t.requestsPerSecond*float64(seconds)) {
 		ln := min(max(t.logMedianSeconds+logLatencyStdDev*r.NormFloat64(), least), most)
-		h.bins[int(math.Ceil(ln*binsPerNaturalLogUnit))-first]++
-		h.sum += math.Exp(ln)
-		h.count++
+		h.add(int(math.Ceil(ln*binsPerNaturalLogUnit))-first, math.Exp(ln), 1)
 	}
 }
 
@@ -218,9 +240,7 @@ func (h *histogram) simulatePastRequests(r *rand.Rand, t trafficModel, seconds i
 	for i := range h.bins {
 		upper := cdf(first + i)
 		n := drawPoisson(r, t.requestsPerSecond*float64(seconds)*(upper-lower))
-		h.bins[i] += uint32(n)
-		h.sum += float64(n) * math.Exp((float64(first+i)-0.5)/binsPerNaturalLogUnit)
-		h.count += uint64(n)
+		h.add(i, math.Exp((float64(first+i)-0.5)/binsPerNaturalLogUnit), n)
 		lower = upper
 	}
 }

@@ -25,8 +25,9 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 	graph := func(expr string) string {
 		return "/api/v1/query_range?" + url.Values{"query": {expr}, "start": {text(start)}, "end": {text(end)}, "step": {text(stepSeconds)}}.Encode()
 	}
-	values := func(label string) string {
-		return "/api/v1/label/" + label + "/values?" + url.Values{"match[]": {c.Name}, "start": {text(start)}, "end": {text(end)}}.Encode()
+	values := func(label, filter string) string {
+		form := url.Values{"match[]": {c.Name + filter}, "start": {text(start)}, "end": {text(end)}}
+		return "/api/v1/label/" + label + "/values?" + form.Encode()
 	}
 	rate := func(by, filter, window string) string {
 		return fmt.Sprintf("sum by (%s) (rate(%s%s[%s]))", by, c.Name, filter, window)
@@ -34,6 +35,33 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 	p99 := func(by, filter string) string { return "histogram_quantile(0.99, " + rate(by, filter, "5m") + ")" }
 	slowestPods := "topk(10, " + p99("instance", "") + ")"
 	service := min(1, c.Services()-1)
+	if c.Classic {
+		team := fmt.Sprintf(`cluster="main",namespace=%q`, namespaceOf(service))
+		job := fmt.Sprintf("%s,job=%q", team, Service(service))
+		sum := func(by, series, filter string) string { return rate(by, series+"{"+filter+"}", "5m") }
+		quantile := func(by, filter string) string { return p99(by, "_bucket{"+filter+"}") }
+		within := func(edge string) string { return sum("job", "_bucket", `status!~"5..",le=`+strconv.Quote(edge)) }
+		errorRatio := func(window string) string {
+			return rate("job", `_count{status=~"5.."}`, window) + " / " + rate("job", "_count", window)
+		}
+		return []Query{
+			{"p99_graph", graph(quantile("le", ""))},
+			{"p99_by_job", graph(quantile("le, job", `cluster="main",method="GET",status!~"5.."`))},
+			{"p99_by_route", graph(quantile("le, route", job+`,status=~"2.."`))},
+			{"p99_by_pod", graph(quantile("le, pod", team))},
+			{"one_pod", graph(quantile("le", fmt.Sprintf("%s,pod=%q", team, c.Pod(service, 0, end))))},
+			{"request_rate", graph(sum("method, status", "_count", team))},
+			{"error_ratio", graph(errorRatio("5m"))},
+			{"apdex", graph("(" + within("0.1") + " + " + within("0.5") + ") / 2 / " + sum("job", "_count", ""))},
+			{"mean_by_route", graph(sum("route", "_sum", team+`,status="200"`) + " / " + sum("route", "_count", team+`,status="200"`))},
+			{"mean_by_series", graph(fmt.Sprintf("rate(%[1]s_sum{%[2]s}[5m]) / rate(%[1]s_count{%[2]s}[5m])", c.Name, job))},
+			{"heat_map", graph(sum("le", "_bucket", team+`,method="GET"`))},
+			{"alert_p99", instant(quantile("le, job, route", `status!~"5.."`) + " > 1")},
+			{"alert_errors", instant(errorRatio("30m"))},
+			{"list_namespaces", values("namespace", `_count{cluster="main"}`)},
+			{"list_pods", values("pod", "_count{"+job+"}")},
+		}
+	}
 	return []Query{
 		{"p50_1h", instant("histogram_quantile(0.5, " + rate("", "", "1h") + ")")},
 		{"p99_1h", instant("histogram_quantile(0.99, " + rate("", "", "1h") + ")")},
@@ -47,7 +75,7 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 		{"filtered", graph(p99("", `{status=~"200|304|404",route!="/api/v1/r9"}`))},
 		{"heat_map", graph(rate("", "", "5m"))},
 		{"request_rate", graph("histogram_count(" + rate("", "", "5m") + ")")},
-		{"list_services", values("service")},
-		{"list_pods", values("instance")},
+		{"list_services", values("service", "")},
+		{"list_pods", values("instance", "")},
 	}
 }
