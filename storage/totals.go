@@ -215,6 +215,9 @@ const metricsPerUnplannedSeries = 256
 // disk space and a merge per delta.
 type totalsPolicy struct {
 	wholeName, byLabel, acrossTargets totalsThreshold
+	// minSavedPerTarget replaces byLabel.minSaved where most label sets have one node, as with a pod label. Their rows
+	// are small and most buckets have none, so a total saves less.
+	minSavedPerTarget int
 
 	// With manyLabelSets in its history, a name gets its single total even if few are live together.
 	manyLabelSets int
@@ -231,7 +234,8 @@ var defaultTotalsPolicy = totalsPolicy{
 	wholeName:     totalsThreshold{createRatio: 8, dropRatio: 3},
 	byLabel:       totalsThreshold{createRatio: 8, dropRatio: 4, minSaved: 32},
 	acrossTargets: totalsThreshold{createRatio: 2.5, dropRatio: 1.75, minSaved: 128},
-	manyLabelSets: 128, minLabelSetsPerNode: 16, maxLabelsPerName: 6, lingerSeconds: 300,
+
+	minSavedPerTarget: 256, manyLabelSets: 128, minLabelSetsPerNode: 16, maxLabelsPerName: 6, lingerSeconds: 300,
 }
 
 // totalsThreshold says how many rows per bucket a set of totals must save. An existing set needs to save
@@ -429,13 +433,13 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 		return
 	}
 	for _, label := range p.rankTargetLabels(ofTarget, totals) {
-		if finer := p.split(totals, label); savesEnough(finer, false) {
+		if finer := p.split(totals, label); float64(len(p.sample.Classes)) >= p.acrossTargets.createRatio*float64(finer.Count) {
 			totals, kept = finer, append(kept, label)
 		}
 	}
 	slices.Sort(kept)
 	key := totalSetKey{label: strings.Join(kept, " "), acrossTargets: true}
-	if totals.Count == 1 || len(key.label) > window.MaxMetricBytes {
+	if totals.Count == 1 || !savesEnough(totals, false) || len(key.label) > window.MaxMetricBytes {
 		return
 	}
 	if current != nil {
@@ -478,8 +482,12 @@ func (p *totalsPlanner) planLabelTotals() {
 			rowsWithout[label] = count
 		}
 	}
+	threshold := p.byLabel
+	if 2*p.family.seriesCount < 3*p.labelSetsEver && p.family.nodeCount > 1 {
+		threshold.minSaved = p.minSavedPerTarget
+	}
 	savesEnough := func(label string, exists bool) bool {
-		return p.byLabel.isMet(cmp.Or(rowsWithout[label], len(p.sample.Classes)), p.countValues(label), exists)
+		return threshold.isMet(cmp.Or(rowsWithout[label], len(p.sample.Classes)), p.countValues(label), exists)
 	}
 	room := p.maxLabelsPerName
 	for _, g := range p.family.totalSets {

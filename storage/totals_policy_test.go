@@ -89,7 +89,7 @@ func TestTotals_OmitTheLabelsThatIdentifyTheTarget(t *testing.T) {
 			}
 			if n := len(db.catalogue.totalSets); generation == 0 {
 				sets = n
-			} else if n != sets && !c.fleet.keepsAddresses { // its nodes gain series, and so node rows
+			} else if n != sets && !c.fleet.keepsAddresses && !c.fleet.keepsNames { // their nodes or label sets gain series
 				t.Errorf("%s: %d sets of totals after a roll-out, %d before", name, n, sets)
 			}
 		}
