@@ -125,8 +125,8 @@ type numbersRun struct {
 	batching queryBatching
 	windows  []window.Span
 	table    *evaluate.Table
-	cover    []window.Run
-	passes   []scanPass // nil until rows must be merged as sketches
+	covers   []tieredCover // of each sweep of the table
+	passes   []scanPass    // nil until rows must be merged as sketches
 }
 
 func newNumbersRun(r *queryRun, batching queryBatching) *numbersRun {
@@ -144,7 +144,9 @@ func newNumbersRun(r *queryRun, batching queryBatching) *numbersRun {
 		add(stored[i].Inner)
 	}
 	run.table = r.evaluator.NewTable(run.windows)
-	run.cover = r.plan.grid.cover(run.table.Spans()...)
+	for _, s := range run.table.Sweeps {
+		run.covers = append(run.covers, r.scanner.splitByTier(r.plan.grid.cover(s.Spans...)))
+	}
 	return run
 }
 
@@ -160,8 +162,16 @@ const maxNodesPerTable = 1 << 10
 func (r *numbersRun) addUp(g metricGroup, nodes []uint32) error {
 	scan, before := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), *r.scanner
 	err := r.table.Begin(g.labels, r.seriesNodes(nodes))
-	if err == nil {
-		err = scan.readAll(r.cover, !r.plan.previousSpan.Empty(), r.table.Add)
+	needsSketches, notesNodes := !r.plan.countsOnly || r.plan.rowKind == nodeRows, !r.plan.previousSpan.Empty()
+	for i := 0; i < len(r.covers) && err == nil; i++ {
+		sweep := &r.table.Sweeps[i]
+		add := sweep.Add
+		err = scan.sweep(scan.sources, r.covers[i], needsSketches, func(b *bucketRows) error {
+			if b.count > 0 {
+				sweep.AddCount(b.Start, b.count)
+			}
+			return scan.readBucket(b, notesNodes, add)
+		})
 	}
 	if err == nil {
 		return r.finish(g, scan)

@@ -173,12 +173,12 @@ func (s *scanner) chooseMetrics(span window.Span, groupBy []string, kind rowKind
 // findNodes returns the nodes that have values of the metrics in a cover. It decodes no sketches.
 func (s *scanner) findNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, error) {
 	nodes := new(rows.NodeSet)
-	return nodes, s.eachBucket(metrics, cover, func(b bucketRows) error { return s.addNodesOf(&b, nodes) })
+	return nodes, s.sweep(metrics, s.splitByTier(cover), false, func(b *bucketRows) error { return s.addNodesOf(b, nodes) })
 }
 
 // addNodesOf adds the nodes with values in a bucket to a set, which counts as a row.
 func (s *scanner) addNodesOf(b *bucketRows, nodes *rows.NodeSet) error {
-	if b.fleetRow.Sketch != nil {
+	if b.fleetRow.Set != nil {
 		if err := nodes.Union(b.fleetRow.Set, s.nodes.Len()); err != nil {
 			return s.RowError(b.storedFleetRow(), err)
 		}
@@ -261,46 +261,34 @@ func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) e
 		slices.SortFunc(s.active, func(a, b *bucketCursor) int { return cmp.Compare(a.metric.number, b.metric.number) })
 	}
 	for _, c := range s.active {
-		if err := s.readCursor(c, end, true, yield); err != nil {
-			return err
+		for c.hasBucket && c.Start < end {
+			if err := s.readBucket(&c.bucketRows, true, yield); err != nil {
+				return err
+			}
+			if err := c.next(); err != nil {
+				return err
+			}
 		}
 	}
 	s.active = slices.DeleteFunc(s.active, func(c *bucketCursor) bool { return !c.hasBucket })
 	return s.Aborted()
 }
 
-// readAll yields the rows of a cover metric by metric, which needs only one cursor at a time.
-func (s *sketchScan) readAll(cover []window.Run, notesNodes bool, yield func(int, evaluate.Row) error) error {
-	for _, t := range s.sources {
-		c := s.newBucketCursor(t, cover)
-		if err := cmp.Or(c.next(), s.countRow()); err != nil {
-			return err
-		}
-		if err := s.readCursor(&c, window.MaxTime, notesNodes, yield); err != nil {
-			return err
-		}
+// readBucket yields the rows of a bucket. With notesNodes, it adds their nodes to s.seenNodes.
+func (s *sketchScan) readBucket(b *bucketRows, notesNodes bool, yield func(int, evaluate.Row) error) error {
+	if s.nodeReader != nil {
+		return s.nodeReader.read(*b, func(at int, r evaluate.Row) error {
+			s.seenNodes.Add(r.Node)
+			return yield(at, r)
+		})
 	}
-	return nil
-}
-
-// readCursor yields the rows of a cursor that start before a time. With notesNodes, it adds their nodes to s.seenNodes.
-func (s *sketchScan) readCursor(c *bucketCursor, end int64, notesNodes bool, yield func(int, evaluate.Row) error) (err error) {
-	for err == nil && c.hasBucket && c.Start < end {
-		if s.nodeReader != nil {
-			err = s.nodeReader.read(c.bucketRows, func(at int, r evaluate.Row) error {
-				s.seenNodes.Add(r.Node)
-				return yield(at, r)
-			})
-		} else if err = s.readFleetRows(&c.bucketRows, yield); err == nil && notesNodes {
-			err = s.addNodesOf(&c.bucketRows, &s.seenNodes)
-		} else if err == nil {
-			err = s.countRow()
-		}
-		if err == nil {
-			err = c.next()
-		}
+	if err := s.readFleetRows(b, yield); err != nil {
+		return err
 	}
-	return err
+	if notesNodes {
+		return s.addNodesOf(b, &s.seenNodes)
+	}
+	return s.countRow()
 }
 
 func (s *sketchScan) Nodes() (int, iter.Seq2[uint32, uint64]) {
@@ -471,6 +459,7 @@ type bucketRows struct {
 	tier        int
 	fleetRow    rows.FleetRow // empty if the file has no row for the bucket
 	headBuckets []bucketView
+	count       uint64 // the values of a fleet row whose sketch sweep has left out
 }
 
 func (b *bucketRows) storedFleetRow() evaluate.Row {
@@ -489,6 +478,77 @@ func (v *view) eachBucket(metrics []*metricSnapshot, cover []window.Run, fn func
 		}
 		if err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// tieredCover is a cover, with the spans that it has in each tier.
+type tieredCover struct {
+	runs  []window.Run
+	spans [][]window.Span
+}
+
+func (v *view) splitByTier(cover []window.Run) tieredCover {
+	c := tieredCover{cover, make([][]window.Span, len(v.cluster.Tiers))}
+	for _, run := range cover {
+		tier := slices.IndexFunc(v.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
+		c.spans[tier] = append(c.spans[tier], run.Span)
+	}
+	return c
+}
+
+// sweep is a faster eachBucket for readers that need no order of time and keep no row. It visits each
+// tier of a metric, and then its head. Unless needsSketches is set, a fleet row may have only a count.
+func (s *scanner) sweep(metrics []*metricSnapshot, cover tieredCover, needsSketches bool, visit func(*bucketRows) error) error {
+	var b bucketRows
+	for _, t := range metrics {
+		for tier, spans := range cover.spans {
+			if ends := t.row.EndsOf(tier); ends.Exists && len(spans) > 0 {
+				b = bucketRows{Bucket: window.Bucket{Width: s.cluster.Tiers[tier].Width}, metric: t.metric, tier: tier}
+				if err := s.sweepTier(&b, ends, spans, needsSketches, visit); err != nil {
+					return err
+				}
+			}
+		}
+		for i, h := range t.headBuckets {
+			at := sort.Search(len(cover.runs), func(i int) bool { return cover.runs[i].Span.To > h.start })
+			if at < len(cover.runs) && cover.runs[at].Span.From <= h.start {
+				b = bucketRows{Bucket: s.cluster.Tiers.Base().Bucket(h.start), metric: t.metric, headBuckets: t.headBuckets[i : i+1]}
+				if err := visit(&b); err != nil {
+					return err
+				}
+			}
+		}
+		if err := s.countRow(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sweepTier visits the stored rows of the metric and width of b.
+func (s *scanner) sweepTier(b *bucketRows, ends rows.Ends, spans []window.Span, needsSketches bool, visit func(*bucketRows) error) error {
+	cursor := s.rowReader.Fleet(b.Width).Cursor(b.metric.number)
+	spans = spans[sort.Search(len(spans), func(i int) bool { return spans[i].To > ends.First }):]
+	for ; len(spans) > 0 && spans[0].From <= ends.Last; spans = spans[1:] {
+		for unread := ends.Clip(spans[0]); unread.From < unread.To; unread.From = b.Start + int64(b.Width) {
+			start, found, err := cursor.Advance(unread)
+			if found {
+				b.fleetRow, b.count, err = cursor.Peek(needsSketches)
+			}
+			if skipped, ok := ends.CheckNoneSkipped(unread, start, found); ok && err == nil {
+				start, err = skipped, rows.ErrMissing
+			}
+			if b.Start = start; err != nil {
+				return s.RowError(b.storedFleetRow(), err)
+			}
+			if !found {
+				break
+			}
+			if err := visit(b); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -590,7 +650,7 @@ func (c *bucketCursor) startBucketRun() error {
 func (c *bucketCursor) readNextRow() error {
 	width := c.remainingBucketRuns[0].Width
 	row, err := c.cursors[c.tier].Next(c.unreadStoredSpan)
-	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row); ok && err == nil {
+	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row.Start, row.Sketch != nil); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}
 	if c.hasNextRow = err == nil && row.Sketch != nil; err != nil {

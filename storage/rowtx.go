@@ -155,7 +155,7 @@ func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row
 // row's start. Expired rows do not count as lost.
 func (tx *rowTx) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, tx.fileState.rowDropCutoff(tier, fleetRows))
-	if start, ok := ends.CheckNoneSkipped(span, *row); ok {
+	if start, ok := ends.CheckNoneSkipped(span, row.Start, row.Sketch != nil); ok {
 		row.Start = start
 		return rows.ErrMissing
 	}

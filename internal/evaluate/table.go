@@ -17,9 +17,13 @@ var ErrNeedsSketches = errors.New("the rows must be merged as sketches")
 // arrive in any order. Otherwise it takes the results of an Evaluation.
 type Table struct {
 	*Evaluator
+	Sweeps [2]Sweep // the caller passes the rows of a group to both
+
 	windows    []window.Span
 	subwindows []window.Span // as in windowPass
 	slots      [][2]int      // the range of subwindows in each window
+
+	overlaps [][2]int // pairs of a subwindow, and a later one that is read with it
 
 	// If isAdditive is set, the query has only sums, and counts up to these edges.
 	isAdditive bool
@@ -27,7 +31,6 @@ type Table struct {
 
 	series    []Series
 	vectors   []sketch.Vectors // of each series
-	slot      int              // of the latest row
 	sizeBytes int              // of all vectors
 	buffer    Series
 	indexes   map[window.Span]int32 // of the windows; nil until needed
@@ -37,6 +40,7 @@ type Table struct {
 func (e *Evaluator) NewTable(windows []window.Span) *Table {
 	t, q := &Table{Evaluator: e, windows: windows}, &e.query
 	t.subwindows, t.slots = divideWindows(windows)
+	t.planSweeps()
 	t.isAdditive = len(q.Quantiles)+len(q.Edges) == 0 && !e.numbers.Extremes
 	for _, c := range q.Counts {
 		edge, err := sketch.Float(c.To.Float64())
@@ -48,8 +52,47 @@ func (e *Evaluator) NewTable(windows []window.Span) *Table {
 	return t
 }
 
-// Spans returns the ascending, disjoint spans to scan. No row may straddle the end of one.
-func (t *Table) Spans() []window.Span { return t.subwindows }
+// Sweep receives the rows of ascending, disjoint spans. No row may straddle the end of a span.
+type Sweep struct {
+	Spans []window.Span
+
+	table  *Table
+	slots  []int // the subwindow of each span
+	latest int   // the span of the latest row
+}
+
+// planSweeps divides the subwindows among the sweeps. Grafana's windows are a little longer than their
+// step, and so start off the grid of wide buckets. The first sweep then reads whole steps, and the second
+// their short ends, which are subtracted:
+//
+//	windows     [-----------)
+//	                     [-----------)
+//	subwindows  [--------|--|--------)
+//	first sweep [-----------|--------)
+//	second               [--)
+//
+// No window ends within a span of the first sweep, so the extremes of all windows stay right.
+func (t *Table) planSweeps() {
+	endsWindow := make([]bool, len(t.subwindows))
+	for _, s := range t.slots {
+		endsWindow[s[1]-1] = true
+	}
+	whole, rest := &t.Sweeps[0], &t.Sweeps[1]
+	whole.table, rest.table = t, t
+	for i, last := 0, 0; i < len(t.subwindows); i++ {
+		for last < i || !endsWindow[last] {
+			last++
+		}
+		span, first := t.subwindows[i], i
+		if end := t.subwindows[last].To; end-span.To < span.Seconds() {
+			for span.To = end; i < last; i++ {
+				rest.Spans, rest.slots = append(rest.Spans, t.subwindows[i+1]), append(rest.slots, i+1)
+				t.overlaps = append(t.overlaps, [2]int{first, i + 1})
+			}
+		}
+		whole.Spans, whole.slots = append(whole.Spans, span), append(whole.slots, first)
+	}
+}
 
 // Begin empties the table for the next group. Its arguments are those of Evaluator.Start.
 func (t *Table) Begin(labels []window.Label, nodes []string) error {
@@ -67,18 +110,14 @@ func (t *Table) Begin(labels []window.Label, nodes []string) error {
 
 // Add receives a row, as Sink.Add does. After ErrNeedsSketches, the caller must begin the group again,
 // and use TakeResults.
-func (t *Table) Add(node int, r Row) error {
+func (s *Sweep) Add(node int, r Row) error {
+	t := s.table
 	if !t.query.ByNode {
 		node = 0
 	}
-	if start := r.Bucket.Start; !t.subwindows[t.slot].Contains(start) {
-		if t.slot++; t.slot == len(t.subwindows) || !t.subwindows[t.slot].Contains(start) {
-			t.slot = findSpan(t.subwindows, start)
-		}
-	}
 	v := &t.vectors[node]
 	before := v.SizeBytes()
-	if !v.Add(t.slot, r.Sketch) {
+	if !v.Add(s.slotOf(r.Bucket.Start), r.Sketch) {
 		return ErrNeedsSketches
 	}
 	if growth := v.SizeBytes() - before; growth > 0 {
@@ -86,6 +125,20 @@ func (t *Table) Add(node int, r Row) error {
 		return t.merger.memory.Need(querymem.Sketches, 1, t.sizeBytes)
 	}
 	return nil
+}
+
+// AddCount receives a row of all nodes without its sketch, if only counts are asked for.
+func (s *Sweep) AddCount(start int64, count uint64) {
+	s.table.vectors[0].AddCount(s.slotOf(start), count)
+}
+
+func (s *Sweep) slotOf(start int64) int {
+	if !s.Spans[s.latest].Contains(start) {
+		if s.latest++; s.latest == len(s.Spans) || !s.Spans[s.latest].Contains(start) {
+			s.latest = findSpan(s.Spans, start)
+		}
+	}
+	return s.slots[s.latest]
 }
 
 // TakeResults moves the results of a finished Evaluation of the group into the table.
@@ -112,6 +165,9 @@ func (t *Table) TakeResults() {
 func (t *Table) Finish(send func(Series) error) error {
 	for i, s := range t.series {
 		v, b := &t.vectors[i], &t.buffer
+		for _, o := range t.overlaps {
+			v.Subtract(o[0], o[1])
+		}
 		b.Windows, b.Values = b.Windows[:0], b.Values[:0]
 		for k, slots := range t.slots {
 			if count := v.Select(slots[0], slots[1]); count > 0 {

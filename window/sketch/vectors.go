@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+	"sort"
 )
 
 // maxVectorColumns limits the distinct buckets of a Vectors. With more, most counters would be zero,
@@ -40,7 +41,8 @@ type Vectors struct {
 // vectorColumn holds the counts of one bucket.
 type vectorColumn struct {
 	valueRange
-	counts []uint64
+	encodedHigh string
+	counts      []uint64
 }
 
 type slotExtremes struct {
@@ -85,48 +87,115 @@ func (v *Vectors) SizeBytes() int {
 // Add merges a compact sketch into a slot. It returns false if v cannot hold or decode the sketch.
 // v must then be reset.
 func (v *Vectors) Add(slot int, compact []byte) bool {
-	v.first, v.end = min(v.first, slot), max(v.end, slot+1)
 	if v.countsOnly {
 		count, err := CompactCount(compact)
-		v.counts[slot+1] += count
+		v.AddCount(slot, count)
 		return err == nil
 	}
 	if len(compact) < 2 || compact[0] != tagGeneral|layeredVersion || compact[1] != flagRanges|v.precisionShift {
 		return false
 	}
-	in, r := byteReader{unread: compact[2:]}, &v.selected
+	in := byteReader{unread: compact[2:]}
 	sum, ok := readShortSum(&in)
-	if !ok || in.readByte() != 0 || r.decode(in.unread) != nil || r.edgeRoundingBits > 0 {
+	baseSize, flags := in.readByte(), in.readByte()
+	if !ok || baseSize != 0 || flags >= rangesRounded {
 		return false
 	}
-	v.counts[slot+1] += r.count
-	v.sums[slot+1].add(&sum)
-	v.extremes[len(v.counts)+slot].add(slotExtremes{r.min, r.max, true})
-	v.hasExtremes = v.hasExtremes || in.unread[0] != 0
-	at := 0
-	for _, x := range r.ranges {
-		for at < len(v.columns) && v.columns[at].sortsBefore(x) {
-			at++
-		}
-		if (at == len(v.columns) || x.sortsBefore(v.columns[at].valueRange)) && !v.insertColumn(at, x) {
-			return false
-		}
-		v.columns[at].counts[slot+1] += x.count
-		at++
+	e := slotExtremes{rangeExtreme{isExact: flags&rangesMinExact != 0}, rangeExtreme{isExact: flags&rangesMaxExact != 0}, true}
+	if flags&rangesMinWritten != 0 {
+		e.min.value = in.readEdge()
 	}
-	return true
+	if flags&rangesMaxWritten != 0 {
+		e.max.value = in.readEdge()
+	}
+	all, ok := v.addBuckets(slot, &in)
+	if flags&rangesMinWritten == 0 {
+		e.min.value = all.low
+	}
+	if flags&rangesMaxWritten == 0 {
+		e.max.value = all.high
+	}
+	v.AddCount(slot, all.count)
+	v.sums[slot+1].add(&sum)
+	v.extremes[len(v.counts)+slot].add(e)
+	v.hasExtremes = v.hasExtremes || flags != 0
+	return ok && all.count > 0 && all.low <= e.min.value && e.min.value <= e.max.value && e.max.value <= all.high
 }
 
-func (v *Vectors) insertColumn(at int, bucket valueRange) bool {
-	if len(v.columns) == maxVectorColumns {
-		return false
+// AddCount adds a number of values to a slot. It is for a Vectors that has only counts.
+func (v *Vectors) AddCount(slot int, count uint64) {
+	v.first, v.end = min(v.first, slot), max(v.end, slot+1)
+	v.counts[slot+1] += count
+}
+
+// addBuckets adds encoded explicit buckets to their columns, and returns their outermost edges and count.
+func (v *Vectors) addBuckets(slot int, in *byteReader) (all valueRange, ok bool) {
+	for at, low := 0, 0.0; len(in.unread) > 0; at++ {
+		head := uint64(in.unread[0])
+		if head < 0x80 {
+			in.unread = in.unread[1:]
+		} else {
+			head = in.readUvarint()
+		}
+		if head&1 == 0 {
+			low = in.readEdge()
+		}
+		for at < len(v.columns) && v.columns[at].low < low {
+			at++
+		}
+		// Within one layout, comparing the bytes of the high edge saves decoding it.
+		if at < len(v.columns) && v.columns[at].matches(low, in.unread) {
+			in.unread = in.unread[len(v.columns[at].encodedHigh):]
+		} else if at, ok = v.findColumn(valueRange{low: low, high: in.readEdge()}); !ok {
+			return all, false
+		}
+		c := &v.columns[at]
+		if all.count == 0 {
+			all.low, all.high = c.low, c.high
+		} else if c.high > all.high {
+			all.high = c.high
+		}
+		c.counts[slot+1] += head >> 1
+		if low, all.count = c.high, all.count+head>>1; all.count > maxTotalCount {
+			return all, false
+		}
 	}
-	if len(v.spare) == 0 {
+	return all, in.firstError == ""
+}
+
+func (c *vectorColumn) matches(low float64, encoded []byte) bool {
+	return c.low == low && len(encoded) >= len(c.encodedHigh) && string(encoded[:len(c.encodedHigh)]) == c.encodedHigh
+}
+
+// findColumn returns the column of a bucket, and adds it if necessary.
+func (v *Vectors) findColumn(bucket valueRange) (at int, ok bool) {
+	at = sort.Search(len(v.columns), func(i int) bool { return !v.columns[i].sortsBefore(bucket) })
+	switch {
+	case at < len(v.columns) && v.columns[at].valueRange == bucket:
+		return at, true
+	case len(v.columns) == maxVectorColumns || bucket.low >= bucket.high:
+		return 0, false
+	case len(v.spare) == 0:
 		v.spare = append(v.spare, make([]uint64, len(v.counts)))
 	}
 	last := len(v.spare) - 1
-	v.columns, v.spare = slices.Insert(v.columns, at, vectorColumn{bucket, v.spare[last]}), v.spare[:last]
-	return true
+	column := vectorColumn{bucket, string(appendEdge(make([]byte, 0, 16), bucket.high)), v.spare[last]}
+	v.columns, v.spare = slices.Insert(v.columns, at, column), v.spare[:last]
+	return at, true
+}
+
+// Subtract removes the values of the slot part from a slot that has received them too. That slot keeps their
+// extremes, so it must then be selected only together with part. Call it before Select.
+func (v *Vectors) Subtract(slot, part int) {
+	if v.counts[part+1] == 0 {
+		return
+	}
+	if v.AddCount(slot, -v.counts[part+1]); !v.countsOnly {
+		v.sums[slot+1] = v.sums[slot+1].minus(&v.sums[part+1])
+	}
+	for i := range v.columns {
+		v.columns[i].counts[slot+1] -= v.columns[i].counts[part+1]
+	}
 }
 
 // accumulate turns the used slots into running totals.

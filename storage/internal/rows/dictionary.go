@@ -96,8 +96,9 @@ func edgeSize(word uint64) int {
 
 // dictionary holds the shared parts of a block's rows. It aliases the block.
 type dictionary struct {
-	fieldBits   [numFields]uint8
-	sets, edges []byte
+	fieldBits    [numFields]uint8
+	allFieldBits int // set by fieldsFit
+	sets, edges  []byte
 }
 
 // parseDictionary parses a body that begins with dictionaryTag. It returns nil if the body is malformed.
@@ -123,6 +124,7 @@ func (d *dictionary) fieldsFit() bool {
 	for _, n := range d.fieldBits {
 		sum += int(n)
 	}
+	d.allFieldBits = sum
 	return sum <= 64 && slices.Max(d.fieldBits[:]) <= 24
 }
 
@@ -183,6 +185,26 @@ func (d *dictionary) appendRow(b, data []byte, size int) []byte {
 		low, high, bit = high, end, bit+countBits
 	}
 	return b
+}
+
+// setAndCount returns the node set and the number of values of a fleet row, without expanding it. The
+// arguments are those of appendRow. The count is 0 if the row is malformed or has another kind of sketch.
+func (d *dictionary) setAndCount(data []byte, size int) (set []byte, count uint64) {
+	var f [fieldCountBits + 1]int
+	word := loadWord(data, 0)
+	for i := range f {
+		n := d.fieldBits[i] & 63
+		f[i], word = int(word&(1<<n-1)), word>>n
+	}
+	countBits := f[fieldCountBits]
+	n, rest := decodeUvarint(d.sets[min(f[fieldSetOffset], len(d.sets)):])
+	if countBits > maxCountBits || d.allFieldBits+f[fieldNumCounts]*countBits > 8*size || n > uint64(len(rest)) {
+		return nil, 0
+	}
+	for bit, end := d.allFieldBits, d.allFieldBits+f[fieldNumCounts]*countBits; bit < end; bit += countBits {
+		count += loadWord(data, bit>>3) >> (bit & 7) & (1<<(countBits&63) - 1)
+	}
+	return rest[:n], count
 }
 
 // edge is a bucket edge. Two edges are equal exactly if their encodings are.

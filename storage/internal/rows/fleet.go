@@ -223,6 +223,39 @@ func (c *FleetCursor) Valid() bool { return c.fleet != nil }
 // cursor never returns to rows before the span. After an error, the result's Start is the time at
 // which the read failed.
 func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
+	start, ok, err := c.Advance(span)
+	if !ok {
+		return FleetRowAt{Start: start}, err
+	}
+	value, err := c.table.value(c.block, c.recordIndex-1)
+	if err != nil {
+		return FleetRowAt{Start: start}, err
+	}
+	row, err := ParseFleetRow(value)
+	return FleetRowAt{start, row}, err
+}
+
+// Peek returns the row that Advance has found. It is valid until the next read of the table. Unless
+// needsSketch is set, the row may have no sketch; the second result is then its number of values.
+func (c *FleetCursor) Peek(needsSketch bool) (row FleetRow, count uint64, err error) {
+	b, t := c.block, c.table
+	value := b.storedValue(c.recordIndex - 1)
+	if d := b.dictionary; d != nil {
+		data := b.data[b.records[c.recordIndex-1].offset:]
+		if !needsSketch {
+			if row.Set, count = d.setAndCount(data, len(value)); count > 0 {
+				return row, count, nil
+			}
+		}
+		t.expandBuf = d.appendRow(t.expandBuf[:0], data, len(value))
+		value = t.expandBuf
+	}
+	row, err = ParseFleetRow(value)
+	return row, 0, err
+}
+
+// Advance is Next, but returns only the start of the row, or false if there is none.
+func (c *FleetCursor) Advance(span window.Span) (int64, bool, error) {
 	f := c.fleet
 	if c.earliestNextRowStart < span.From {
 		c.earliestNextRowStart = window.Width(f.bucketSeconds).Ceil(span.From)
@@ -230,7 +263,7 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	for c.earliestNextRowStart < span.To {
 		if b := c.block; b == nil || c.recordChangeCountAtSeek != c.table.recordChangeCount || c.earliestNextRowStart >= b.start+int64(c.table.secondsPerKeyStart) {
 			if err := c.seek(); err != nil {
-				return FleetRowAt{Start: c.earliestNextRowStart}, err
+				return c.earliestNextRowStart, false, err
 			}
 			continue
 		}
@@ -248,14 +281,10 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 			c.skipEarlierRows()
 			continue
 		}
-		value, err := c.table.value(b, c.recordIndex)
-		if c.recordIndex, c.earliestNextRowStart = c.recordIndex+1, start+f.bucketSeconds; err != nil {
-			return FleetRowAt{Start: start}, err
-		}
-		row, err := ParseFleetRow(value)
-		return FleetRowAt{start, row}, err
+		c.recordIndex, c.earliestNextRowStart = c.recordIndex+1, start+f.bucketSeconds
+		return start, true, nil
 	}
-	return FleetRowAt{}, nil
+	return 0, false, nil
 }
 
 // seek positions the cursor in the block that covers c.earliestNextRowStart. If that time has no

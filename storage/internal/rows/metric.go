@@ -43,14 +43,14 @@ func (e Ends) Clip(span window.Span) window.Span {
 }
 
 // CheckNoneSkipped detects that a metric's first or last fleet row has been lost. Pass the span
-// that was given to FleetCursor.Next, and the row that Next returned. If Next skipped e.First or
+// that was given to FleetCursor.Advance, and its results. If it skipped e.First or
 // e.Last, the result is that time and true. The span must not include expired rows.
 //
 // The links between blocks cannot reveal a lost disk write, because the older blocks are validly
 // linked too. Ends can, because it is stored on another page.
-func (e Ends) CheckNoneSkipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
-	if row.Sketch != nil {
-		span.To = row.Start
+func (e Ends) CheckNoneSkipped(span window.Span, next int64, found bool) (start int64, ok bool) {
+	if found {
+		span.To = next
 	}
 	if span.Contains(e.First) {
 		return e.First, e.Exists
