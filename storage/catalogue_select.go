@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -69,15 +70,25 @@ type labelFilter struct {
 	exceptionValueIndexes []int
 }
 
-// accepts reports whether a label value meets the condition. The value must have been in the label
-// index when the filter was built.
-func (f *labelFilter) accepts(value string) bool {
-	if f.index == nil || value == "" {
-		return f.matchesAbsent
+// bitmap returns a bit for each metric of the name, which is set if the metric meets the condition. Only
+// the words from first on are valid. The catalogue is locked.
+func (f *labelFilter) bitmap(first, words int) []uint64 {
+	bitmap := make([]uint64, words)
+	for _, value := range f.exceptionValueIndexes {
+		for _, p := range slices.Backward(f.index.Positions(value)) {
+			if word := int(p / 64); word < first {
+				break
+			} else if word < words {
+				bitmap[word] |= 1 << (p % 64)
+			}
+		}
 	}
-	number, _ := f.index.Find(value)
-	_, exception := slices.BinarySearch(f.exceptionValueIndexes, number)
-	return exception != f.matchesAbsent
+	if f.matchesAbsent {
+		for i := range bitmap {
+			bitmap[i] = ^bitmap[i]
+		}
+	}
+	return bitmap
 }
 
 // buildLabelFilters evaluates a selector's label conditions against the label index of a family. It
@@ -124,7 +135,7 @@ func (c *catalogue) buildLabelFilters(ctx context.Context, f *metricFamily, cond
 func (c *catalogue) matchingMetricIndexes(family *metricFamily, n int, filters []labelFilter, times timeFilter) *rows.NodeSet {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	passed, listed := make([]uint64, (n+63)/64), make([]uint64, (n+63)/64)
+	passed := make([]uint64, (n+63)/64)
 	for i := range passed {
 		if s := family.spanByMetricGroup[i]; s.Empty() || times.acceptsSpan(s) {
 			passed[i] = 1<<(n-64*i) - 1
@@ -135,21 +146,7 @@ func (c *catalogue) matchingMetricIndexes(family *metricFamily, n int, filters [
 		if first < 0 {
 			break
 		}
-		clear(listed)
-		for _, value := range f.exceptionValueIndexes {
-			for _, p := range slices.Backward(f.index.Positions(value)) {
-				if int(p/64) < first {
-					break
-				}
-				if int(p) < n {
-					listed[p/64] |= 1 << (p % 64)
-				}
-			}
-		}
-		for i, word := range listed {
-			if f.matchesAbsent {
-				word = ^word
-			}
+		for i, word := range f.bitmap(first, len(passed)) {
 			passed[i] &= word
 		}
 	}
@@ -274,13 +271,14 @@ func (c *catalogue) totalsPlans(s *metricSelection, span window.Span, groupBy []
 	if len(s.family.labelIndexes[window.UnitLabel].Values()) > 1 {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
+	bitmaps := lists.Map(s.filters, func(f labelFilter) []uint64 { return f.bitmap(0, (len(s.candidates)+63)/64) })
 	for _, g := range s.family.totalSets {
 		if g.isSwitchedOff || g.number >= usable.storedSets || usable.needNodeRows && !g.hasNodeRows ||
 			usable.oldestHead < g.firstHeadWithDeltas {
 			continue
 		}
 		// Only the individual metrics can show whether a query exceeds its limit on result groups.
-		if p, ok := g.planQuery(s.filters, distinct, span); ok && !p.mayExceedMaxGroups(groupBy) {
+		if p, ok := g.planQuery(s, bitmaps, distinct, span); ok && !p.mayExceedMaxGroups(groupBy) {
 			plans = append(plans, p)
 		}
 	}
@@ -288,23 +286,32 @@ func (c *catalogue) totalsPlans(s *metricSelection, span window.Span, groupBy []
 	return plans
 }
 
-// planQuery returns the totals in g that match the label filters. The distinct argument lists
-// labels whose values the query must keep apart. planQuery returns false if a total mixes several
-// values of such a label, or of a filtered label.
-func (g *totalSet) planQuery(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
+// planQuery returns the totals in g that match the label filters, given the bitmap of each filter. The
+// distinct argument lists labels whose values the query must keep apart. planQuery returns false if a total
+// mixes several values of such a label, or of a filtered label.
+func (g *totalSet) planQuery(s *metricSelection, bitmaps [][]uint64, distinct []string, span window.Span) (totalsPlan, bool) {
 	p := totalsPlan{totalSet: g}
-	for _, t := range g.totals {
-		rejects := func(f labelFilter) bool {
-			return !t.varies(f.Label()) && !f.accepts(valueOrEmpty(t.labels, f.Label()))
+	filtered := lists.Map(s.filters, labelFilter.Label)
+	isSeparated := lists.Map(filtered, g.separatesLabelValues)
+	mayVary := slices.DeleteFunc(slices.Concat(filtered, distinct), g.separatesLabelValues)
+totals:
+	for _, source := range g.firstSources {
+		t, at := source.total, source.indexInFamily
+		if int(at) >= len(s.candidates) {
+			break // the other totals are newer than the view
 		}
-		if len(t.sourceMetrics) == 0 || !t.valueSpan.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
+		for i, bitmap := range bitmaps {
+			if bitmap[at/64]&(1<<(at%64)) == 0 && (isSeparated[i] || !t.varies(filtered[i])) {
+				continue totals
+			}
+		}
+		if !t.valueSpan.Overlaps(span) {
 			continue
 		}
-		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varies(f.Label()) }) ||
-			slices.ContainsFunc(distinct, func(label string) bool { return t.varies(label) }) {
+		if slices.ContainsFunc(mayVary, t.varies) {
 			return totalsPlan{}, false
 		}
-		p.totals, p.metricsForResultLabels = append(p.totals, t), append(p.metricsForResultLabels, t.sourceMetrics[0])
+		p.totals, p.metricsForResultLabels = append(p.totals, t), append(p.metricsForResultLabels, s.candidates[at])
 	}
 	return p, true
 }

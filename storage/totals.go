@@ -52,6 +52,16 @@ type totalSet struct {
 
 	totals             []*total // append-only
 	totalsByLabelValue map[string]*total
+
+	// These fields let a query choose totals without visiting each. They are empty while the set is switched off.
+	firstSources  []firstSource   // ascending by position
+	varyingLabels map[string]bool // labels that vary within any total
+}
+
+// firstSource pairs a total with the first metric that it includes.
+type firstSource struct {
+	total         *total
+	indexInFamily uint32
 }
 
 // total is a hidden metric that pre-aggregates the metrics of one name that agree in the labels of its set.
@@ -136,7 +146,7 @@ func (c *catalogue) addToTotals(m *metric) {
 		t.addSourceMetric(m)
 		for _, l := range slices.Concat(labels, t.labels) {
 			if !t.varies(l.Name) && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
-				t.varyingLabels = append(t.varyingLabels, l.Name)
+				t.varyingLabels, g.varyingLabels[l.Name] = append(t.varyingLabels, l.Name), true
 			}
 		}
 	}
@@ -144,6 +154,9 @@ func (c *catalogue) addToTotals(m *metric) {
 
 // addSourceMetric includes a metric in the total. The caller updates t.varyingLabels.
 func (t *total) addSourceMetric(m *metric) {
+	if g := t.totalSet; len(t.sourceMetrics) == 0 {
+		g.firstSources = append(g.firstSources, firstSource{t, m.indexInFamily})
+	}
 	t.sourceMetrics, m.containingTotals = append(t.sourceMetrics, m), append(m.containingTotals, t)
 	t.extendValueSpan(m.valueSpan)
 }
@@ -153,7 +166,7 @@ func (t *total) addSourceMetric(m *metric) {
 // total.
 func (c *catalogue) switchOnTotals(g *totalSet) {
 	f := g.family
-	g.isSwitchedOff = false
+	g.isSwitchedOff, g.varyingLabels = false, make(map[string]bool)
 	partition := index.NewPartition(len(f.metrics))
 	for _, label := range g.labelNames() {
 		partition = partition.Split(f.labelIndexes[label].Lists())
@@ -179,7 +192,7 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 			}
 			for _, t := range found {
 				if t.scratchMetricCount < len(t.sourceMetrics) && !t.varies(label) {
-					t.varyingLabels = append(t.varyingLabels, label)
+					t.varyingLabels, g.varyingLabels[label] = append(t.varyingLabels, label), true
 				}
 				t.scratchMetricCount = 0
 			}
@@ -190,7 +203,7 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 
 // switchOff detaches the totals of g from their metrics, so that they receive no more deltas.
 func (g *totalSet) switchOff() {
-	g.isSwitchedOff = true
+	g.isSwitchedOff, g.firstSources, g.varyingLabels = true, nil, nil
 	for _, t := range g.totals {
 		for _, m := range t.sourceMetrics {
 			m.containingTotals = slices.DeleteFunc(m.containingTotals, func(o *total) bool { return o == t })
@@ -503,7 +516,9 @@ func (p *totalsPlanner) planLabelTotals() {
 		return cmp.Or(cmp.Compare(p.countValues(b), p.countValues(a)), strings.Compare(a, b))
 	}
 	for _, label := range slices.SortedFunc(maps.Keys(p.listsByLabel), byValues) {
-		serves := func(g *totalSet) bool { return !g.acrossTargets && g.separatesLabelValues(label) }
+		serves := func(g *totalSet) bool { // totals by pod are too many to serve the job
+			return !g.acrossTargets && g.separatesLabelValues(label) && rowsWithout[g.label] == rowsWithout[label]
+		}
 		if room > 0 && p.countValues(label) > 1 && savesEnough(label, false) && p.findActiveSet(serves) == nil {
 			p.switchTotals(totalSetKey{label: label}, true)
 			room--
@@ -513,6 +528,4 @@ func (p *totalsPlanner) planLabelTotals() {
 
 // separatesLabelValues reports whether the totals in g keep the values of a label apart, so that no
 // total mixes two of them.
-func (g *totalSet) separatesLabelValues(label string) bool {
-	return !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varies(label) })
-}
+func (g *totalSet) separatesLabelValues(label string) bool { return !g.varyingLabels[label] }
