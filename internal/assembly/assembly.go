@@ -46,7 +46,7 @@ type Series struct {
 	Replica uint64
 
 	// Labels is an optional key for Assembler.Lookup. It must determine all the fields above.
-	Labels string
+	Labels LabelsHash
 
 	histogram *histogram // set in a result of Assembler.Lookup
 }
@@ -291,7 +291,7 @@ func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layo
 	if ok {
 		h.initExpectedEdges(layout)
 	}
-	h.Labels, h.histogram, a.histogramsByID[h.id()] = "", h, h
+	h.histogram, a.histogramsByID[h.id()] = h, h
 	a.addToSameNameSet(h, ok && layout.Replica == h.Replica)
 	return h
 }

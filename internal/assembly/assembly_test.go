@@ -398,7 +398,7 @@ func TestAssembler_EstimatesItsMemory(t *testing.T) {
 		a, before := new(Assembler), heap()
 		for set := range n {
 			s := labelSet(set)
-			s.Stream.Group, s.Labels = uint32(set%groups), fmt.Sprintf("%200d", set)
+			s.Stream.Group, s.Labels = uint32(set%groups), HashLabels(fmt.Append(nil, set))
 			a.Add(samples(s, 0, "1=0 2=0 3=0 4=0 5=0 6=0 7=0 8=0 9=0 10=0 11=0 inf=0 sum=0"), nil, noon)
 		}
 		if got := heap() - before; got > a.sizeBytes*11/10 || got < a.sizeBytes*2/3 {
@@ -529,11 +529,11 @@ func TestAssembler_ForgetsLabelsWithTheirHistogram(t *testing.T) {
 		"idle":  func(a *Assembler) { a.Due(noon.Add(time.Hour)) },
 	} {
 		a, s := new(Assembler), labelSet(0)
-		for _, s.Labels = range []string{"a b", "b a"} {
+		for _, s.Labels = range []LabelsHash{{1}, {2}} {
 			a.Finish(a.Add(samples(s, 0, "1=0 inf=0"), nil, noon), false)
 		}
 		a.Finish(a.Due(noon.Add(quietPeriod)), false)
-		known := a.Lookup([]byte("b a"))
+		known := a.Lookup(LabelsHash{2})
 		if known == nil || len(a.index.histograms) != 1 {
 			t.Fatalf("index = %v, want only the last labels", a.index.histograms)
 		}

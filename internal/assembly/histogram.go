@@ -56,8 +56,8 @@ var (
 // histogram is the assembly state of one Series. Its int64 times are sample timestamps in Unix
 // nanoseconds.
 type histogram struct {
-	Series                    // constant, because Assembler.Lookup shares it
-	indexedLabels      string // key in Assembler.index, or empty
+	Series                        // constant, because Assembler.Lookup shares it
+	indexedLabels      LabelsHash // key in Assembler.index, or zero
 	sameNameHistograms *sameNameHistograms
 
 	expectedSeries   []bucketSeries // series that each scrape should have, in ascending order of le
@@ -82,6 +82,9 @@ type histogram struct {
 	// committed while the first scrape was still arriving, does not qualify.
 	hasCheckpoint bool
 	isGauge       bool
+	// expectsCount is true if the expected series with the edge +Inf is _count, because no sample of
+	// that bucket has arrived.
+	expectsCount bool
 
 	lastUsedAt instant
 	// lastAddCallNumber is the value of Assembler.numAddCalls when this histogram last received a
@@ -102,7 +105,6 @@ type bucketSeries struct {
 	newestSampleAt int64   // time of the series' newest sample
 	lastArrivalAt  instant // wall-clock time at which the newest sample arrived
 	newestValue    float64
-	isCount        bool // the edge is +Inf, but no sample of that bucket has arrived, so _count is expected instead
 }
 
 // scrape holds the samples of a histogram at one time.
@@ -142,7 +144,7 @@ func (h *histogram) initExpectedEdges(stored stream.Layout) {
 	for _, le := range stored.Edges[:min(len(stored.Edges), maxEdges)] {
 		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: le})
 	}
-	h.expectedSeries = append(h.expectedSeries, bucketSeries{le: infEdge, isCount: true})
+	h.expectedSeries, h.expectsCount = append(h.expectedSeries, bucketSeries{le: infEdge}), true
 }
 
 func (h *histogram) findEdge(le float64) (int, bool) {
@@ -220,7 +222,7 @@ func newScrapeSample(s *Sample) scrapeSample {
 
 func (h *histogram) expectsInfBucket() bool {
 	last := len(h.expectedSeries) - 1
-	return last >= 0 && h.expectedSeries[last].le == infEdge && !h.expectedSeries[last].isCount
+	return last >= 0 && h.expectedSeries[last].le == infEdge && !h.expectsCount
 }
 
 // observeEdge adds the series of v to the expected series, and updates its sample times. The
@@ -232,11 +234,14 @@ func (h *histogram) observeEdge(v scrapeSample, at int64, now instant) bool {
 		if len(h.expectedSeries) >= maxEdges && !math.IsInf(le, 0) {
 			return false
 		}
-		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at, isCount: v.isCount})
+		h.expectedSeries = slices.Insert(h.expectedSeries, i, bucketSeries{le: le, firstSampleAt: at})
+		if le == infEdge {
+			h.expectsCount = v.isCount
+		}
 	}
 	e, g := &h.expectedSeries[i], h.sameNameHistograms
-	if e.isCount && !v.isCount {
-		*e = bucketSeries{le: le, firstSampleAt: e.firstSampleAt} // the +Inf bucket takes over from _count
+	if le == infEdge && h.expectsCount && !v.isCount {
+		*e, h.expectsCount = bucketSeries{le: le, firstSampleAt: e.firstSampleAt}, false // the +Inf bucket takes over from _count
 	}
 	g.hasInfBucket = g.hasInfBucket || le == infEdge && !v.isCount
 	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
@@ -282,11 +287,11 @@ func (sc *scrape) totalSample() *scrapeSample {
 	return nil
 }
 
-// lacksSampleOf reports whether the series e existed at the time of the scrape, but has no sample
+// lacksSample reports whether the series e existed at the time of the scrape, but has no sample
 // in the scrape.
-func (sc *scrape) lacksSampleOf(e bucketSeries) bool {
+func (h *histogram) lacksSample(sc *scrape, e bucketSeries) bool {
 	i, found := sc.findSample(e.le)
-	return (!found || sc.samples[i].isCount && !e.isCount) && e.firstSampleAt <= sc.scrapedAt
+	return (!found || sc.samples[i].isCount && !h.expectsCount) && e.firstSampleAt <= sc.scrapedAt
 }
 
 // resolveOldestScrape discards the oldest pending scrape or queues it for commit. The argument event
@@ -370,7 +375,7 @@ func (h *histogram) isComplete(sc *scrape) bool {
 	for i := range h.expectedSeries {
 		// A sample usually has the position of its series, which saves the search.
 		e := &h.expectedSeries[i]
-		if (i >= len(sc.samples) || sc.samples[i].le != e.le || sc.samples[i].isCount) && sc.lacksSampleOf(*e) {
+		if (i >= len(sc.samples) || sc.samples[i].le != e.le || sc.samples[i].isCount) && h.lacksSample(sc, *e) {
 			return false
 		}
 	}
@@ -385,7 +390,7 @@ func (h *histogram) changesExpectedEdges(sc *scrape) bool {
 		return false
 	}
 	if !h.edgesLearnedFromScrape {
-		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && sc.lacksSampleOf(e) })
+		return !slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == 0 && h.lacksSample(sc, e) })
 	}
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool { return e.firstSampleAt == sc.scrapedAt }) ||
 		slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return v.isStale })
@@ -406,12 +411,14 @@ func (h *histogram) isRedundantFirstScrape(sc *scrape) bool {
 // series has recently delivered samples that are older than sc, so its sample for sc may follow.
 func (h *histogram) hasLaggingSeries(sc *scrape, now instant) bool {
 	return slices.ContainsFunc(h.expectedSeries, func(e bucketSeries) bool {
-		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt > sc.firstArrivalAt && now-e.lastArrivalAt < partialScrapeTimeout && sc.lacksSampleOf(e)
+		return e.newestSampleAt < sc.scrapedAt && e.lastArrivalAt > sc.firstArrivalAt &&
+			now-e.lastArrivalAt < partialScrapeTimeout && h.lacksSample(sc, e)
 	})
 }
 
 func (h *histogram) redefineExpectedEdges(sc *scrape) {
 	h.forgetSeriesSilentSince(sc.scrapedAt)
+	h.expectedSeries = slices.Clone(h.expectedSeries) // frees the spare capacity
 	h.edgesLearnedFromScrape, h.edgesRedefinedAt = true, sc.scrapedAt
 }
 

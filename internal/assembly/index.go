@@ -1,35 +1,48 @@
 package assembly
 
-import "sync"
+import (
+	"crypto/sha256"
+	"sync"
+)
+
+// LabelsHash identifies the labels of a histogram as they were sent. It has more bits of SHA-256 than
+// a stream key, so it adds no risk of confusing two histograms.
+type LabelsHash [16]byte
+
+// HashLabels returns the hash of labels in any unambiguous encoding.
+func HashLabels(encoded []byte) LabelsHash {
+	sum := sha256.Sum256(encoded)
+	return LabelsHash(sum[:])
+}
 
 // labelIndex finds the histograms in memory by their Series.Labels. It has its own lock, so that
 // requests are decoded while another is added. Assembler.mu is taken first.
 type labelIndex struct {
 	mu         sync.RWMutex
-	histograms map[string]*histogram
+	histograms map[LabelsHash]*histogram
 }
 
 // Lookup returns the Series of the histogram whose last samples had the given Series.Labels, or nil.
 // A decoder thus resolves each identity once. The result must not be modified. It remains valid for
 // Add after the histogram has left memory.
-func (a *Assembler) Lookup(labels []byte) *Series {
+func (a *Assembler) Lookup(labels LabelsHash) *Series {
 	a.index.mu.RLock()
 	defer a.index.mu.RUnlock()
-	if h := a.index.histograms[string(labels)]; h != nil {
+	if h := a.index.histograms[labels]; h != nil {
 		return &h.Series
 	}
 	return nil
 }
 
-// set replaces the entry of h. Empty labels only remove it.
-func (x *labelIndex) set(h *histogram, labels string) {
+// set replaces the entry of h. A zero hash only removes it.
+func (x *labelIndex) set(h *histogram, labels LabelsHash) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.histograms == nil {
-		x.histograms = make(map[string]*histogram)
+		x.histograms = make(map[LabelsHash]*histogram)
 	}
 	delete(x.histograms, h.indexedLabels)
-	if h.indexedLabels = labels; labels != "" {
+	if h.indexedLabels = labels; labels != (LabelsHash{}) {
 		x.histograms[labels] = h
 	}
 }

@@ -10,7 +10,7 @@ import (
 const (
 	histogramBytes    = 680 // one histogram, its map entries, and one sameNameHistograms struct
 	scrapeBytes       = 88
-	bucketSeriesBytes = 48
+	bucketSeriesBytes = 40
 	sampleBytes       = 24
 )
 
@@ -65,7 +65,7 @@ func (sc *scrape) sizeBytes() int { return scrapeBytes + cap(sc.samples)*sampleB
 
 // updateSize updates the memory estimate after h has changed, which only a busy histogram does.
 func (a *Assembler) updateSize(h *histogram) {
-	size := histogramBytes + len(h.Metric) + len(h.Node) + len(h.indexedLabels) + cap(h.expectedSeries)*bucketSeriesBytes + h.scrapesBytes
+	size := histogramBytes + len(h.Metric) + len(h.Node) + cap(h.expectedSeries)*bucketSeriesBytes + h.scrapesBytes
 	a.sizeBytes += size - h.sizeBytes
 	a.busyBytes += size - h.sizeBytes
 	h.sizeBytes = size
@@ -126,7 +126,7 @@ func (a *Assembler) removeHistogram(h *histogram) {
 		delete(a.newestScrapeAtByTarget, h.targetID())
 	}
 	h.unlink()
-	a.index.set(h, "")
+	a.index.set(h, LabelsHash{})
 	a.removeFromSameNameSet(h)
 	delete(a.histogramsByID, h.id())
 	a.sizeBytes -= h.sizeBytes

@@ -91,7 +91,7 @@ func (v scrapeSample) countDifference(value float64) float64 {
 // sample with the total stands for the scrape.
 func (h *histogram) reportSampleOfResolvedScrape(v scrapeSample, at int64, b *Batch) {
 	i, found := h.findEdge(v.le)
-	if !found || v.isStale || v.isCount != h.expectedSeries[i].isCount {
+	if !found || v.isStale || v.le == infEdge && v.isCount != h.expectsCount {
 		return
 	}
 	switch e := &h.expectedSeries[i]; {

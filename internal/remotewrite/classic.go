@@ -22,10 +22,6 @@ const (
 	// maxEdgeTextBytes limits the length of an le label that is parsed. A float64 written out in
 	// full has fewer than 400 digits.
 	maxEdgeTextBytes = 512
-
-	// maxKeyBytes limits the labels that the assembler keeps, since merged labels may have any length.
-	// A histogram with longer labels is identified in each request.
-	maxKeyBytes = 8 << 10
 )
 
 // classicSeries holds the identity of one classic histogram, and the reason for rejecting it, if any.
@@ -172,12 +168,13 @@ func (d *decoder) classicSeriesOf(name string) (_ classicSeries, err error) {
 // resolveClassicSeries looks up the histogram with the key d.key, or derives its identity from the
 // labels of the current series.
 func (d *decoder) resolveClassicSeries(name string) (classicSeries, error) {
+	hash := assembly.HashLabels(d.key)
 	if a := d.options.Assembler; a != nil {
-		if s := a.Lookup(d.key); s != nil {
+		if s := a.Lookup(hash); s != nil {
 			return classicSeries{Series: s}, nil
 		}
 	}
-	if s, ok := d.classicByLabels[string(d.key)]; ok {
+	if s, ok := d.classicByLabels[hash]; ok {
 		return s, nil
 	}
 	d.labelBuffer = append(d.labelBuffer[:0], label{nameLabel, name})
@@ -187,10 +184,6 @@ func (d *decoder) resolveClassicSeries(name string) (classicSeries, error) {
 		}
 	}
 	s, rejection := d.seriesIdentifier.identify(d.labelBuffer, &d.options)
-	key := string(d.key)
-	if len(key) <= maxKeyBytes {
-		s.Labels = key
-	}
-	d.classicByLabels[key] = classicSeries{&s, rejection}
+	s.Labels, d.classicByLabels[hash] = hash, classicSeries{&s, rejection}
 	return classicSeries{&s, rejection}, d.memoryEstimate.AddPoint(&intake.Point{Metric: s.Metric})
 }

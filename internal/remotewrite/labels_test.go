@@ -32,7 +32,7 @@ func TestDecode_KnownIdentitiesEqualDerivedOnes(t *testing.T) {
 		if got.Edge != want.Edge || g.Metric != w.Metric || g.Node != w.Node || g.Replica != w.Replica || !reflect.DeepEqual(g.Stream, w.Stream) {
 			t.Fatalf("Decode(%q) = %+v at %v, want %+v at %v", pairs, g, got.Edge, w, want.Edge)
 		}
-		if g == a.Lookup([]byte(w.Labels)) {
+		if g == a.Lookup(w.Labels) {
 			numKnown++
 		}
 		a.Add(in, nil, noon)

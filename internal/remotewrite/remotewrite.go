@@ -122,13 +122,13 @@ type decoder struct {
 	options       Options
 	request       Request
 	currentSeries timeSeries
-	// classic histograms of this request that Options.Assembler lacks, by assembly.Series.Labels
-	classicByLabels  map[string]classicSeries
+	// classic histograms of this request that Options.Assembler lacks
+	classicByLabels  map[assembly.LabelsHash]classicSeries
 	lastClassic      classicSeries // the histogram with the key lastKey
 	seriesIdentifier seriesIdentifier
 
 	// The buffers below are reused for each series.
-	key, lastKey    []byte  // assembly.Series.Labels of the current and the previous classic series
+	key, lastKey    []byte  // encoded labels of the current and the previous classic series
 	labelBuffer     []label // labels of the current classic histogram
 	histogramBuffer histogram
 
@@ -161,7 +161,7 @@ func decodeRequest(o Options, read func(*decoder) error) (*Request, error) {
 	if o.Buffers == nil {
 		o.Buffers = new(intake.Buffers)
 	}
-	d := &decoder{options: o, request: Request{Report: new(Report)}, classicByLabels: make(map[string]classicSeries)}
+	d := &decoder{options: o, request: Request{Report: new(Report)}, classicByLabels: make(map[assembly.LabelsHash]classicSeries)}
 	if samples, ok := samplePool.Get().(*[]assembly.Sample); ok {
 		d.request.Classic.Samples = *samples
 	}
