@@ -116,11 +116,16 @@ func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	if m, ok := c.metricsByName[name]; ok {
 		return m, false
 	}
-	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), holdsQuarantinedValues: strings.HasPrefix(name, rows.ShadowMark)}
+	return c.addMetric(strings.Clone(name)), true
+}
+
+// addMetric adds a metric that the catalogue lacks. It retains name.
+func (c *catalogue) addMetric(name string) *metric {
+	m := &metric{name: name, number: uint32(len(c.metrics)), holdsQuarantinedValues: strings.HasPrefix(name, rows.ShadowMark)}
 	c.metrics = append(c.metrics, m)
 	c.metricsByName[m.name] = m
 	c.addToFamily(m)
-	return m, true
+	return m
 }
 
 // ensureNode returns the number of a node, adding the node if needed. It copies id.

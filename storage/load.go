@@ -26,6 +26,10 @@ type loadedFile struct {
 	marks                 *marks.Table
 	totalSets             []storedTotalSet
 	lowResolutionByMetric map[uint32][]rows.LowResolutionSpan // for verification
+
+	// openCatalogue is set to verify the file of a running DB. To save memory, read then shares the
+	// names of that catalogue, and builds no index of marks or of recent series.
+	openCatalogue *catalogue
 }
 
 // loadFile loads a state file. It first creates the tables if the file is empty.
@@ -94,7 +98,12 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
-	if l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks)); err != nil {
+	if l.openCatalogue != nil {
+		err = marks.Check(tx, l.state.markCount, damagedIn(rows.TableMarks))
+	} else {
+		l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks))
+	}
+	if err != nil {
 		return err
 	}
 	return tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
@@ -147,13 +156,23 @@ func (l *loadedFile) readCatalogue(tx *bbolt.Tx) error {
 		}
 	}
 	var key []byte
+	var known []*metric
+	if l.openCatalogue != nil {
+		known, _ = l.openCatalogue.names()
+	}
 	series := 0
 	for n := range s.metricCount {
 		row, err := readMetricRow(tx, n)
 		if err != nil {
 			return err
 		}
-		m, isNew := c.ensureMetric(row.Name)
+		if c.metricsByName[row.Name] != nil {
+			return newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
+		}
+		if int(n) < len(known) && known[n].name == row.Name {
+			row.Name = known[n].name
+		}
+		m := c.addMetric(row.Name)
 		series += int(row.Nodes)
 		if row.Count > 0 {
 			m.extendValueSpan(window.Span{From: row.First, To: row.Last + 1})
@@ -162,9 +181,6 @@ func (l *loadedFile) readCatalogue(tx *bbolt.Tx) error {
 			m.extendValueSpan(h.Span)
 			c.markLowResolution(m)
 			l.lowResolutionByMetric[n] = row.LowResolutionSpans
-		}
-		if !isNew {
-			return newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
 		}
 	}
 	for n := range s.nodeCount {
@@ -295,7 +311,9 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 			if updater.Present == 0 || k.Metric >= l.state.metricCount || nodes > uint64(l.state.nodeCount) {
 				return livenessRowError(key, errors.New("the series is not in the catalogue"))
 			}
-			n++
+			if n++; l.openCatalogue != nil {
+				return nil
+			}
 			indexer.AddRow(k, &updater.LivenessRow)
 			for slot := range rows.SetBits(updater.Present) {
 				for _, s := range updater.Series[slot].Spans {
@@ -313,7 +331,7 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	if n != l.state.livenessRowCount {
 		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("table has %d records, want %d", n, l.state.livenessRowCount))
 	}
-	if l.cluster.Format < ClusterFormat2 || l.state.livenessEnabledAt != 0 {
+	if l.openCatalogue == nil && (l.cluster.Format < ClusterFormat2 || l.state.livenessEnabledAt != 0) {
 		l.restoreSeriesFromCounters(tx)
 	}
 	return nil

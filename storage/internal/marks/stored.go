@@ -182,25 +182,46 @@ func rowsOf(tx *bbolt.Tx) iter.Seq2[[]byte, []byte] {
 // Load loads the marks of a file, and checks that there are n of them. damaged builds the error for
 // a corrupt record.
 func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*Table, error) {
-	list, edgesOf := NewTable(), readEdges(rowsOf(tx))
+	list := NewTable()
+	err := eachMark(tx, n, damaged, func(key Key, m change) {
+		id := edgesID(markChecksum(m.edges))
+		if id != 0 {
+			list.edges[id] = edgeList{m.edges, list.edges[id].markCount + 1}
+		}
+		list.set(key, m.value, m.changedMs, id)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return list, nil
+}
+
+// Check returns the error of Load without building a Table.
+func Check(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) error {
+	return eachMark(tx, n, damaged, func(Key, change) {})
+}
+
+func eachMark(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error, fn func(Key, change)) error {
+	var previous []byte
+	count, edgesOf := uint32(0), readEdges(rowsOf(tx))
 	for key, row := range rowsOf(tx) {
 		if len(key) == edgesKeySize && edgesOf(edgesID(binary.BigEndian.Uint32(key))) != nil {
 			continue
 		}
 		m, err := parseRow(key, row, edgesOf)
+		if err == nil && bytes.Compare(key, previous) <= 0 {
+			err = rows.ErrOrder
+		}
 		if err != nil {
-			return nil, damaged("key "+rows.KeyText(key), err)
+			return damaged("key "+rows.KeyText(key), err)
 		}
-		id := edgesID(markChecksum(m.edges))
-		if id != 0 {
-			list.edges[id] = edgeList{m.edges, list.edges[id].markCount + 1}
-		}
-		list.set(Key(key), m.value, m.changedMs, id)
+		fn(Key(key), m)
+		count, previous = count+1, key
 	}
-	if list.Len() != int(n) {
-		return nil, damaged("all", fmt.Errorf("table has %d records, want %d", list.Len(), n))
+	if count != n {
+		return damaged("all", fmt.Errorf("table has %d records, want %d", count, n))
 	}
-	return list, nil
+	return nil
 }
 
 // Version identifies one value of a mark.
