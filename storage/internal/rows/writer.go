@@ -15,6 +15,11 @@ func fillPercentOf(table string) float64 {
 		// Marks arrive in random key order. With full pages, each split would leave a nearly empty
 		// one, and 100,000 marks would take 1.8 times the space (BenchmarkMarked).
 		return 0.5
+	case table == TableMetrics:
+		// A record grows with each tier that its metric reaches. That would split every full page in two.
+		return 0.8
+	case table == TableTotals:
+		return 0.6 // likewise, and the records are smaller
 	case HoldsSketches(table):
 		return 1 // rows are appended in key order, and make up most of the file
 	}
