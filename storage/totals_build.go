@@ -112,11 +112,9 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 		if size > limit && length > base {
 			continue
 		}
-		for _, t := range totals {
-			for tier, run := range runs {
-				if err := b.rebuildTotalInBuckets(t, tier, run); err != nil {
-					return err
-				}
+		for tier, run := range runs {
+			if err := b.rebuildTotalsInBuckets(totals, tier, run); err != nil {
+				return err
 			}
 		}
 		if record.Unbuilt.To, record.nextRebuildSpanSeconds = slice.From, length; size < limit/2 {
@@ -238,25 +236,30 @@ type totalSourceRows struct {
 	nodeRows      []delta  // empty if the total has only fleet rows
 }
 
-// rebuildTotalInBuckets replaces the rows of a total in consecutive buckets of one tier.
-func (b *totalsBuilder) rebuildTotalInBuckets(t unbuiltTotal, tier int, run window.Run) error {
+// rebuildTotalsInBuckets replaces the rows of totals in consecutive buckets of one tier.
+func (b *totalsBuilder) rebuildTotalsInBuckets(totals []unbuiltTotal, tier int, run window.Run) (err error) {
 	if run.Span.Empty() {
 		return nil
 	}
 	nodesFrom := window.MaxTime
-	if t.totalSet.hasNodeRows {
+	if b.currentTotalSet.hasNodeRows {
 		nodesFrom = b.fileState.rowDropCutoffs(nodeRows)[tier]
 	}
-	buckets, err := b.readSourceRows(t, run, nodesFrom)
-	if err != nil {
-		return err
-	}
-	if err := b.deleteRows(t, tier, run, nodesFrom); err != nil {
-		return err
-	}
-	for _, start := range slices.Sorted(maps.Keys(buckets)) {
-		if err := b.writeBucket(&t.metric, tier, start, buckets[start]); err != nil {
+	// Read everything first: a read between two writes would make the table encode the changed block again.
+	sources := make([]map[int64]*totalSourceRows, len(totals))
+	for i, t := range totals {
+		if sources[i], err = b.readSourceRows(t, run, nodesFrom); err != nil {
 			return err
+		}
+	}
+	for i, t := range totals {
+		if err := b.deleteRows(t, tier, run, nodesFrom); err != nil {
+			return err
+		}
+		for _, start := range slices.Sorted(maps.Keys(sources[i])) {
+			if err := b.writeBucket(&t.metric, tier, start, sources[i][start]); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -17,10 +17,10 @@ import (
 // key of the previous block, and covers all keys between that key and its own. An empty block under
 // lastKey ends the chain. So every lookup must find a block that covers its key.
 //
-// A Table caches one decoded block for each Key.Start, so access is fast if the keys of each start are
-// visited in ascending order. A read-only Table also retains earlier blocks, and is fast in any order.
-// Returned values are valid until the transaction ends, and must not be modified. A Table is not safe
-// for concurrent use.
+// A Table caches one decoded block for each Key.Start, so writes are fast if the keys of each start are
+// visited in ascending order. It also retains earlier blocks, so reads are fast in any order. Returned
+// values are valid until the transaction ends, and must not be modified. A Table is not safe for
+// concurrent use.
 type Table struct {
 	name   string
 	bucket *bbolt.Bucket // nil if the table is missing
@@ -34,7 +34,7 @@ type Table struct {
 	cachedBlocks  map[int64]*block
 	lastUsedBlock *block
 
-	retainedBlocks     map[int64][]*block // by start, in key order; empty in a write transaction
+	retainedBlocks     map[int64][]*block // by start, in key order; storing a block drops those of its start
 	retainedBlockCount int
 
 	expandBuf    []byte
@@ -179,7 +179,7 @@ func (t *Table) blockFor(k Key) (*block, error) {
 		return b, nil
 	}
 	switch {
-	case b != nil && t.writer != nil:
+	case b != nil && b.dirty:
 		t.evictBlock(b)
 	case len(t.cachedBlocks) >= maxCachedBlocks && b == nil:
 		t.evictAllBlocks()
@@ -216,7 +216,7 @@ func (t *Table) loadBlock(k Key) (*block, error) {
 		return nil, err
 	}
 	isOnlyBlockOfStart := b.covers(0) && b.covers(math.MaxUint64)
-	if t.writer == nil && len(b.records) >= minRecordsToRetain && !isOnlyBlockOfStart {
+	if len(b.records) >= minRecordsToRetain && !isOnlyBlockOfStart {
 		if t.retainedBlocks == nil || t.retainedBlockCount >= maxCachedBlocks {
 			t.retainedBlocks, t.retainedBlockCount, retained, at = make(map[int64][]*block), 0, nil, 0
 		}

@@ -25,7 +25,8 @@ func (t *Table) Put(k Key, value []byte) {
 		return
 	}
 	if len(value) > cap(b.data)-len(b.data) {
-		b.data = slices.Grow(b.data, max(len(value), min(3*len(b.data), maxCachedBlockBytes-len(b.data)), 256))
+		// Leave room for the value that crosses the limit.
+		b.data = slices.Grow(b.data, 2*len(value)+min(max(3*len(b.data), 128), max(0, maxCachedBlockBytes-len(b.data))))
 	}
 	r := recordLocation{k.metricAndNodeID(), uint32(len(b.data)), uint32(len(value))}
 	b.data = append(b.data, value...)
@@ -101,6 +102,8 @@ func (t *Table) evictBlock(b *block) {
 		return
 	}
 	b.dirty = false
+	t.retainedBlockCount -= len(t.retainedBlocks[b.start])
+	delete(t.retainedBlocks, b.start)
 	key := keyFromID(b.start, b.lastID)
 	stored, err := t.findStoredBlock(key)
 	switch {
@@ -229,7 +232,7 @@ func (t *Table) previousBlockKey(first []byte, from int64) Key {
 // deleteBlocks deletes the consecutive blocks with the given keys, which all start before the time
 // to. It then links the following block to previous, the key of the block before them.
 func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
-	t.hasBlockAtCursor = false
+	t.hasBlockAtCursor, t.retainedBlocks, t.retainedBlockCount = false, nil, 0
 	t.recordChangeCount++
 	for _, key := range keys {
 		t.writer.setFirstError(t.name, setValue(t.bucket, key, nil))
