@@ -200,8 +200,8 @@ func (c *catalogue) namePostings(f familySnapshot) (postings []posting) {
 }
 
 // valuePostings returns each value of a label, with the metrics that have that value. A value may
-// appear more than once.
-func (c *catalogue) valuePostings(f familySnapshot, label string) (postings []posting) {
+// appear more than once. It may omit values that none of the wanted metrics has.
+func (c *catalogue) valuePostings(f familySnapshot, label string, wanted *rows.NodeSet) (postings []posting) {
 	if !f.hasLabelIndex {
 		for p, m := range f.metrics {
 			if value, ok := labelValue(selectableLabels(m.nameWithLabels()), label); ok {
@@ -212,9 +212,15 @@ func (c *catalogue) valuePostings(f familySnapshot, label string) (postings []po
 	}
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	postings = make([]posting, 0, len(f.family.labelIndexes[label].Values())+1)
+	from := uint32(0)
+	for word := range wanted.Words() {
+		from = 64 * word
+		break
+	}
 	for value, positions := range f.family.labelIndexes[label].All {
-		postings = append(postings, posting{value, positions})
+		if positions[len(positions)-1] >= from {
+			postings = appendDoubling(postings, posting{value, positions})
+		}
 	}
 	return append(postings, posting{"", f.family.metricIndexesByEmptyLabel[label]})
 }

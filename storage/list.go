@@ -304,7 +304,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 	names := make(map[string][]string)
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		units := make(map[string]bool)
-		err := l.collectLabelNamesOrValues(l.catalogue.valuePostings(l.familySnapshot, window.UnitLabel), units)
+		err := l.collectLabelNamesOrValues(l.valuePostings(window.UnitLabel), units)
 		listed := len(units) > 0
 		if err == nil && !listed {
 			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
@@ -329,7 +329,7 @@ func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.valuePostings(l.familySnapshot, label) })
+	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
 }
 
 // listLabelNamesOrValues returns the sorted label names, or label values, of the metrics that the
@@ -497,10 +497,10 @@ func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode
 // the series have ended.
 //
 // Series that fell silent before since do not count, unless the node has none that reported later.
-// LiveUntil reads only the in-memory index of the series written in the last hour, and ignores f.Span.
+// LiveUntil reads only the in-memory index of the series written in the last hour. It may skip series
+// that were not live in f.Span.
 func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
 	untilByNode := make(map[string]int64)
-	f.Span = allTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		l.labelMatches = l.catalogue.keepRecentlyWritten(l.family, l.labelMatches)
 		groups := make(map[uint32]*nodeGroupProgress)

@@ -270,6 +270,10 @@ func (l *familyLister) matchingInFamily() []*metric {
 	return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.metricVisibility.includes(m) })
 }
 
+func (l *familyLister) valuePostings(label string) []posting {
+	return l.catalogue.valuePostings(l.familySnapshot, label, l.labelMatches)
+}
+
 // collectLabelNamesOrValues adds label names or values to the found set. It adds the key of each
 // posting that has a metric which the filter selects.
 func (l *familyLister) collectLabelNamesOrValues(postings []posting, found map[string]bool) error {

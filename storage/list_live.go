@@ -451,7 +451,7 @@ func (l *familyLister) partitionByLabels(metrics []*metric, labels []string) ind
 	}
 	subset := index.NewSubset(lists.Map(metrics, func(m *metric) uint32 { return m.indexInFamily }))
 	for _, label := range labels {
-		all := lists.Map(l.catalogue.valuePostings(l.familySnapshot, label), func(p posting) []uint32 { return p.metricIndexes })
+		all := lists.Map(l.valuePostings(label), func(p posting) []uint32 { return p.metricIndexes })
 		partition = partition.Split(subset.Restrict(all))
 	}
 	return partition

@@ -228,3 +228,35 @@ func TestLiveUntil_FollowsTheSlowestRecentSeries(t *testing.T) {
 		}
 	})
 }
+
+// Readers skip the label sets of other times in groups of 64, which these generations straddle.
+func TestListings_FindEachGenerationOfPods(t *testing.T) {
+	db, fleet := newFleetDB(t, manualFlush(t), ClusterFormat7, 0), podFleet{replicas: []int{4, 4}}
+	const generations = 6
+	for g := range generations {
+		mustFlush(t, db.DB)
+		db.add(fleet.deltas(g, 1000*int64(g), 1000*int64(g)+100)...)
+	}
+	for g := range generations {
+		span := spanOf(1000*int64(g)+100, 1000*int64(g)+110)
+		f := Filter{Labels: []LabelCondition{parseSelector(`lat{job!="s0"}`).Conditions()[0]}, Span: span}
+		if pods, err := db.LabelValues(ctx, f, "pod"); err != nil || len(pods) != 4 || pods[0] != fmt.Sprint("p5-", g) {
+			t.Errorf("LabelValues in %v = %v, %v, want 4 pods of generation %d", span, pods, err, g)
+		}
+		if groups, err := db.LiveGroups(ctx, f, []string{"pod", "code"}, false); err != nil || len(groups) != 4*3 {
+			t.Errorf("LiveGroups in %v = %v, %v, want 12", span, groups, err)
+		}
+		if until, err := db.LiveUntil(ctx, f, window.MaxTime); err != nil || until[fmt.Sprint("n5-", g)] != span.To || len(until) > 3*4 {
+			t.Errorf("LiveUntil in %v = %v, %v, want generation %d and at most its neighbours", span, until, err, g)
+		}
+		if first, err := db.FirstValue(ctx, f); err != nil || first != 0 {
+			t.Errorf("FirstValue = %d, %v, want 0 in any span", first, err)
+		}
+		if a := mustQuery(t, db.DB, window.Query{Metric: `lat{code="1",pod=~"p[18].*"}`, Span: span}); a.Count() != 2*4 {
+			t.Errorf("Query in %v counts %d values, want 8", span, a.Count())
+		}
+	}
+	if groups, err := db.LiveGroups(ctx, Filter{}, nil, false); err != nil || len(groups) != 1 || len(groups[0].Spans) != generations {
+		t.Errorf("LiveGroups = %v, %v, want a span for each generation", groups, err)
+	}
+}

@@ -54,7 +54,13 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 	// A rare label set says little about its sender, so look at all label sets of the target.
 	sender := *r.resolvedSelector
 	sender.labelConditions = coverage.OnTarget(r.labelConditions)
-	untilByNode, err := v.Source.LiveUntil(v.ctx, sender.storageFilter(window.Span{}), window.MaxTime)
+	// Series that stopped long ago matter only if no sender is up to date.
+	upToDate := end - livenessGapSeconds
+	recent := window.Span{From: min(last.From, upToDate-maxLagSeconds), To: window.MaxTime}
+	untilByNode, err := v.Source.LiveUntil(v.ctx, sender.storageFilter(recent), window.MaxTime)
+	if err == nil && !slices.ContainsFunc(slices.Collect(maps.Values(untilByNode)), func(until int64) bool { return until >= upToDate }) {
+		untilByNode, err = v.Source.LiveUntil(v.ctx, sender.storageFilter(window.Span{}), window.MaxTime)
+	}
 	if err != nil || len(untilByNode) == 0 {
 		return err
 	}

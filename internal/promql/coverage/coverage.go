@@ -128,7 +128,7 @@ func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Rep
 	if !isRecent && !req.Fresh {
 		return false, nil
 	}
-	f.Labels = OnTarget(f.Labels)
+	f.Labels, f.Span = OnTarget(f.Labels), window.Span{}
 	untilByNode, err := c.store.LiveUntil(ctx, f, s.until-maxIntervalSeconds)
 	for node, until := range untilByNode {
 		interval, isKnown := s.intervalByNode[node]

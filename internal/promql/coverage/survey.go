@@ -226,7 +226,7 @@ func (s *surveyor) readStore(span window.Span) (err error) {
 	if s.storedNames, err = c.store.LabelNames(c.ctx, f); err != nil {
 		return err
 	}
-	recent, err := c.store.LiveUntil(c.ctx, f, s.until)
+	recent, err := c.store.LiveUntil(c.ctx, storage.Filter{Names: f.Names}, s.until)
 	if err != nil {
 		return err
 	}
