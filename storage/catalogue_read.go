@@ -85,6 +85,24 @@ func (c *catalogue) keepMetricsIn(metrics []*metric, span window.Span, nodes *ro
 	})
 }
 
+// onlyNodeOf returns the node of the metrics, if they are known to have had no other.
+func (c *catalogue) onlyNodeOf(metrics []*metricSnapshot) (node uint32, found bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, t := range metrics {
+		if t.metric.nodeSetIncomplete || t.metric.hasCorruptSeries {
+			return 0, false
+		}
+		for first, last := range t.metric.nodesWithValues.Runs {
+			if first != last || found && first != node {
+				return 0, false
+			}
+			node, found = first, true
+		}
+	}
+	return node, found
+}
+
 // findMetricsOfNodes searches a list of n metrics for those that may have values from one of the nodes.
 func (c *catalogue) findMetricsOfNodes(n int, metricAt func(int) *metric, nodes *rows.NodeSet) (positions []int) {
 	c.mu.RLock()

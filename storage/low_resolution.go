@@ -175,10 +175,12 @@ func (s *finestTierFinder) splitByFinestTier(span window.Span) (list []spanWithF
 	return list
 }
 
-// effectiveCutoffs returns a modified copy of the retention cutoffs. The copy marks all tiers finer
+// effectiveCutoffs returns retention cutoffs that the caller must not modify. They mark all tiers finer
 // than s.finestTier as expired, so that queries do not read them.
 func (s spanWithFinestTier) effectiveCutoffs(from []int64) []int64 {
-	from = slices.Clone(from)
+	if s.finestTier > 0 {
+		from = slices.Clone(from)
+	}
 	for i := range s.finestTier {
 		from[i] = window.MaxTime
 	}
@@ -228,18 +230,19 @@ func (v *view) newRowGrid(kind rowKind, lowResolution []rows.LowResolutionSpan) 
 // cover returns the fewest stored buckets that make up each of the ascending, aligned spans.
 func (g *rowGrid) cover(spans ...window.Span) (runs []window.Run) {
 	for _, span := range spans {
-		runs = g.appendCover(runs, span, func(window.Width) bool { return false })
+		runs = g.appendCover(runs, span, nil)
 	}
 	return runs
 }
 
-// appendCover appends the cover of a span to runs, whose buckets must all be earlier. It avoids
-// the tiers that are too wide, except where all finer tiers have expired.
+// appendCover appends the cover of a span to runs, whose buckets must all be earlier. If tooWide is not
+// nil, it avoids the tiers that are too wide, except where all finer tiers have expired.
 func (g *rowGrid) appendCover(runs []window.Run, span window.Span, tooWide func(window.Width) bool) []window.Run {
 	for _, c := range g.splitByFinestTier(span) {
-		rolledUp := slices.Clone(g.rolledUpUntil)
-		for i := c.finestTier + 1; i < len(rolledUp); i++ {
+		rolledUp := g.rolledUpUntil
+		for i := c.finestTier + 1; i < len(rolledUp) && tooWide != nil; i++ {
 			if tooWide(g.tiers[i].Width) {
+				rolledUp = slices.Clone(rolledUp)
 				rolledUp[i] = min(rolledUp[i], g.cutoffs[i-1])
 			}
 		}

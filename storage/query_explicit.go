@@ -131,6 +131,7 @@ type numbersRun struct {
 
 func newNumbersRun(r *queryRun, batching queryBatching) *numbersRun {
 	run, stored := &numbersRun{queryRun: r, batching: batching}, r.plan.storedWindows
+	run.windows = make([]window.Span, 0, len(stored))
 	seen := make(map[window.Span]bool, len(stored))
 	add := func(w window.Span) {
 		if !w.Empty() && !seen[w] {
@@ -160,9 +161,13 @@ const maxNodesPerTable = 1 << 10
 
 // addUp computes the numbers of some nodes of a group as vectors, or else from sketches.
 func (r *numbersRun) addUp(g metricGroup, nodes []uint32) error {
-	scan, before := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), *r.scanner
+	kind := r.plan.rowKind
+	if g.hasOneNode {
+		kind = fleetRows
+	}
+	scan, before := r.scanner.newSketchScan(g.metrics, kind, nodes), *r.scanner
 	err := r.table.Begin(g.labels, r.seriesNodes(nodes))
-	needsSketches, notesNodes := !r.plan.countsOnly || r.plan.rowKind == nodeRows, !r.plan.previousSpan.Empty()
+	needsSketches, notesNodes := !r.plan.countsOnly || kind == nodeRows, !r.plan.previousSpan.Empty()
 	for i := 0; i < len(r.covers) && err == nil; i++ {
 		sweep := &r.table.Sweeps[i]
 		add := sweep.Add

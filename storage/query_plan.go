@@ -65,6 +65,8 @@ type metricGroup struct {
 	labels  []window.Label    // empty if the query has no GroupBy
 	metrics []*metricSnapshot // metrics or totals, sorted by metric number
 	nodes   []uint32          // numbers of the selected nodes, ascending; empty if fleet rows are read
+	// hasOneNode means that the metrics have no other node, as with a pod label. Fleet rows can then serve as node rows.
+	hasOneNode bool
 }
 
 // maxNodesPerScan returns how many nodes of a query by node fit in memory in every pass.
@@ -122,7 +124,12 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	}
 	for i := range plan.groups {
 		g := &plan.groups[i]
-		if plan.rowKind == nodeRows {
+		if plan.rowKind == nodeRows && p.numbers != nil {
+			if node, ok := p.catalogue.onlyNodeOf(g.metrics); ok && node < p.nodes.Len() && p.nodeFilter.selects(node) {
+				g.nodes, g.hasOneNode = []uint32{node}, true
+			}
+		}
+		if plan.rowKind == nodeRows && !g.hasOneNode {
 			if g.nodes, err = p.selectNodes(g.metrics, plan.grid, merged); err != nil {
 				return nil, err
 			}

@@ -47,6 +47,11 @@ func (r *Result) Explain(values *sketch.Accumulator, precision int) {
 	}
 }
 
+// IsWide reports whether the interval of a quantile is wide enough for Explain to list resolutions.
+func IsWide(e sketch.Estimate, precision int) bool {
+	return intervalWidthLimitFor(precision).isExceededBy(e)
+}
+
 // coarseResolutions returns the resolutions of values, or nil if no sender measured more coarsely
 // than precision.
 func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resolution {

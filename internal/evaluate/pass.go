@@ -144,6 +144,7 @@ func divideWindows(windows []window.Span) (subwindows []window.Span, ranges [][2
 	}
 	slices.Sort(starts)
 	slices.Sort(ends)
+	subwindows = make([]window.Span, 0, 2*len(windows))
 	for from := window.MinTime; len(ends) > 0; {
 		to, isInWindow := ends[0], len(starts) < len(ends)
 		if len(starts) > 0 && starts[0] < to {

@@ -25,15 +25,16 @@ type Table struct {
 
 	overlaps [][2]int // pairs of a subwindow, and a later one that is read with it
 
-	// If isAdditive is set, the query has only sums, and counts up to these edges.
-	isAdditive bool
-	edges      []float64
+	// If isPlain is set, the query has only linear quantiles, sums, and counts up to these edges.
+	isPlain bool
+	edges   []float64
 
-	series    []Series
-	vectors   []sketch.Vectors // of each series
-	sizeBytes int              // of all vectors
-	buffer    Series
-	indexes   map[window.Span]int32 // of the windows; nil until needed
+	series      []Series
+	vectors     []sketch.Vectors // of each series
+	sizeBytes   int              // of all vectors
+	buffer      Series
+	resolutions []sketch.Resolution   // of the latest window, if its interval is wide
+	indexes     map[window.Span]int32 // of the windows; nil until needed
 }
 
 // NewTable returns the table for distinct windows of whole buckets, which may be in any order.
@@ -41,13 +42,13 @@ func (e *Evaluator) NewTable(windows []window.Span) *Table {
 	t, q := &Table{Evaluator: e, windows: windows}, &e.query
 	t.subwindows, t.slots = divideWindows(windows)
 	t.planSweeps()
-	t.isAdditive = len(q.Quantiles)+len(q.Edges) == 0 && !e.numbers.Extremes
+	t.isPlain = len(q.Edges) == 0 && q.Method == window.Linear && !e.numbers.Extremes
 	for _, c := range q.Counts {
 		edge, err := sketch.Float(c.To.Float64())
-		t.edges, t.isAdditive = append(t.edges, edge.Float64()), t.isAdditive && err == nil && c == window.AtMost(edge.Real())
+		t.edges, t.isPlain = append(t.edges, edge.Float64()), t.isPlain && err == nil && c == window.AtMost(edge.Real())
 	}
 	for _, s := range q.Stats {
-		t.isAdditive = t.isAdditive && s.Kind == window.Sum && e.numbers.Bound == Estimate
+		t.isPlain = t.isPlain && s.Kind == window.Sum && e.numbers.Bound == Estimate
 	}
 	return t
 }
@@ -78,7 +79,8 @@ func (t *Table) planSweeps() {
 		endsWindow[s[1]-1] = true
 	}
 	whole, rest := &t.Sweeps[0], &t.Sweeps[1]
-	whole.table, rest.table = t, t
+	*whole = Sweep{table: t, Spans: make([]window.Span, 0, len(endsWindow)), slots: make([]int, 0, len(endsWindow))}
+	rest.table = t
 	for i, last := 0, 0; i < len(t.subwindows); i++ {
 		for last < i || !endsWindow[last] {
 			last++
@@ -164,20 +166,9 @@ func (t *Table) TakeResults() {
 // Finish passes the series of the group to send.
 func (t *Table) Finish(send func(Series) error) error {
 	for i, s := range t.series {
-		v, b := &t.vectors[i], &t.buffer
-		for _, o := range t.overlaps {
-			v.Subtract(o[0], o[1])
-		}
-		b.Windows, b.Values = b.Windows[:0], b.Values[:0]
-		for k, slots := range t.slots {
-			if count := v.Select(slots[0], slots[1]); count > 0 {
-				b.Windows, b.Values = append(b.Windows, int32(k)), t.appendSelected(b.Values, v, count)
-			}
-			if k%abortCheckInterval == 0 {
-				if err := t.merger.source.Aborted(); err != nil {
-					return err
-				}
-			}
+		b := &t.buffer
+		if err := t.computeWindows(b, &t.vectors[i]); err != nil {
+			return err
 		}
 		if s.Windows, s.Values = append(s.Windows, b.Windows...), append(s.Values, b.Values...); len(s.Windows) > 0 {
 			if err := send(s); err != nil {
@@ -188,9 +179,44 @@ func (t *Table) Finish(send func(Series) error) error {
 	return nil
 }
 
+// computeWindows replaces the numbers of s by those of v.
+func (t *Table) computeWindows(s *Series, v *sketch.Vectors) error {
+	for _, o := range t.overlaps {
+		v.Subtract(o[0], o[1])
+	}
+	s.Windows, s.Values = s.Windows[:0], s.Values[:0]
+	// A window has the same values as the previous one if the running totals at both ends are equal.
+	var previous [2]uint64
+	for k, slots := range t.slots {
+		switch totals := [2]uint64{v.Count(0, slots[0]), v.Count(0, slots[1])}; {
+		case totals[0] == totals[1]:
+			continue
+		case totals == previous:
+			s.Values = append(s.Values, s.Values[len(s.Values)-len(s.Values)/len(s.Windows):]...)
+		default:
+			s.Values, previous = t.appendSelected(s.Values, v, v.Select(slots[0], slots[1])), totals
+		}
+		t.observe(t.resolutions)
+		if s.Windows = append(s.Windows, int32(k)); len(s.Windows)%abortCheckInterval == 0 {
+			if err := t.merger.source.Aborted(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 // appendSelected appends the columns of the values that v has selected.
 func (t *Table) appendSelected(values []float64, v *sketch.Vectors, count uint64) []float64 {
-	plain, ok := append(values, float64(count)), t.isAdditive
+	plain, ok := append(values, float64(count)), t.isPlain
+	t.resolutions = t.resolutions[:0]
+	for i := 0; ok && i < len(t.query.Quantiles); i++ {
+		var e sketch.Estimate
+		if e, ok = v.Quantile(t.query.Quantiles[i]); window.IsWide(e, t.merger.precision) {
+			t.resolutions = append(t.resolutions[:0], sketch.Resolution{Explicit: true, Count: count})
+		}
+		plain = append(plain, t.numbers.Bound.of(&e))
+	}
 	for i := 0; ok && i < len(t.edges); i++ {
 		count, ok = v.AtMost(t.edges[i])
 		plain = append(plain, float64(count))
@@ -201,7 +227,6 @@ func (t *Table) appendSelected(values []float64, v *sketch.Vectors, count uint64
 		plain = append(plain, sum)
 	}
 	if ok {
-		t.observe(nil)
 		return plain
 	}
 	var r window.Result
@@ -209,6 +234,6 @@ func (t *Table) appendSelected(values []float64, v *sketch.Vectors, count uint64
 	v.MergeInto(acc)
 	t.describe(&r, acc)
 	acc.Reset(t.merger.precision)
-	t.observe(r.Resolutions)
+	t.resolutions = r.Resolutions
 	return t.numbers.Append(values, &r)
 }

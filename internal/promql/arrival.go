@@ -43,9 +43,9 @@ func (v *evaluation) sampleReportingSchedule(s *resolvedSelector, end int64) (a 
 	if a, ok := v.sampledSchedules[key]; ok {
 		return a, nil
 	}
-	// A history of 10 base buckets reveals the common reporting intervals. Slower senders need a
+	// A history of 12 base buckets reveals the common reporting intervals. Slower senders need a
 	// history of 150. That is cheap too, because few of their buckets have values.
-	for _, buckets := range []int64{10, 150} {
+	for _, buckets := range []int64{12, 150} {
 		starts, err := v.bucketStartsBySender(s, window.Span{From: end - buckets*base, To: end})
 		if err != nil {
 			return a, err

@@ -215,7 +215,12 @@ func (o *overlappingBins) withPrometheusEstimate(e Estimate, q float64) Estimate
 	if e.Exact || o.sourceSketch.layerSet.ranges.count < o.metadata.count {
 		return e
 	}
-	value := o.model.valueAtRank(float64(q*float64(o.metadata.count)), e.Lower.Float64(), e.Upper.Float64())
+	return o.model.estimateAtRank(e, float64(q*float64(o.metadata.count)))
+}
+
+// estimateAtRank returns the interval of e, with the value of a rank as its estimate.
+func (s *distributionModel) estimateAtRank(e Estimate, rank float64) Estimate {
+	value := s.valueAtRank(rank, e.Lower.Float64(), e.Upper.Float64())
 	return orderStat{e.Lower, e.Upper, value, e.OpenBelow, e.OpenAbove, e.AboveLower}.estimate()
 }
 

@@ -35,7 +35,8 @@ type Vectors struct {
 	hasExtremes bool // a sender has reported an extreme
 
 	selected rangeSet
-	sum      shortSum // of the selected slots
+	model    distributionModel // buffer of Quantile
+	sum      shortSum          // of the selected slots
 }
 
 // vectorColumn holds the counts of one bucket.
@@ -59,7 +60,7 @@ func (e *slotExtremes) add(o slotExtremes) {
 }
 
 // Reset empties v, and gives it a number of slots. With countsOnly, it accepts every kind of sketch,
-// and Select is the only method that reads it.
+// and gives only counts.
 func (v *Vectors) Reset(slots, precision int, countsOnly bool) {
 	if len(v.counts) != slots+1 || v.countsOnly != countsOnly {
 		if *v = (Vectors{counts: make([]uint64, slots+1), countsOnly: countsOnly}); !countsOnly {
@@ -223,17 +224,22 @@ func (v *Vectors) accumulate() {
 	}
 }
 
-// Select merges the slots in [from, to), and returns their number of values. Unless that is 0, the
-// methods below then describe these values.
-func (v *Vectors) Select(from, to int) uint64 {
+// Count returns the number of values in the slots [from, to).
+func (v *Vectors) Count(from, to int) uint64 {
 	if from, to = max(from, v.first), min(to, v.end); from >= to {
 		return 0
 	}
 	if !v.isCumulative {
 		v.accumulate()
 	}
-	count, r := v.counts[to]-v.counts[from], &v.selected
-	if count == 0 || v.countsOnly {
+	return v.counts[to] - v.counts[from]
+}
+
+// Select merges the slots in [from, to), and returns their number of values. Unless that is 0, the
+// methods below then describe these values.
+func (v *Vectors) Select(from, to int) uint64 {
+	count, r := v.Count(from, to), &v.selected
+	if from, to = max(from, v.first), min(to, v.end); count == 0 || v.countsOnly {
 		return count
 	}
 	r.ranges, r.count, v.sum = r.ranges[:0], count, v.sums[to].minus(&v.sums[from])
@@ -276,6 +282,35 @@ func (v *Vectors) AtMost(edge float64) (count uint64, ok bool) {
 	return count, true
 }
 
+// Quantile is Sketch.Quantile for the selected values. It returns false if they have overlapping
+// buckets, or extremes from their senders.
+func (v *Vectors) Quantile(q float64) (Estimate, bool) {
+	r := &v.selected
+	v.model.bins = v.model.bins[:0]
+	for i, x := range r.ranges {
+		if v.hasExtremes || i > 0 && x.low < r.ranges[i-1].high || x.isZeroBucket() || !isFinite(x.low) && !isFinite(x.high) {
+			return Estimate{}, false
+		}
+		from, to := assumedFiniteEnds(x.low, x.high)
+		v.model.add(binDistribution{from: from, to: to, count: x.count})
+	}
+	return v.model.estimateAtRank(quantile(disjointRanges{r}, r.count, q), float64(q*float64(r.count))), true
+}
+
+// disjointRanges gives the intervals of order statistics, but no estimates within them.
+type disjointRanges struct{ *rangeSet }
+
+func (d disjointRanges) orderStat(r uint64) orderStat {
+	at := 0
+	for ; r > d.ranges[at].count; at++ {
+		r -= d.ranges[at].count
+	}
+	x := d.ranges[at]
+	a := orderStat{lower: edgeToNumber(x.low), upper: edgeToNumber(x.high), lowerIsExclusive: isFinite(x.low)}
+	a.openBelow, a.openAbove = !isFinite(x.low) && a.lower != a.upper, !isFinite(x.high) && a.lower != a.upper
+	return a
+}
+
 // Sum returns the estimate of Profile.Sum for the selected values. It returns false if that needs
 // exact bounds, because the senders' sum lies at the limit of what their buckets allow.
 func (v *Vectors) Sum() (sum float64, ok bool) {
@@ -283,8 +318,10 @@ func (v *Vectors) Sum() (sum float64, ok bool) {
 	var lower, upper, size float64
 	r, leastHigh, greatestLow := &v.selected, math.Inf(1), math.Inf(-1)
 	for _, x := range r.ranges {
-		low, high, _ := r.clip(x)
-		n := float64(x.count)
+		low, high, n := x.low, x.high, float64(x.count)
+		if v.hasExtremes {
+			low, high, _ = r.clip(x)
+		}
 		lower, upper = lower+n*low, upper+n*high
 		if low < 0 && isFinite(low) {
 			size -= n * low
@@ -357,5 +394,6 @@ func (s *shortSum) roundDown() float64 {
 		leading |= s[top-1] >> (64 - zeros)
 	}
 	const dropped = 64 - 53
-	return math.Ldexp(float64(leading>>dropped), 64*(shortSumFirstLimb+top)+unitExponent-zeros+dropped)
+	exponent := 64*(shortSumFirstLimb+top) + unitExponent - zeros + dropped
+	return float64(leading>>dropped) * math.Float64frombits(uint64(1023+exponent)<<52)
 }

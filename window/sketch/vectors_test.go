@@ -57,6 +57,11 @@ func checkSelection(t *testing.T, v *Vectors, slots [][][]byte, from, to int) bo
 			t.Fatalf("AtMost(%v) = %d, want %+v", edge, n, want.Profile().AtMost(realOf(edge)))
 		}
 	}
+	for _, q := range []float64{0, 0.01, 0.5, 0.75, 0.99, 1} {
+		if e, ok := v.Quantile(q); ok && e != want.Quantile(q) {
+			t.Fatalf("Quantile(%v) = %#v, want %#v", q, e, want.Quantile(q))
+		}
+	}
 	sum, ok := v.Sum()
 	if ok && sum != want.Profile().Sum().Float64() {
 		t.Fatalf("Sum() = %v, want %+v", sum, want.Profile().Sum())

@@ -21,7 +21,8 @@ import (
 // Histogram results have the fields "histogram" and "histograms" instead of "value" and "values".
 // See writeHistogram for their format.
 func writeResult(to *bufio.Writer, r *promql.Result, at promql.Instants, stats string) {
-	w := resultWriter{Writer: to, instants: at, timeTexts: make([]string, at.Len()), edgeTextByBits: make(map[uint64]string)}
+	w := resultWriter{Writer: to, instants: at, timeTexts: make([]string, at.Len())}
+	w.labelTexts, w.edgeTextByBits = make(map[labels.Label]string), make(map[uint64]string)
 	switch value := r.Value.(type) {
 	case prom.Scalar:
 		w.writeText(`{"resultType":"scalar","result":`)
@@ -87,9 +88,10 @@ type resultWriter struct {
 	scratch  []byte
 	instants promql.Instants
 
-	// Formatting numbers is most of the work of writing a result. Timestamps and bin edges repeat
+	// Formatting numbers is most of the work of writing a result. Timestamps, labels and bin edges repeat
 	// in every series, so their text is cached.
-	timeTexts      []string          // the beginning of a sample, for each of the instants
+	timeTexts      []string // the beginning of a sample, for each of the instants
+	labelTexts     map[labels.Label]string
 	edgeTextByBits map[uint64]string // formatted histogram bin edges, keyed by their float64 bits
 }
 
@@ -101,7 +103,14 @@ func (w *resultWriter) beginSeries(all labels.Labels, field string) {
 	w.writeText(`{"metric":{`)
 	comma := ""
 	all.Range(func(l labels.Label) {
-		w.writeText(comma + jsonText(l.Name) + ":" + jsonText(l.Value))
+		text, ok := w.labelTexts[l]
+		if !ok {
+			if text = jsonText(l.Name) + ":" + jsonText(l.Value); len(w.labelTexts) < maxCachedTexts {
+				w.labelTexts[l] = text
+			}
+		}
+		w.writeText(comma)
+		w.writeText(text)
 		comma = ","
 	})
 	w.writeText(`},"` + field + `":`)
@@ -154,15 +163,14 @@ func (w *resultWriter) formatNumber(f float64) []byte {
 // writeNumber writes f as a JSON string. The write fails only if the client has disconnected.
 func (w *resultWriter) writeNumber(f float64) { _, _ = w.Write(w.formatNumber(f)) }
 
-// maxCachedEdges limits the cache of formatted bin edges. The lowest and highest edge usually
-// differ for every histogram, so the cache would otherwise grow with the result.
-const maxCachedEdges = 1024
+// maxCachedTexts limits the caches of labels and bin edges, which would otherwise grow with the result.
+const maxCachedTexts = 1024
 
 // writeBinEdge writes a bin edge as a JSON string, using the cache.
 func (w *resultWriter) writeBinEdge(f float64) {
 	text, ok := w.edgeTextByBits[math.Float64bits(f)]
 	if !ok {
-		if text = string(w.formatNumber(f)); len(w.edgeTextByBits) < maxCachedEdges {
+		if text = string(w.formatNumber(f)); len(w.edgeTextByBits) < maxCachedTexts {
 			w.edgeTextByBits[math.Float64bits(f)] = text
 		}
 	}
