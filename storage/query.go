@@ -119,17 +119,13 @@ func (r *queryRun) evaluate(batchSize int, afterBatch func() error) error {
 // evaluateGroup computes the results of a group. A query by node proceeds in batches of nodes, in
 // the order of their IDs. Any other query has one batch.
 func (r *queryRun) evaluateGroup(g metricGroup, nextBatchSize func() int, afterBatch func() error) error {
-	return r.eachBatch(g, nextBatchSize, func(nodes []uint32) error { return r.evaluateBatch(g, nodes, afterBatch) })
-}
-
-func (r *queryRun) eachBatch(g metricGroup, nextBatchSize func() int, visit func(nodes []uint32) error) error {
 	if !r.plan.query.ByNode {
-		return visit(g.nodes)
+		return r.evaluateBatch(g, g.nodes, afterBatch)
 	}
 	for rest := r.scanner.sortedByID(g.nodes); len(rest) > 0; {
 		n := max(1, min(nextBatchSize(), maxNodesPerScan(r.plan.passes), len(rest)))
 		slices.Sort(rest[:n]) // the order of storage
-		if err := visit(rest[:n]); err != nil {
+		if err := r.evaluateBatch(g, rest[:n], afterBatch); err != nil {
 			return err
 		}
 		rest = rest[n:]

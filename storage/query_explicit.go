@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -107,7 +108,7 @@ func (db *DB) QueryNumbers(ctx context.Context, q WindowsQuery, n evaluate.Numbe
 		part.Windows = r.plan.storedWindows
 		run := newNumbersRun(r, db.queryBatching)
 		for _, g := range r.plan.groups {
-			if err := r.eachBatch(g, run.batchSize, func(nodes []uint32) error { return run.addUp(g, nodes) }); err != nil {
+			if err := run.eachBatch(g, run.batchSize(), run.addUp); err != nil {
 				return err
 			}
 		}
@@ -159,19 +160,38 @@ func (r *numbersRun) batchSize() int {
 // maxNodesPerTable limits a batch of nodes. A larger one needs fewer scans of the fleet rows, and more memory.
 const maxNodesPerTable = 1 << 10
 
-// addUp computes the numbers of some nodes of a group as vectors, or else from sketches.
-func (r *numbersRun) addUp(g metricGroup, nodes []uint32) error {
+// eachBatch divides the nodes of a query by node into batches, in the order of their numbers.
+func (r *numbersRun) eachBatch(g metricGroup, size int, visit func(metricGroup) error) error {
+	if !r.plan.query.ByNode {
+		return visit(g)
+	}
+	for g.nodes = range slices.Chunk(g.nodes, max(1, size)) {
+		if err := visit(g); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addUp computes the numbers of a batch as vectors, or else from sketches.
+func (r *numbersRun) addUp(g metricGroup) error {
+	covers := r.covers
+	if g.ranges != nil {
+		var span window.Span
+		g.metrics, span = g.locateRows()
+		covers = lists.Map(covers, func(c tieredCover) tieredCover { return c.within(span, r.scanner.cluster.Tiers) })
+	}
 	kind := r.plan.rowKind
 	if g.hasOneNode {
 		kind = fleetRows
 	}
-	scan, before := r.scanner.newSketchScan(g.metrics, kind, nodes), *r.scanner
-	err := r.table.Begin(g.labels, r.seriesNodes(nodes))
+	scan, before := r.scanner.newSketchScan(g.metrics, kind, g.nodes), *r.scanner
+	err := r.table.Begin(g.labels, r.seriesNodes(g.nodes))
 	needsSketches, notesNodes := !r.plan.countsOnly || kind == nodeRows, !r.plan.previousSpan.Empty()
-	for i := 0; i < len(r.covers) && err == nil; i++ {
+	for i := 0; i < len(covers) && err == nil; i++ {
 		sweep := &r.table.Sweeps[i]
 		add := sweep.Add
-		err = scan.sweep(scan.sources, r.covers[i], needsSketches, func(b *bucketRows) error {
+		err = scan.sweep(scan.sources, covers[i], needsSketches, func(b *bucketRows) error {
 			if b.count > 0 {
 				sweep.AddCount(b.Start, b.count)
 			}
@@ -188,8 +208,7 @@ func (r *numbersRun) addUp(g metricGroup, nodes []uint32) error {
 	if r.passes == nil {
 		r.planPasses()
 	}
-	g.nodes = nodes
-	return r.eachBatch(g, func() int { return maxNodesPerScan(r.passes) }, func(nodes []uint32) error { return r.mergeSketches(g, nodes) })
+	return r.eachBatch(g, maxNodesPerScan(r.passes), r.mergeSketches)
 }
 
 func (r *numbersRun) planPasses() {
@@ -207,8 +226,8 @@ func (r *numbersRun) planPasses() {
 	}
 }
 
-func (r *numbersRun) mergeSketches(g metricGroup, nodes []uint32) error {
-	scan, ids := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, nodes), r.seriesNodes(nodes)
+func (r *numbersRun) mergeSketches(g metricGroup) error {
+	scan, ids := r.scanner.newSketchScan(g.metrics, r.plan.rowKind, g.nodes), r.seriesNodes(g.nodes)
 	if err := r.table.Begin(g.labels, ids); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -67,6 +68,18 @@ type metricGroup struct {
 	nodes   []uint32          // numbers of the selected nodes, ascending; empty if fleet rows are read
 	// hasOneNode means that the metrics have no other node, as with a pod label. Fleet rows can then serve as node rows.
 	hasOneNode bool
+	ranges     map[uint32]*nodeRange // see locateNodes; nil if unknown
+}
+
+// locateRows returns the metrics and the span in which the nodes of a group with ranges have rows.
+func (g metricGroup) locateRows() (metrics []*metricSnapshot, span window.Span) {
+	for i, node := range g.nodes {
+		if r := g.ranges[node/64]; i == 0 || node/64 != g.nodes[i-1]/64 {
+			metrics, span = append(metrics, r.metrics...), enclosingSpan(span, r.span)
+		}
+	}
+	slices.SortFunc(metrics, func(a, b *metricSnapshot) int { return cmp.Compare(a.metric.number, b.metric.number) })
+	return slices.Compact(metrics), span
 }
 
 // maxNodesPerScan returns how many nodes of a query by node fit in memory in every pass.
@@ -124,13 +137,8 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	}
 	for i := range plan.groups {
 		g := &plan.groups[i]
-		if plan.rowKind == nodeRows && p.numbers != nil {
-			if node, ok := p.catalogue.onlyNodeOf(g.metrics); ok && node < p.nodes.Len() && p.nodeFilter.selects(node) {
-				g.nodes, g.hasOneNode = []uint32{node}, true
-			}
-		}
-		if plan.rowKind == nodeRows && !g.hasOneNode {
-			if g.nodes, err = p.selectNodes(g.metrics, plan.grid, merged); err != nil {
+		if plan.rowKind == nodeRows {
+			if err := p.selectGroupNodes(g, plan.grid, merged); err != nil {
 				return nil, err
 			}
 		}
@@ -378,6 +386,27 @@ func labelValuesKey(labels []window.Label) string {
 		b.WriteByte(0)
 	}
 	return b.String()
+}
+
+// selectGroupNodes sets the fields of a group that describe its nodes.
+func (p *planner) selectGroupNodes(g *metricGroup, grid *rowGrid, span window.Span) (err error) {
+	if p.numbers != nil {
+		if node, ok := p.catalogue.onlyNodeOf(g.metrics); ok && node < p.nodes.Len() && p.nodeFilter.selects(node) {
+			g.nodes, g.hasOneNode = []uint32{node}, true
+			return nil
+		}
+	}
+	if p.numbers != nil && p.query.ByNode && p.nodeFilter.listedSet == nil {
+		// Wider buckets would give longer ranges, and narrower ones a slower search.
+		widest := 32 * span.Seconds() / int64(len(p.windows))
+		cover := grid.appendCover(nil, grid.alignOutward(span), func(w window.Width) bool { return int64(w) > widest })
+		if nodes, ranges, err := p.probe.locateNodes(g.metrics, cover); !p.probe.reachedRowLimit(err) {
+			g.nodes, g.ranges = p.nodeFilter.filter(nodes.AppendTo(nil)), ranges
+			return err
+		}
+	}
+	g.nodes, err = p.selectNodes(g.metrics, grid, span)
+	return err
 }
 
 // selectNodes returns the selected nodes that may have values of the metrics in a span, ascending.

@@ -176,6 +176,39 @@ func (s *scanner) findNodes(metrics []*metricSnapshot, cover []window.Run) (*row
 	return nodes, s.sweep(metrics, s.splitByTier(cover), false, func(b *bucketRows) error { return s.addNodesOf(b, nodes) })
 }
 
+// nodeRange describes where the rows of 64 consecutive nodes are. Nodes are numbered as they appear, so
+// short-lived pods give a short span and few metrics.
+type nodeRange struct {
+	span    window.Span
+	metrics []*metricSnapshot
+}
+
+// locateNodes is findNodes, and also returns the range of each node number divided by 64.
+func (s *scanner) locateNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, map[uint32]*nodeRange, error) {
+	all, ranges, rest := new(rows.NodeSet), make(map[uint32]*nodeRange), metrics
+	var ofRow rows.NodeSet
+	return all, ranges, s.sweep(metrics, s.splitByTier(cover), false, func(b *bucketRows) error {
+		for rest[0].metric != b.metric {
+			rest = rest[1:]
+		}
+		ofRow.Reset()
+		err := s.addNodesOf(b, &ofRow)
+		for i, word := range ofRow.Words() {
+			r := ranges[i]
+			if r == nil {
+				r = new(nodeRange)
+				ranges[i] = r
+			}
+			if n := len(r.metrics); n == 0 || r.metrics[n-1] != rest[0] {
+				r.metrics = append(r.metrics, rest[0])
+			}
+			r.span = enclosingSpan(r.span, window.Span{From: b.Start, To: b.End()})
+			all.AddWord(i, word)
+		}
+		return err
+	})
+}
+
 // addNodesOf adds the nodes with values in a bucket to a set, which counts as a row.
 func (s *scanner) addNodesOf(b *bucketRows, nodes *rows.NodeSet) error {
 	if b.fleetRow.Set != nil {
@@ -496,6 +529,19 @@ func (v *view) splitByTier(cover []window.Run) tieredCover {
 		c.spans[tier] = append(c.spans[tier], run.Span)
 	}
 	return c
+}
+
+// within returns a cover that lacks the stored buckets outside a span.
+func (c tieredCover) within(span window.Span, tiers window.Tiers) tieredCover {
+	clipped := tieredCover{c.runs, make([][]window.Span, len(c.spans))}
+	for tier, spans := range c.spans {
+		span := span.Outward(tiers[tier].Width)
+		at := sort.Search(len(spans), func(i int) bool { return spans[i].To > span.From })
+		for ; at < len(spans) && spans[at].From < span.To; at++ {
+			clipped.spans[tier] = append(clipped.spans[tier], spans[at].Intersect(span))
+		}
+	}
+	return clipped
 }
 
 // sweep is a faster eachBucket for readers that need no order of time and keep no row. It visits each

@@ -187,7 +187,11 @@ func (t *Table) computeWindows(s *Series, v *sketch.Vectors) error {
 	s.Windows, s.Values = s.Windows[:0], s.Values[:0]
 	// A window has the same values as the previous one if the running totals at both ends are equal.
 	var previous [2]uint64
+	first, end := v.Used()
 	for k, slots := range t.slots {
+		if slots[1] <= first || slots[0] >= end {
+			continue
+		}
 		switch totals := [2]uint64{v.Count(0, slots[0]), v.Count(0, slots[1])}; {
 		case totals[0] == totals[1]:
 			continue

@@ -3,9 +3,10 @@
 // An expression is split into subexpressions (plan.go). A subexpression that reads a stored
 // histogram, such as histogram_quantile(0.9, sum by (le) (rate(x_bucket[5m]))), becomes a query of
 // merged sketches. A subexpression that reads other metrics is sent to the upstream Prometheus, if
-// there is one. The engine receives the results as float series, and evaluates the rest. It never
-// sees a histogram and so never interpolates, which keeps the bounds selected by dmt_bound
-// certified. Steps for which dmt lacks data come from the upstream (sources.go).
+// there is one. The engine receives the results as float series, and evaluates the rest, except for
+// plain arithmetic in graphs (arithmetic.go). It never sees a histogram and so never interpolates,
+// which keeps the bounds selected by dmt_bound certified. Steps for which dmt lacks data come from
+// the upstream (sources.go).
 //
 // The caller checks permissions. docs/grafana.md describes the semantics.
 package promql

@@ -53,6 +53,18 @@ type scannedSeries struct {
 	live    spanset.Set
 }
 
+// timeBounds encloses the windows with values and the live spans of s.
+func (s *scannedSeries) timeBounds() (from, to int64) {
+	from, to = window.MaxTime, window.MinTime
+	if n := len(s.live); n > 0 {
+		from, to = s.live[0].From, s.live[n-1].To
+	}
+	for _, i := range s.numbers.Windows {
+		from, to = min(from, s.numbers.Spans[i].From), max(to, s.numbers.Spans[i].To)
+	}
+	return from, to
+}
+
 // scanKey identifies the rows that r reads, apart from their time, and the labels of its results.
 func (r *sketchQuery) scanKey(plan resultLabelPlan) string {
 	return fmt.Sprint(r.seriesKey(), plan, r.estimateOrBound, r.quantileMethod(), r.resultKind == kindPresence, r.rangeDuration == 0)

@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
+
+	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -105,6 +108,39 @@ func TestFoldArithmetic_EqualsTheEngine(t *testing.T) {
 		}
 		if texts[0] != texts[1] {
 			t.Fatalf("%s = %s, want %s", expression, texts[0], texts[1])
+		}
+	}
+}
+
+// TestScan_ShortLivedPods has enough pods and steps for several batches of nodes.
+func TestScan_ShortLivedPods(t *testing.T) {
+	const pods = 300
+	s := newStore(t, window.ForeverTiers())
+	s.advance(30 * pods)
+	for pod := range int64(pods) {
+		for _, metric := range []string{"shared", fmt.Sprintf(`own{pod="%d"}`, pod)} {
+			s.add(metric, fmt.Sprintf("%03d", pod), begin+30*pod, repeat(2, int(1+pod%7))...)
+		}
+		if pod == pods-40 {
+			s.commit()
+			if err := s.db.Flush(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for _, selector := range []string{"shared_count[70s])", "own_count[70s])", "own_sum[70s]) / 2"} {
+		m := matrixOf(s.mustEval("sum by (instance) (increase("+selector+") > 0", graph(0, 30*pods+60, 20)))
+		if len(m) != pods {
+			t.Fatalf("%s gives %d series, want %d", selector, len(m), pods)
+		}
+		for pod, series := range m {
+			var want []prom.FPoint
+			for at := int64(30*pod/20+1) * 20; at <= int64(30*pod+70); at += 20 {
+				want = append(want, prom.FPoint{T: (begin + at) * 1000, F: float64(1 + pod%7)})
+			}
+			if !slices.Equal(series.Floats, want) {
+				t.Fatalf("%s of pod %d = %v, want %v", selector, pod, series.Floats, want)
+			}
 		}
 	}
 }

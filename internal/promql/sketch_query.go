@@ -2,6 +2,7 @@ package promql
 
 import (
 	prom "github.com/prometheus/prometheus/promql"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -116,8 +117,10 @@ func (f *scanReader[R]) summariseSteps(s *scannedSeries, column int) (_ []stepSa
 	if f.r.dropsEmptyGroups {
 		live = nil
 	}
-	for step, at := range f.spanIndexes {
-		if f.rowEnds[at.outer] > 0 {
+	from, to := s.timeBounds()
+	step := sort.Search(len(f.requested), func(i int) bool { return f.requested[i].To > from })
+	for ; step < len(f.requested) && f.requested[step].From < to; step++ {
+		if at := f.spanIndexes[step]; f.rowEnds[at.outer] > 0 {
 			outer := summarise(at.outer)
 			inner := outer
 			if calc.needsFullyCoveredBuckets && at.inner != at.outer {

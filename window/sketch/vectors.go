@@ -224,6 +224,9 @@ func (v *Vectors) accumulate() {
 	}
 }
 
+// Used returns the range of slots outside which all are empty.
+func (v *Vectors) Used() (from, to int) { return v.first, v.end }
+
 // Count returns the number of values in the slots [from, to).
 func (v *Vectors) Count(from, to int) uint64 {
 	if from, to = max(from, v.first), min(to, v.end); from >= to {
