@@ -83,6 +83,9 @@ func (m *merger) close() {
 // add appends a row to a part, and returns the number of buffered rows.
 func (m *merger) add(p *part, r Row) (int, error) {
 	at := int32(len(m.rows))
+	if len(m.rows) == cap(m.rows) { // append would grow by a quarter, and allocate five times the final size
+		m.rows = append(make([]Row, 0, max(32, 2*at)), m.rows...)
+	}
 	m.rows, m.nextRow = append(m.rows, r), append(m.nextRow, 0)
 	m.rowsAdded, m.bytesAdded = m.rowsAdded+1, m.bytesAdded+len(r.Sketch)
 	if p.rowCount == 0 {

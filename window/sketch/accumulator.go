@@ -274,6 +274,12 @@ func (c *denseBins) addConsecutiveBinCounts(p *decodedSignBins, d uint8) {
 		return
 	}
 	counts := c.counts[uint32(p.indexMap.firstWideBinIndex-c.firstIndex)-p.indexMap.firstWideBinEncodedIndex+index:][:len(rest)]
+	for ; len(rest) >= 4 && len(counts) >= 4; rest, counts = rest[4:], counts[4:] { // the compiler does not unroll loops
+		counts[0] += rest[0]
+		counts[1] += rest[1]
+		counts[2] += rest[2]
+		counts[3] += rest[3]
+	}
 	for k, n := range rest {
 		counts[k] += n
 	}

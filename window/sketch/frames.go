@@ -166,6 +166,15 @@ func (f frameHeader) readCounts(counts *[binsPerFrame]uint64, b []byte, bit uint
 		}
 		return sum + binsPerFrame*least
 	}
+	if width <= 56/2 && bit+binsPerFrame*width <= uint(len(b)-16)*8 { // one load has two counts
+		for i := 0; i < binsPerFrame; i, bit = i+2, bit+2*width {
+			word := binary.LittleEndian.Uint64(b[bit>>3:]) >> (bit & 7)
+			n0, n1 := word&mask, word>>width&mask
+			counts[i], counts[i+1] = least+n0, least+n1
+			sum += n0 + n1
+		}
+		return sum + binsPerFrame*least
+	}
 	for i := range counts {
 		at := b[bit>>3:]
 		word := binary.LittleEndian.Uint64(at)>>(bit&7) | binary.LittleEndian.Uint64(at[8:])<<(64-bit&7)
