@@ -346,7 +346,7 @@ func (f *flushTx) writeNewCatalogueNames() {
 		}
 	}
 	for n := f.fileState.nodeCount; n < f.newState.nodeCount; n++ {
-		f.writer.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.ID(n)))
+		f.writer.Insert(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.ID(n)))
 	}
 }
 

@@ -80,10 +80,19 @@ func (d Digest) compare(t *bbolt.Bucket) error {
 	return nil
 }
 
-// setValue stores a value, or deletes it if it is nil, and updates the digest. All writes use it.
+// setValue stores a value, or deletes it if it is nil, and updates the digest.
 func setValue(t *bbolt.Bucket, key, value []byte) error {
+	var old []byte
+	if Digest(t.Sequence()).exists() {
+		old = t.Get(key)
+	}
+	return replaceValue(t, key, old, value)
+}
+
+// replaceValue is setValue for a key whose old value is known. All writes use it.
+func replaceValue(t *bbolt.Bucket, key, old, value []byte) error {
 	if d := Digest(t.Sequence()); d.exists() {
-		if err := t.SetSequence(uint64(d - digestTerm(t.Get(key)) + digestTerm(value))); err != nil {
+		if err := t.SetSequence(uint64(d - digestTerm(old) + digestTerm(value))); err != nil {
 			return err
 		}
 	}

@@ -37,6 +37,7 @@ type Table struct {
 	retainedBlocks     map[int64][]*block // by start, in key order; storing a block drops those of its start
 	retainedBlockCount int
 
+	spareData    []byte // memory of the last block that was filled, for the next one
 	expandBuf    []byte
 	expandedRows Slab // small, because each cursor of a query may keep another allocation alive
 
@@ -69,6 +70,7 @@ type block struct {
 
 	isStored bool // false if this is only a placeholder for a key range that has no block in bbolt
 	dirty    bool // the stored block is out of date
+	isShared bool // a caller may hold a value that points into data
 
 	// The remaining fields are set only if isStored is false.
 	nextBlockStart            int64  // Key.Start of the stored block after the empty key range
@@ -85,6 +87,7 @@ func (b *block) covers(id uint64) bool { return b.firstID <= id && id <= b.lastI
 // value returns the value of a block's record.
 func (t *Table) value(b *block, at int) ([]byte, error) {
 	if b.dictionary == nil {
+		b.isShared = true
 		return b.storedValue(at), nil
 	}
 	r := b.records[at]

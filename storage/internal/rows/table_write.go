@@ -24,7 +24,9 @@ func (t *Table) Put(k Key, value []byte) {
 	if b == nil || t.noteReadError(k, b.expand()) || !b.isStored && !t.createBlock(b) {
 		return
 	}
-	if len(value) > cap(b.data)-len(b.data) {
+	if len(value) > cap(b.data)-len(b.data) && len(b.data)+len(value) <= cap(t.spareData) {
+		b.data, b.isShared, t.spareData = append(t.spareData, b.data...), false, nil
+	} else if len(value) > cap(b.data)-len(b.data) {
 		// Leave room for the value that crosses the limit.
 		b.data = slices.Grow(b.data, 2*len(value)+min(max(3*len(b.data), 128), max(0, maxCachedBlockBytes-len(b.data))))
 	}
@@ -38,7 +40,9 @@ func (t *Table) Put(k Key, value []byte) {
 	}
 	b.searchHint, b.dirty = at+1, true
 	if t.recordChangeCount++; len(b.data) >= maxCachedBlockBytes {
-		t.evictBlock(b)
+		if t.evictBlock(b); !b.isShared {
+			t.spareData = b.data[:0]
+		}
 	}
 }
 

@@ -96,6 +96,14 @@ func (w *Writer) Put(table string, key, payload []byte) {
 	w.PutSealed(table, key, AppendChecksum(table, key, payload))
 }
 
+// Insert is a faster Put for a key that the table does not have. It copies the payload.
+func (w *Writer) Insert(table string, key, payload []byte) {
+	if t := w.Table(table); w.Err == nil {
+		value := w.slab.commit(AppendChecksum(table, key, append(w.slab.reserve(len(payload)+checksumSize), payload...)))
+		w.setFirstError(table, replaceValue(t, key, nil, value))
+	}
+}
+
 // PutSealed stores a value that already has its checksum. bbolt references the value until the
 // transaction ends. It must not be modified, and must not point into the file's own mapping, which
 // may move when the file grows.
