@@ -106,6 +106,11 @@ func (s *recentSeries) isCountedInCensus() bool { return s.hasValues && s.hasNot
 // findGroup returns the position at which a group of nodes is or belongs, and the group or nil.
 func (a *metricRecentSeries) findGroup(number uint32) (int, *nodeGroupRecentSeries) {
 	groups := a.seriesByNodeGroup
+	if len(groups) > 0 { // a metric of all nodes has consecutive groups
+		if i := number - groups[0].number; i < uint32(len(groups)) && groups[i].number == number {
+			return int(i), &groups[i]
+		}
+	}
 	i := sort.Search(len(groups), func(i int) bool { return groups[i].number >= number })
 	if i == len(groups) || groups[i].number != number {
 		return i, nil
@@ -330,18 +335,29 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 
 // openSeriesCounts counts the recently written series that have not ended, with or without values.
 type openSeriesCounts struct {
-	seriesCount, metricCount int
-	seriesCountByNode        map[uint32]int32 // zero counts are removed
+	seriesCount, metricCount, nodeCount int
+	// byNodeGroup counts the series of 64 consecutive nodes, which usually send together. Empty groups are removed.
+	byNodeGroup map[uint32]*[rows.GroupSize]int32
 }
 
-func (t *openSeriesCounts) hasNode(node uint32) bool { return t.seriesCountByNode[node] > 0 }
+func (t *openSeriesCounts) hasNode(node uint32) bool {
+	g := t.byNodeGroup[node/rows.GroupSize]
+	return g != nil && g[node%rows.GroupSize] > 0
+}
 
 func (t *openSeriesCounts) add(m *metric, node uint32) {
-	if t.seriesCountByNode == nil {
-		t.seriesCountByNode = make(map[uint32]int32)
+	if t.byNodeGroup == nil {
+		t.byNodeGroup = make(map[uint32]*[rows.GroupSize]int32)
+	}
+	g := t.byNodeGroup[node/rows.GroupSize]
+	if g == nil {
+		g = new([rows.GroupSize]int32)
+		t.byNodeGroup[node/rows.GroupSize] = g
 	}
 	t.seriesCount++
-	t.seriesCountByNode[node]++
+	if g[node%rows.GroupSize]++; g[node%rows.GroupSize] == 1 {
+		t.nodeCount++
+	}
 	if m.recentSeries.openSeriesCount++; m.recentSeries.openSeriesCount == 1 {
 		t.metricCount++
 		m.family.activeMetricCount++
@@ -350,8 +366,11 @@ func (t *openSeriesCounts) add(m *metric, node uint32) {
 
 func (t *openSeriesCounts) remove(m *metric, node uint32) {
 	t.seriesCount--
-	if t.seriesCountByNode[node]--; t.seriesCountByNode[node] == 0 {
-		delete(t.seriesCountByNode, node)
+	g := t.byNodeGroup[node/rows.GroupSize]
+	if g[node%rows.GroupSize]--; g[node%rows.GroupSize] == 0 {
+		if t.nodeCount--; *g == [rows.GroupSize]int32{} {
+			delete(t.byNodeGroup, node/rows.GroupSize)
+		}
 	}
 	if m.recentSeries.openSeriesCount--; m.recentSeries.openSeriesCount == 0 {
 		t.metricCount--

@@ -195,7 +195,7 @@ func (db *DB) Tracked() Tracked {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	t := &db.catalogue.recentSeries.openSeriesCounts
-	return Tracked{Metrics: t.metricCount, Nodes: len(t.seriesCountByNode), Series: t.seriesCount}
+	return Tracked{Metrics: t.metricCount, Nodes: t.nodeCount, Series: t.seriesCount}
 }
 
 // TrackedLabelled returns the number of active label sets of the metric's name. A label set is
