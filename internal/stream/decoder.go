@@ -34,13 +34,18 @@ func newDecoder(b []byte) decoder { return decoder{Reader: binread.Reader{Rest: 
 type binBuffer struct {
 	bins        []sketch.ExponentialBin
 	numUsedBins int
+
+	// These fields serve the first histogram with a layout.
+	layout       []float64
+	buckets      explicitBuckets
+	isLayoutUsed bool
 }
 
 // newDecoder returns a decoder of b that stores bins in the buffer. The bins are valid until the
 // next call.
 func (buf *binBuffer) newDecoder(b []byte) decoder {
 	if buf != nil {
-		buf.numUsedBins = 0
+		buf.numUsedBins, buf.isLayoutUsed = 0, false
 	}
 	return decoder{binread.Reader{Rest: b}, buf}
 }
@@ -54,6 +59,18 @@ func (buf *binBuffer) allocBins(n int) []sketch.ExponentialBin {
 		buf.bins = make([]sketch.ExponentialBin, 2*buf.numUsedBins)
 	}
 	return buf.bins[buf.numUsedBins-n : buf.numUsedBins : buf.numUsedBins]
+}
+
+// allocLayout returns n uninitialised edges, and a single empty bucket with capacity for as many.
+func (buf *binBuffer) allocLayout(n int) ([]float64, explicitBuckets) {
+	if buf == nil || buf.isLayoutUsed {
+		return make([]float64, n), newEmptyBuckets(n)
+	}
+	if n >= len(buf.layout) {
+		buf.layout, buf.buckets = make([]float64, 2*n+1), newEmptyBuckets(2*n)
+	}
+	buf.isLayoutUsed, buf.buckets.counts[0] = true, 0
+	return buf.layout[:n], buf.buckets
 }
 
 func (r *decoder) failUnless(ok bool) {

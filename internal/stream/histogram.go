@@ -244,6 +244,8 @@ func (h histogram) countMissing(earlier histogram) (missing uint64) {
 // clone returns a copy that stays valid when the binBuffer of h is reused.
 func (h histogram) clone() histogram {
 	h.negativeBins, h.positiveBins = slices.Clone(h.negativeBins), slices.Clone(h.positiveBins)
+	h.explicitBuckets = explicitBuckets{slices.Clone(h.explicitBuckets.edges), slices.Clone(h.explicitBuckets.counts)}
+	h.layout = slices.Clone(h.layout)
 	return h
 }
 

@@ -57,7 +57,7 @@ func (r *decoder) readHistogramWithLayout() histogram {
 	h, _ := r.readSummary()
 	edges := r.readLayout()
 	n := len(edges) / 8
-	h.layout, h.explicitBuckets = make([]float64, n), newEmptyBuckets(n)
+	h.layout, h.explicitBuckets = r.binBuffer.allocLayout(n)
 	low, left := math.Inf(-1), uint64(maxTotalCount)
 	for i := range n + 1 {
 		high := math.Inf(1)

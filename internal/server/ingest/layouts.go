@@ -5,6 +5,8 @@ import (
 	"context"
 	"hash/maphash"
 	"maps"
+	"math"
+	"math/bits"
 	"slices"
 	"sync"
 	"time"
@@ -30,7 +32,7 @@ type layoutCache struct {
 func hashLayout(p *intake.Point) uint64 {
 	h := maphash.Comparable(layoutSeed, [2]string{string(p.Metric), p.Node}) + uint64(layout.Period.Floor(p.At/int64(time.Second)))
 	for _, e := range p.Explicit.Edges {
-		h = 31*h + maphash.Comparable(layoutSeed, e)
+		h = bits.RotateLeft64((h^math.Float64bits(e))*0x9e3779b97f4a7c15, 29) // multiplicative hashing
 	}
 	return h
 }
