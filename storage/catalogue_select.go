@@ -233,9 +233,13 @@ func (c *catalogue) findCandidates(s *metricSelection) {
 // belong to one totalSet.
 type totalsPlan struct {
 	totalSet *totalSet
-	totals   []*total
-	// for each total, one of the metrics that it includes; the result takes that metric's labels
-	metricsForResultLabels []*metric
+	totals   []plannedTotal
+}
+
+// plannedTotal is a total with the first metric that it includes, whose labels the result takes.
+type plannedTotal struct {
+	metric, firstMetric *metric
+	labels              []window.Label
 }
 
 func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
@@ -311,7 +315,7 @@ totals:
 		if slices.ContainsFunc(mayVary, t.varies) {
 			return totalsPlan{}, false
 		}
-		p.totals, p.metricsForResultLabels = append(p.totals, t), append(p.metricsForResultLabels, s.candidates[at])
+		p.totals = append(p.totals, plannedTotal{&t.metric, s.candidates[at], t.labels})
 	}
 	return p, true
 }

@@ -357,7 +357,7 @@ func (p *planner) groupByLabels(targets []*metricSnapshot) ([]metricGroup, error
 		keyOf = p.groupKey
 	}
 	for _, t := range targets {
-		labels := t.metricForResultLabels.nameWithLabels().Group(p.query.GroupBy)
+		labels := t.resultLabels(p.query.GroupBy)
 		key := keyOf(labels)
 		at, ok := byValues[key]
 		if !ok {

@@ -249,6 +249,7 @@ type metricSnapshot struct {
 	// metricForResultLabels supplies the labels and unit of the result. A total has no labels of
 	// its own, so it uses any metric that it includes.
 	metricForResultLabels *metric
+	parsedLabels          []window.Label // selectable labels of that metric; only a total has them at hand
 	row                   rows.MetricRow // stored catalogue record
 	headBuckets           []bucketView   // sorted by start
 }
@@ -256,7 +257,17 @@ type metricSnapshot struct {
 // newMetricSnapshot returns a metric's stored record and head buckets as of the snapshot.
 func (v *view) newMetricSnapshot(m *metric) (*metricSnapshot, error) {
 	row, err := v.storedMetricRow(m)
-	return &metricSnapshot{m, m, row, v.headBuckets(m.number)}, err
+	return &metricSnapshot{m, m, nil, row, v.headBuckets(m.number)}, err
+}
+
+// resultLabels returns the named labels, like window.Metric.Group.
+func (t *metricSnapshot) resultLabels(names []string) []window.Label {
+	if t.parsedLabels == nil {
+		return t.metricForResultLabels.nameWithLabels().Group(names)
+	}
+	return lists.Map(names, func(name string) window.Label {
+		return window.Label{Name: name, Value: valueOrEmpty(t.parsedLabels, name)}
+	})
 }
 
 // hasValues reports whether the metric has a value that was not deleted, at any time.
@@ -377,10 +388,10 @@ func (v *view) totalsForSpan(span window.Span, groupBy []string, kind rowKind) (
 		}
 		targets := make([]*metricSnapshot, len(p.totals))
 		for i, t := range p.totals {
-			if targets[i], err = v.newMetricSnapshot(&t.metric); err != nil {
+			if targets[i], err = v.newMetricSnapshot(t.metric); err != nil {
 				return nil, false, err
 			}
-			targets[i].metricForResultLabels = p.metricsForResultLabels[i]
+			targets[i].metricForResultLabels, targets[i].parsedLabels = t.firstMetric, t.labels
 		}
 		return targets, true, nil
 	}
