@@ -94,7 +94,9 @@ type totalSetRecords struct {
 // edit returns the record that this transaction will store for the set of totals g.
 func (r *totalSetRecords) edit(g *totalSet) *storedTotalSet {
 	if r.changed[g.number] == nil {
-		record := storedTotalSet{TotalSet: rows.TotalSet{Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows, AcrossTargets: g.acrossTargets}}
+		record := storedTotalSet{TotalSet: rows.TotalSet{
+			Name: g.family.name, Label: g.label, ByNode: g.hasNodeRows, AcrossTargets: g.acrossTargets,
+		}}
 		if int(g.number) < len(r.stored) {
 			record = r.stored[g.number]
 		}

@@ -495,11 +495,12 @@ func (p *totalsPlanner) planLabelTotals() {
 			rowsWithout[label] = count
 		}
 	}
-	threshold := p.byLabel
-	if 2*p.family.seriesCount < 3*p.labelSetsEver && p.family.nodeCount > 1 {
-		threshold.minSaved = p.minSavedPerTarget
-	}
+	nodesPerLabelSet := float64(p.family.seriesCount) / float64(p.labelSetsEver)
 	savesEnough := func(label string, exists bool) bool {
+		threshold := p.byLabel
+		if p.family.nodeCount > 1 && (nodesPerLabelSet < 1.25 || nodesPerLabelSet < 1.5 && !exists) {
+			threshold.minSaved = p.minSavedPerTarget
+		}
 		return threshold.isMet(cmp.Or(rowsWithout[label], len(p.sample.Classes)), p.countValues(label), exists)
 	}
 	room := p.maxLabelsPerName

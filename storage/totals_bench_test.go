@@ -38,7 +38,8 @@ func BenchmarkTotals_Plan(b *testing.B) {
 		b.StopTimer()
 		db := newFleetDB(b, manualFlush(b), ClusterFormat7, 0)
 		for i := range 100_000 {
-			m, _ := db.catalogue.ensureMetric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
+			m, _ := db.catalogue.ensureMetric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",`+
+				`__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
 				i%3, i%101, i%101%10, i%7, i%5, i%499, i%11))
 			m.extendValueSpan(spanOf(0, 10))
 			db.catalogue.addSeries(m, uint32(i%(3*101*7)))

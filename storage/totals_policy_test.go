@@ -32,7 +32,8 @@ func (f podFleet) deltas(generation int, starts ...int64) (deltas []Delta) {
 				labels = f.labels(service, pod, generation)
 			}
 			for i := range 12 {
-				m, err := window.ParseMetric(fmt.Sprintf(`lat{%s__res_job="s%d",code="%d",pod=%q,route="/%d"}`, labels, service, i%3, name, i/3))
+				text := fmt.Sprintf(`lat{%s__res_job="s%d",code="%d",pod=%q,route="/%d"}`, labels, service, i%3, name, i/3)
+				m, err := window.ParseMetric(text)
 				if err != nil {
 					panic(err)
 				}

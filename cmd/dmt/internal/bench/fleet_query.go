@@ -64,7 +64,8 @@ func (r *fleetRun) runQueries(ctx context.Context) (failed []string, err error) 
 		}
 	}
 	for i := 1; i < len(r.servers); i++ {
-		r.reportResult("answers_differing"+r.comparisonSuffix(i), float64(len(differing[i])), "answers", "%s", strings.Join(differing[i], ", "))
+		r.reportResult("answers_differing"+r.comparisonSuffix(i), float64(len(differing[i])), "answers",
+			"%s", strings.Join(differing[i], ", "))
 	}
 	if r.opts.cpuProfileDir != "" {
 		err = r.profileQueries(ctx, slices.DeleteFunc(queries, func(q fleet.Query) bool { return slices.Contains(failed, q.Name) }))
