@@ -68,6 +68,9 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 	}
 	defer v.close()
 	return v.guard(func() error {
+		if req.blocks != nil {
+			req.blocks.shared.PassTo(v.rowReader)
+		}
 		return fn(&planner{
 			queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits),
 			nodeFilter: newNodeFilter(v, matcher, req.nodeConditions),

@@ -37,7 +37,13 @@ type WindowsQuery struct {
 	// the gap. The results of the windows have these values in the gap's last base bucket. GroupKey
 	// does not apply. OnGap must not block.
 	OnGap func(*window.Result) error
+	// Blocks, if not nil, saves decoding the rows that an earlier query with the same cache has read.
+	Blocks *BlockCache
 }
+
+// BlockCache keeps decoded blocks of rows between the consecutive queries of one request. The zero value
+// is empty. It is not safe for concurrent use.
+type BlockCache struct{ shared rows.SharedBlocks }
 
 // StoredWindow describes how a requested window maps to the retained buckets.
 type StoredWindow struct {
@@ -258,7 +264,7 @@ func (q WindowsQuery) request(db *DB) (req queryRequest, err error) {
 		return req, unknownMetricError(q.Name, false)
 	}
 	req = queryRequest{query: q.Query, windows: q.Windows, countsOnly: q.Query.Estimates() == 0, onlyNamesMissingNodes: true}
-	req.inParts = true
+	req.inParts, req.blocks = true, q.Blocks
 	req.labelConditions, req.nodeConditions = splitConditions(q.Labels, q.Node)
 	if q.GroupKey != nil {
 		req.groupKey = func(labels []window.Label) string { return callUnguarded(q.GroupKey, labels) }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -28,6 +29,8 @@ func queryWindows(t fataler, db *DB, q WindowsQuery) (all WindowsPart) {
 	return all
 }
 
+var usedBlockCaches = sync.Pool{New: func() any { return new(BlockCache) }}
+
 // sameNumbers compares QueryNumbers with the results of QueryWindows for the outer and inner windows.
 func sameNumbers(t fataler, db *DB, q WindowsQuery) {
 	q.Query.Bins, q.Query.BinScale = 0, 0
@@ -40,7 +43,11 @@ func sameNumbers(t fataler, db *DB, q WindowsQuery) {
 		}
 		return nil
 	}
-	a, err := db.QueryNumbers(context.Background(), q, n)
+	// The cache comes from an earlier state of this DB or another.
+	cached := q
+	cached.Blocks = usedBlockCaches.Get().(*BlockCache)
+	defer usedBlockCaches.Put(cached.Blocks)
+	a, err := db.QueryNumbers(context.Background(), cached, n)
 	if outer := queryWindows(t, db, q); err != nil || !reflect.DeepEqual(a.Completeness, outer.Completeness) {
 		t.Fatalf("QueryNumbers(%+v) has the completeness %+v, want %+v: %v", q, a.Completeness, outer.Completeness, err)
 	}

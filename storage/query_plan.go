@@ -28,6 +28,7 @@ type queryRequest struct {
 	groupKey              func([]window.Label) string // as in WindowsQuery; it selects nothing
 	countsOnly            bool                        // see evaluate.Options
 	numbers               *evaluate.Numbers           // set by QueryNumbers, which plans its own passes
+	blocks                *BlockCache                 // may be nil
 	onlyNamesMissingNodes bool                        // missing nodes are counted and named, but not examined further
 }
 

@@ -135,10 +135,12 @@ func (s *Sweep) AddCount(start int64, count uint64) {
 }
 
 func (s *Sweep) slotOf(start int64) int {
-	if !s.Spans[s.latest].Contains(start) {
-		if s.latest++; s.latest == len(s.Spans) || !s.Spans[s.latest].Contains(start) {
-			s.latest = findSpan(s.Spans, start)
-		}
+	// Rows mostly ascend, so try the next few spans first.
+	for n := 0; n < 4 && s.Spans[s.latest].To <= start; n++ {
+		s.latest++
+	}
+	if span := &s.Spans[s.latest]; start < span.From || start >= span.To {
+		s.latest = findSpan(s.Spans, start)
 	}
 	return s.slots[s.latest]
 }

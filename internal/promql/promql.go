@@ -185,6 +185,7 @@ type evaluation struct {
 	Notes
 	ctx    context.Context
 	memory *querymem.Account
+	blocks storage.BlockCache
 
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr

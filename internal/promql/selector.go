@@ -39,6 +39,7 @@ type resolvedSelector struct {
 	estimateOrBound     evaluate.Bound
 	matchesNothing      bool // a matcher excludes every series
 
+	blocks *storage.BlockCache // of the whole expression
 	upstreamRelation
 }
 
@@ -54,7 +55,7 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	if s := v.resolvedBySelector[selector]; s != nil {
 		return s, nil
 	}
-	s := &resolvedSelector{selector: selector, storedByAlias: make(map[string]string)}
+	s := &resolvedSelector{selector: selector, blocks: &v.blocks, storedByAlias: make(map[string]string)}
 	v.resolvedBySelector[selector] = s
 	span := window.Span{From: s.applyTimeModifiers(at.From) - ceilSeconds(length), To: s.applyTimeModifiers(at.To)}
 	spellings := &spelling.Resolver{Source: v.Source, Span: span}
@@ -197,7 +198,7 @@ func (s *resolvedSelector) storageQuery(q window.Query) storage.WindowsQuery {
 			q.Nodes, q.NodeSyntax = ids, window.LiteralNodes
 		}
 	}
-	return storage.WindowsQuery{Name: s.name, Labels: s.storageFilter(window.Span{}).Labels, Query: q}
+	return storage.WindowsQuery{Name: s.name, Labels: s.storageFilter(window.Span{}).Labels, Query: q, Blocks: s.blocks}
 }
 
 func isInvalidNodeID(id string) bool { return window.CheckNode(id) != nil }

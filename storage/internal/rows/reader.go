@@ -80,3 +80,30 @@ func (r *Reader) CachedBlocks() (n int) {
 	}
 	return n
 }
+
+// SharedBlocks passes decoded blocks from one read transaction to the next. The zero value is empty.
+type SharedBlocks struct {
+	previous *Reader
+	pages    mappedPages
+}
+
+// mappedPages identifies the memory that blocks alias. Transactions that agree in it see the same bytes
+// at the same addresses.
+type mappedPages struct {
+	db      *bbolt.DB
+	txID    int
+	address uintptr
+}
+
+// PassTo gives a new reader the blocks of the previous one, which must have finished. It drops them if the
+// file has changed.
+func (s *SharedBlocks) PassTo(r *Reader) {
+	pages := mappedPages{r.Tx.DB(), r.Tx.ID(), r.Tx.DB().Info().Data}
+	if pages == s.pages {
+		for name, old := range s.previous.tables {
+			t := r.Blocks(name)
+			t.cachedBlocks, t.retainedBlocks, t.retainedBlockCount = old.cachedBlocks, old.retainedBlocks, old.retainedBlockCount
+		}
+	}
+	s.previous, s.pages = r, pages
+}
