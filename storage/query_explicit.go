@@ -193,13 +193,15 @@ func (r *numbersRun) addUp(g metricGroup) error {
 	}
 	scan, before := r.scanner.newSketchScan(g.metrics, kind, g.nodes), *r.scanner
 	err := r.table.Begin(g.labels, r.seriesNodes(g.nodes))
-	needsSketches, notesNodes := !r.plan.countsOnly || kind == nodeRows, !r.plan.previousSpan.Empty()
+	notesNodes := !r.plan.previousSpan.Empty()
 	for i := 0; i < len(covers) && err == nil; i++ {
 		sweep := &r.table.Sweeps[i]
 		add := sweep.Add
-		err = scan.sweep(scan.sources, covers[i], needsSketches, func(b *bucketRows) error {
-			if b.count > 0 {
-				sweep.AddCount(b.Start, b.count)
+		err = scan.sweep(scan.sources, covers[i], kind == fleetRows, func(b *bucketRows) error {
+			if b.split != nil {
+				if err := sweep.AddSplit(b.Start, b.split); err != nil {
+					return err
+				}
 			}
 			return scan.readBucket(b, notesNodes, add)
 		})

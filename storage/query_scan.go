@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
@@ -173,7 +174,7 @@ func (s *scanner) chooseMetrics(span window.Span, groupBy []string, kind rowKind
 // findNodes returns the nodes that have values of the metrics in a cover. It decodes no sketches.
 func (s *scanner) findNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, error) {
 	nodes := new(rows.NodeSet)
-	return nodes, s.sweep(metrics, s.splitByTier(cover), false, func(b *bucketRows) error { return s.addNodesOf(b, nodes) })
+	return nodes, s.sweep(metrics, s.splitByTier(cover), true, func(b *bucketRows) error { return s.addNodesOf(b, nodes) })
 }
 
 // nodeRange describes where the rows of 64 consecutive nodes are. Nodes are numbered as they appear, so
@@ -187,7 +188,7 @@ type nodeRange struct {
 func (s *scanner) locateNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, map[uint32]*nodeRange, error) {
 	all, ranges, rest := new(rows.NodeSet), make(map[uint32]*nodeRange), metrics
 	var ofRow rows.NodeSet
-	return all, ranges, s.sweep(metrics, s.splitByTier(cover), false, func(b *bucketRows) error {
+	return all, ranges, s.sweep(metrics, s.splitByTier(cover), true, func(b *bucketRows) error {
 		for rest[0].metric != b.metric {
 			rest = rest[1:]
 		}
@@ -492,7 +493,7 @@ type bucketRows struct {
 	tier        int
 	fleetRow    rows.FleetRow // empty if the file has no row for the bucket
 	headBuckets []bucketView
-	count       uint64 // the values of a fleet row whose sketch sweep has left out
+	split       *sketch.Split // if not nil, it replaces fleetRow.Sketch; see sweep
 }
 
 func (b *bucketRows) storedFleetRow() evaluate.Row {
@@ -545,14 +546,14 @@ func (c tieredCover) within(span window.Span, tiers window.Tiers) tieredCover {
 }
 
 // sweep is a faster eachBucket for readers that need no order of time and keep no row. It visits each
-// tier of a metric, and then its head. Unless needsSketches is set, a fleet row may have only a count.
-func (s *scanner) sweep(metrics []*metricSnapshot, cover tieredCover, needsSketches bool, visit func(*bucketRows) error) error {
+// tier of a metric, and then its head. With maySplit, a fleet row may have its sketch in bucketRows.split.
+func (s *scanner) sweep(metrics []*metricSnapshot, cover tieredCover, maySplit bool, visit func(*bucketRows) error) error {
 	var b bucketRows
 	for _, t := range metrics {
 		for tier, spans := range cover.spans {
 			if ends := t.row.EndsOf(tier); ends.Exists && len(spans) > 0 {
 				b = bucketRows{Bucket: window.Bucket{Width: s.cluster.Tiers[tier].Width}, metric: t.metric, tier: tier}
-				if err := s.sweepTier(&b, ends, spans, needsSketches, visit); err != nil {
+				if err := s.sweepTier(&b, ends, spans, maySplit, visit); err != nil {
 					return err
 				}
 			}
@@ -574,14 +575,14 @@ func (s *scanner) sweep(metrics []*metricSnapshot, cover tieredCover, needsSketc
 }
 
 // sweepTier visits the stored rows of the metric and width of b.
-func (s *scanner) sweepTier(b *bucketRows, ends rows.Ends, spans []window.Span, needsSketches bool, visit func(*bucketRows) error) error {
+func (s *scanner) sweepTier(b *bucketRows, ends rows.Ends, spans []window.Span, maySplit bool, visit func(*bucketRows) error) error {
 	cursor := s.rowReader.Fleet(b.Width).Cursor(b.metric.number)
 	spans = spans[sort.Search(len(spans), func(i int) bool { return spans[i].To > ends.First }):]
 	for ; len(spans) > 0 && spans[0].From <= ends.Last; spans = spans[1:] {
 		for unread := ends.Clip(spans[0]); unread.From < unread.To; unread.From = b.Start + int64(b.Width) {
 			start, found, err := cursor.Advance(unread)
 			if found {
-				b.fleetRow, b.count, err = cursor.Peek(needsSketches)
+				b.fleetRow, b.split, err = cursor.Peek(maySplit)
 			}
 			if skipped, ok := ends.CheckNoneSkipped(unread, start, found); ok && err == nil {
 				start, err = skipped, rows.ErrMissing

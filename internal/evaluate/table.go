@@ -113,25 +113,28 @@ func (t *Table) Begin(labels []window.Label, nodes []string) error {
 // Add receives a row, as Sink.Add does. After ErrNeedsSketches, the caller must begin the group again,
 // and use TakeResults.
 func (s *Sweep) Add(node int, r Row) error {
-	t := s.table
-	if !t.query.ByNode {
+	if !s.table.query.ByNode {
 		node = 0
 	}
-	v := &t.vectors[node]
-	before := v.SizeBytes()
-	if !v.Add(s.slotOf(r.Bucket.Start), r.Sketch) {
+	v := &s.table.vectors[node]
+	return s.table.checkAdded(v, v.SizeBytes(), v.Add(s.slotOf(r.Bucket.Start), r.Sketch))
+}
+
+// AddSplit is Add for a row of the only series.
+func (s *Sweep) AddSplit(start int64, split *sketch.Split) error {
+	v := &s.table.vectors[0]
+	return s.table.checkAdded(v, v.SizeBytes(), v.AddSplit(s.slotOf(start), split))
+}
+
+func (t *Table) checkAdded(v *sketch.Vectors, bytesBefore int, ok bool) error {
+	if !ok {
 		return ErrNeedsSketches
 	}
-	if growth := v.SizeBytes() - before; growth > 0 {
+	if growth := v.SizeBytes() - bytesBefore; growth > 0 {
 		t.sizeBytes += growth
 		return t.merger.memory.Need(querymem.Sketches, 1, t.sizeBytes)
 	}
 	return nil
-}
-
-// AddCount receives a row of all nodes without its sketch, if only counts are asked for.
-func (s *Sweep) AddCount(start int64, count uint64) {
-	s.table.vectors[0].AddCount(s.slotOf(start), count)
 }
 
 func (s *Sweep) slotOf(start int64) int {

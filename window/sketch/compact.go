@@ -1,10 +1,6 @@
 package sketch
 
-import (
-	"encoding/binary"
-	"fmt"
-	"math/bits"
-)
+import "fmt"
 
 // The compact form of a sketch omits the checksum and the length. It is for containers that store
 // both themselves. The first byte identifies the encoding:
@@ -141,9 +137,6 @@ func CompactCount(b []byte) (uint64, error) {
 		return 0, err
 	}
 	if v == layeredVersion {
-		if count, ok := countRangesOnly(body); ok {
-			return count, nil
-		}
 		h, err := readLayeredHeader(body)
 		return h.Count, err
 	}
@@ -155,38 +148,6 @@ func CompactCount(b []byte) (uint64, error) {
 		return 0, corruptError("count too large")
 	}
 	return count, r.err()
-}
-
-// countRangesOnly counts the values of a layered body without decoding its edges. It returns false
-// unless the body has only explicit buckets.
-func countRangesOnly(body []byte) (count uint64, ok bool) {
-	in := byteReader{unread: body[1:]}
-	if n := in.readUvarint(); n > 0 { // the sum
-		in.readUvarint()
-		in.readBytes(n)
-	}
-	baseSize, flags := in.readByte(), in.readByte()
-	if body[0]&^flagPrecisionShift != flagRanges || baseSize != 0 || flags >= rangesRounded {
-		return 0, false
-	}
-	b, at := in.unread, 0
-	for edges := bits.OnesCount8(flags & (rangesMinWritten | rangesMaxWritten)); count <= maxTotalCount; {
-		for ; edges > 0; edges, at = edges-1, at+1 {
-			if at < len(b) && b[at] == edgeFloat {
-				at += 8
-				continue
-			}
-			for at < len(b) && b[at] >= 0x80 {
-				at++
-			}
-		}
-		head, size := binary.Uvarint(b[min(at, len(b)):])
-		if size <= 0 {
-			return count, at == len(b) && count > 0
-		}
-		count, edges, at = count+head>>1, 2-int(head&1), at+size
-	}
-	return 0, false
 }
 
 // MergeCompact merges a compact sketch or a standard encoding, and returns the same errors as

@@ -34,6 +34,7 @@ type Vectors struct {
 	extremes    []slotExtremes
 	hasExtremes bool // a sender has reported an extreme
 
+	split    Split // buffer of Add
 	selected rangeSet
 	model    distributionModel // buffer of Quantile
 	sum      shortSum          // of the selected slots
@@ -42,8 +43,8 @@ type Vectors struct {
 // vectorColumn holds the counts of one bucket.
 type vectorColumn struct {
 	valueRange
-	encodedHigh string
-	counts      []uint64
+	lowCode, highCode uint64 // see edgeCode
+	counts            []uint64
 }
 
 type slotExtremes struct {
@@ -51,9 +52,9 @@ type slotExtremes struct {
 	hasValues bool
 }
 
-func (e *slotExtremes) add(o slotExtremes) {
+func (e *slotExtremes) add(o *slotExtremes) {
 	if !e.hasValues {
-		*e = o
+		*e = *o
 	} else if o.hasValues {
 		e.min, e.max = e.min.moreExtreme(o.min, -1), e.max.moreExtreme(o.max, +1)
 	}
@@ -88,100 +89,98 @@ func (v *Vectors) SizeBytes() int {
 // Add merges a compact sketch into a slot. It returns false if v cannot hold or decode the sketch.
 // v must then be reset.
 func (v *Vectors) Add(slot int, compact []byte) bool {
-	if v.countsOnly {
-		count, err := CompactCount(compact)
-		v.AddCount(slot, count)
-		return err == nil
+	if v.split.parse(compact) {
+		return v.AddSplit(slot, &v.split)
 	}
-	if len(compact) < 2 || compact[0] != tagGeneral|layeredVersion || compact[1] != flagRanges|v.precisionShift {
+	if !v.countsOnly {
 		return false
 	}
-	in := byteReader{unread: compact[2:]}
-	sum, ok := readShortSum(&in)
-	baseSize, flags := in.readByte(), in.readByte()
-	if !ok || baseSize != 0 || flags >= rangesRounded {
-		return false
-	}
-	e := slotExtremes{rangeExtreme{isExact: flags&rangesMinExact != 0}, rangeExtreme{isExact: flags&rangesMaxExact != 0}, true}
-	if flags&rangesMinWritten != 0 {
-		e.min.value = in.readEdge()
-	}
-	if flags&rangesMaxWritten != 0 {
-		e.max.value = in.readEdge()
-	}
-	all, ok := v.addBuckets(slot, &in)
-	if flags&rangesMinWritten == 0 {
-		e.min.value = all.low
-	}
-	if flags&rangesMaxWritten == 0 {
-		e.max.value = all.high
-	}
-	v.AddCount(slot, all.count)
-	v.sums[slot+1].add(&sum)
-	v.extremes[len(v.counts)+slot].add(e)
-	v.hasExtremes = v.hasExtremes || flags != 0
-	return ok && all.count > 0 && all.low <= e.min.value && e.min.value <= e.max.value && e.max.value <= all.high
+	count, err := CompactCount(compact)
+	v.addCount(slot, count)
+	return err == nil
 }
 
-// AddCount adds a number of values to a slot. It is for a Vectors that has only counts.
-func (v *Vectors) AddCount(slot int, count uint64) {
+// AddSplit is Add for a sketch that is already split.
+func (v *Vectors) AddSplit(slot int, s *Split) bool {
+	var count, union uint64
+	for _, n := range s.Counts {
+		count += n
+		union |= n | count
+	}
+	isValid := count > 0 && union < maxTotalCount
+	if v.addCount(slot, count); v.countsOnly || !isValid {
+		return isValid
+	}
+	sum, fits := s.shortSum()
+	low, high, ok := v.addBuckets(slot, s)
+	e := slotExtremes{rangeExtreme{low, s.RangeFlags&rangesMinExact != 0}, rangeExtreme{high, s.RangeFlags&rangesMaxExact != 0}, true}
+	if in := (byteReader{unread: s.Extremes}); s.RangeFlags != 0 {
+		if v.hasExtremes = true; s.RangeFlags&rangesMinWritten != 0 {
+			e.min.value = in.readEdge()
+		}
+		if s.RangeFlags&rangesMaxWritten != 0 {
+			e.max.value = in.readEdge()
+		}
+		ok = ok && in.firstError == "" && low <= e.min.value && e.min.value <= e.max.value && e.max.value <= high
+	}
+	v.sums[slot+1].add(&sum)
+	v.extremes[len(v.counts)+slot].add(&e)
+	return ok && fits && s.PrecisionShift == v.precisionShift
+}
+
+func (v *Vectors) addCount(slot int, count uint64) {
 	v.first, v.end = min(v.first, slot), max(v.end, slot+1)
 	v.counts[slot+1] += count
 }
 
-// addBuckets adds encoded explicit buckets to their columns, and returns their outermost edges and count.
-func (v *Vectors) addBuckets(slot int, in *byteReader) (all valueRange, ok bool) {
-	for at, low := 0, 0.0; len(in.unread) > 0; at++ {
-		head := uint64(in.unread[0])
-		if head < 0x80 {
-			in.unread = in.unread[1:]
-		} else {
-			head = in.readUvarint()
+// addBuckets adds the counts of s to their columns, and returns its outermost edges. It decodes only
+// the edges of new columns.
+func (v *Vectors) addBuckets(slot int, s *Split) (low, high float64, ok bool) {
+	edges, at := s.Edges, 0
+	lowCode, lowSize := edgeCode(edges)
+	low, high = math.Inf(1), math.Inf(-1)
+	for _, count := range s.Counts {
+		if lowSize > len(edges) {
+			break
 		}
-		if head&1 == 0 {
-			low = in.readEdge()
+		highCode, highSize := edgeCode(edges[lowSize:])
+		if count > 0 {
+			for at < len(v.columns) && (v.columns[at].highCode != highCode || v.columns[at].lowCode != lowCode) {
+				at++
+			}
+			if at == len(v.columns) {
+				if at, ok = v.insertColumn(edges, lowCode, highCode); !ok {
+					return 0, 0, false
+				}
+			}
+			c := &v.columns[at]
+			c.counts[slot+1] += count
+			if at++; c.low < low {
+				low = c.low
+			}
+			if c.high > high {
+				high = c.high
+			}
 		}
-		for at < len(v.columns) && v.columns[at].low < low {
-			at++
-		}
-		// Within one layout, comparing the bytes of the high edge saves decoding it.
-		if at < len(v.columns) && v.columns[at].matches(low, in.unread) {
-			in.unread = in.unread[len(v.columns[at].encodedHigh):]
-		} else if at, ok = v.findColumn(valueRange{low: low, high: in.readEdge()}); !ok {
-			return all, false
-		}
-		c := &v.columns[at]
-		if all.count == 0 {
-			all.low, all.high = c.low, c.high
-		} else if c.high > all.high {
-			all.high = c.high
-		}
-		c.counts[slot+1] += head >> 1
-		if low, all.count = c.high, all.count+head>>1; all.count > maxTotalCount {
-			return all, false
-		}
+		edges, lowCode, lowSize = edges[lowSize:], highCode, highSize
 	}
-	return all, in.firstError == ""
+	return low, high, lowSize <= len(edges)
 }
 
-func (c *vectorColumn) matches(low float64, encoded []byte) bool {
-	return c.low == low && len(encoded) >= len(c.encodedHigh) && string(encoded[:len(c.encodedHigh)]) == c.encodedHigh
-}
-
-// findColumn returns the column of a bucket, and adds it if necessary.
-func (v *Vectors) findColumn(bucket valueRange) (at int, ok bool) {
+// insertColumn adds the column for the bucket between two encoded edges.
+func (v *Vectors) insertColumn(edges []byte, lowCode, highCode uint64) (at int, ok bool) {
+	in := byteReader{unread: edges}
+	bucket := valueRange{low: in.readEdge(), high: in.readEdge()}
 	at = sort.Search(len(v.columns), func(i int) bool { return !v.columns[i].sortsBefore(bucket) })
-	switch {
-	case at < len(v.columns) && v.columns[at].valueRange == bucket:
-		return at, true
-	case len(v.columns) == maxVectorColumns || bucket.low >= bucket.high:
+	isMalformed := in.firstError != "" || bucket.low >= bucket.high || at < len(v.columns) && v.columns[at].valueRange == bucket
+	if isMalformed || len(v.columns) == maxVectorColumns {
 		return 0, false
-	case len(v.spare) == 0:
+	}
+	if len(v.spare) == 0 {
 		v.spare = append(v.spare, make([]uint64, len(v.counts)))
 	}
 	last := len(v.spare) - 1
-	column := vectorColumn{bucket, string(appendEdge(make([]byte, 0, 16), bucket.high)), v.spare[last]}
-	v.columns, v.spare = slices.Insert(v.columns, at, column), v.spare[:last]
+	v.columns, v.spare = slices.Insert(v.columns, at, vectorColumn{bucket, lowCode, highCode, v.spare[last]}), v.spare[:last]
 	return at, true
 }
 
@@ -191,7 +190,7 @@ func (v *Vectors) Subtract(slot, part int) {
 	if v.counts[part+1] == 0 {
 		return
 	}
-	if v.AddCount(slot, -v.counts[part+1]); !v.countsOnly {
+	if v.addCount(slot, -v.counts[part+1]); !v.countsOnly {
 		v.sums[slot+1] = v.sums[slot+1].minus(&v.sums[part+1])
 	}
 	for i := range v.columns {
@@ -219,7 +218,7 @@ func (v *Vectors) accumulate() {
 		from, to = (from+1)/2, to/2
 		for k := from; k < to; k++ {
 			v.extremes[k] = v.extremes[2*k]
-			v.extremes[k].add(v.extremes[2*k+1])
+			v.extremes[k].add(&v.extremes[2*k+1])
 		}
 	}
 }
@@ -255,10 +254,10 @@ func (v *Vectors) Select(from, to int) uint64 {
 	e.min.value, e.max.value = r.outermostEdges()
 	for from, to = len(v.counts)+from, len(v.counts)+to; v.hasExtremes && from < to; from, to = (from+1)/2, to/2 {
 		if from%2 == 1 {
-			e.add(v.extremes[from])
+			e.add(&v.extremes[from])
 		}
 		if to%2 == 1 {
-			e.add(v.extremes[to-1])
+			e.add(&v.extremes[to-1])
 		}
 	}
 	r.min, r.max = e.min, e.max
@@ -351,24 +350,6 @@ func (v *Vectors) Sum() (sum float64, ok bool) {
 type shortSum [4]uint64
 
 const shortSumFirstLimb = 15
-
-// readShortSum decodes an exactSum. It returns false unless the sum fits the first three limbs. The
-// last one is for carries.
-func readShortSum(r *byteReader) (s shortSum, ok bool) {
-	n := r.readUvarint()
-	if n == 0 {
-		return s, true
-	}
-	first, digits := r.readVarint()+sumUnitsByteIndex-8*shortSumFirstLimb, r.readBytes(n)
-	if len(digits) == 0 || first < 0 || first > int64(8*(len(s)-1)-len(digits)) || digits[n-1] >= 0x80 {
-		return s, false
-	}
-	for i, d := range digits {
-		at := uint(first) + uint(i)
-		s[at/8] |= uint64(d) << (at % 8 * 8)
-	}
-	return s, true
-}
 
 func (s *shortSum) add(o *shortSum) {
 	carry := uint64(0)

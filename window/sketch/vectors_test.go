@@ -130,11 +130,8 @@ func FuzzVectors(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var v Vectors
 		v.Reset(1, DefaultPrecision, false)
-		count, _ := CompactCount(b)
 		if ok := v.Add(0, b); ok && NewAccumulator(DefaultPrecision).MergeCompact(b) == nil {
-			if checkSelection(t, &v, [][][]byte{{b}}, 0, 1); count != v.Select(0, 1) {
-				t.Fatalf("CompactCount = %d, want %d", count, v.Select(0, 1))
-			}
+			checkSelection(t, &v, [][][]byte{{b}}, 0, 1)
 		} else if a := NewAccumulator(DefaultPrecision); ok && v.Select(0, 1) > 0 {
 			v.MergeInto(a)
 			a.Quantile(0.9) // must not panic

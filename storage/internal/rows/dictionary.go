@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // The rows of classic histograms consist mostly of bucket edges and node sets that their neighbours
@@ -96,9 +97,8 @@ func edgeSize(word uint64) int {
 
 // dictionary holds the shared parts of a block's rows. It aliases the block.
 type dictionary struct {
-	fieldBits    [numFields]uint8
-	allFieldBits int // set by fieldsFit
-	sets, edges  []byte
+	fieldBits   [numFields]uint8
+	sets, edges []byte
 }
 
 // parseDictionary parses a body that begins with dictionaryTag. It returns nil if the body is malformed.
@@ -124,13 +124,12 @@ func (d *dictionary) fieldsFit() bool {
 	for _, n := range d.fieldBits {
 		sum += int(n)
 	}
-	d.allFieldBits = sum
 	return sum <= 64 && slices.Max(d.fieldBits[:]) <= 24
 }
 
-// appendRow expands the value in data[:size], and returns nil if it is malformed. Further bytes in data
-// only make loads faster.
-func (d *dictionary) appendRow(b, data []byte, size int) []byte {
+// split divides the value in data[:size] into its node set, including the size, and its sketch. Further
+// bytes in data only make loads faster. For another kind of sketch, s.Counts is empty and s.Sum has the whole sketch.
+func (d *dictionary) split(s *sketch.Split, data []byte, size int) (set []byte, ok bool) {
 	var f [numFields]int
 	word, bit := loadWord(data, 0), 0
 	for i, n := range &d.fieldBits {
@@ -139,34 +138,48 @@ func (d *dictionary) appendRow(b, data []byte, size int) []byte {
 	numCounts, countBits := f[fieldNumCounts], f[fieldCountBits]
 	extremesAt := (bit + numCounts*countBits + 7) >> 3
 	sumAt := extremesAt + f[fieldExtremesBytes]
-	if countBits > maxCountBits || sumAt > size || numCounts > len(d.edges) || f[fieldSetOffset] > len(d.sets) {
-		return nil
+	if countBits > maxCountBits || sumAt > size || f[fieldEdgeOffset]+numCounts > len(d.edges) || f[fieldSetOffset] > len(d.sets) {
+		return nil, false
 	}
 	if len(d.sets) > 0 {
-		set := d.sets[f[fieldSetOffset]:]
+		set = d.sets[f[fieldSetOffset]:]
 		n, rest := decodeUvarint(set)
 		if n > uint64(len(rest)) {
-			return nil
+			return nil, false
 		}
-		b = append(b, set[:len(set)-len(rest)+int(n)]...)
+		set = set[:len(set)-len(rest)+int(n)]
 	}
-	if numCounts == 0 {
-		return append(b, data[sumAt:size]...)
+	s.PrecisionShift, s.RangeFlags, s.SumPosition = uint8(f[fieldPrecision]), uint8(f[fieldRangeFlags]), uint64(f[fieldSumPosition])
+	s.Sum, s.Extremes, s.Edges = data[sumAt:size], data[extremesAt:sumAt], d.edges[f[fieldEdgeOffset]:]
+	s.Counts = slices.Grow(s.Counts[:0], numCounts)[:numCounts]
+	for i := range s.Counts {
+		s.Counts[i], bit = loadWord(data, bit>>3)>>(bit&7)&(1<<(countBits&63)-1), bit+countBits
 	}
-	if b = append(b, explicitTag, explicitFlags|byte(f[fieldPrecision]), byte(size-sumAt)); sumAt < size {
-		b = append(append(b, byte(f[fieldSumPosition])), data[sumAt:size]...)
+	return set, true
+}
+
+// appendRow expands a value, and returns nil if it is malformed. s is scratch space.
+func (d *dictionary) appendRow(b []byte, s *sketch.Split, data []byte, size int) []byte {
+	set, ok := d.split(s, data, size)
+	if !ok {
+		return nil
 	}
-	if b = append(b, 0, byte(f[fieldRangeFlags])); extremesAt < sumAt {
-		b = append(b, data[extremesAt:sumAt]...)
+	if b = append(b, set...); len(s.Counts) == 0 {
+		return append(b, s.Sum...)
+	}
+	if b = append(b, explicitTag, explicitFlags|s.PrecisionShift, byte(len(s.Sum))); len(s.Sum) > 0 {
+		b = append(append(b, byte(s.SumPosition)), s.Sum...)
+	}
+	if b = append(b, 0, s.RangeFlags); len(s.Extremes) > 0 {
+		b = append(b, s.Extremes...)
 	}
 
-	edges, low := d.edges, f[fieldEdgeOffset]
+	edges, low := s.Edges, 0
 	high := low + edgeSize(loadWord(edges, low))
 	lastHigh, lastEnd := 0, 0 // the high edge of the last bucket that had values
-	for range numCounts {
+	for _, count := range s.Counts {
 		word := loadWord(edges, high)
 		end := high + edgeSize(word)
-		count := loadWord(data, bit>>3) >> (bit & 7) & (1<<(countBits&63) - 1)
 		if end > len(edges) {
 			return nil
 		}
@@ -182,29 +195,9 @@ func (d *dictionary) appendRow(b, data []byte, size int) []byte {
 			}
 			lastHigh, lastEnd = high, end
 		}
-		low, high, bit = high, end, bit+countBits
+		low, high = high, end
 	}
 	return b
-}
-
-// setAndCount returns the node set and the number of values of a fleet row, without expanding it. The
-// arguments are those of appendRow. The count is 0 if the row is malformed or has another kind of sketch.
-func (d *dictionary) setAndCount(data []byte, size int) (set []byte, count uint64) {
-	var f [fieldCountBits + 1]int
-	word := loadWord(data, 0)
-	for i := range f {
-		n := d.fieldBits[i] & 63
-		f[i], word = int(word&(1<<n-1)), word>>n
-	}
-	countBits := f[fieldCountBits]
-	n, rest := decodeUvarint(d.sets[min(f[fieldSetOffset], len(d.sets)):])
-	if countBits > maxCountBits || d.allFieldBits+f[fieldNumCounts]*countBits > 8*size || n > uint64(len(rest)) {
-		return nil, 0
-	}
-	for bit, end := d.allFieldBits, d.allFieldBits+f[fieldNumCounts]*countBits; bit < end; bit += countBits {
-		count += loadWord(data, bit>>3) >> (bit & 7) & (1<<(countBits&63) - 1)
-	}
-	return rest[:n], count
 }
 
 // edge is a bucket edge. Two edges are equal exactly if their encodings are.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // FleetRow is the merge of all nodes of a metric in one bucket, with the set of these nodes. A
@@ -235,23 +236,24 @@ func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	return FleetRowAt{start, row}, err
 }
 
-// Peek returns the row that Advance has found. It is valid until the next read of the table. Unless
-// needsSketch is set, the row may have no sketch; the second result is then its number of values.
-func (c *FleetCursor) Peek(needsSketch bool) (row FleetRow, count uint64, err error) {
+// Peek returns the row that Advance has found. It is valid until the next read of the table. With
+// maySplit, a compressed sketch is not expanded, but returned in split form instead of in the row.
+func (c *FleetCursor) Peek(maySplit bool) (row FleetRow, _ *sketch.Split, err error) {
 	b, t := c.block, c.table
 	value := b.storedValue(c.recordIndex - 1)
 	if d := b.dictionary; d != nil {
 		data := b.data[b.records[c.recordIndex-1].offset:]
-		if !needsSketch {
-			if row.Set, count = d.setAndCount(data, len(value)); count > 0 {
-				return row, count, nil
+		if maySplit {
+			if set, _ := d.split(&t.splitBuf, data, len(value)); len(set) > 0 && len(t.splitBuf.Counts) > 0 {
+				_, row.Set = decodeUvarint(set)
+				return row, &t.splitBuf, nil
 			}
 		}
-		t.expandBuf = d.appendRow(t.expandBuf[:0], data, len(value))
+		t.expandBuf = d.appendRow(t.expandBuf[:0], &t.splitBuf, data, len(value))
 		value = t.expandBuf
 	}
 	row, err = ParseFleetRow(value)
-	return row, 0, err
+	return row, nil, err
 }
 
 // Advance is Next, but returns only the start of the row, or false if there is none.

@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Table is a sorted map from Key to bytes within one transaction. Records are small and numerous,
@@ -38,6 +40,7 @@ type Table struct {
 	retainedBlockCount int
 
 	spareData    []byte // memory of the last block that was filled, for the next one
+	splitBuf     sketch.Split
 	expandBuf    []byte
 	expandedRows Slab // small, because each cursor of a query may keep another allocation alive
 
@@ -91,7 +94,7 @@ func (t *Table) value(b *block, at int) ([]byte, error) {
 		return b.storedValue(at), nil
 	}
 	r := b.records[at]
-	if t.expandBuf = b.dictionary.appendRow(t.expandBuf[:0], b.data[r.offset:], int(r.sizeBytes)); len(t.expandBuf) == 0 {
+	if t.expandBuf = b.dictionary.appendRow(t.expandBuf[:0], &t.splitBuf, b.data[r.offset:], int(r.sizeBytes)); len(t.expandBuf) == 0 {
 		return nil, errMalformedBlock
 	}
 	return t.expandedRows.Copy(t.expandBuf), nil
@@ -102,10 +105,11 @@ func (b *block) expand() error {
 	if b.dictionary == nil {
 		return nil
 	}
+	var scratch sketch.Split
 	records, data := make([]recordLocation, len(b.records)), make([]byte, 0, (dictionaryRatio+1)*len(b.data))
 	for i, r := range b.records {
 		at := len(data)
-		if data = b.dictionary.appendRow(data, b.data[r.offset:], int(r.sizeBytes)); len(data) <= at {
+		if data = b.dictionary.appendRow(data, &scratch, b.data[r.offset:], int(r.sizeBytes)); len(data) <= at {
 			return errMalformedBlock
 		}
 		records[i] = recordLocation{r.id, uint32(at), uint32(len(data) - at)}
