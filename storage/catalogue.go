@@ -128,6 +128,14 @@ func (c *catalogue) addMetric(name string) *metric {
 	return m
 }
 
+// dropIndexes frees memory in a catalogue whose metrics will only be looked up by number.
+func (c *catalogue) dropIndexes() {
+	for _, f := range c.familiesByName {
+		*f = metricFamily{name: f.name}
+	}
+	c.metricsByName = nil
+}
+
 // ensureNode returns the number of a node, adding the node if needed. It copies id.
 func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
 	if n, ok := c.nodeNumber(id); ok {

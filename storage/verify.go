@@ -203,6 +203,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + v.state.gapRowCount +
 			uint64(v.state.numTotalSets) + uint64(v.state.numTotals) +
 			uint64(v.storedProducers.RowCount()) + uint64(len(v.cluster.Tiers)) + metaRecordCount
+		v.catalogue.dropIndexes()
 		v.checkTables()
 	} else {
 		v.catalogue = nil
