@@ -7,7 +7,7 @@ import (
 	"math"
 	"unsafe"
 
-	"github.com/klauspost/compress/s2"
+	"github.com/klauspost/compress/snappy"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -95,14 +95,14 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 	return r.Done()
 }
 
-// decompressRest replaces the unread bytes, an S2 block, by their content.
+// decompressRest replaces the unread bytes, a Snappy block, by their content.
 func (r *entryReader) decompressRest() {
-	size, err := s2.DecodedLen(r.Rest)
+	size, err := snappy.DecodedLen(r.Rest)
 	if err == nil && size > MaxEntryBytes {
 		err = ErrTooLarge
 	}
 	if err == nil {
-		r.Rest, err = s2.Decode(nil, r.Rest)
+		r.Rest, err = snappy.Decode(nil, r.Rest)
 	}
 	if err != nil {
 		r.Fail("compressed body: %v", err)

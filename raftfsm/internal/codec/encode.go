@@ -139,7 +139,7 @@ import (
 // Flag 8 sets storage.Marked.Forget for the removed checkpoints. Flag 16 needs cluster
 // format 7. It announces one uvarint per delta, its GapSeconds, before the reports.
 //
-// kind 17, CompressedStreams: the body of kind 16 as one S2 block. Streams repeat their labels and
+// kind 17, CompressedStreams: the body of kind 16 as one Snappy block. Streams repeat their labels and
 // bucket edges. The decompressed body has at most MaxEntryBytes.
 //
 // "As before" refers to the previous delta of the batch; the first start is relative

@@ -137,7 +137,7 @@ func encodeCompressedStreams(clockMs int64, count int, payloads []*Payload) []by
 	for _, p := range payloads {
 		buf.body = append(buf.body, p.body...)
 	}
-	if buf.block = s2.Encode(buf.block[:cap(buf.block)], buf.body); len(buf.block) >= len(buf.body) {
+	if buf.block = s2.EncodeSnappy(buf.block[:cap(buf.block)], buf.body); len(buf.block) >= len(buf.body) {
 		return nil
 	}
 	b := appendHeader(make([]byte, 0, entryOverhead+len(buf.block)), KindCompressedStreams, clockMs)
