@@ -100,7 +100,8 @@ func (h *histogram) queueProvisionalBaseline() {
 // the same target and metric name. Package stream can recognise h as a new label set only after
 // such a histogram has a checkpoint.
 func (h *histogram) mustWaitForOlderHistogram(now instant) bool {
-	return !h.sameNameHistograms.hasCheckpoint && h.firstSampleAt > h.sameNameHistograms.firstSampleAt && now-h.readyScrapes[0].firstArrivalAt < partialScrapeTimeout
+	return !h.sameNameHistograms.hasCheckpoint && h.firstSampleAt > h.sameNameHistograms.firstSampleAt &&
+		now-h.readyScrapes[0].firstArrivalAt < partialScrapeTimeout
 }
 
 // stallTimeByTarget maps each target to the time of its oldest scrape that lacks expected samples.

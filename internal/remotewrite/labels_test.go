@@ -29,7 +29,8 @@ func TestDecode_KnownIdentitiesEqualDerivedOnes(t *testing.T) {
 		in := decodeBoth(t, Options{Assembler: a}, series).Classic
 		got, want := in.Samples[0], decodeV2(t, Options{}, series).Classic.Samples[0]
 		g, w := got.Series, want.Series
-		if got.Edge != want.Edge || g.Metric != w.Metric || g.Node != w.Node || g.Replica != w.Replica || !reflect.DeepEqual(g.Stream, w.Stream) {
+		if got.Edge != want.Edge || g.Metric != w.Metric || g.Node != w.Node || g.Replica != w.Replica ||
+			!reflect.DeepEqual(g.Stream, w.Stream) {
 			t.Fatalf("Decode(%q) = %+v at %v, want %+v at %v", pairs, g, got.Edge, w, want.Edge)
 		}
 		if g == a.Lookup(w.Labels) {
