@@ -46,6 +46,8 @@ func (s *Split) parse(compact []byte) bool {
 			if s.Edges = append(s.Edges, readEdge()...); len(s.Counts) > 0 {
 				s.Counts = append(s.Counts, 0)
 			}
+		} else if len(s.Counts) == 0 {
+			return false
 		}
 		s.Edges, s.Counts = append(s.Edges, readEdge()...), append(s.Counts, head>>1)
 	}
@@ -63,7 +65,7 @@ func edgeCode(b []byte) (code uint64, size int) {
 		}
 	}
 	// A decimal has at most 7 bytes, so its code differs from the bits of all but the tiniest floats.
-	if size = bits.TrailingZeros64(^code&0x8080808080808080)>>3 + 1; byte(code) != edgeFloat && size < 8 {
+	if size = bits.TrailingZeros64(^code&0x8080808080808080)>>3 + 1; code%(1<<edgeKindBits) != edgeFloat && size < 8 {
 		return code & (1<<(8*size&63) - 1), size
 	}
 	if len(b) > 8 && b[0] == edgeFloat && b[8] != 0 {
