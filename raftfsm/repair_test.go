@@ -23,6 +23,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// soleNodeTable holds the rows that a repairTest writes. They have a single node, and so no node rows.
+const soleNodeTable = "fleet/10s/recent"
+
 // flipLastRecord flips a bit in a table of an open state file, behind the back of storage.
 func flipLastRecord(db *storage.DB, table string) error {
 	bolt := (*bbolt.DB)(reflect.ValueOf(db).Elem().FieldByName("file").Elem().FieldByName("DB").UnsafePointer())
@@ -33,7 +36,7 @@ func flipLastRecord(db *storage.DB, table string) error {
 		}
 		cursor := t.Cursor()
 		key, value := cursor.Last()
-		if table == "nodes/10s" { // it ends with an empty block
+		if strings.Contains(table, "/10s") && t.Stats().KeyN > 1 { // it ends with an empty block
 			key, value = cursor.Prev()
 		}
 		if len(value) == 0 {
@@ -116,7 +119,7 @@ func (r *repairTest) flip(m *testMember, table string) {
 // damageRow lets a reader find a corrupt row.
 func (r *repairTest) damageRow(m *testMember) {
 	r.t.Helper()
-	r.flip(m, "nodes/10s")
+	r.flip(m, soleNodeTable)
 	if _, _, err := m.running().db.Hash(r.t.Context()); !errors.As(err, new(*storage.DamagedError)) {
 		r.t.Fatalf("Hash = %v, want a DamagedError", err)
 	}
@@ -166,11 +169,11 @@ func (r *repairTest) wantRepairs(m *testMember, want uint64) {
 var damageKinds = map[string]func(*repairTest, *testMember){
 	"read": (*repairTest).damageRow,
 	"background": func(r *repairTest, m *testMember) {
-		r.flip(m, "nodes/10s")
+		r.flip(m, soleNodeTable)
 		time.Sleep(time.Minute)
 	},
 	"flush": func(r *repairTest, m *testMember) {
-		r.flip(m, "nodes/10s")
+		r.flip(m, soleNodeTable)
 		r.write(1)
 		r.must(m.running().CatchUp(r.t.Context(), window.Linearizable))
 		if err := m.running().db.Flush(r.t.Context()); !errors.As(err, new(*storage.DamagedError)) {
@@ -274,7 +277,7 @@ func TestRepair_TwoUnreadableFilesAndALaggingSource(t *testing.T) {
 func TestRepair_NothingIsReplacedWithoutAHealthySource(t *testing.T) {
 	runRepairTest(t, func(t *testing.T, r *repairTest) {
 		for _, m := range r.members {
-			r.flip(m, "nodes/10s")
+			r.flip(m, "nodes/10s") // a flush reads this table, and a listing does not
 		}
 		time.Sleep(2 * time.Minute)
 		term := r.leader().running().Status().Term
@@ -310,7 +313,7 @@ func TestRepair_RepeatedDamageEndsInAnAlarm(t *testing.T) {
 	runRepairTest(t, func(_ *testing.T, r *repairTest) {
 		bad := r.followers()[0]
 		for range maxRepairs {
-			r.damageAndRestart(bad, "nodes/10s")
+			r.damageAndRestart(bad, soleNodeTable)
 			time.Sleep(time.Second)
 			r.wantHealthy()
 		}
@@ -470,7 +473,7 @@ func TestRepair_BackpressureIgnoresASuspendedStateMachine(t *testing.T) {
 
 func TestRepair_DamagedLeaderDoesNotBlockAJoin(t *testing.T) {
 	runRepairTest(t, func(_ *testing.T, r *repairTest) {
-		r.flip(r.leader(), "nodes/10s")
+		r.flip(r.leader(), soleNodeTable)
 		r.add("d").start(func(o *Options) { o.BootstrapExpect = 0 })
 		r.ready()
 		r.wantHealthy()
