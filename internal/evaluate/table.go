@@ -2,7 +2,6 @@ package evaluate
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -156,12 +155,13 @@ func (t *Table) TakeResults() {
 			t.indexes[w] = int32(i)
 		}
 	}
-	s := &t.series[0]
+	byNode := make(map[string]*Series, len(t.series))
+	for i := range t.series {
+		byNode[t.series[i].Node] = &t.series[i]
+	}
 	for i := range t.Results {
 		r := &t.Results[i]
-		if s.Node != r.Node {
-			s = &t.series[slices.IndexFunc(t.series, func(s Series) bool { return s.Node == r.Node })]
-		}
+		s := byNode[r.Node]
 		s.Windows, s.Values = append(s.Windows, t.indexes[r.Span]), t.numbers.Append(s.Values, r)
 		t.observe(r.Resolutions)
 	}
