@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -10,31 +11,33 @@ import (
 
 const (
 	// garbageBytes is the approximate limit on uncollected garbage. Go's default allows as much
-	// garbage as live heap, which brings a server under full load close to a gigabyte. For smaller
-	// heaps the default applies.
+	// garbage as live heap, which brings a server under full load close to a gigabyte.
 	garbageBytes = 160 << 20
 
-	// minGCPercent is the lowest GOGC value used. It limits the CPU cost of collection.
-	minGCPercent = 25
+	// minGarbageBytes is the garbage that a small heap may have. With less, it is collected many times a
+	// second; with more, an idle member holds more memory.
+	minGarbageBytes = 48 << 20
 
-	heapCheckInterval = time.Second
+	// These are the lowest and highest GOGC values used. The lowest limits the CPU cost of collection.
+	minGCPercent, maxGCPercent = 25, 400
 )
 
-// BoundGarbage lowers GOGC as the live heap grows, until ctx ends. It does nothing if GOGC or
-// GOMEMLIMIT is set.
+// BoundGarbage adapts GOGC to the live heap after each collection, until ctx ends.
+// It does nothing if GOGC or GOMEMLIMIT is set.
 func BoundGarbage(ctx context.Context) {
 	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
 		return
 	}
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	tick := time.NewTicker(heapCheckInterval)
-	defer tick.Stop()
 	current := 100
 	for {
+		collected := make(chan struct{})
+		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-collected:
+		case <-time.After(time.Second): // a cleanup may be late by a whole cycle
 		}
 		metrics.Read(sample)
 		if sample[0].Value.Kind() != metrics.KindUint64 {
@@ -48,10 +51,11 @@ func BoundGarbage(ctx context.Context) {
 }
 
 // gcPercentForHeap returns the GOGC value for a live heap of the given size in bytes. It moves in
-// steps of five, because each change briefly stops the world.
+// steps, because each change briefly stops the world.
 func gcPercentForHeap(live uint64) int {
 	if live <= garbageBytes {
-		return 100
+		percent := int(min(maxGCPercent, minGarbageBytes*100/max(1, live)))
+		return max(100, percent-percent%50)
 	}
 	percent := int(garbageBytes * 100 / live)
 	return max(minGCPercent, percent-percent%5)

@@ -9,7 +9,9 @@ func TestGarbagePercent_ShrinksWithTheHeap(t *testing.T) {
 			t.Errorf("%d MiB in use: GOGC %d, want %d", liveMiB, got, want)
 		}
 	}
-	f(0, 100)
+	f(0, 400)
+	f(20, 200)
+	f(48, 100)
 	f(160, 100)
 	f(200, 80)
 	f(321, 45)
