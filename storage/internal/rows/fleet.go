@@ -1,6 +1,7 @@
 package rows
 
 import (
+	"bytes"
 	"iter"
 	"math"
 
@@ -356,7 +357,8 @@ type MetricFleetRow struct {
 }
 
 // RowsByTime yields the rows of the first numMetrics metrics in a span, by time and then by metric. It
-// holds the blocks of ChunkBuckets buckets in memory, and stops after an error.
+// stops after an error. Only maxCachedBlocks metrics keep their block from one bucket to the next. The
+// others decode it again, because a large fleet's blocks of ChunkBuckets buckets do not fit in memory.
 func (f *Fleet) RowsByTime(span window.Span, numMetrics uint32) iter.Seq2[MetricFleetRow, error] {
 	return func(yield func(MetricFleetRow, error) bool) {
 		for at := window.Width(f.bucketSeconds).Ceil(span.From); at < span.To; {
@@ -368,6 +370,9 @@ func (f *Fleet) RowsByTime(span window.Span, numMetrics uint32) iter.Seq2[Metric
 			for at = chunk.From; at < chunk.To; at += f.bucketSeconds {
 				for i := range cursors {
 					row, err := cursors[i].Next(window.Span{From: at, To: at + 1})
+					if i >= maxCachedBlocks {
+						cursors[i].block, row.Sketch = nil, bytes.Clone(row.Sketch) // the caller may keep the sketch
+					}
 					if (row.Sketch != nil || err != nil) && !yield(MetricFleetRow{cursors[i].metric, row}, err) || err != nil {
 						return
 					}

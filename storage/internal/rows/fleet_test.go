@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"maps"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 
@@ -135,6 +136,40 @@ func TestFleet_DropKeepsPartlyExpiredChunks(t *testing.T) {
 			if row, err := cursor.Next(window.Span{From: 0, To: 1800}); err != nil || row.Start != c.first {
 				t.Errorf("after Drop(%d) the first row is at %d, %v, want %d", c.before, row.Start, err, c.first)
 			}
+		}
+	})
+}
+
+func TestFleet_RowsByTimeBoundsItsMemory(t *testing.T) {
+	const numMetrics, numBuckets = 5 * maxCachedBlocks, 20
+	db, want := newFile(t), FleetRow{Set: []byte{0, 1}, Sketch: make([]byte, targetBlockBytes/numBuckets)}
+	update(t, db, func(w *Writer) {
+		f := w.Fleet(testWidth)
+		f.setPackingProgress(PackingProgress{Start: ChunkBuckets * int64(testWidth)})
+		for i := range numMetrics * numBuckets {
+			f.Put(uint32(i/numBuckets), int64(i%numBuckets)*int64(testWidth), want)
+		}
+	})
+	heapBytes := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // empties the pools
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	view(t, db, func(in *Reader) {
+		sketches := make([][]byte, 0, 2*numMetrics) // callers hold the rows of a bucket
+		before, grown := heapBytes(), int64(0)
+		for row, err := range in.Fleet(testWidth).RowsByTime(window.Span{To: 2 * int64(testWidth)}, numMetrics) {
+			if err != nil || int(row.Metric) != len(sketches)%numMetrics || !bytes.Equal(row.Sketch, want.Sketch) {
+				t.Fatalf("row %d = %v, %v", len(sketches), row, err)
+			}
+			if sketches = append(sketches, row.Sketch); len(sketches) == numMetrics {
+				grown = heapBytes() - before
+			}
+		}
+		if limit := int64(numMetrics * targetBlockBytes); len(sketches) != 2*numMetrics || grown > limit {
+			t.Errorf("RowsByTime yields %d rows and holds %d bytes, want %d and at most %d", len(sketches), grown, 2*numMetrics, limit)
 		}
 	})
 }
