@@ -74,9 +74,6 @@ type total struct {
 	sourceMetrics []*metric
 	labels        []window.Label // labels of the first included metric, as returned by selectableLabels
 	varyingLabels []string       // labels whose value differs among the included metrics
-	// used only within switchOnTotals: the number of included metrics that have the current label
-	// value
-	scratchMetricCount int
 }
 
 func (t *total) varies(label string) bool { return slices.Contains(t.varyingLabels, label) }
@@ -171,32 +168,35 @@ func (c *catalogue) switchOnTotals(g *totalSet) {
 	for _, label := range g.labelNames() {
 		partition = partition.Split(f.labelIndexes[label].Lists())
 	}
+	// The counters are apart from the totals, so that they fit the processor's cache.
+	counters := make([]struct{ metrics, withValue, lastVaryingLabel int32 }, partition.Count)
+	for _, class := range partition.Classes {
+		counters[class].metrics++
+	}
 	totals := make([]*total, partition.Count)
 	for p, class := range partition.Classes {
 		if totals[class] == nil {
 			totals[class] = c.ensureTotal(g, selectableLabels(f.metrics[p].nameWithLabels()))
+			totals[class].sourceMetrics = make([]*metric, 0, counters[class].metrics)
 		}
 		totals[class].addSourceMetric(f.metrics[p])
 	}
-	// Find the labels that vary within each total. A label varies if only some of the total's
-	// metrics have a given value of it.
-	var found []*total
+	// A label varies within a total if only some of the total's metrics have a given value of it.
+	labelNumber := int32(0)
 	for label, postings := range f.labelIndexes {
-		for _, positions := range postings.All {
+		labelNumber++
+		for _, positions := range postings.Lists() {
 			for _, p := range positions {
-				t := totals[partition.Classes[p]]
-				if t.scratchMetricCount == 0 {
-					found = append(found, t)
-				}
-				t.scratchMetricCount++
+				counters[partition.Classes[p]].withValue++
 			}
-			for _, t := range found {
-				if t.scratchMetricCount < len(t.sourceMetrics) && !t.varies(label) {
-					t.varyingLabels, g.varyingLabels[label] = append(t.varyingLabels, label), true
+			for _, p := range positions {
+				n := &counters[partition.Classes[p]]
+				if n.lastVaryingLabel != labelNumber && 0 < n.withValue && n.withValue < n.metrics {
+					t := totals[partition.Classes[p]]
+					t.varyingLabels, g.varyingLabels[label], n.lastVaryingLabel = append(t.varyingLabels, label), true, labelNumber
 				}
-				t.scratchMetricCount = 0
+				n.withValue = 0
 			}
-			found = found[:0]
 		}
 	}
 }
@@ -469,11 +469,15 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 // determines more of the other labels, and its pods have the same label sets.
 func (p *totalsPlanner) rankTargetLabels(labels []string, totals index.Partition) []string {
 	determined, totalsPerValue := make(map[string]int), make(map[string]float64)
-	for _, label := range labels {
-		values := p.split(p.sample, label)
+	// Comparing all pairs of labels is slow, and needs only one label set of each target.
+	firsts := p.split(p.sample, labels...).FirstPositions()
+	targets := index.NewSubset(firsts)
+	targetLists := lists.Map(labels, func(label string) [][]uint32 { return targets.Restrict(p.listsByLabel[label]) })
+	for i, label := range labels {
+		values := index.NewPartition(len(firsts)).Split(targetLists[i])
 		totalsPerValue[label] = float64(p.split(totals, label).Count) / float64(values.Count)
-		for _, other := range labels {
-			if len(p.listsByLabel[other]) <= values.Count && p.split(values, other).Count == values.Count {
+		for _, other := range targetLists {
+			if len(other) <= values.Count && values.Split(other).Count == values.Count {
 				determined[label]++
 			}
 		}

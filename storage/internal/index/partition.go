@@ -38,6 +38,16 @@ func (p Partition) Split(lists [][]uint32) Partition {
 	return Partition{classes, int(count)}
 }
 
+// FirstPositions returns the first position of each class.
+func (p Partition) FirstPositions() (firsts []uint32) {
+	for at, c := range p.Classes {
+		if int(c) == len(firsts) {
+			firsts = append(firsts, uint32(at))
+		}
+	}
+	return firsts
+}
+
 // Subset numbers some positions from 0, so that they can be partitioned without the others.
 type Subset struct {
 	size    int
