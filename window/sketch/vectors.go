@@ -11,6 +11,10 @@ import (
 // and merging sketches is cheaper. It is below MaxRanges, so a merge would not round any edge.
 const maxVectorColumns = 256
 
+// maxVectorBytes limits the columns of a Vectors with very many slots. Merging sketches is slower, but
+// holds only a few windows at a time.
+const maxVectorBytes = 64 << 20
+
 // Vectors merges sketches that have only explicit buckets, by adding their counts. Each sketch goes
 // into a numbered slot, in any order. The slots then become running totals, so the merge of any run
 // of slots takes one subtraction per bucket.
@@ -83,7 +87,8 @@ func (v *Vectors) Reset(slots, precision int, countsOnly bool) {
 
 // SizeBytes returns the memory that v holds.
 func (v *Vectors) SizeBytes() int {
-	return 8*len(v.counts)*(1+len(v.columns)+len(v.spare)) + 32*len(v.sums) + 40*len(v.extremes)
+	const columnBytes = 192 // a vectorColumn, and its share of the buffers
+	return (columnBytes+8*len(v.counts))*(1+len(v.columns)+len(v.spare)) + 32*len(v.sums) + 40*len(v.extremes)
 }
 
 // Add merges a compact sketch into a slot. It returns false if v cannot hold or decode the sketch.
@@ -173,7 +178,7 @@ func (v *Vectors) insertColumn(edges []byte, lowCode, highCode uint64) (at int, 
 	bucket := valueRange{low: in.readEdge(), high: in.readEdge()}
 	at = sort.Search(len(v.columns), func(i int) bool { return !v.columns[i].sortsBefore(bucket) })
 	isMalformed := in.firstError != "" || bucket.low >= bucket.high || at < len(v.columns) && v.columns[at].valueRange == bucket
-	if isMalformed || len(v.columns) == maxVectorColumns {
+	if isMalformed || len(v.columns) == maxVectorColumns || 8*len(v.counts)*len(v.columns) >= maxVectorBytes {
 		return 0, false
 	}
 	if len(v.spare) == 0 {
