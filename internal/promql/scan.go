@@ -43,6 +43,7 @@ type scan struct {
 	spanIndexes  []summaryPair[int32] // of each window, plus 1; 0 stands for an empty window
 	series       []*scannedSeries     // sorted by labels
 	completeness *window.Completeness
+	numValues    int // windows and gaps with values, in all series
 }
 
 // scannedSeries holds the numbers of one label set.
@@ -110,8 +111,11 @@ func (s *scan) fetch() error {
 	if s.windows != nil {
 		return nil
 	}
-	// The readers count the points that they compute. Counting here only stops a large query early.
-	defer func(before int) { s.numPoints = before }(s.numPoints)
+	// Each reader later replaces its share of these points by those that it computes.
+	countValues := func(n int) error {
+		s.numValues += n
+		return s.addToPointCount(n * s.pointsChargedPerValue)
+	}
 	byLabels := make(map[string]*scannedSeries)
 	seriesOf := func(group []window.Label, node string) *scannedSeries {
 		l := s.labelPlan.labelsOf(group, node)
@@ -131,18 +135,19 @@ func (s *scan) fetch() error {
 		}
 		series.numbers, last = numbers, numbers
 		points := len(numbers.Windows) * len(s.requested) / max(len(s.requested), len(numbers.Spans)) // without inner windows
-		return cmp.Or(s.addToPointCount(points*s.pointsChargedPerValue), s.memory.Need(querymem.Points, len(byLabels), seriesBytes))
+		return cmp.Or(countValues(points), s.memory.Need(querymem.Points, len(byLabels), seriesBytes))
 	}
 	q := r.storageQuery(s.query)
 	if q.Windows, q.GroupKey = s.requested, s.labelPlan.groupKeyFunc(); r.resultKind != kindPresence {
 		q.OnGap = func(result *window.Result) error {
 			series := seriesOf(result.Labels, result.Node)
 			series.gaps = append(series.gaps, gapValues{result.Span, n.Append(nil, result)})
-			return s.addToPointCount(s.pointsChargedPerValue)
+			return countValues(1)
 		}
 	}
 	a, err := s.Source.QueryNumbers(s.ctx, q, n)
 	if err := ignoreUnknownMetric(err); err != nil {
+		s.numPoints, s.numValues = s.numPoints-s.numValues*s.pointsChargedPerValue, 0 // the upstream may answer instead
 		return err
 	}
 	if s.completeness = a.Completeness; len(a.Units) > 0 {

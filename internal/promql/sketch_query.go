@@ -1,8 +1,9 @@
 package promql
 
 import (
-	prom "github.com/prometheus/prometheus/promql"
 	"sort"
+
+	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -84,6 +85,7 @@ func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
 	}
 	f.rowEnds, f.samples = make([]int, 2*len(f.windows)+1), make([]stepSample[R], 0, len(f.windows))
 	f.numReaders--
+	f.numPoints -= f.numValues * max(1, f.calculator.pointsChargedPerValue)
 	for i, s := range f.series {
 		n := &s.numbers
 		width := len(n.Values) / max(1, len(n.Windows))
