@@ -140,7 +140,7 @@ const MaxEstimates = 1 << 19
 // checkRoomFor returns an error about a field of the query if n more results exceed MaxEstimates.
 // Otherwise it declares their memory.
 func (e *Evaluator) checkRoomFor(n int, field string) error {
-	if (len(e.Results)+n)*e.query.Estimates() > MaxEstimates {
+	if (len(e.Results)+n)*max(1, e.query.Estimates()) > MaxEstimates {
 		return LimitError(field, MaxEstimates, "estimates")
 	}
 	return e.Expect(len(e.Results)+n, 0)

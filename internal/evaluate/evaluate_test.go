@@ -247,3 +247,11 @@ func TestNodeSketches_AreBounded(t *testing.T) {
 		}
 	}
 }
+
+func TestEvaluator_LimitsResultsWithoutEstimates(t *testing.T) {
+	e := New(nil, Options{Precision: sketch.DefaultPrecision, CountsOnly: true})
+	defer e.Close()
+	if err := e.checkRoomFor(MaxEstimates+1, "step"); err == nil {
+		t.Errorf("checkRoomFor(%d) = nil, want an error", MaxEstimates+1)
+	}
+}
