@@ -118,11 +118,12 @@ func (in *Ingester) commitAssembledHistograms(ctx context.Context, token string,
 	defer func() { in.assembler.Finish(b, retry) }()
 	in.metrics.ObserveAssembly(b.Events, b.SizeBytes)
 	in.recordOutcomes(&b.Outcomes)
-	if len(points) == 0 {
-		points = b.Points
+	isOtherReplica := func(p intake.Point) bool { return p.Replica != b.Points[0].Replica }
+	if len(points) == 0 && !slices.ContainsFunc(b.Points, isOtherReplica) {
+		points = b.Points // the points of each stream are already in time order
 	} else if len(b.Points) > 0 {
-		// A stream may have both native and classic points. The stable sort puts the native point
-		// first if their times are equal.
+		// A stream may have points of several replicas, and both native and classic points. The stable
+		// sort puts the native point first if their times are equal.
 		points = append(points, b.Points...)
 		slices.SortStableFunc(points, func(a, b intake.Point) int { return cmp.Compare(a.At, b.At) })
 	}

@@ -143,3 +143,18 @@ func TestClassic_DrainCommitsAndThenRefuses(t *testing.T) {
 		wantMetrics(t, in, "dmt_ingest_values_total 5")
 	})
 }
+
+// One batch has the scrapes of two replicas, and the older scrape arrived last.
+func TestClassic_CommitsReplicasInTimeOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		h, now := in.RemoteWriteHandler(remotewrite.Options{}), time.Now()
+		scrape := func(replica string, age time.Duration, count float64) []byte {
+			labels := writetest.Labels("__name__", "lat_bucket", "__replica__", replica, "instance", "a", "le", "+Inf")
+			return writetest.Sample(labels, now.Add(-age), count)
+		}
+		postRemoteWrite(t, h, messageTypeV1, scrape("x", 0, 9), scrape("y", 5*time.Minute, 2))
+		time.Sleep(time.Minute)
+		wantMetrics(t, in, "dmt_ingest_values_total 7")
+	})
+}
