@@ -128,7 +128,10 @@ func encodeProcessStates(processes []processState) []byte {
 	}
 	b := append(make([]byte, 0, size), cumulativeVersion)
 	start := int64(0)
-	for _, r := range processes {
+	for i, r := range processes {
+		if i > 0 {
+			r.lastHistogram.layout = nil // the state file shares only the first layout, and others would be large
+		}
 		b = binary.AppendUvarint(b, uint64(r.startedAt-start))
 		b = binary.AppendUvarint(b, uint64(r.lastPointAt-r.startedAt))
 		since := uint64(0)
@@ -164,6 +167,7 @@ func (buf *binBuffer) decodeProcessStates(b []byte) ([]processState, error) {
 			r.failUnless(next.valuesIngestedSince > 0)
 		}
 		next.lastHistogram = r.readHistogramWithLayout()
+		r.failUnless(len(processes) == 0 || len(next.lastHistogram.layout) == 0)
 		r.failUnless((len(processes) == 0 || start < next.startedAt) && len(processes) < maxStartTimes)
 		processes = append(processes, next)
 		start = next.startedAt

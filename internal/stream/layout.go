@@ -119,8 +119,6 @@ func withoutLayout(body []byte) []byte {
 	if len(processes) == 0 {
 		return body
 	}
-	for i := range processes {
-		processes[i].lastHistogram.layout = nil
-	}
+	processes[0].lastHistogram.layout = nil
 	return encodeProcessStates(processes)
 }

@@ -59,6 +59,23 @@ func TestLayout_ChangesNoResult(t *testing.T) {
 	}
 }
 
+// A layout for each process would exceed the size limit of a mark.
+func TestLayout_IsStoredOncePerCheckpoint(t *testing.T) {
+	store, id, numbers := newFakeStore(t), Identity{Sender: &Sender{ID: 1}}, []float64{1}
+	store.storesEvidence = true
+	for i := range maxLayoutEdges {
+		numbers = append(numbers, float64(i), 0)
+	}
+	for i := range maxStartTimes {
+		p := inBuckets(numbers...).cumulativeAt(float64(i))
+		p.Start = at(float64(i - 50))
+		store.apply(id, p)
+	}
+	if size := len(store.values[id.Key]); size > 4<<10 {
+		t.Errorf("the checkpoint of %d processes has %d bytes, want at most 4 KiB", maxStartTimes, size)
+	}
+}
+
 func FuzzLayout(f *testing.F) {
 	seed, err := hex.DecodeString(pinnedLayout)
 	if err != nil {
