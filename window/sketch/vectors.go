@@ -319,7 +319,7 @@ func (d disjointRanges) orderStat(r uint64) orderStat {
 }
 
 // Sum returns the estimate of Profile.Sum for the selected values. It returns false if that needs
-// exact bounds, because the senders' sum lies at the limit of what their buckets allow.
+// exact bounds, because the senders' sum lies at an end of its interval.
 func (v *Vectors) Sum() (sum float64, ok bool) {
 	// An exact minimum replaces the least upper end, and an exact maximum the greatest lower end.
 	var lower, upper, size float64
