@@ -32,6 +32,10 @@ const (
 	// the machine's memory, divided by this number. The garbage collector can double the actual use.
 	assembliesPerLimit = 8
 
+	// fullAssemblyBytes is the least such budget of a member that has three times as much memory. It holds
+	// 120,000 histograms of 17 buckets.
+	fullAssemblyBytes = 256 << 20
+
 	// connectionsPercent is the share of the memory limit, or of the machine's memory, that client
 	// connections may take by default. Clients beyond it reconnect for each request, which costs CPU time.
 	connectionsPercent = 30
@@ -62,6 +66,9 @@ func limitMemory(o *server.Options, cgroupLimit, machineMemory func() (uint64, e
 	}
 	if available < math.MaxInt64 {
 		o.AssemblyBytes = int(min(max(available, minMemoryBytes/2)/assembliesPerLimit, math.MaxInt/4))
+		if available >= 3*fullAssemblyBytes {
+			o.AssemblyBytes = max(o.AssemblyBytes, fullAssemblyBytes)
+		}
 		o.ConnectionBytes = int64(available / 100 * connectionsPercent)
 		o.QueryMemoryBytes = cmp.Or(o.QueryMemoryBytes, int64(available/queryBudgetsPerLimit))
 	}

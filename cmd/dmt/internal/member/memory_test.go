@@ -41,7 +41,8 @@ func TestLimitMemory(t *testing.T) {
 	}
 	f(unset, 0, memlimit.ErrNoLimit, result{softMiB: unset, assemblyMiB: 2000})
 	f(unset, 0, errors.New("unreadable"), result{softMiB: unset, assemblyMiB: 2000, warns: true})
-	f(unset, 2000, nil, result{softMiB: 1600, assemblyMiB: 250})
+	f(unset, 2000, nil, result{softMiB: 1600, assemblyMiB: 256})
+	f(unset, 1024, nil, result{softMiB: 819, assemblyMiB: 256})
 	f(unset, 512, nil, result{softMiB: 409, headMiB: 32, scale: 0.5, assemblyMiB: 64})
 	f(unset, 100, nil, result{softMiB: 80, headMiB: 16, scale: 0.25, assemblyMiB: 32, warns: true})
 	f(512, 2000, nil, result{softMiB: 512, headMiB: 32, scale: 0.5, assemblyMiB: 64})
