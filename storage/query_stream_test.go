@@ -38,14 +38,6 @@ func sameStreamed(t failer, db *DB, q window.Query, want window.Answer) {
 	if err == nil && len(want.Results) == 0 {
 		want.Results = nil
 	}
-	if err == nil && got.BucketsMerged != want.BucketsMerged {
-		// A flush in the background may have rolled up rows since the first query.
-		if again, err := db.Query(ctx, q); err == nil && again.BucketsMerged != want.BucketsMerged {
-			want.BucketsMerged = again.BucketsMerged
-			sameStreamed(t, db, q, want)
-			return
-		}
-	}
 	if err != nil || parts == 0 || !reflect.DeepEqual(got, want) {
 		t.Fatal(fmt.Sprintf("QueryStream(%+v): %v, %d parts\n got %+v\nwant %+v", q, err, parts, got, want))
 	}
