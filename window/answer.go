@@ -53,6 +53,9 @@ type Answer struct {
 	// Warnings describe recent conflicts or losses among the points that were sent for the metric
 	// name, and checks that were too costly to make. They are for people.
 	Warnings []string
+	// MissingClusters names the unavailable clusters that a gateway has left out on request. The
+	// results and their intervals then describe only the others.
+	MissingClusters []string
 }
 
 // Result holds the estimates for one node or all selected nodes, over one step or the whole span.
@@ -71,6 +74,9 @@ type Result struct {
 	Extremes *Extremes
 	// Nodes is the number of nodes that the result covers.
 	Nodes int
+	// NodesUpperBound is true if Nodes is the sum over several clusters, which counts a node once in
+	// each that has it.
+	NodesUpperBound bool
 	// Estimates has one element per requested quantile, in the order of the query.
 	Estimates []QuantileEstimate
 	// Counts and Stats have one element per requested range and statistic, in the order of the

@@ -20,6 +20,8 @@ type Completeness struct {
 	// A node does not count as missing if its selected series have ended. Nor does it count if it
 	// had another live series with the same metric name and service.
 	Reported, Expected, Missing int
+	// NodesUpperBound is true if Reported and Expected are sums over several clusters, as in Result.
+	NodesUpperBound bool
 	// MissingNodes lists up to MaxMissingNamed missing nodes, sorted by name.
 	MissingNodes []MissingNode
 	// Estimated is the number of values that the missing nodes would have sent, judging by the

@@ -86,8 +86,8 @@ type Outliers struct {
 	// Unmatched lists the query's node names and patterns that match no node. It is set even if
 	// there is no data.
 	Unmatched []NodeMatch
-	// Warnings and Units are as in Answer.
-	Warnings, Units []string
+	// Warnings, Units and MissingClusters are as in Answer.
+	Warnings, Units, MissingClusters []string
 }
 
 // Outlier describes one node and its effect on the overall median.

@@ -22,9 +22,11 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
 		Results:       lists.Map(a.Results, resultToProto),
-		Units:         stringsToProto(a.Units),
-		Warnings:      stringsToProto(a.Warnings),
+		Units:         StringsToProto(a.Units),
+		Warnings:      StringsToProto(a.Warnings),
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
+
+		MissingClusters: StringsToProto(a.MissingClusters),
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -40,9 +42,9 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	return r
 }
 
-// stringsToProto converts a list of texts. It returns nil for an empty list, so that JSON omits the
+// StringsToProto converts a list of texts. It returns nil for an empty list, so that JSON omits the
 // field. A repeated field would appear as [] instead.
-func stringsToProto(texts []string) *structpb.ListValue {
+func StringsToProto(texts []string) *structpb.ListValue {
 	if len(texts) == 0 {
 		return nil
 	}
@@ -53,7 +55,8 @@ func stringsToProto(texts []string) *structpb.ListValue {
 	return list
 }
 
-func stringsFromProto(list *structpb.ListValue) (texts []string) {
+// StringsFromProto is the inverse of StringsToProto.
+func StringsFromProto(list *structpb.ListValue) (texts []string) {
 	for _, v := range list.GetValues() {
 		texts = append(texts, v.GetStringValue())
 	}
@@ -87,6 +90,8 @@ func resultToProto(r window.Result) *dmtv1.Result {
 
 		Extremes:    extremesToProto(r.Extremes),
 		Resolutions: resolutionsToProto(r.Resolutions),
+
+		NodesUpperBound: trueOrNil(r.NodesUpperBound),
 	}
 	m.From, m.To = SpanToProto(r.Span)
 	return m
@@ -114,11 +119,13 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		AppliedIndex:  r.GetAppliedIndex(),
 		BucketsMerged: int(r.GetBucketsMerged()),
 		Quarantines:   int(r.GetQuarantines()),
-		Units:         stringsFromProto(r.GetUnits()),
-		Warnings:      stringsFromProto(r.GetWarnings()),
+		Units:         StringsFromProto(r.GetUnits()),
+		Warnings:      StringsFromProto(r.GetWarnings()),
 		Unmatched:     NodeMatchesFromProto(r.GetUnmatched()),
 		Zone:          r.GetTz(),
 		UTCUntil:      r.GetUtcDaysUntil().GetSeconds(),
+
+		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 	}
 	var errs [7]error
 	a.Read, errs[0] = window.ParseRead(r.GetRead())
@@ -136,7 +143,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 }
 
 func resultFromProto(m *dmtv1.Result) (window.Result, error) {
-	r := window.Result{Node: m.GetNode(), Count: m.GetCount(), Nodes: int(m.GetNodes())}
+	r := window.Result{Node: m.GetNode(), Count: m.GetCount(), Nodes: int(m.GetNodes()), NodesUpperBound: m.GetNodesUpperBound()}
 	var errs [9]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())

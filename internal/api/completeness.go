@@ -23,6 +23,7 @@ func completenessToProto(c *window.Completeness) *dmtv1.Completeness {
 		MissingValuesEstimated: structpb.NewNullValue(),
 		MedianLower:            structpb.NewNullValue(),
 		MedianUpper:            structpb.NewNullValue(),
+		NodesUpperBound:        trueOrNil(c.NodesUpperBound),
 	}
 	m.ExpectedFrom, m.ExpectedTo = SpanToProto(c.Before)
 	for i, n := range c.MissingNodes {
@@ -43,6 +44,7 @@ func completenessFromProto(m *dmtv1.Completeness) (*window.Completeness, error) 
 		return nil, nil
 	}
 	c := &window.Completeness{Reported: int(m.GetReported()), Expected: int(m.GetExpected()), Missing: int(m.GetMissing())}
+	c.NodesUpperBound = m.GetNodesUpperBound()
 	var err error
 	if c.Before, err = SpanFromProto(m.GetExpectedFrom(), m.GetExpectedTo()); err != nil {
 		return nil, prefixField("expected_", err)

@@ -97,6 +97,14 @@ const (
 	ReasonLimited          = "limited" // the token is restricted to other metrics or nodes
 	ReasonOrigin           = "origin"  // a cross-origin request from a browser
 
+	// Reasons that only a gateway gives. ErrorDetail.Limit lists the clusters concerned. The first has the
+	// status unavailable, and the others have failed_precondition.
+	ReasonClusterUnavailable  = "cluster_unavailable"  // a cluster does not respond, or has no leader
+	ReasonClusterOutdated     = "cluster_outdated"     // a cluster's release cannot serve a gateway
+	ReasonClusterDuplicate    = "cluster_duplicate"    // two entries are one cluster, or copies of one
+	ReasonClusterIncompatible = "cluster_incompatible" // bucket widths, token limits or cluster IDs differ
+	ReasonGateway             = "gateway"              // the request must go to a cluster itself
+
 	ReasonUnknownToken = "unknown_token" // no token has the given name (status not_found)
 	ReasonLastAdmin    = "last_admin"    // the change would leave no admin token (status failed_precondition)
 )

@@ -64,7 +64,8 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		BucketsMerged: int32(min(o.BucketsMerged, math.MaxInt32)),
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
 		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
-		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: stringsToProto(o.Warnings), Units: stringsToProto(o.Units),
+		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: StringsToProto(o.Warnings), Units: StringsToProto(o.Units),
+		MissingClusters: StringsToProto(o.MissingClusters),
 	}
 	coarse := o.Resolutions != nil
 	r.From, r.To = SpanToProto(o.Span)
@@ -114,7 +115,8 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o := window.Outliers{
 		Metric: window.Metric(r.GetMetric()), AppliedIndex: r.GetAppliedIndex(), BucketsMerged: int(r.GetBucketsMerged()),
 		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(), Unmatched: NodeMatchesFromProto(r.GetUnmatched()),
-		Warnings: stringsFromProto(r.GetWarnings()), Units: stringsFromProto(r.GetUnits()),
+		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
+		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 	}
 	var errs [8]error
 	o.Read, errs[0] = window.ParseRead(r.GetRead())

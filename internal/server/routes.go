@@ -75,6 +75,7 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 		rpc(dmtv1connect.TrackerOutliersProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerSendersProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerSharedSeriesProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerClockProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerJoinProcedure, route.Admin, route.Unary),

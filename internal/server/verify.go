@@ -42,6 +42,13 @@ func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.Ve
 	return connect.NewResponse(res), nil
 }
 
+// SharedSeries returns an empty list, because a member has only one cluster.
+func (*Server) SharedSeries(
+	context.Context, *connect.Request[dmtv1.SharedSeriesRequest],
+) (*connect.Response[dmtv1.SharedSeriesResponse], error) {
+	return connect.NewResponse(new(dmtv1.SharedSeriesResponse)), nil
+}
+
 func parseVerificationID(text string) (raftfsm.VerificationID, error) {
 	id, err := raftfsm.ParseVerificationID(text)
 	if err != nil {

@@ -1504,7 +1504,10 @@ type QueryRequest struct {
 	// How the entries of nodes and exclude are interpreted. "auto" (default): an entry without * and
 	// ? is a name if the cluster has ever had a node of that name, and any other entry is a glob.
 	// "literal": all are names. "pattern": all are globs.
-	NodeSyntax    *string `protobuf:"bytes,38,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	NodeSyntax *string `protobuf:"bytes,38,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	// Lets a gateway answer without its unavailable clusters, which the response then names. A member
+	// ignores it. In a watch it has no effect.
+	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1749,6 +1752,13 @@ func (x *QueryRequest) GetNodeSyntax() string {
 	return ""
 }
 
+func (x *QueryRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
 type QueryResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
@@ -1787,9 +1797,11 @@ type QueryResponse struct {
 	Unmatched *NodeMatches `protobuf:"bytes,51,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	// Human-readable warnings about recent conflicts or losses among the points of the metric name.
 	// Absent if there are none.
-	Warnings      *structpb.ListValue `protobuf:"bytes,52,opt,name=warnings,proto3" json:"warnings,omitempty"` // a list of strings
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings *structpb.ListValue `protobuf:"bytes,52,opt,name=warnings,proto3" json:"warnings,omitempty"` // a list of strings
+	// The clusters that a gateway has left out of a partial response. Absent if it is complete.
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"` // a list of strings
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *QueryResponse) Reset() {
@@ -1951,6 +1963,13 @@ func (x *QueryResponse) GetUnmatched() *NodeMatches {
 func (x *QueryResponse) GetWarnings() *structpb.ListValue {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
 	}
 	return nil
 }
@@ -2328,10 +2347,12 @@ type Completeness struct {
 	MedianLower *structpb.Value `protobuf:"bytes,8,opt,name=median_lower,json=medianLower,proto3" json:"median_lower,omitempty"`
 	MedianUpper *structpb.Value `protobuf:"bytes,9,opt,name=median_upper,json=medianUpper,proto3" json:"median_upper,omitempty"`
 	// Whether median_lower or median_upper is an open end, as in QuantileEstimate.
-	OpenBelow     *bool `protobuf:"varint,10,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
-	OpenAbove     *bool `protobuf:"varint,11,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OpenBelow *bool `protobuf:"varint,10,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove *bool `protobuf:"varint,11,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
+	// Set if reported and expected are sums over several clusters, as in Result.
+	NodesUpperBound *bool `protobuf:"varint,12,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Completeness) Reset() {
@@ -2441,6 +2462,13 @@ func (x *Completeness) GetOpenAbove() bool {
 	return false
 }
 
+func (x *Completeness) GetNodesUpperBound() bool {
+	if x != nil && x.NodesUpperBound != nil {
+		return *x.NodesUpperBound
+	}
+	return false
+}
+
 type MissingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -2518,9 +2546,11 @@ type Result struct {
 	Extremes *Extremes `protobuf:"bytes,50,opt,name=extremes,proto3" json:"extremes,omitempty"`
 	// Explains a wide interval. Absent unless coarse values make an interval of this result
 	// wider than three bins of the cluster's precision.
-	Resolutions   *Resolutions `protobuf:"bytes,51,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Resolutions *Resolutions `protobuf:"bytes,51,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
+	// Set if nodes is the sum over several clusters, which counts a node once in each that has it.
+	NodesUpperBound *bool `protobuf:"varint,52,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
@@ -2642,6 +2672,13 @@ func (x *Result) GetResolutions() *Resolutions {
 		return x.Resolutions
 	}
 	return nil
+}
+
+func (x *Result) GetNodesUpperBound() bool {
+	if x != nil && x.NodesUpperBound != nil {
+		return *x.NodesUpperBound
+	}
+	return false
 }
 
 // Extremes holds the intervals of the minimum and the maximum.
@@ -3546,7 +3583,9 @@ type MetricsRequest struct {
 	Read         string `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	MaxStaleness string `protobuf:"bytes,2,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
 	// Selects metrics, with the syntax of QueryRequest.metric. Empty means all metrics.
-	Selector      string `protobuf:"bytes,10,opt,name=selector,proto3" json:"selector,omitempty"`
+	Selector string `protobuf:"bytes,10,opt,name=selector,proto3" json:"selector,omitempty"`
+	// As in QueryRequest.
+	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3602,13 +3641,22 @@ func (x *MetricsRequest) GetSelector() string {
 	return ""
 }
 
+func (x *MetricsRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
 type MetricsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by metric.
-	Metrics       []*MetricInfo `protobuf:"bytes,1,rep,name=metrics,proto3" json:"metrics,omitempty"`
-	AppliedIndex  uint64        `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Metrics      []*MetricInfo `protobuf:"bytes,1,rep,name=metrics,proto3" json:"metrics,omitempty"`
+	AppliedIndex uint64        `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// As in QueryResponse.
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *MetricsResponse) Reset() {
@@ -3655,17 +3703,26 @@ func (x *MetricsResponse) GetAppliedIndex() uint64 {
 	return 0
 }
 
+func (x *MetricsResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
+}
+
 type MetricInfo struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Count  uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	Nodes  int32                  `protobuf:"varint,3,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	// Start of the first bucket and end of the last.
-	First         *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=first,proto3" json:"first,omitempty"`
-	Last          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=last,proto3" json:"last,omitempty"`
-	Buckets       uint64                 `protobuf:"varint,6,opt,name=buckets,proto3" json:"buckets,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	First   *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=first,proto3" json:"first,omitempty"`
+	Last    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=last,proto3" json:"last,omitempty"`
+	Buckets uint64                 `protobuf:"varint,6,opt,name=buckets,proto3" json:"buckets,omitempty"`
+	// Set if nodes and buckets are sums over several clusters, as in Result.
+	NodesUpperBound *bool `protobuf:"varint,7,opt,name=nodes_upper_bound,json=nodesUpperBound,proto3,oneof" json:"nodes_upper_bound,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *MetricInfo) Reset() {
@@ -3740,13 +3797,22 @@ func (x *MetricInfo) GetBuckets() uint64 {
 	return 0
 }
 
+func (x *MetricInfo) GetNodesUpperBound() bool {
+	if x != nil && x.NodesUpperBound != nil {
+		return *x.NodesUpperBound
+	}
+	return false
+}
+
 type NodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A metric or a selector. The counters of a node are summed over the selected metrics.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// As in QueryRequest.
-	Read          string `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
-	MaxStaleness  string `protobuf:"bytes,3,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	Read         string `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	MaxStaleness string `protobuf:"bytes,3,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	// As in QueryRequest.
+	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3802,13 +3868,22 @@ func (x *NodesRequest) GetMaxStaleness() string {
 	return ""
 }
 
+func (x *NodesRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
 type NodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by node.
-	Nodes         []*NodeInfo `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	AppliedIndex  uint64      `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Nodes        []*NodeInfo `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	AppliedIndex uint64      `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// As in QueryResponse. A stream has it in the last message.
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodesResponse) Reset() {
@@ -3853,6 +3928,13 @@ func (x *NodesResponse) GetAppliedIndex() uint64 {
 		return x.AppliedIndex
 	}
 	return 0
+}
+
+func (x *NodesResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
 }
 
 type NodeInfo struct {
@@ -4753,8 +4835,10 @@ func (x *QuarantineResponse) GetMatches() *NodeMatches {
 type QuarantinesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryRequest.
-	Read          string `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
-	MaxStaleness  string `protobuf:"bytes,2,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	Read         string `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	MaxStaleness string `protobuf:"bytes,2,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	// As in QueryRequest.
+	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4803,13 +4887,22 @@ func (x *QuarantinesRequest) GetMaxStaleness() string {
 	return ""
 }
 
+func (x *QuarantinesRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
 type QuarantinesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In order of creation. If several cover the same value, the last one applies.
-	Quarantines   []*QuarantineInfo `protobuf:"bytes,1,rep,name=quarantines,proto3" json:"quarantines,omitempty"`
-	AppliedIndex  uint64            `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Quarantines  []*QuarantineInfo `protobuf:"bytes,1,rep,name=quarantines,proto3" json:"quarantines,omitempty"`
+	AppliedIndex uint64            `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// As in QueryResponse.
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *QuarantinesResponse) Reset() {
@@ -4856,6 +4949,13 @@ func (x *QuarantinesResponse) GetAppliedIndex() uint64 {
 	return 0
 }
 
+func (x *QuarantinesResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
+}
+
 // QuarantineInfo describes a quarantine, or a partial release of earlier quarantines.
 type QuarantineInfo struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -4872,7 +4972,9 @@ type QuarantineInfo struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since,proto3" json:"since,omitempty"`
 	Index uint64                 `protobuf:"varint,9,opt,name=index,proto3" json:"index,omitempty"`
 	// When the rule stopped having any effect; absent while it is active.
-	Ended         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=ended,proto3" json:"ended,omitempty"`
+	Ended *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=ended,proto3" json:"ended,omitempty"`
+	// The cluster that has the rule. Set only by a gateway.
+	Cluster       *string `protobuf:"bytes,11,opt,name=cluster,proto3,oneof" json:"cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4977,6 +5079,13 @@ func (x *QuarantineInfo) GetEnded() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *QuarantineInfo) GetCluster() string {
+	if x != nil && x.Cluster != nil {
+		return *x.Cluster
+	}
+	return ""
+}
+
 // OutliersRequest's fields have the same meaning as in QueryRequest.
 type OutliersRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -4997,7 +5106,9 @@ type OutliersRequest struct {
 	Exclude []string `protobuf:"bytes,11,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	Offset  string   `protobuf:"bytes,12,opt,name=offset,proto3" json:"offset,omitempty"`
 	// As in QueryRequest.
-	NodeSyntax    *string `protobuf:"bytes,13,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	NodeSyntax *string `protobuf:"bytes,13,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	// As in QueryRequest.
+	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5123,6 +5234,13 @@ func (x *OutliersRequest) GetNodeSyntax() string {
 	return ""
 }
 
+func (x *OutliersRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
 type OutliersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryResponse.
@@ -5151,11 +5269,13 @@ type OutliersResponse struct {
 	// As in Result, for the values of all nodes.
 	Resolutions *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
 	// As in QueryResponse.
-	Unmatched     *NodeMatches        `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
-	Warnings      *structpb.ListValue `protobuf:"bytes,18,opt,name=warnings,proto3" json:"warnings,omitempty"`
-	Units         *structpb.ListValue `protobuf:"bytes,19,opt,name=units,proto3" json:"units,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unmatched *NodeMatches        `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	Warnings  *structpb.ListValue `protobuf:"bytes,18,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	Units     *structpb.ListValue `protobuf:"bytes,19,opt,name=units,proto3" json:"units,omitempty"`
+	// As in QueryResponse.
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *OutliersResponse) Reset() {
@@ -5317,6 +5437,13 @@ func (x *OutliersResponse) GetWarnings() *structpb.ListValue {
 func (x *OutliersResponse) GetUnits() *structpb.ListValue {
 	if x != nil {
 		return x.Units
+	}
+	return nil
+}
+
+func (x *OutliersResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
 	}
 	return nil
 }
@@ -5500,7 +5627,10 @@ func (x *Interval) GetOpenAbove() bool {
 }
 
 type StatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The clusters that a gateway contacts: "all" (default), "writes" for the one that receives its
+	// writes, or "none". A member ignores it.
+	Clusters      *string `protobuf:"bytes,1,opt,name=clusters,proto3,oneof" json:"clusters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5533,6 +5663,13 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
 	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *StatusRequest) GetClusters() string {
+	if x != nil && x.Clusters != nil {
+		return *x.Clusters
+	}
+	return ""
 }
 
 type StatusResponse struct {
@@ -5590,8 +5727,11 @@ type StatusResponse struct {
 	// The sorted metric names that keep losing values, as far as the caller may read them. The empty
 	// name is as in SenderOutcome.
 	ContinuingLoss []string `protobuf:"bytes,61,rep,name=continuing_loss,json=continuingLoss,proto3" json:"continuing_loss,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set only by a gateway. The identity, leader, clock, precision and tiers above are then those of
+	// the cluster that receives its writes. Without one, cluster_id is "gateway".
+	Gateway       *GatewayStatus `protobuf:"bytes,62,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -5820,6 +5960,308 @@ func (x *StatusResponse) GetContinuingLoss() []string {
 	return nil
 }
 
+func (x *StatusResponse) GetGateway() *GatewayStatus {
+	if x != nil {
+		return x.Gateway
+	}
+	return nil
+}
+
+type GatewayStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order of the gateway's settings.
+	Clusters      []*ClusterStatus `protobuf:"bytes,1,rep,name=clusters,proto3" json:"clusters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GatewayStatus) Reset() {
+	*x = GatewayStatus{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GatewayStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GatewayStatus) ProtoMessage() {}
+
+func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
+func (*GatewayStatus) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *GatewayStatus) GetClusters() []*ClusterStatus {
+	if x != nil {
+		return x.Clusters
+	}
+	return nil
+}
+
+type ClusterStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The value of the label dmt_cluster.
+	Name      string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Addresses []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// Whether the cluster receives the gateway's writes.
+	Writes bool `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
+	// "ok", "unavailable", "outdated", "denied" (it rejects the caller's token), "duplicate" (another
+	// entry is the same cluster or a restored copy), "incompatible" or "not_contacted".
+	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	// Explains any state but "ok" and "not_contacted".
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// Absent if no member responded.
+	Status        *StatusResponse `protobuf:"bytes,6,opt,name=status,proto3" json:"status,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterStatus) Reset() {
+	*x = ClusterStatus{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterStatus) ProtoMessage() {}
+
+func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
+func (*ClusterStatus) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *ClusterStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ClusterStatus) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetWrites() bool {
+	if x != nil {
+		return x.Writes
+	}
+	return false
+}
+
+func (x *ClusterStatus) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *ClusterStatus) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *ClusterStatus) GetStatus() *StatusResponse {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+type SharedSeriesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SharedSeriesRequest) Reset() {
+	*x = SharedSeriesRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SharedSeriesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SharedSeriesRequest) ProtoMessage() {}
+
+func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
+func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+}
+
+type SharedSeriesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first 1,000 series, sorted by metric and node.
+	Series []*SharedSeries `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
+	// There are further ones.
+	Truncated bool `protobuf:"varint,2,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// The start of the time in which the series were live.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SharedSeriesResponse) Reset() {
+	*x = SharedSeriesResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SharedSeriesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SharedSeriesResponse) ProtoMessage() {}
+
+func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
+func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
+	if x != nil {
+		return x.Series
+	}
+	return nil
+}
+
+func (x *SharedSeriesResponse) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+func (x *SharedSeriesResponse) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+type SharedSeries struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// At least two names.
+	Clusters      []string `protobuf:"bytes,3,rep,name=clusters,proto3" json:"clusters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SharedSeries) Reset() {
+	*x = SharedSeries{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SharedSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SharedSeries) ProtoMessage() {}
+
+func (x *SharedSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
+func (*SharedSeries) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *SharedSeries) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *SharedSeries) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SharedSeries) GetClusters() []string {
+	if x != nil {
+		return x.Clusters
+	}
+	return nil
+}
+
 type LogHold struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the lagging member.
@@ -5833,7 +6275,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5845,7 +6287,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5858,7 +6300,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LogHold) GetMember() string {
@@ -5893,7 +6335,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5905,7 +6347,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5918,7 +6360,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -5947,7 +6389,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5959,7 +6401,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5972,7 +6414,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -6002,7 +6444,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6014,7 +6456,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6027,7 +6469,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Limit) GetName() string {
@@ -6063,7 +6505,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6075,7 +6517,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6088,7 +6530,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Tier) GetWidth() string {
@@ -6133,7 +6575,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6145,7 +6587,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6158,7 +6600,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Member) GetId() string {
@@ -6253,7 +6695,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6707,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6720,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -6350,7 +6792,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6362,7 +6804,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6817,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -6415,7 +6857,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6427,7 +6869,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6440,7 +6882,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -6458,7 +6900,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6470,7 +6912,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6483,7 +6925,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 type TransferRequest struct {
@@ -6496,7 +6938,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6508,7 +6950,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6521,7 +6963,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -6540,7 +6982,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6552,7 +6994,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6565,7 +7007,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -6583,7 +7025,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6595,7 +7037,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6608,7 +7050,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 type TokensResponse struct {
@@ -6621,7 +7063,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6633,7 +7075,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6646,7 +7088,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -6679,7 +7121,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6691,7 +7133,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6704,7 +7146,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Token) GetName() string {
@@ -6772,7 +7214,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6784,7 +7226,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6797,7 +7239,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -6839,7 +7281,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6851,7 +7293,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6864,7 +7306,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -6889,7 +7331,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6901,7 +7343,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6914,7 +7356,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 type PeerExportRequest struct {
@@ -6934,7 +7376,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6946,7 +7388,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6959,7 +7401,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -7010,7 +7452,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7022,7 +7464,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7035,7 +7477,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -7066,7 +7508,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7078,7 +7520,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7091,7 +7533,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -7132,7 +7574,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7144,7 +7586,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7157,7 +7599,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -7182,7 +7624,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7194,7 +7636,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7207,7 +7649,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 type RetentionRequest struct {
@@ -7221,7 +7663,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7675,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7688,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -7266,7 +7708,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7278,7 +7720,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7291,7 +7733,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -7311,7 +7753,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7323,7 +7765,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7336,7 +7778,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -7367,7 +7809,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7379,7 +7821,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7392,7 +7834,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -7466,7 +7908,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7478,7 +7920,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7491,7 +7933,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 type ClockResponse struct {
@@ -7513,7 +7955,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7525,7 +7967,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7538,7 +7980,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -7584,7 +8026,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7596,7 +8038,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7609,7 +8051,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 type SetClockRequest struct {
@@ -7622,7 +8064,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7634,7 +8076,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7647,7 +8089,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -7665,7 +8107,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7677,7 +8119,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7690,7 +8132,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 type VerifyResponse struct {
@@ -7705,7 +8147,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7717,7 +8159,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7730,7 +8172,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -7756,7 +8198,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7768,7 +8210,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7781,7 +8223,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -7806,7 +8248,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7818,7 +8260,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7831,7 +8273,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -7891,7 +8333,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7903,7 +8345,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7916,7 +8358,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -8022,7 +8464,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8034,7 +8476,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8047,7 +8489,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -8082,7 +8524,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8094,7 +8536,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8107,7 +8549,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -8138,7 +8580,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8150,7 +8592,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8163,7 +8605,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -8225,7 +8667,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8237,7 +8679,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8250,7 +8692,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -8273,7 +8715,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8285,7 +8727,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8298,7 +8740,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -8339,7 +8781,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8351,7 +8793,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8364,7 +8806,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *BackupHead) GetId() string {
@@ -8412,7 +8854,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8424,7 +8866,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8437,7 +8879,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -8469,7 +8911,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8481,7 +8923,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8494,7 +8936,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -8600,7 +9042,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8612,7 +9054,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8625,7 +9067,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -8748,7 +9190,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8760,7 +9202,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8773,7 +9215,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -8821,7 +9263,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8833,7 +9275,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8846,7 +9288,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -8890,7 +9332,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8902,7 +9344,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8915,7 +9357,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -9038,7 +9480,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9050,7 +9492,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9063,7 +9505,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -9177,7 +9619,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9189,7 +9631,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9202,7 +9644,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -9241,7 +9683,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9253,7 +9695,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9266,7 +9708,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -9327,7 +9769,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9339,7 +9781,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9352,7 +9794,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -9462,7 +9904,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9474,7 +9916,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9487,7 +9929,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -9511,7 +9953,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9523,7 +9965,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9536,7 +9978,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -9593,7 +10035,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9605,7 +10047,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9618,7 +10060,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -9659,14 +10101,16 @@ func (x *ErrorDetail) GetRetryAfterMs() int64 {
 type SendersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A metric name; labels are ignored. Empty selects all names.
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// As in QueryRequest.
+	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9678,7 +10122,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9691,7 +10135,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -9701,19 +10145,28 @@ func (x *SendersRequest) GetName() string {
 	return ""
 }
 
+func (x *SendersRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
 type SendersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Problems first, then by name.
 	Outcomes []*SenderOutcome `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// Sorted by id.
-	Members       []*SendersMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Members []*SendersMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	// As in QueryResponse.
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9725,7 +10178,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9738,7 +10191,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -9751,6 +10204,13 @@ func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
 func (x *SendersResponse) GetMembers() []*SendersMember {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *SendersResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
 	}
 	return nil
 }
@@ -9787,7 +10247,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9799,7 +10259,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9812,7 +10272,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -9920,7 +10380,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9932,7 +10392,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9945,7 +10405,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *SendersMember) GetId() string {
@@ -9982,7 +10442,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9994,7 +10454,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10007,7 +10467,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -10041,7 +10501,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10053,7 +10513,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10066,7 +10526,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -10188,7 +10648,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\x86\x06\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xb1\x06\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -10222,9 +10682,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"tz_offsets\x18% \x03(\x12R\ttzOffsets\x12$\n" +
 	"\vnode_syntax\x18& \x01(\tH\x01R\n" +
-	"nodeSyntax\x88\x01\x01B\t\n" +
+	"nodeSyntax\x88\x01\x01\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01B\t\n" +
 	"\a_closedB\x0e\n" +
-	"\f_node_syntax\"\xe5\x06\n" +
+	"\f_node_syntaxB\n" +
+	"\n" +
+	"\b_partial\"\xac\a\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -10245,7 +10708,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x120\n" +
 	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x121\n" +
 	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
-	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarningsB\t\n" +
+	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClustersB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
@@ -10276,7 +10740,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aresults\x18\x02 \x03(\v2\x0e.dmt.v1.ResultR\aresults\x12(\n" +
 	"\x03end\x18\x03 \x01(\v2\x16.dmt.v1.QueryStreamEndR\x03end\"*\n" +
 	"\x0eQueryStreamEnd\x12\x18\n" +
-	"\aresults\x18\x01 \x01(\x04R\aresults\"\xc6\x04\n" +
+	"\aresults\x18\x01 \x01(\x04R\aresults\"\x8d\x05\n" +
 	"\fCompleteness\x12?\n" +
 	"\rexpected_from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\fexpectedFrom\x12;\n" +
 	"\vexpected_to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -10292,12 +10756,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"open_below\x18\n" +
 	" \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"open_above\x18\v \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"open_above\x18\v \x01(\bH\x01R\topenAbove\x88\x01\x01\x12/\n" +
+	"\x11nodes_upper_bound\x18\f \x01(\bH\x02R\x0fnodesUpperBound\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"Z\n" +
+	"\v_open_aboveB\x14\n" +
+	"\x12_nodes_upper_bound\"Z\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
-	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\x90\x04\n" +
+	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\xd7\x04\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -10312,7 +10778,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05shape\x18\x14 \x01(\v2\r.dmt.v1.ShapeR\x05shape\x12#\n" +
 	"\x05votes\x18( \x01(\v2\r.dmt.v1.VotesR\x05votes\x12,\n" +
 	"\bextremes\x182 \x01(\v2\x10.dmt.v1.ExtremesR\bextremes\x125\n" +
-	"\vresolutions\x183 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\"b\n" +
+	"\vresolutions\x183 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x12/\n" +
+	"\x11nodes_upper_bound\x184 \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01B\x14\n" +
+	"\x12_nodes_upper_bound\"b\n" +
 	"\bExtremes\x12*\n" +
 	"\x03min\x18\x01 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03min\x12*\n" +
 	"\x03max\x18\x02 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03max\"7\n" +
@@ -10393,15 +10861,19 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"afterIndex\"P\n" +
 	"\rWatchResponse\x12-\n" +
 	"\x06answer\x18\x01 \x01(\v2\x15.dmt.v1.QueryResponseR\x06answer\x12\x10\n" +
-	"\x03gap\x18\x02 \x01(\bR\x03gap\"e\n" +
+	"\x03gap\x18\x02 \x01(\bR\x03gap\"\x90\x01\n" +
 	"\x0eMetricsRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1a\n" +
 	"\bselector\x18\n" +
-	" \x01(\tR\bselector\"d\n" +
+	" \x01(\tR\bselector\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
+	"\n" +
+	"\b_partial\"\xab\x01\n" +
 	"\x0fMetricsResponse\x12,\n" +
 	"\ametrics\x18\x01 \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\"\xcc\x01\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x93\x02\n" +
 	"\n" +
 	"MetricInfo\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
@@ -10409,14 +10881,20 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05nodes\x18\x03 \x01(\x05R\x05nodes\x120\n" +
 	"\x05first\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
 	"\x04last\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
-	"\abuckets\x18\x06 \x01(\x04R\abuckets\"_\n" +
+	"\abuckets\x18\x06 \x01(\x04R\abuckets\x12/\n" +
+	"\x11nodes_upper_bound\x18\a \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01B\x14\n" +
+	"\x12_nodes_upper_bound\"\x8a\x01\n" +
 	"\fNodesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04read\x18\x02 \x01(\tR\x04read\x12#\n" +
-	"\rmax_staleness\x18\x03 \x01(\tR\fmaxStaleness\"\\\n" +
+	"\rmax_staleness\x18\x03 \x01(\tR\fmaxStaleness\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
+	"\n" +
+	"\b_partial\"\xa3\x01\n" +
 	"\rNodesResponse\x12&\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x10.dmt.v1.NodeInfoR\x05nodes\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\"\xb0\x01\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xb0\x01\n" +
 	"\bNodeInfo\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
@@ -10502,13 +10980,17 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tuncounted\x18\b \x01(\bR\tuncounted\x12\x1c\n" +
 	"\tunchanged\x18\t \x01(\bR\tunchanged\x12-\n" +
 	"\amatches\x18\n" +
-	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"M\n" +
+	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"x\n" +
 	"\x12QuarantinesRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
-	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\"t\n" +
+	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
+	"\n" +
+	"\b_partial\"\xbb\x01\n" +
 	"\x13QuarantinesResponse\x128\n" +
 	"\vquarantines\x18\x01 \x03(\v2\x16.dmt.v1.QuarantineInfoR\vquarantines\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\"\xd6\x02\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x81\x03\n" +
 	"\x0eQuarantineInfo\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12.\n" +
@@ -10520,7 +11002,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
 	"\x05index\x18\t \x01(\x04R\x05index\x120\n" +
 	"\x05ended\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\"\xea\x02\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1d\n" +
+	"\acluster\x18\v \x01(\tH\x00R\acluster\x88\x01\x01B\n" +
+	"\n" +
+	"\b_cluster\"\x95\x03\n" +
 	"\x0fOutliersRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -10536,9 +11021,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aexclude\x18\v \x03(\tR\aexclude\x12\x16\n" +
 	"\x06offset\x18\f \x01(\tR\x06offset\x12$\n" +
 	"\vnode_syntax\x18\r \x01(\tH\x01R\n" +
-	"nodeSyntax\x88\x01\x01B\x06\n" +
+	"nodeSyntax\x88\x01\x01\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01B\x06\n" +
 	"\x04_topB\x0e\n" +
-	"\f_node_syntax\"\xa6\x06\n" +
+	"\f_node_syntaxB\n" +
+	"\n" +
+	"\b_partial\"\xed\x06\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -10561,7 +11049,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x121\n" +
 	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
 	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
-	"\x05units\x18\x13 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\"\x83\x02\n" +
+	"\x05units\x18\x13 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -10579,8 +11068,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"\x0f\n" +
-	"\rStatusRequest\"\x93\b\n" +
+	"\v_open_above\"=\n" +
+	"\rStatusRequest\x12\x1f\n" +
+	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
+	"\t_clusters\"\xc4\b\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -10613,8 +11104,27 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bwarnings\x184 \x03(\tR\bwarnings\x12%\n" +
 	"\x0ecluster_format\x185 \x01(\rR\rclusterFormat\x12,\n" +
 	"\tlog_holds\x18< \x03(\v2\x0f.dmt.v1.LogHoldR\blogHolds\x12'\n" +
-	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLossB\x15\n" +
-	"\x13_failures_tolerated\"X\n" +
+	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLoss\x12/\n" +
+	"\agateway\x18> \x01(\v2\x15.dmt.v1.GatewayStatusR\agatewayB\x15\n" +
+	"\x13_failures_tolerated\"B\n" +
+	"\rGatewayStatus\x121\n" +
+	"\bclusters\x18\x01 \x03(\v2\x15.dmt.v1.ClusterStatusR\bclusters\"\xb5\x01\n" +
+	"\rClusterStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\bR\x06writes\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12.\n" +
+	"\x06status\x18\x06 \x01(\v2\x16.dmt.v1.StatusResponseR\x06status\"\x15\n" +
+	"\x13SharedSeriesRequest\"\x94\x01\n" +
+	"\x14SharedSeriesResponse\x12,\n" +
+	"\x06series\x18\x01 \x03(\v2\x14.dmt.v1.SharedSeriesR\x06series\x12\x1c\n" +
+	"\ttruncated\x18\x02 \x01(\bR\ttruncated\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"V\n" +
+	"\fSharedSeries\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1a\n" +
+	"\bclusters\x18\x03 \x03(\tR\bclusters\"X\n" +
 	"\aLogHold\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
@@ -10924,12 +11434,16 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\tR\x06leader\x12$\n" +
-	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\"$\n" +
+	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs\"O\n" +
 	"\x0eSendersRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"u\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
+	"\n" +
+	"\b_partial\"\xbc\x01\n" +
 	"\x0fSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x12/\n" +
-	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\"\xf4\x02\n" +
+	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xf4\x02\n" +
 	"\rSenderOutcome\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
@@ -10959,7 +11473,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xe3\x10\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xb3\x11\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -10993,7 +11507,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bSetToken\x12\x17.dmt.v1.SetTokenRequest\x1a\r.dmt.v1.Token\x12F\n" +
 	"\vRevokeToken\x12\x1a.dmt.v1.RevokeTokenRequest\x1a\x1b.dmt.v1.RevokeTokenResponse\x127\n" +
 	"\x06Verify\x12\x15.dmt.v1.VerifyRequest\x1a\x16.dmt.v1.VerifyResponse\x12N\n" +
-	"\fVerification\x12\x1b.dmt.v1.VerificationRequest\x1a\x1c.dmt.v1.VerificationResponse\"\x03\x90\x02\x01\x12:\n" +
+	"\fVerification\x12\x1b.dmt.v1.VerificationRequest\x1a\x1c.dmt.v1.VerificationResponse\"\x03\x90\x02\x01\x12N\n" +
+	"\fSharedSeries\x12\x1b.dmt.v1.SharedSeriesRequest\x1a\x1c.dmt.v1.SharedSeriesResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\aCompact\x12\x16.dmt.v1.CompactRequest\x1a\x17.dmt.v1.CompactResponse\x12>\n" +
 	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xa0\x04\n" +
 	"\x04Peer\x124\n" +
@@ -11020,7 +11535,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 129)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 134)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -11089,79 +11604,84 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*Interval)(nil),                // 64: dmt.v1.Interval
 	(*StatusRequest)(nil),           // 65: dmt.v1.StatusRequest
 	(*StatusResponse)(nil),          // 66: dmt.v1.StatusResponse
-	(*LogHold)(nil),                 // 67: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 68: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 69: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 70: dmt.v1.Limit
-	(*Tier)(nil),                    // 71: dmt.v1.Tier
-	(*Member)(nil),                  // 72: dmt.v1.Member
-	(*JoinRequest)(nil),             // 73: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 74: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 75: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 76: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 77: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 78: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 79: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 80: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 81: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 82: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 83: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 84: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 85: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 86: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 87: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 88: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 89: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 90: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 91: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 92: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 93: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 94: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 95: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 96: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 97: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 98: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 99: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 100: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 101: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 102: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 103: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 104: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 105: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 106: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 107: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 108: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 109: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 110: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 111: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 112: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 113: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 114: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 115: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 116: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 117: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 118: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 119: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 120: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 121: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 122: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 123: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 124: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 125: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 126: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 127: dmt.v1.PeerSendersResponse
-	nil,                             // 128: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 129: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 130: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 131: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 132: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 133: google.protobuf.Struct
+	(*GatewayStatus)(nil),           // 67: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 68: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 69: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 70: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 71: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 72: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 73: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 74: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 75: dmt.v1.Limit
+	(*Tier)(nil),                    // 76: dmt.v1.Tier
+	(*Member)(nil),                  // 77: dmt.v1.Member
+	(*JoinRequest)(nil),             // 78: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 79: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 80: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 81: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 82: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 83: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 84: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 85: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 86: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 87: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 88: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 89: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 90: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 91: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 92: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 93: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 94: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 95: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 96: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 97: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 98: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 99: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 100: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 101: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 102: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 103: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 104: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 105: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 106: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 107: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 108: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 109: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 110: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 111: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 112: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 113: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 114: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 115: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 116: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 117: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 118: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 119: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 120: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 121: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 122: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 123: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 124: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 125: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 126: dmt.v1.ErrorDetail
+	(*SendersRequest)(nil),          // 127: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 128: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 129: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 130: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 131: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 132: dmt.v1.PeerSendersResponse
+	nil,                             // 133: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 134: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 135: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 136: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 137: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 138: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	121, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	126, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -11174,241 +11694,254 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	130, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	130, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	130, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	130, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	135, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	135, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	135, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	130, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	131, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	135, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	136, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	131, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	24,  // 26: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	23,  // 27: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	22,  // 28: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	31,  // 29: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	28,  // 30: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	130, // 31: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	130, // 32: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	30,  // 33: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	132, // 34: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	132, // 35: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	132, // 36: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	130, // 37: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	130, // 38: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	130, // 39: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	132, // 40: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	132, // 41: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	41,  // 42: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	133, // 43: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	36,  // 44: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	35,  // 45: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	32,  // 46: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	33,  // 47: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 48: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	41,  // 49: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	34,  // 50: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	41,  // 51: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	37,  // 52: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	38,  // 53: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	39,  // 54: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	132, // 55: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	132, // 56: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	132, // 57: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	132, // 58: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	132, // 59: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	40,  // 60: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	40,  // 61: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	132, // 62: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	132, // 63: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	132, // 64: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	132, // 65: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 66: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 67: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	46,  // 68: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	130, // 69: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	130, // 70: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	49,  // 71: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	130, // 72: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	130, // 73: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	52,  // 74: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 75: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	130, // 76: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	130, // 77: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 78: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 79: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	130, // 80: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	130, // 81: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	130, // 82: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	130, // 83: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 84: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 85: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 86: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	130, // 87: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	130, // 88: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	130, // 89: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	130, // 90: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	130, // 91: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	130, // 92: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	130, // 93: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	130, // 94: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 95: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 96: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 97: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 98: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 99: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 100: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	131, // 101: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	131, // 102: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	41,  // 103: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 104: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 105: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	132, // 106: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	132, // 107: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	132, // 108: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	132, // 109: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	130, // 110: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	71,  // 111: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	72,  // 112: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	69,  // 113: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	70,  // 114: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	68,  // 115: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	130, // 116: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	67,  // 117: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	128, // 118: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	72,  // 119: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	81,  // 120: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	130, // 121: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	130, // 122: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	130, // 123: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	81,  // 124: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	87,  // 125: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	93,  // 126: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	130, // 127: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	130, // 128: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	130, // 129: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	130, // 130: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	130, // 131: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	130, // 132: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	130, // 133: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	72,  // 134: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	102, // 135: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	103, // 136: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	108, // 137: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	109, // 138: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	130, // 139: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	130, // 140: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	71,  // 141: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 142: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	130, // 143: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	130, // 144: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	132, // 145: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	132, // 146: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	112, // 147: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 148: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 149: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	132, // 150: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	132, // 151: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	116, // 152: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	116, // 153: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	129, // 154: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	116, // 155: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	68,  // 156: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	116, // 157: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	124, // 158: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	125, // 159: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	130, // 160: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	130, // 161: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	124, // 162: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	130, // 163: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 164: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 165: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 166: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 167: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 168: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 169: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 170: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 171: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 172: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 173: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 174: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 175: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 176: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	122, // 177: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 178: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 179: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 180: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 181: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	73,  // 182: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	75,  // 183: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	77,  // 184: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	90,  // 185: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	91,  // 186: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	94,  // 187: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	96,  // 188: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	97,  // 189: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	79,  // 190: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	82,  // 191: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	83,  // 192: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	98,  // 193: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	100, // 194: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 195: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	106, // 196: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	114, // 197: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	117, // 198: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	119, // 199: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 200: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	113, // 201: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	85,  // 202: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	88,  // 203: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	126, // 204: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 205: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 206: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 207: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 208: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 209: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 210: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 211: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 212: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 213: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 214: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 215: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 216: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 217: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	123, // 218: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 219: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 220: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 221: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 222: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	74,  // 223: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	76,  // 224: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	78,  // 225: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	92,  // 226: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	92,  // 227: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	95,  // 228: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	95,  // 229: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	95,  // 230: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	80,  // 231: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	81,  // 232: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	84,  // 233: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	99,  // 234: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	101, // 235: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 236: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	107, // 237: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	115, // 238: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	118, // 239: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	120, // 240: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 241: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	102, // 242: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	86,  // 243: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	89,  // 244: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	127, // 245: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	205, // [205:246] is the sub-list for method output_type
-	164, // [164:205] is the sub-list for method input_type
-	164, // [164:164] is the sub-list for extension type_name
-	164, // [164:164] is the sub-list for extension extendee
-	0,   // [0:164] is the sub-list for field type_name
+	136, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	136, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	135, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	135, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	137, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	137, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	137, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	135, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	135, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	135, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	137, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	137, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	138, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	33,  // 48: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 49: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	41,  // 50: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	34,  // 51: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	41,  // 52: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	137, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	137, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	137, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	137, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	137, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	137, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	137, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	137, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	137, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	136, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	135, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	135, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	136, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	135, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	135, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	135, // 79: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 80: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 81: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 82: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	135, // 83: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	135, // 84: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	135, // 85: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 86: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 87: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 88: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 89: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	136, // 90: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	135, // 91: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	135, // 92: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	135, // 93: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	135, // 94: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	135, // 95: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 96: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	135, // 97: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	135, // 98: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 99: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 100: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 101: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 102: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 103: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 104: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	136, // 105: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	136, // 106: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	136, // 107: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	41,  // 108: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 109: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 110: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	137, // 111: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	137, // 112: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	137, // 113: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	137, // 114: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	135, // 115: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	76,  // 116: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	77,  // 117: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	74,  // 118: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	75,  // 119: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	73,  // 120: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	135, // 121: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	72,  // 122: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	67,  // 123: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	68,  // 124: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	66,  // 125: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	71,  // 126: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	135, // 127: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	133, // 128: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	77,  // 129: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	86,  // 130: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	135, // 131: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	135, // 132: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	135, // 133: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	86,  // 134: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	92,  // 135: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	98,  // 136: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	135, // 137: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	135, // 138: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	135, // 139: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	135, // 140: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	135, // 141: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	135, // 142: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	135, // 143: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	77,  // 144: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	107, // 145: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	108, // 146: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	113, // 147: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	114, // 148: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	135, // 149: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	135, // 150: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	76,  // 151: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 152: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	135, // 153: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	135, // 154: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	137, // 155: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	137, // 156: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	117, // 157: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 158: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 159: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	137, // 160: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	137, // 161: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	121, // 162: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	121, // 163: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	134, // 164: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	121, // 165: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	73,  // 166: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	121, // 167: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	129, // 168: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	130, // 169: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	136, // 170: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	135, // 171: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	135, // 172: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	129, // 173: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	135, // 174: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 175: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 176: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 177: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 178: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 179: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 180: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 181: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 182: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 183: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 184: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 185: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 186: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 187: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	127, // 188: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 189: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 190: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 191: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 192: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	78,  // 193: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	80,  // 194: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	82,  // 195: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	95,  // 196: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	96,  // 197: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	99,  // 198: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	101, // 199: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	102, // 200: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	84,  // 201: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	87,  // 202: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	88,  // 203: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	103, // 204: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	105, // 205: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	69,  // 206: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	109, // 207: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	111, // 208: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	119, // 209: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	122, // 210: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	124, // 211: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 212: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	118, // 213: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	90,  // 214: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	93,  // 215: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	131, // 216: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 217: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 218: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 219: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 220: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 221: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 222: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 223: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 224: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 225: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 226: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 227: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 228: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 229: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	128, // 230: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 231: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 232: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 233: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 234: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	79,  // 235: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	81,  // 236: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	83,  // 237: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	97,  // 238: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	97,  // 239: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	100, // 240: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	100, // 241: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	100, // 242: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	85,  // 243: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	86,  // 244: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	89,  // 245: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	104, // 246: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	106, // 247: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	70,  // 248: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	110, // 249: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	112, // 250: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	120, // 251: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	123, // 252: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	125, // 253: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 254: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	107, // 255: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	91,  // 256: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	94,  // 257: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	132, // 258: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	217, // [217:259] is the sub-list for method output_type
+	175, // [175:217] is the sub-list for method input_type
+	175, // [175:175] is the sub-list for extension type_name
+	175, // [175:175] is the sub-list for extension extendee
+	0,   // [0:175] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -11421,28 +11954,36 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[23].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[28].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[30].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[33].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[43].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[110].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[111].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[115].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[116].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[121].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[126].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[128].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   129,
+			NumMessages:   134,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -105,6 +105,8 @@ const (
 	TrackerVerifyProcedure = "/dmt.v1.Tracker/Verify"
 	// TrackerVerificationProcedure is the fully-qualified name of the Tracker's Verification RPC.
 	TrackerVerificationProcedure = "/dmt.v1.Tracker/Verification"
+	// TrackerSharedSeriesProcedure is the fully-qualified name of the Tracker's SharedSeries RPC.
+	TrackerSharedSeriesProcedure = "/dmt.v1.Tracker/SharedSeries"
 	// TrackerCompactProcedure is the fully-qualified name of the Tracker's Compact RPC.
 	TrackerCompactProcedure = "/dmt.v1.Tracker/Compact"
 	// TrackerBackupProcedure is the fully-qualified name of the Tracker's Backup RPC.
@@ -201,6 +203,9 @@ type TrackerClient interface {
 	Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error)
 	// Verification returns the progress and findings of a verification.
 	Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error)
+	// SharedSeries lists the series that were recently live in several clusters of a gateway, and so
+	// may be counted twice. On a member the list is empty.
+	SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error)
 	// Compact rewrites the responding member's state file without its free space. The member keeps
 	// serving meanwhile.
 	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
@@ -423,6 +428,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		sharedSeries: connect.NewClient[v1.SharedSeriesRequest, v1.SharedSeriesResponse](
+			httpClient,
+			baseURL+TrackerSharedSeriesProcedure,
+			connect.WithSchema(trackerMethods.ByName("SharedSeries")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		compact: connect.NewClient[v1.CompactRequest, v1.CompactResponse](
 			httpClient,
 			baseURL+TrackerCompactProcedure,
@@ -472,6 +484,7 @@ type trackerClient struct {
 	revokeToken   *connect.Client[v1.RevokeTokenRequest, v1.RevokeTokenResponse]
 	verify        *connect.Client[v1.VerifyRequest, v1.VerifyResponse]
 	verification  *connect.Client[v1.VerificationRequest, v1.VerificationResponse]
+	sharedSeries  *connect.Client[v1.SharedSeriesRequest, v1.SharedSeriesResponse]
 	compact       *connect.Client[v1.CompactRequest, v1.CompactResponse]
 	backup        *connect.Client[v1.BackupRequest, v1.BackupResponse]
 }
@@ -631,6 +644,11 @@ func (c *trackerClient) Verification(ctx context.Context, req *connect.Request[v
 	return c.verification.CallUnary(ctx, req)
 }
 
+// SharedSeries calls dmt.v1.Tracker.SharedSeries.
+func (c *trackerClient) SharedSeries(ctx context.Context, req *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error) {
+	return c.sharedSeries.CallUnary(ctx, req)
+}
+
 // Compact calls dmt.v1.Tracker.Compact.
 func (c *trackerClient) Compact(ctx context.Context, req *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error) {
 	return c.compact.CallUnary(ctx, req)
@@ -715,6 +733,9 @@ type TrackerHandler interface {
 	Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error)
 	// Verification returns the progress and findings of a verification.
 	Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error)
+	// SharedSeries lists the series that were recently live in several clusters of a gateway, and so
+	// may be counted twice. On a member the list is empty.
+	SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error)
 	// Compact rewrites the responding member's state file without its free space. The member keeps
 	// serving meanwhile.
 	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
@@ -933,6 +954,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	trackerSharedSeriesHandler := connect.NewUnaryHandler(
+		TrackerSharedSeriesProcedure,
+		svc.SharedSeries,
+		connect.WithSchema(trackerMethods.ByName("SharedSeries")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	trackerCompactHandler := connect.NewUnaryHandler(
 		TrackerCompactProcedure,
 		svc.Compact,
@@ -1010,6 +1038,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerVerifyHandler.ServeHTTP(w, r)
 		case TrackerVerificationProcedure:
 			trackerVerificationHandler.ServeHTTP(w, r)
+		case TrackerSharedSeriesProcedure:
+			trackerSharedSeriesHandler.ServeHTTP(w, r)
 		case TrackerCompactProcedure:
 			trackerCompactHandler.ServeHTTP(w, r)
 		case TrackerBackupProcedure:
@@ -1145,6 +1175,10 @@ func (UnimplementedTrackerHandler) Verify(context.Context, *connect.Request[v1.V
 
 func (UnimplementedTrackerHandler) Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Verification is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SharedSeries is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error) {
