@@ -121,7 +121,8 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 type RestoreOptions struct {
 	// ID is the ID of the new member. It defaults to the ID of the replaced member, or a random ID.
 	ID string
-	// NewCluster assigns a new cluster ID, so that clients of the old cluster are rejected.
+	// NewCluster assigns a new cluster ID, so that clients of the old cluster are rejected. The ID
+	// keeps its last 16 hex digits, by which a gateway recognises copies of one cluster.
 	NewCluster bool
 	// Force allows an existing member in the directory to be deleted.
 	Force bool

@@ -38,7 +38,8 @@ and --join.
 The cluster keeps its ID, so existing clients continue to work. They send their pending
 batches, and batches that are already in the backup are counted once. To run a copy
 alongside the original cluster, use --new-cluster; each cluster then rejects the other's
-clients.
+clients. The new ID keeps the last 16 digits of the old one. A gateway recognises the copy
+by them, and rejects it beside its original, whose values it would count twice.
 
 Every page and record of the backup is verified first. If the backup is corrupt or DIR
 already contains a member, nothing is changed. To finish an interrupted restore, repeat
@@ -92,7 +93,7 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "", "data `directory` to create")
 	f.StringVar(&a.ID, "id", "", "member `name` (default: the name of the replaced member, or a random one)")
-	f.BoolVar(&a.NewCluster, "new-cluster", false, "give the cluster a new ID")
+	f.BoolVar(&a.NewCluster, "new-cluster", false, "give the cluster a new ID, of which the last 16 digits still show its origin")
 	f.BoolVar(&a.Force, "force", false, "overwrite an existing member in the directory")
 	f.BoolVar(&a.stdin, "stdin", false, "read the backup from standard input instead of FILE")
 	f.BoolVar(&a.AcceptDamage, "accept-damage", false, "restore the readable part of a corrupt file, and list the losses")

@@ -156,3 +156,22 @@ func TestRestore_Interrupted(t *testing.T) {
 	}
 	checkStartsAt(t, "written, and no backup later", dir, 5)
 }
+
+func TestRestore_NewClusterKeepsTheOrigin(t *testing.T) {
+	path, previous := writeBackup(t, 5), "0123456789abcdeffedcba9876543210"
+	must(t, storage.SetClusterID(path, previous))
+	for range 2 { // the second round restores a copy of the copy
+		dir := testenv.MemoryDir(t)
+		_, err := Restore(t.Context(), path, dir, RestoreOptions{ID: "a", NewCluster: true})
+		must(t, err)
+		path = filepath.Join(dir, "group-0", "state.db")
+		db, err := storage.OpenReadOnly(path)
+		must(t, err)
+		cluster, _ := db.Cluster()
+		must(t, db.Close())
+		if id := cluster.ID; len(id) != 32 || id[:16] == previous[:16] || id[16:] != "fedcba9876543210" {
+			t.Fatalf("the copy of %s has the ID %s, want a new first half and the same second half", previous, id)
+		}
+		previous = cluster.ID
+	}
+}
