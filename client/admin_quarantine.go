@@ -37,6 +37,7 @@ type QuarantineInfo struct {
 	Since      time.Time
 	Index      uint64    // log index of the rule
 	Ended      time.Time // time at which the rule ended; zero while it is in force
+	Cluster    string    // name of the cluster that has the rule; set only by a gateway
 }
 
 // Quarantine excludes the selected values from queries until they are released. A query with the
@@ -77,7 +78,7 @@ func (c *Client) sendQuarantineRequest(ctx context.Context, q Quarantine, releas
 // Quarantines lists the quarantine rules in force and the most recently ended ones, in order of
 // creation.
 func (c *Client) Quarantines(ctx context.Context, read window.Read) ([]QuarantineInfo, error) {
-	r, err := callUnary(ctx, c, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String()})
+	r, err := callUnary(ctx, c, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String(), Partial: c.allowPartial()})
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +87,7 @@ func (c *Client) Quarantines(ctx context.Context, read window.Read) ([]Quarantin
 		list[i] = QuarantineInfo{
 			Metric: window.Metric(q.GetMetric()), Nodes: q.GetNodes(), From: timeFromProto(q.GetFrom()), To: timeFromProto(q.GetTo()),
 			Release: q.GetRelease(), Reason: q.GetReason(), By: q.GetBy(),
-			Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: timeFromProto(q.GetEnded()),
+			Since: q.GetSince().AsTime(), Index: q.GetIndex(), Ended: timeFromProto(q.GetEnded()), Cluster: q.GetCluster(),
 		}
 	}
 	return list, nil

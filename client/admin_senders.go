@@ -47,7 +47,7 @@ type SendersMember struct {
 // the sums over the reachable members, each since its start.
 func (c *Client) Senders(ctx context.Context, name string) (*Senders, error) {
 	name = string([]rune(name)) // replaces invalid UTF-8 in the same way as the members do
-	r, err := callUnary(ctx, c, (*member).Senders, &dmtv1.SendersRequest{Name: name})
+	r, err := callUnary(ctx, c, (*member).Senders, &dmtv1.SendersRequest{Name: name, Partial: c.allowPartial()})
 	if refused, ok := errors.AsType[*RefusedError](err); ok && refused.Reason == api.ReasonUnknownMethod {
 		return nil, &RefusedError{Reason: api.ReasonMemberTooOld, Message: "the member is too old to count outcomes: upgrade it"}
 	}

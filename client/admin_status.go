@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -64,6 +65,10 @@ type Status struct {
 
 	// LogHolds lists the lagging members for which the leader retains log entries, sorted by ID.
 	LogHolds []LogHold `json:"log_holds,omitempty"`
+
+	// Clusters lists the clusters of a gateway, and is nil for a member. On a gateway, ID is "gateway",
+	// and the cluster ID, leader, clock, precision and tiers are those of the cluster that receives its writes.
+	Clusters []ClusterStatus `json:"clusters,omitempty"`
 }
 
 // LogHold describes log entries that are kept because a member lacks them.
@@ -142,12 +147,26 @@ type JoinReply struct {
 // does not respond or knows no leader, Status prefers the response of another member that knows the
 // leader.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
+	return c.fetchStatus(ctx, api.ContactAll)
+}
+
+// WriteStatus is like Status, but a gateway contacts only the cluster that receives its writes. It
+// suits programs that only write, and should not wait for other clusters.
+func (c *Client) WriteStatus(ctx context.Context) (*Status, error) {
+	return c.fetchStatus(ctx, api.ContactWrites)
+}
+
+func (c *Client) fetchStatus(ctx context.Context, contact string) (*Status, error) {
 	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse)
+		return c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, contact)
 	})
 	if err != nil {
 		return nil, err
 	}
+	return statusFromProto(r), nil
+}
+
+func statusFromProto(r *dmtv1.StatusResponse) *Status {
 	s := &Status{
 		ClusterID: r.GetClusterId(), History: r.GetHistory(), ID: r.GetId(), Address: r.GetAddress(),
 		LeaderID: r.GetLeaderId(), LeaderAddress: r.GetLeaderAddress(),
@@ -180,7 +199,14 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 	for _, h := range r.GetHeldBack() {
 		s.HeldBack = append(s.HeldBack, HeldBack{Entry: h.GetEntry(), Members: h.GetMembers()})
 	}
-	return s, nil
+	for _, c := range r.GetGateway().GetClusters() {
+		cluster := ClusterStatus{Name: c.GetName(), Addresses: c.GetAddresses(), Writes: c.GetWrites(), State: c.GetState(), Error: c.GetError()}
+		if c.GetStatus() != nil {
+			cluster.Status = statusFromProto(c.GetStatus())
+		}
+		s.Clusters = append(s.Clusters, cluster)
+	}
+	return s
 }
 
 func membersFromProto(list []*dmtv1.Member) []Member {

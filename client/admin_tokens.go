@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -39,6 +40,10 @@ type Token struct {
 	// OldSecretExpires is when the previous secret expires after a rotation. It is zero if there is
 	// no previous secret.
 	OldSecretExpires time.Time
+
+	// Secret, if not empty, is installed by CreateToken or ReplaceSecret instead of a new secret, so that
+	// one token works in all clusters of a gateway. It must be a secret that dmt generated. Tokens never sets it.
+	Secret string
 }
 
 // Tokens lists the cluster's tokens, sorted by name.
@@ -66,43 +71,59 @@ func (c *Client) CreateToken(ctx context.Context, t Token) (secret string, err e
 	if !t.Expires.IsZero() {
 		p.Expires = timestamppb.New(t.Expires)
 	}
-	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: p})
+	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: p}, t.Secret)
 }
 
 // RotateToken gives a token a new secret and returns it. The previous secret stays valid for
 // keepOld, so that clients have time to switch; any older secret expires at once. The token's
 // expiry is unchanged, so an expired token cannot be rotated. Errors are as for CreateToken.
 func (c *Client) RotateToken(ctx context.Context, name string, keepOld time.Duration) (secret string, err error) {
-	return c.rotateToken(ctx, &dmtv1.Token{Name: name}, keepOld)
+	return c.rotateToken(ctx, &dmtv1.Token{Name: name}, keepOld, "")
 }
 
 // RenewToken gives a token a new secret and a new expiry, and returns the secret. The previous
 // secret stays valid for keepOld, but never past the token's previous expiry. RenewToken also works
 // for an expired token, and resets Token.Created. It returns the same errors as CreateToken.
 func (c *Client) RenewToken(ctx context.Context, name string, keepOld time.Duration, expires time.Time) (secret string, err error) {
+	return c.renewToken(ctx, Token{Name: name, Expires: expires}, keepOld)
+}
+
+// ReplaceSecret is RotateToken if t.Expires is zero, and RenewToken otherwise. Unlike them, it can install
+// an existing secret. It uses only t.Name, t.Expires and t.Secret.
+func (c *Client) ReplaceSecret(ctx context.Context, t Token, keepOld time.Duration) (secret string, err error) {
+	if t.Expires.IsZero() {
+		return c.rotateToken(ctx, &dmtv1.Token{Name: t.Name}, keepOld, t.Secret)
+	}
+	return c.renewToken(ctx, t, keepOld)
+}
+
+func (c *Client) renewToken(ctx context.Context, t Token, keepOld time.Duration) (secret string, err error) {
 	// Check the cluster format first. A leader of an earlier release would change the secret but
 	// ignore the new expiry.
 	st, err := c.Status(ctx)
 	if err != nil {
 		return "", err
 	}
-	if st.LeaderID != "" && st.ClusterFormat == 0 {
+	if st.Clusters == nil && st.LeaderID != "" && st.ClusterFormat == 0 {
 		return "", &RefusedError{Reason: api.ReasonMemberTooOld, Field: "expires", Message: "cannot change until all members are upgraded"}
 	}
-	return c.rotateToken(ctx, &dmtv1.Token{Name: name, Expires: timestamppb.New(expires)}, keepOld)
+	return c.rotateToken(ctx, &dmtv1.Token{Name: t.Name, Expires: timestamppb.New(t.Expires)}, keepOld, t.Secret)
 }
 
-func (c *Client) rotateToken(ctx context.Context, t *dmtv1.Token, keepOld time.Duration) (secret string, err error) {
+func (c *Client) rotateToken(ctx context.Context, t *dmtv1.Token, keepOld time.Duration, secret string) (string, error) {
 	if keepOld < 0 {
 		return "", &RefusedError{Reason: ReasonRange, Field: "keep_old", Message: "is negative"}
 	}
-	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: t, Rotate: true, KeepOld: window.FormatDuration(keepOld)})
+	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: t, Rotate: true, KeepOld: window.FormatDuration(keepOld)}, secret)
 }
 
-// setToken generates a secret, sends its hash with r, and returns the secret. The secret itself is
-// not part of the request, and all retries send the same hash.
-func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string, error) {
-	secret := tokens.New()
+// setToken generates a secret unless one is given, sends its hash with r, and returns it. The secret
+// itself is not part of the request, and all retries send the same hash.
+func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, secret string) (string, error) {
+	secret = cmp.Or(secret, tokens.New())
+	if err := tokens.CheckFormat(secret); err != nil {
+		return "", &RefusedError{Reason: ReasonRange, Field: "secret", Message: err.Error()}
+	}
 	hash := tokens.Hash(secret)
 	r.SecretSha256 = hash[:]
 	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {

@@ -131,6 +131,12 @@ type Options struct {
 	// again for each retry that is rejected. Calls may be concurrent, and must neither block nor
 	// call Close.
 	OnDenied func(error)
+
+	// OnPartial, if not nil, lets a gateway leave out its unavailable clusters. It is called with their
+	// names for each partial result, on the goroutine that made the request and before that call ends.
+	// This applies to queries, including those of a MedianTracker, and to lists. Watch and Sketches are
+	// never partial. By default, an unavailable cluster causes ErrUnavailable.
+	OnPartial func(missingClusters []string)
 }
 
 // Client is a client of one cluster. It sends recorded values in the background, exactly once, and

@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -40,13 +41,13 @@ var (
 //
 // If no member is listening or has a valid certificate, Reach returns ErrUnavailable after a
 // second, whereas other calls retry until their context ends. Interactive programs should call it
-// first, to fail fast.
+// first, to fail fast. A gateway responds without contacting its clusters.
 func (c *Client) Reach(ctx context.Context) error {
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	began := time.Now()
 	_, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		res, err := c.conn.fetchStatusFromAnyMember(ctx, inUse, inUse)
+		res, err := c.conn.fetchStatusFromAnyMember(ctx, inUse, inUse, api.ContactNone)
 		if isConnectError(err) && time.Since(began) > reachGracePeriod {
 			cause := errNoListener
 			if isTLSError(err) {
@@ -77,8 +78,11 @@ func isTLSError(err error) bool {
 
 // fetchStatusFromAnyMember requests the cluster status from one member. If that member is slow,
 // fails or has no leader, all other members are queried concurrently. It returns the first response
-// that names a leader, and switches the client to the member that sent it.
-func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, firstChoice, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+// that names a leader, and switches the client to the member that sent it. A gateway needs no leader,
+// and contact selects the clusters that it asks.
+func (c *clusterConn) fetchStatusFromAnyMember(
+	ctx context.Context, firstChoice, inUse *member, contact string,
+) (*connect.Response[dmtv1.StatusResponse], error) {
 	type response struct {
 		from *member
 		res  *connect.Response[dmtv1.StatusResponse]
@@ -98,7 +102,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, firstChoice,
 	query := func(m *member) {
 		waiting++
 		wg.Go(func() {
-			res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+			res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{Clusters: &contact}))
 			responses <- response{m, res, err}
 		})
 	}
@@ -122,7 +126,7 @@ func (c *clusterConn) fetchStatusFromAnyMember(ctx context.Context, firstChoice,
 			case a.err != nil && (failure == nil || isConnectError(failure)):
 				failure = a.err
 			case a.err != nil:
-			case a.res.Msg.GetLeaderId() != "":
+			case a.res.Msg.GetLeaderId() != "" || a.res.Msg.GetGateway() != nil:
 				if a.from != firstChoice {
 					c.members.switchTo(a.from)
 				}

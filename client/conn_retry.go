@@ -77,11 +77,16 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 			}
 			return res, nil
 		}
+		// A gateway takes seconds to give up on a cluster, so the last attempt is often cut short. Its
+		// error would hide the name of that cluster.
+		cutShort := ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded
+		if !cutShort || classifyError(last).reason != api.ReasonClusterUnavailable {
+			last = err
+		}
 		if ctx.Err() != nil {
 			p.recordMaybeApplied(decision)
-			return zero, contextEndedError(ctx, err)
+			return zero, contextEndedError(ctx, last)
 		}
-		last = err
 		if r.shouldStop(err, decision) {
 			return zero, err
 		}

@@ -59,6 +59,7 @@
 //   - Correcting data: [Client.Delete], [Client.Quarantine] and [Client.Release].
 //   - Administration: [Client.Status], [Client.Backup], [Client.Verify],
 //     [Client.SetRetention], [Client.CreateToken], [Client.Join] and [Client.Remove].
+//   - Several clusters behind a gateway: [Options.OnPartial], [ClusterStatus] and [Client.SharedSeries].
 //   - Testing against a real cluster: package client/clustertest.
 //
 // [Client.HandIn], [Client.HandInStreams] and [Client.Settled] serve "dmt salvage".

@@ -26,7 +26,7 @@ var (
 
 	// ErrUnavailable is returned when no member completed the request in time: no member was
 	// reachable, or the cluster has no leader or no quorum. A write that fails with it may or may
-	// not have taken effect.
+	// not have taken effect. If the cause is a cluster behind a gateway, the message names it.
 	ErrUnavailable = errors.New("client: cluster unavailable")
 
 	// ErrClosed is returned when the client, recorder or tracker is closed.
@@ -50,6 +50,14 @@ const (
 	// reason was lost
 	ReasonRefused = "refused"
 	ReasonDamaged = "damaged_spool" // part of the spool was unreadable; the number of lost values is unknown
+)
+
+// Reasons for which a gateway rejects a request. RefusedError.Limit lists the clusters concerned.
+const (
+	ReasonClusterOutdated     = api.ReasonClusterOutdated     // a cluster's release cannot serve a gateway
+	ReasonClusterDuplicate    = api.ReasonClusterDuplicate    // two entries are one cluster, or copies of one
+	ReasonClusterIncompatible = api.ReasonClusterIncompatible // bucket widths, token limits or cluster IDs differ
+	ReasonGateway             = api.ReasonGateway             // the request must go to a cluster itself
 )
 
 // RefusedError reports a permanent rejection of values, a query or a command. Retrying the same

@@ -25,6 +25,9 @@ type MetricInfo struct {
 	Nodes       int       // number of nodes with values
 	First, Last time.Time // start of the metric's first bucket, and end of its last bucket
 	Buckets     uint64
+
+	// NodesUpperBound is true if Nodes and Buckets are sums over several clusters of a gateway.
+	NodesUpperBound bool
 }
 
 // NodeInfo describes one node's data for a metric.
@@ -48,6 +51,7 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 		return window.Answer{}, newRefusedError(err, "")
 	}
 	request := api.QueryToProto(q)
+	request.Partial = c.allowPartial()
 	res, err := callUnaryFunc(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
 		res, err := m.Query(ctx, connect.NewRequest(request))
 		if err == nil {
@@ -107,6 +111,7 @@ func (c *Client) MetricsOf(ctx context.Context, selector string, read window.Rea
 }
 
 func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest) ([]MetricInfo, error) {
+	request.Partial = c.allowPartial()
 	res, err := callUnary(ctx, c, (*member).Metrics, request)
 	if err != nil {
 		return nil, err
@@ -115,7 +120,7 @@ func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest)
 	for i, m := range res.GetMetrics() {
 		infos[i] = MetricInfo{
 			Metric: window.Metric(m.GetMetric()), Count: m.GetCount(), Nodes: int(m.GetNodes()),
-			First: m.GetFirst().AsTime(), Last: m.GetLast().AsTime(), Buckets: m.GetBuckets(),
+			First: m.GetFirst().AsTime(), Last: m.GetLast().AsTime(), Buckets: m.GetBuckets(), NodesUpperBound: m.GetNodesUpperBound(),
 		}
 	}
 	return infos, nil
@@ -127,7 +132,8 @@ func (c *Client) Nodes(ctx context.Context, metric string, read window.Read) ([]
 	if err != nil {
 		return nil, newRefusedError(err, ReasonBadMetric)
 	}
-	res, err := callUnary(ctx, c, (*member).Nodes, &dmtv1.NodesRequest{Metric: string(name), Read: read.String()})
+	request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String(), Partial: c.allowPartial()}
+	res, err := callUnary(ctx, c, (*member).Nodes, request)
 	if err != nil {
 		return nil, explainRejectedSelector(name, err)
 	}
@@ -163,6 +169,7 @@ func callUnaryFunc[R any](ctx context.Context, c *Client, f func(context.Context
 		return nil, err
 	}
 	api.KeepRawResponse(ctx, res.Msg)
+	c.reportPartial(res.Msg)
 	return res.Msg, nil
 }
 
@@ -225,6 +232,7 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 		return window.Outliers{}, newRefusedError(err, "")
 	}
 	request := api.OutliersToProto(q)
+	request.Partial = c.allowPartial()
 	res, err := callUnary(ctx, c, (*member).Outliers, request)
 	if err != nil {
 		return window.Outliers{}, err

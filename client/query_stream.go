@@ -33,6 +33,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			return
 		}
 		request := api.QueryToProto(q)
+		request.Partial = c.allowPartial()
 		s, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*queryStream, error) {
 			return openQueryStream(ctx, attemptCtx, m, request)
 		})
@@ -41,6 +42,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 			return
 		}
 		defer s.close()
+		c.reportPartial(s.firstMessage.GetHead())
 		if !yield(s.header, nil) {
 			return
 		}
@@ -104,7 +106,8 @@ func (s *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, e
 }
 
 // NodesStream yields the nodes that have values for a metric, in parts, so that a very long list is
-// never held in memory as a whole. All parts come from one snapshot.
+// never held in memory as a whole. All parts come from one snapshot. Options.OnPartial is called after
+// the last part.
 //
 // An error ends the sequence and means that the list is incomplete. Before the first part, the
 // possible errors are the same as for Nodes. After the first part, the loss of the member yields
@@ -116,7 +119,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 			yield(nil, newRefusedError(err, ReasonBadMetric))
 			return
 		}
-		request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String()}
+		request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String(), Partial: c.allowPartial()}
 		r, err := callQueryOrCommand(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
 			return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
 		})
@@ -129,8 +132,8 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 			return
 		}
 		defer r.close()
-		nodes := 0
-		for part := r.firstMessage; part.GetAppliedIndex() == 0; {
+		nodes, part := 0, r.firstMessage
+		for part.GetAppliedIndex() == 0 {
 			infos := nodesFromProto(part.GetNodes())
 			nodes += len(infos)
 			if !yield(infos, nil) {
@@ -142,6 +145,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 				return
 			}
 		}
+		c.reportPartial(part)
 	}
 }
 

@@ -29,6 +29,11 @@ type WatchOptions struct {
 	// no older result is returned. A resumed watch of a fixed span yields nothing until the result
 	// changes or the member restarts.
 	After uint64
+
+	// OnOutage, if not nil, is called once when a gateway stops the updates because a cluster is
+	// unavailable. The error names the cluster. It is called with nil when the watch has resumed. Calls
+	// are made one at a time from a background goroutine, and should return quickly.
+	OnOutage func(error)
 }
 
 // Update is one result of a watched query.
@@ -65,7 +70,7 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 		defer cancel(nil)
 		defer c.sender.onShutdown(func() { cancel(ErrClosed) })()
 		box := latestUpdateBuffer{ready: make(chan struct{}, 1)}
-		w := watchState{request: request, publish: box.put}
+		w := watchState{request: request, publish: box.put, onOutage: o.OnOutage}
 		following.Go(func() { box.close(c.conn.runWatch(ctx, &w)) })
 		for {
 			u, err := box.receive()
@@ -93,6 +98,16 @@ type watchState struct {
 	lastResponse          api.AnswerDigest
 	mayHaveSkippedUpdates bool // results may have been skipped since the last update
 	publish               func(Update)
+	onOutage              func(error) // may be nil
+	inOutage              bool
+}
+
+// setOutage reports the start of an outage, or its end if err is nil. It ignores repetitions.
+func (w *watchState) setOutage(err error) {
+	if w.onOutage != nil && w.inOutage != (err != nil) {
+		w.inOutage = err != nil
+		w.onOutage(err)
+	}
 }
 
 // runWatch runs a watch and fails over between members. It returns the error that ended the watch.
@@ -113,6 +128,9 @@ func (c *clusterConn) runWatch(ctx context.Context, w *watchState) error {
 		}
 		if decision.kind == failureRejected || denials >= len(c.members.members) {
 			return rpcErrorToClientError(err)
+		}
+		if decision.reason == api.ReasonClusterUnavailable {
+			w.setOutage(err)
 		}
 		c.recordFailure(err, retryPolicy{isForeground: true})
 		c.members.markFailed(m)
@@ -137,6 +155,7 @@ func (c *clusterConn) watchMember(ctx context.Context, m *member, w *watchState)
 		if !received {
 			received = true
 			c.recordRequestSuccess()
+			w.setOutage(nil)
 		}
 		if err := w.handleResponse(stream.Msg()); err != nil {
 			return received, err

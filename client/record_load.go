@@ -115,7 +115,7 @@ type loadBatch struct {
 
 // Load starts or resumes the import that id identifies.
 func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, error) {
-	st, err := c.Status(ctx)
+	st, err := c.WriteStatus(ctx)
 	if err != nil {
 		return nil, err
 	}

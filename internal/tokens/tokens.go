@@ -41,6 +41,16 @@ func New() string {
 	return secretPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
+// CheckFormat returns an error unless secret has the form that New returns. A password would be unsafe
+// under an unsalted, fast hash. The error does not quote the secret.
+func CheckFormat(secret string) error {
+	text, ok := strings.CutPrefix(secret, secretPrefix)
+	if b, err := base64.RawURLEncoding.DecodeString(text); !ok || err != nil || len(b) != 32 || len(text) != 43 {
+		return errors.New(`not a secret that dmt generated, which is "dmt_" and 43 characters; "dmt token create --save FILE" writes one`)
+	}
+	return nil
+}
+
 // Hash returns the SHA-256 of a secret, which the cluster stores in its place.
 func Hash(secret string) [sha256.Size]byte { return sha256.Sum256([]byte(secret)) }
 
