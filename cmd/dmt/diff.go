@@ -74,6 +74,7 @@ docs/querying.md describes the JSON output.`,
 	querycmd.VoteFlags(cmd, r)
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }
 
@@ -91,6 +92,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		if d.base.result, err2 = c.Query(ctx, base); err2 != nil && !errors.Is(err2, client.ErrNoData) {
 			return baseQueryError(err2)
 		}
+		d.missingClusters = a.MissingClusters
 		if err := d.compare(); err != nil {
 			return err
 		}
@@ -206,11 +208,12 @@ type comparedQueryResult struct {
 // diffResult is the result of "dmt diff". The difference, ratio and verdict are set only if both
 // sides have data.
 type diffResult struct {
-	q             float64
-	current, base comparedQueryResult
-	difference    *valueWithInterval
-	ratio         *valueWithInterval // nil if the base's interval contains 0
-	verdict       string
+	q               float64
+	current, base   comparedQueryResult
+	difference      *valueWithInterval
+	ratio           *valueWithInterval // nil if the base's interval contains 0
+	verdict         string
+	missingClusters []string // clusters that either side lacks
 }
 
 // compare computes the difference, ratio and verdict from the results of both sides.
@@ -279,7 +282,8 @@ func diffTable(o *cli.Output, c *diffResult) cli.Table {
 		r := s.result.Results[0]
 		e := window.QuantileEstimate{Q: c.q}
 		e.Estimate, _ = s.estimate(c.q) // diffResult.compare has already checked that the estimate exists
-		t.Add(append(append([]string{s.name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns(), strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
+		t.Add(append(append([]string{s.name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns(),
+			o.NodeCount(r.Nodes, r.NodesUpperBound), strconv.FormatUint(r.Count, 10),
 			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), querycmd.Bound(o, e))...)
 	}
 	for _, d := range []struct {
@@ -305,13 +309,14 @@ func (c *diffResult) writeJSON(to io.Writer) error {
 		Answer json.RawMessage `json:"answer"`
 	}
 	object := struct {
-		Q          float64            `json:"q"`
-		Current    comparedQueryJSON  `json:"current"`
-		Base       comparedQueryJSON  `json:"base"`
-		Difference *valueWithInterval `json:"difference"`
-		Ratio      *valueWithInterval `json:"ratio"`
-		Verdict    *string            `json:"verdict"`
-	}{Q: c.q, Difference: c.difference, Ratio: c.ratio}
+		Q               float64            `json:"q"`
+		Current         comparedQueryJSON  `json:"current"`
+		Base            comparedQueryJSON  `json:"base"`
+		Difference      *valueWithInterval `json:"difference"`
+		Ratio           *valueWithInterval `json:"ratio"`
+		Verdict         *string            `json:"verdict"`
+		MissingClusters []string           `json:"missing_clusters,omitempty"`
+	}{Q: c.q, Difference: c.difference, Ratio: c.ratio, MissingClusters: c.missingClusters}
 	for _, s := range []struct {
 		from comparedQueryResult
 		to   *comparedQueryJSON

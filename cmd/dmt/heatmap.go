@@ -82,6 +82,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 		if a.Format != "table" {
 			return nil
 		}
+		answer.Metric = a.Title(answer.Metric)
 		h, err := plot.HeatmapOf(answer, step)
 		if err != nil {
 			return err

@@ -37,6 +37,7 @@ func (a *histogramArgs) addFlags(cmd *cobra.Command) {
 	a.Picture.Flags(cmd)
 	f.Lookup("scale").Usage = "spacing of automatic bin edges"
 	a.RequestFlags.Flags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 }
 
 // check validates the bin and image flags, and copies the bin settings into the request.
@@ -121,7 +122,7 @@ func (a *histogramArgs) show(s cli.Streams, answer window.Answer) error {
 		return a.Write(s.Out, binTable(&a.Output, answer), api.AnswerToProto(answer))
 	}
 	for i, r := range answer.Results {
-		h, err := plot.HistogramOf(answer.Metric, r)
+		h, err := plot.HistogramOf(a.Title(answer.Metric), r)
 		if err != nil {
 			return err
 		}
@@ -155,7 +156,8 @@ func binTable(o *cli.Output, answer window.Answer) cli.Table {
 			if i < len(h.Edges) {
 				to, below = h.Edges[i].Real(), h.Below[i]
 			}
-			row := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), from.String(), to.String()}
+			row := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, o.NodeCount(r.Nodes, r.NodesUpperBound),
+				strconv.FormatUint(r.Count, 10), from.String(), to.String()}
 			for _, n := range []uint64{c.Value, c.Lower, c.Upper, below.Value, below.Lower, below.Upper} {
 				row = append(row, strconv.FormatUint(n, 10))
 			}

@@ -282,7 +282,7 @@ func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 	if err := l.args.WaitForMember(ctx, l.client); err != nil {
 		return nil, err
 	}
-	st, err := l.client.Status(ctx)
+	st, err := l.client.WriteStatus(ctx)
 	if err != nil {
 		return nil, err
 	}

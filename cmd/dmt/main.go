@@ -58,6 +58,6 @@ func run(ctx context.Context, args []string, s cli.Streams) int {
 	}
 	err = cli.NameFlag(cmd, err)
 	code := cli.ExitCode(err)
-	cli.ReportError(s.Err, err)
+	cli.ReportError(s.Err, cmd, err)
 	return code
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -12,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 )
 
 func newMembersCmd(s cli.Streams) *cobra.Command {
@@ -27,7 +29,9 @@ A member that lost its disk and restarted under its old ID appears as unreachabl
 status" explains the repair.
 
 Alarms, and the number of further voter failures that the cluster tolerates, are printed
-to stderr.`,
+to stderr.
+
+On a gateway, it lists the members of each cluster, with the exit codes of "dmt status".`,
 		Example: "  dmt members\n  dmt members -o csv",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runMembers(cmd.Context(), s, a) },
@@ -43,15 +47,12 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 		if err != nil {
 			return err
 		}
-		t := cli.Table{Header: []string{"id", "address", "role", "reachable", "applied_index", "free_disk", "clock_skew", "version"}}
-		var messages []proto.Message
-		for i, m := range st.Members {
-			ifReachable := func(s string) string { return dashIfUnknown(&a.Output, s, m.Reachable) }
-			t.Add(m.ID, m.Address, memberRole(m), yesNo(m.Reachable), ifReachable(strconv.FormatUint(m.AppliedIndex, 10)),
-				dashIfUnknown(&a.Output, a.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0), dashIfUnknown(&a.Output, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), ifReachable(m.Version))
-			messages = append(messages, (*answer).(*dmtv1.StatusResponse).GetMembers()[i])
+		raw := (*answer).(*dmtv1.StatusResponse)
+		if st.Clusters != nil {
+			return writeGatewayMembers(s, &a.Output, st, raw.GetGateway())
 		}
-		if err := a.WriteList(s.Out, t, "members", messages); err != nil {
+		messages := lists.Map(raw.GetMembers(), func(m *dmtv1.Member) proto.Message { return m })
+		if err := a.WriteList(s.Out, membersTable(&a.Output, st), "members", messages); err != nil {
 			return err
 		}
 		for _, a := range st.AlarmDetails {
@@ -62,6 +63,37 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 		}
 		return nil
 	})
+}
+
+func membersTable(o *cli.Output, st *client.Status) cli.Table {
+	t := cli.Table{Header: []string{"id", "address", "role", "reachable", "applied_index", "free_disk", "clock_skew", "version"}}
+	for _, m := range st.Members {
+		ifReachable := func(s string) string { return dashIfUnknown(o, s, m.Reachable) }
+		t.Add(m.ID, m.Address, memberRole(m), yesNo(m.Reachable), ifReachable(strconv.FormatUint(m.AppliedIndex, 10)),
+			dashIfUnknown(o, o.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0),
+			dashIfUnknown(o, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), ifReachable(m.Version))
+	}
+	return t
+}
+
+// writeGatewayMembers lists the members of each cluster of a gateway.
+func writeGatewayMembers(s cli.Streams, o *cli.Output, st *client.Status, raw *dmtv1.GatewayStatus) error {
+	t := cli.Table{Header: append([]string{"cluster"}, membersTable(o, st).Header...)}
+	for _, c := range st.Clusters {
+		if c.Error != "" {
+			cli.Notef(s.Err, "%s: %s: %s", c.Name, c.State, c.Error)
+		}
+		if c.Status == nil {
+			continue
+		}
+		for _, row := range membersTable(o, c.Status).Rows {
+			t.Add(append([]string{c.Name}, row...)...)
+		}
+		for _, a := range c.Status.AlarmDetails {
+			cli.Notef(s.Err, "%s: alarm %s: %s", c.Name, a.Alarm, a.Text)
+		}
+	}
+	return cmp.Or(o.Write(s.Out, t, raw), clusterFailure(st))
 }
 
 // dashIfUnknown returns "-" for an unknown value in a table, and s otherwise. CSV needs no dash,

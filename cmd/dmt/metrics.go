@@ -49,6 +49,7 @@ matches any value of the resource labels that it does not mention.`,
 	}
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	a.RequestFlags.Flags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }
 
@@ -88,8 +89,8 @@ func metricsTable(o *cli.Output, infos []client.MetricInfo) cli.Table {
 		if o.Format == "table" { // CSV and JSON keep the prefix of resource labels
 			m.Metric = m.Metric.Short()
 		}
-		t.Add(string(m.Metric), strconv.FormatUint(m.Count, 10), strconv.Itoa(m.Nodes), strconv.FormatUint(m.Buckets, 10),
-			o.Time(m.First.Unix()), o.Time(m.Last.Unix()))
+		t.Add(string(m.Metric), strconv.FormatUint(m.Count, 10), o.NodeCount(m.Nodes, m.NodesUpperBound),
+			o.NodeCount(int(m.Buckets), m.NodesUpperBound), o.Time(m.First.Unix()), o.Time(m.Last.Unix()))
 	}
 	return t
 }

@@ -41,6 +41,7 @@ The list is streamed. If the exit code is not 0, it may be incomplete.`,
 	}
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	a.RequestFlags.Flags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }
 
@@ -54,8 +55,12 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		parts := c.NodesStream(ctx, string(metric), read)
+		if a.Partial && a.Format == "csv" {
+			parts = joinParts(parts) // every row names the missing clusters, but the stream has them at its end
+		}
 		out := cli.NewAsyncWriter(s.Out)
-		found, err := a.writeNodes(out, c.NodesStream(ctx, string(metric), read))
+		found, err := a.writeNodes(out, parts)
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
@@ -64,6 +69,21 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 		}
 		return err
 	})
+}
+
+// joinParts reads a whole node list, and yields it as one part.
+func joinParts(parts iter.Seq2[[]client.NodeInfo, error]) iter.Seq2[[]client.NodeInfo, error] {
+	return func(yield func([]client.NodeInfo, error) bool) {
+		var all []client.NodeInfo
+		for infos, err := range parts {
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			all = append(all, infos...)
+		}
+		yield(all, nil)
+	}
 }
 
 // writeNodes streams the node list and reports whether it had any nodes. After an error the output

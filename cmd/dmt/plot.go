@@ -53,6 +53,7 @@ magnitude; --scale overrides this. The exit code is 3 if the window has no data.
 	querycmd.VoteFlags(cmd, &a.request)
 	a.Picture.Flags(cmd)
 	a.Connection.Flags(cmd)
+	a.PartialFlag(cmd, &a.output)
 	return cmd
 }
 
@@ -74,6 +75,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 		a.output.NoteZone(s.Err, answer)
 		querycmd.WarnUnits(s.Err, answer)
 		querycmd.ExplainQuantiles(s.Err, &a.output, answer)
+		answer.Metric = a.output.Title(answer.Metric)
 		series, err := plot.SeriesOf(answer, step)
 		if err != nil {
 			return err

@@ -56,12 +56,16 @@ docs/deleting.md for details.`,
 			if len(args) == 0 {
 				return listQuarantines(cmd.Context(), s, a)
 			}
+			if a.Partial {
+				return cli.Usagef("--partial: applies only to the list of quarantines, without METRIC")
+			}
 			a.request.Metric = args[0]
 			return runQuarantine(cmd.Context(), s, a)
 		},
 	}
 	cmd.Flags().BoolVar(&a.includeEnded, "ended", false, "also list quarantines that have ended")
 	a.addFlags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }
 
@@ -132,12 +136,17 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 			return err
 		}
 		t := cli.Table{Header: []string{"metric", "nodes", "from", "to", "state", "since", "by", "reason"}}
+		if a.IsGateway() {
+			t.Header = append(t.Header, "cluster")
+		}
 		var messages []proto.Message
 		for i, q := range list {
 			if !q.Ended.IsZero() && !a.includeEnded {
 				continue
 			}
-			t.Add(string(q.Metric), cmp.Or(strings.Join(q.Nodes, " "), "*"), a.End(q.From), a.End(q.To), a.formatState(&q), a.Time(q.Since.Unix()), q.By, q.Reason)
+			row := []string{string(q.Metric), cmp.Or(strings.Join(q.Nodes, " "), "*"), a.End(q.From), a.End(q.To),
+				a.formatState(&q), a.Time(q.Since.Unix()), q.By, q.Reason, q.Cluster}
+			t.Add(row[:len(t.Header)]...)
 			messages = append(messages, (*answer).(*dmtv1.QuarantinesResponse).GetQuarantines()[i])
 		}
 		if len(messages) == 0 && a.Format == "table" {

@@ -47,6 +47,7 @@ votes.`,
 		},
 	}
 	a.addFlags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	cmd.Flags().StringVar(&a.backupFile, "file", "", "query this `backup` file instead of a cluster")
 	return cmd
 }

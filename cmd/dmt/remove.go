@@ -41,6 +41,9 @@ On a terminal, remove asks for confirmation unless --yes is given.`,
 func runRemove(ctx context.Context, s cli.Streams, a *removeArgs) error {
 	// Prompt only on a terminal, because existing scripts run this command without --yes.
 	if s.InTerminal && s.ErrTerminal && !a.yes {
+		if err := a.CheckNotGateway(ctx); err != nil {
+			return err
+		}
 		if err := cli.Confirm(s, fmt.Sprintf("Remove %s from the cluster at %s?", cli.Printable(a.id), strings.Join(a.Addrs, ", "))); err != nil {
 			return err
 		}

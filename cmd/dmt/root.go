@@ -34,7 +34,8 @@ Exit codes:
   3  no data in the window
   4  unavailable (no leader, no quorum, timeout)
   5  rejected (limits)
-  6  undecided (dmt slo)`,
+  6  undecided (dmt slo)
+  7  partial result (--partial); it takes the place of 0, 3 and the verdicts of dmt slo`,
 		Example: `  dmt demo
   dmt local`,
 		Args:          cli.NoCommand,

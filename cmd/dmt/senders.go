@@ -56,6 +56,7 @@ The lag is the age of the example point when it was processed.`,
 	}
 	cmd.Flags().BoolVar(&a.all, "all", false, "list and explain every routine row, instead of adding them up if there are many")
 	a.Flags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }
 

@@ -69,6 +69,7 @@ describes the JSON output.`,
 	querycmd.ByFlag(cmd, &a.request.By, "one verdict")
 	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`")
 	a.RequestFlags.Flags(cmd)
+	a.PartialFlag(cmd, &a.Output)
 	return cmd
 }
 
@@ -195,12 +196,13 @@ func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billio
 		return err
 	}
 	object := struct {
-		Range     string          `json:"range"`
-		Objective json.RawMessage `json:"objective"`
-		Verdict   *string         `json:"verdict"`
-		Verdicts  []string        `json:"verdicts"`
-		Answer    json.RawMessage `json:"answer"`
-	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.verdictByResult...), raw}
+		Range           string          `json:"range"`
+		Objective       json.RawMessage `json:"objective"`
+		Verdict         *string         `json:"verdict"`
+		Verdicts        []string        `json:"verdicts"`
+		Answer          json.RawMessage `json:"answer"`
+		MissingClusters []string        `json:"missing_clusters,omitempty"`
+	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.verdictByResult...), raw, a.MissingClusters}
 	if all := v.overall(); all != "" {
 		object.Verdict = &all
 	}
@@ -225,7 +227,8 @@ func (a *sloArgs) table(objective sketch.Billionths, v sloVerdicts, answer windo
 		if a.Format == "table" {
 			text = sloPercent(objective)
 		}
-		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), querycmd.RangeName(c.Range),
+		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, a.NodeCount(r.Nodes, r.NodesUpperBound),
+			strconv.FormatUint(r.Count, 10), querycmd.RangeName(c.Range),
 			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.verdictByResult[i])
 	}
 	return t

@@ -3,7 +3,9 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,6 +26,9 @@ retention, the number of failures tolerated, and any alarms. It uses the first m
 --addr that knows a leader. The exit code is 4 if there is no leader.
 
 The row "continuing loss" names metrics that keep losing values; "dmt senders" shows why.
+
+On a gateway, status shows each cluster. The exit code is 1 if one is outdated, duplicate
+or incompatible, and otherwise 4 if one is unavailable.
 
 Alarms:
   unreachable      a voter does not respond
@@ -66,16 +71,19 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 		if err != nil {
 			return err
 		}
-		fields := statusTable(&a.Output, st)
+		var fields cli.Table
+		var failure error
+		if st.Clusters != nil {
+			fields, failure = gatewayStatusTable(&a.Output, st), clusterFailure(st)
+		} else if fields = statusTable(&a.Output, st); st.LeaderID == "" {
+			failure = errNoLeader
+		}
 		if a.Format == "table" {
 			err = fields.WriteFields(s)
 		} else {
 			err = a.Write(s.Out, fields, *answer)
 		}
-		if err == nil && st.LeaderID == "" {
-			return errNoLeader
-		}
-		return err
+		return cmp.Or(err, failure)
 	})
 }
 
@@ -163,4 +171,60 @@ func formatFailureTolerance(n int) string {
 		return "1 more voter"
 	}
 	return fmt.Sprintf("%d more voters", n)
+}
+
+// gatewayStatusTable returns the status of a gateway, followed by a summary of each cluster. The fields of a
+// cluster start with its name.
+func gatewayStatusTable(o *cli.Output, st *client.Status) cli.Table {
+	t := cli.Table{Header: []string{"field", "value"}}
+	t.Add("gateway", fmt.Sprintf("at %s, version %s", st.Address, st.Version))
+	if !st.CertificateEnds.IsZero() {
+		t.Add("certificate", "of this gateway, until "+o.Time(st.CertificateEnds.Unix()))
+	}
+	writes := "rejected"
+	if i := slices.IndexFunc(st.Clusters, func(c client.ClusterStatus) bool { return c.Writes }); i >= 0 {
+		writes = "to " + st.Clusters[i].Name
+	}
+	t.Add("writes", writes)
+	for _, w := range st.Warnings {
+		t.Add("warning", w)
+	}
+	summary := []string{"cluster", "leader", "members", "can lose", "precision", "continuing loss", "alarms", "warning"}
+	for _, c := range st.Clusters {
+		add := func(field, value string) { t.Add(c.Name+": "+field, value) }
+		add("state", c.State)
+		if c.Error != "" {
+			add("error", c.Error)
+		}
+		add("addresses", cmp.Or(strings.Join(c.Addresses, ","), "-"))
+		if c.Status == nil {
+			continue
+		}
+		for _, row := range statusTable(o, c.Status).Rows {
+			if slices.Contains(summary, row[0]) || slices.Contains(c.Status.Alarms, row[0]) {
+				add(row[0], row[1])
+			}
+		}
+	}
+	return t
+}
+
+// clusterFailure returns an error with the exit code for the states of a gateway's clusters. A denied token
+// says nothing about the health of a cluster.
+func clusterFailure(st *client.Status) error {
+	var problems []string
+	code := cli.ExitUnavailable
+	for _, c := range st.Clusters {
+		if c.State == client.ClusterOK || c.State == client.ClusterDenied {
+			continue
+		}
+		problems = append(problems, fmt.Sprintf("cluster %s is %s", c.Name, c.State))
+		if c.State != client.ClusterUnavailable {
+			code = cli.ExitFailure
+		}
+	}
+	if problems == nil {
+		return nil
+	}
+	return cli.ExitError{Code: code, Err: errors.New(strings.Join(problems, "; "))}
 }

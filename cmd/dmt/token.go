@@ -29,6 +29,9 @@ member has full access. Create the first token on a member's machine:
 All commands read the secret from --token-file, DMT_TOKEN_FILE or DMT_TOKEN. The cluster
 does not store secrets, so they cannot be shown again.
 
+A gateway forwards its caller's token, so every cluster must know it. Create the token in
+one cluster with --save FILE, and in the others with --secret-file FILE.
+
 Roles:
   read     run queries and use the web UI
   write    ingest values
@@ -102,7 +105,8 @@ func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err
 	if a.token.Expires, err = parseExpires(a.expires); err != nil {
 		return err
 	}
-	return a.createAndWrite(s, a.token.Name, func() (secret string, err error) {
+	return a.createAndWrite(s, a.token.Name, func(existing string) (secret string, err error) {
+		a.token.Secret = existing
 		err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 			secret, err = c.CreateToken(ctx, a.token)
 			return err
@@ -153,13 +157,9 @@ func runTokenRotate(ctx context.Context, s cli.Streams, a *tokenRotateArgs) erro
 	if err != nil {
 		return err
 	}
-	return a.createAndWrite(s, a.name, func() (secret string, err error) {
+	return a.createAndWrite(s, a.name, func(existing string) (secret string, err error) {
 		err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-			if a.expires == "" {
-				secret, err = c.RotateToken(ctx, a.name, a.keepOldSecretFor)
-			} else {
-				secret, err = c.RenewToken(ctx, a.name, a.keepOldSecretFor, expires)
-			}
+			secret, err = c.ReplaceSecret(ctx, client.Token{Name: a.name, Expires: expires, Secret: existing}, a.keepOldSecretFor)
 			return err
 		})
 		return secret, err
@@ -246,6 +246,9 @@ func runTokenRevoke(ctx context.Context, s cli.Streams, a *tokenRevokeArgs) erro
 	if a.allowLastToken && !a.yes {
 		if !s.InTerminal || !s.ErrTerminal {
 			return cli.Usagef("no terminal for confirmation: pass --yes to revoke the last token")
+		}
+		if err := a.CheckNotGateway(ctx); err != nil {
+			return err
 		}
 		if err := cli.Confirm(s, fmt.Sprintf("Revoke %s? If it is the last token, anyone who can reach %s gets full access.", cli.Printable(a.name), strings.Join(a.Addrs, ", "))); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,8 +61,8 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	} else if err != nil {
 		return cli.Failure{Err: err}
 	}
-	err := a.createAndWrite(s, a.name, func() (string, error) {
-		secret := tokens.New()
+	err := a.createAndWrite(s, a.name, func(existing string) (string, error) {
+		secret := cmp.Or(existing, tokens.New())
 		if err := tokens.RequestReset(a.dir, a.name, secret); err != nil {
 			return "", cli.Failure{Err: err}
 		}

@@ -24,6 +24,7 @@ type verifyArgs struct {
 
 func newVerifyCmd(s cli.Streams) *cobra.Command {
 	a := &verifyArgs{}
+	a.AcceptsGateway = true
 	cmd := &cobra.Command{
 		Use:   "verify",
 		Short: "Check that all members have identical, uncorrupted data",
@@ -41,7 +42,10 @@ delete its directory, and restart it with --join. It then copies all data from t
 others.
 
 With --dir, verify checks the directory of a stopped member instead: every page, record
-and log entry, and the consistency checks that "dmt serve" runs at startup.`,
+and log entry, and the consistency checks that "dmt serve" runs at startup.
+
+On a gateway, verify lists the series that were live in several clusters in the last five
+minutes, and so may be counted twice. The exit code is 1 if there are any.`,
 		Example: "  dmt verify\n  dmt verify --json\n  dmt verify --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runVerify(cmd.Context(), s, a) },
@@ -62,6 +66,9 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		begin, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
 		defer cancel()
+		if a.IsGateway() {
+			return verifyGateway(begin, s, a, c)
+		}
 		id, index, err := c.Verify(begin)
 		if err != nil {
 			return err
@@ -70,13 +77,39 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 		v, err = awaitVerification(ctx, s, c, id)
 		return err
 	})
-	if err != nil {
+	if err != nil || a.IsGateway() {
 		return err
 	}
 	if err := a.Write(s.Out, verificationTable(&a.Output, v), copyVerdictToProto(*answer, v)); err != nil {
 		return err
 	}
 	return verificationError(v)
+}
+
+// verifyGateway lists the series that are live in several clusters of a gateway.
+func verifyGateway(ctx context.Context, s cli.Streams, a *verifyArgs, c *client.Client) error {
+	ctx, answer := api.WithRawResponse(ctx)
+	shared, err := c.SharedSeries(ctx)
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Header: []string{"metric", "node", "clusters"}}
+	for _, series := range shared.Series {
+		t.Add(string(series.Metric), series.Node, strings.Join(series.Clusters, " "))
+	}
+	if err := a.Write(s.Out, t, *answer); err != nil {
+		return err
+	}
+	cli.Notef(s.Err, "a gateway verifies no checksums; for those, run:%s", a.CommandPerCluster("dmt verify"))
+	count, since := fmt.Sprint(len(shared.Series)), a.Time(shared.Since.Unix())
+	if len(shared.Series) == 0 {
+		cli.Notef(s.Err, "no series has been live in several clusters since %s", since)
+		return nil
+	}
+	if shared.Truncated {
+		count = "more than " + count
+	}
+	return cli.Failuref("%s series live in several clusters since %s, and possibly counted twice; send each to one cluster", count, since)
 }
 
 const (

@@ -89,7 +89,14 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 // stop a watch, so it is not an error.
 func (a *watchArgs) printUpdates(ctx context.Context, c *client.Client, q window.Query, view *watchView) error {
 	shown := 0
-	for u, err := range c.Watch(ctx, q, client.WatchOptions{Every: a.interval}) {
+	options := client.WatchOptions{Every: a.interval, OnOutage: func(err error) {
+		if err != nil {
+			cli.Notef(view.notesOut, "warning: updates have stopped, retrying: %v", err)
+		} else {
+			cli.Notef(view.notesOut, "updates have resumed")
+		}
+	}}
+	for u, err := range c.Watch(ctx, q, options) {
 		switch {
 		case ctx.Err() != nil:
 			return nil

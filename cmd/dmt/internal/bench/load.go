@@ -62,7 +62,7 @@ type scenarioRun struct {
 func (b *scenarioRun) connectAndGenerateSketches(ctx context.Context, addrs []string) error {
 	requestCtx, cancel := context.WithTimeout(ctx, b.opts.Timeout)
 	defer cancel()
-	st, err := b.client.Status(requestCtx)
+	st, err := b.client.WriteStatus(requestCtx)
 	if err != nil {
 		return err
 	}

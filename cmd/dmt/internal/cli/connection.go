@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,22 +12,29 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Connection holds the flags for connecting to a cluster.
 type Connection struct {
-	Addrs           []string
-	Timeout         time.Duration
-	Certificates    Certificates
-	Token           Token
-	memberResponded bool            // a member responded to the last WaitForMember
-	getCommandArgs  func() []string // returns the command's positional arguments
+	Addrs          []string
+	Timeout        time.Duration
+	Certificates   Certificates
+	Token          Token
+	Partial        bool // value of --partial
+	AcceptsGateway bool // the command is of the kind Changes, but has a use on a gateway
+
+	cmd             *cobra.Command
+	output          *Output              // receives the missing clusters of a partial result
+	memberResponded bool                 // a member responded to the last WaitForMember
+	gateway         *dmtv1.GatewayStatus // not nil if that was a gateway
 }
 
 // Flags declares --addr, --timeout, and the certificate and token flags.
 func (c *Connection) Flags(cmd *cobra.Command) {
-	c.getCommandArgs = cmd.Flags().Args
+	c.cmd = cmd
 	cmd.Flags().StringSliceVar(&c.Addrs, "addr", []string{"127.0.0.1:7171"}, "comma-separated `host:port` addresses of members")
 	DurationVar(cmd.Flags(), &c.Timeout, "timeout", RequestTimeout, "time to wait for the cluster before failing")
 	c.Certificates.Flags(cmd)
@@ -62,6 +70,9 @@ func (c *Connection) OpenSender() (*Sender, error) {
 // Options returns client options with the command's certificate and token.
 func (c *Connection) Options() (client.Options, error) {
 	o := client.Options{Logger: Discard, MaxMetrics: -1}
+	if c.Partial {
+		o.OnPartial = c.output.addMissingClusters
+	}
 	var err error
 	if o.TLS, err = c.Certificates.TLS(); err != nil {
 		return o, err
@@ -79,7 +90,7 @@ func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *cl
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	if err = c.WaitForMember(ctx, cl); err == nil {
-		err = c.suggestMetrics(ctx, cl, f(ctx, cl))
+		err = c.partialOutcome(c.suggestMetrics(ctx, cl, f(ctx, cl)))
 	}
 	return c.WithAddresses(errors.Join(err, cl.Close(ctx)))
 }
@@ -88,13 +99,16 @@ func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *cl
 // operation, such as a progress poll of "dmt verify".
 const RequestTimeout = 15 * time.Second
 
-// WaitForMember waits until a member responds. Call it before the first request.
+// WaitForMember waits until a member responds. Call it before the first request. On a gateway, it refuses
+// a command that would change a cluster.
 func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, min(c.Timeout, RequestTimeout))
 	defer cancel()
+	ctx, response := api.WithRawResponse(ctx)
 	err := cl.Reach(ctx)
-	c.memberResponded = err == nil
-	return err
+	status, _ := (*response).(*dmtv1.StatusResponse)
+	c.memberResponded, c.gateway = err == nil, status.GetGateway()
+	return cmp.Or(err, c.refuseChange())
 }
 
 // WithAddresses extends an "unavailable" error with the addresses that were tried and, if the cluster has
@@ -104,7 +118,7 @@ func (c *Connection) WithAddresses(err error) error {
 		return err
 	}
 	err = fmt.Errorf("%w; tried %s", err, strings.Join(c.Addrs, ", "))
-	if c.memberResponded {
+	if c.memberResponded && !c.IsGateway() {
 		return c.explainIfLeaderless(err)
 	}
 	return err
@@ -160,6 +174,10 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	if !errors.Is(err, client.ErrUnknownMetric) {
 		return err
 	}
+	args := c.cmd.Flags().Args()
+	if c.IsGateway() && strings.Contains(strings.Join(args, " "), api.ClusterLabel) {
+		return err // the list would contact the clusters that the query excludes
+	}
 	infos, lerr := cl.Metrics(ctx, window.Stale)
 	if lerr != nil {
 		return err // suggestions are optional; keep the original error
@@ -170,7 +188,7 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
-	for _, typed := range c.getCommandArgs() {
+	for _, typed := range args {
 		name, _, _ := strings.Cut(typed, "{")
 		if !slices.Contains(names, name) {
 			err = withSuggestions(err, name, names)

@@ -8,6 +8,8 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/spf13/cobra"
+
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -23,6 +25,7 @@ const (
 	ExitUnavailable = 4
 	ExitRefused     = 5
 	ExitUndecided   = 6
+	ExitPartial     = 7
 )
 
 // UsageError is an invalid command line: exit code 2.
@@ -130,12 +133,14 @@ type ExitError struct {
 func (o ExitError) Error() string { return o.Err.Error() }
 func (o ExitError) Unwrap() error { return o.Err }
 
-// ReportError prints err to w, followed by a suggested next step if there is one.
-func ReportError(w io.Writer, err error) {
+// ReportError prints the error of cmd to w, followed by a suggested next step if there is one.
+func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 	Notef(w, "dmt: %s", shortenLines(err.Error()))
 	var leaderless leaderlessError
 	switch {
 	case errors.As(err, new(ExitError)):
+	case unavailableClusters(err) != "":
+		Notef(w, "%s", unavailableClusterAdvice(cmd, err))
 	case errors.As(err, &leaderless):
 		Notef(w, "no leader: %s", leaderless.reason)
 	case isDiskFullOrOverloadError(err):

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"text/tabwriter"
 	"time"
 	"unicode/utf8"
@@ -26,6 +27,9 @@ type Output struct {
 	UTC    bool           // show times in UTC in tables too; JSON and CSV always do
 	tz     string         // value of --tz, for queries with steps of whole days
 	zone   *time.Location // parsed from tz; nil if --tz is unset
+
+	MissingClusters []string // sorted names of the clusters that the result lacks; see Connection.PartialFlag
+	noteUpperBounds func()   // notes once that node counts are upper bounds
 }
 
 // Flags declares --output, --json and --utc.
@@ -33,6 +37,9 @@ func (o *Output) Flags(cmd *cobra.Command) {
 	addChoiceFlagWithShorthand(cmd, &o.Format, "output", "o", "output format; csv prefixes names like =A1 with an apostrophe", "table", "json", "csv")
 	cmd.Flags().Bool("json", false, "same as -o json") // ApplyDefaults translates this to --output
 	cmd.Flags().BoolVar(&o.UTC, "utc", false, "show times in tables in UTC instead of local time")
+	o.noteUpperBounds = sync.OnceFunc(func() {
+		Notef(cmd.ErrOrStderr(), "node counts are upper bounds: a node is counted once in each cluster that has its values")
+	})
 }
 
 // Time formats a Unix time: in the display zone in a table, and as RFC 3339 in UTC otherwise or
@@ -65,6 +72,7 @@ func (o *Output) Write(w io.Writer, t Table, m proto.Message) error {
 		_, err = w.Write(append(b, '\n'))
 		return err
 	case "csv":
+		t = o.markPartial(t)
 		return t.WriteCSV(w)
 	}
 	return t.WriteText(w)
@@ -88,7 +96,7 @@ func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Me
 		}
 		b.Write(one)
 	}
-	b.WriteString("]}\n")
+	b.WriteString(o.endOfJSONList())
 	_, err := w.Write(b.Bytes())
 	return err
 }

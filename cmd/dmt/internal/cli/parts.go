@@ -25,10 +25,13 @@ type PartWriter struct {
 
 // Header sets the column names to print if the list turns out to be empty. A later call of
 // PartWriter.Rows replaces them with the header of its table.
-func (w *PartWriter) Header(header []string) { w.bufferedRows.Header = header }
+func (w *PartWriter) Header(header []string) {
+	w.bufferedRows = w.Output.markPartial(Table{Header: header})
+}
 
 // Rows writes more rows of a table.
 func (w *PartWriter) Rows(t Table) error {
+	t = w.Output.markPartial(t)
 	switch {
 	case w.outputStarted && w.Output.Format == "csv":
 		return t.WriteRows(w.To)
@@ -60,7 +63,7 @@ func (w *PartWriter) writeBufferedRows() error {
 func (w *PartWriter) Flush() error {
 	switch {
 	case w.Output.Format == "json":
-		end := "]}\n"
+		end := w.Output.endOfJSONList()
 		if !w.outputStarted {
 			end = w.separatorBeforeJSONElement() + end
 		}

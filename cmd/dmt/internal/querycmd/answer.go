@@ -56,7 +56,8 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 	}
 	for _, r := range answer.Results {
 		least, greatest := o.Extremes(r.Min, r.Max, r.Extremes)
-		head := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), least, greatest}
+		nodes := o.NodeCount(r.Nodes, r.NodesUpperBound)
+		head := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, nodes, strconv.FormatUint(r.Count, 10), least, greatest}
 		if grouped {
 			head = slices.Insert(head, 2, display.Labels(r.Labels))
 		}
@@ -129,7 +130,11 @@ func missingNodesNote(o *cli.Output, answer window.Answer) string {
 		return ""
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "missing %d of the %d nodes seen from %s to %s:", c.Missing, c.Expected, o.Time(c.Before.From), o.Time(c.Before.To))
+	expected := strconv.Itoa(c.Expected)
+	if c.NodesUpperBound {
+		expected = "≤" + expected
+	}
+	fmt.Fprintf(&b, "missing %d of the %s nodes seen from %s to %s:", c.Missing, expected, o.Time(c.Before.From), o.Time(c.Before.To))
 	named := c.MissingNodes[:min(maxMissingNames, len(c.MissingNodes))]
 	for i, n := range named {
 		if i > 0 {
