@@ -151,14 +151,19 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 }
 
 // WriteStatus is like Status, but a gateway contacts only the cluster that receives its writes. It
-// suits programs that only write, and should not wait for other clusters.
+// suits programs that only write, and should not wait for other clusters. While that cluster does not
+// respond, WriteStatus retries, and finally returns ErrUnavailable.
 func (c *Client) WriteStatus(ctx context.Context) (*Status, error) {
 	return c.fetchStatus(ctx, api.ContactWrites)
 }
 
 func (c *Client) fetchStatus(ctx context.Context, contact string) (*Status, error) {
 	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, contact)
+		res, err := c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, contact)
+		if err == nil && contact == api.ContactWrites {
+			err = writeClusterError(res.Msg)
+		}
+		return res, err
 	})
 	if err != nil {
 		return nil, err

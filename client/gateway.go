@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -75,4 +76,14 @@ func (c *Client) reportPartial(response any) {
 	if ok && c.options.OnPartial != nil && len(r.GetMissingClusters().GetValues()) > 0 {
 		c.options.OnPartial(api.StringsFromProto(r.GetMissingClusters()))
 	}
+}
+
+// writeClusterError returns an error if r is the status of a gateway that cannot reach the cluster for its writes.
+func writeClusterError(r *dmtv1.StatusResponse) error {
+	for _, c := range r.GetGateway().GetClusters() {
+		if c.GetWrites() && r.GetClusterId() == "" {
+			return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, "", c.GetName()), "%s", c.GetError())
+		}
+	}
+	return nil
 }

@@ -156,6 +156,25 @@ func TestGateway_OnlyStatusContactsAllClusters(t *testing.T) {
 	})
 }
 
+func TestGateway_WritersNameTheUnavailableCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, g := newGatewayClient(t, Options{})
+		g.id = ""
+		c.MedianTracker("m").AddValue("n", 1)
+		load := func(ctx context.Context) error {
+			_, err := c.Load(ctx, [16]byte{1}, LoadOptions{})
+			return err
+		}
+		for name, write := range map[string]func(context.Context) error{"Flush": c.Flush, "Load": load} {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			if d, _ := api.FromError(write(ctx)); d.GetReason() != api.ReasonClusterUnavailable || d.GetLimit() != "eu" {
+				t.Errorf("%s fails with %v, want cluster_unavailable for eu", name, d)
+			}
+			cancel()
+		}
+	})
+}
+
 func TestGateway_WatchReportsAnOutageOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newGatewayClient(t, Options{})

@@ -183,6 +183,9 @@ func boolToInt(b bool) int {
 func (s *sender) fetchClusterInfo() {
 	status, err := callWithRetries(s.ctx, s.conn, retryPolicy{retryPermanentRejections: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
 		res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{Clusters: new(api.ContactWrites)}))
+		if err == nil {
+			err = writeClusterError(res.Msg)
+		}
 		if err == nil && (res.Msg.GetClusterId() == "" || !validPrecision(res.Msg.GetPrecision())) {
 			return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
 		}
