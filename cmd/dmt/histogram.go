@@ -126,6 +126,9 @@ func (a *histogramArgs) show(s cli.Streams, answer window.Answer) error {
 		if err != nil {
 			return err
 		}
+		if r.NodesUpperBound && r.Node == window.AllNodes {
+			h.Node = "at most " + cli.Count(uint64(r.Nodes), "node") // replaces the count in the caption
+		}
 		if i > 0 {
 			if _, err := s.Out.Write([]byte("\n")); err != nil {
 				return err

@@ -81,7 +81,7 @@ func writeGatewayMembers(s cli.Streams, o *cli.Output, st *client.Status, raw *d
 	t := cli.Table{Header: append([]string{"cluster"}, membersTable(o, st).Header...)}
 	for _, c := range st.Clusters {
 		if c.Error != "" {
-			cli.Notef(s.Err, "%s: %s: %s", c.Name, c.State, c.Error)
+			cli.Notef(s.Err, "%s", c.Error)
 		}
 		if c.Status == nil {
 			continue

@@ -186,6 +186,12 @@ func gatewayStatusTable(o *cli.Output, st *client.Status) cli.Table {
 		writes = "to " + st.Clusters[i].Name
 	}
 	t.Add("writes", writes)
+	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
+	for _, a := range st.AlarmDetails {
+		if !strings.HasPrefix(a.Alarm, "cluster_") { // those repeat the errors below
+			t.Add(a.Alarm, a.Text)
+		}
+	}
 	for _, w := range st.Warnings {
 		t.Add("warning", w)
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -97,9 +98,32 @@ func (c *Connection) refuseChange() error {
 	if !c.IsGateway() || c.AcceptsGateway || commandKind(c.cmd, c.cmd.Flags().Args()) != Changes {
 		return nil
 	}
-	command := strings.TrimSpace(c.cmd.CommandPath() + " " + shell.Join(c.cmd.Flags().Args()...))
-	message := "a gateway does not administer its clusters; run the command on each cluster concerned, with the same flags:"
-	return &client.RefusedError{Message: message + c.CommandPerCluster(command)}
+	const message = "a gateway does not administer its clusters; run the command on each cluster concerned:"
+	return &client.RefusedError{Message: message + c.CommandPerCluster(commandWithoutAddr(c.cmd))}
+}
+
+// commandWithoutAddr returns the command line of cmd for a shell, without --addr. It must keep all other flags:
+// without --node or --dry-run, a pasted command would delete more than was meant.
+func commandWithoutAddr(cmd *cobra.Command) string {
+	words := strings.Fields(cmd.CommandPath())
+	words = append(words, cmd.Flags().Args()...)
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if kind, _ := flagSource(f); kind != "flag" || f.Name == "addr" || f.Name == "json" { // --json has set --output
+			return
+		}
+		values := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			values = list.GetSlice()
+		}
+		for _, value := range values {
+			if value == f.NoOptDefVal && value != "" {
+				words = append(words, "--"+f.Name)
+			} else {
+				words = append(words, "--"+f.Name+"="+value)
+			}
+		}
+	})
+	return shell.Join(words...)
 }
 
 // CommandPerCluster returns one line for each cluster of the gateway, with command and its --addr. Each
@@ -107,7 +131,7 @@ func (c *Connection) refuseChange() error {
 func (c *Connection) CommandPerCluster(command string) string {
 	var b strings.Builder
 	for _, cluster := range c.gateway.GetClusters() {
-		addrs := cmp.Or(strings.Join(cluster.GetAddresses(), ","), "ADDRESSES")
+		addrs := strings.Join(cluster.GetAddresses(), ",")
 		fmt.Fprintf(&b, "\n  %s --addr %s  # %s", command, shell.Quote(addrs), cluster.GetName())
 	}
 	return b.String()
