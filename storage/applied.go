@@ -209,3 +209,14 @@ func (db *DB) EscapedNames(old string) []string {
 	defer db.mu.RUnlock()
 	return slices.Clone(db.catalogue.escapedNames[old])
 }
+
+// Spellings returns the result of EscapedNames for every old spelling that has one.
+func (db *DB) Spellings() map[string][]string {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	all := make(map[string][]string, len(db.catalogue.escapedNames))
+	for old, names := range db.catalogue.escapedNames {
+		all[old] = slices.Clone(names)
+	}
+	return all
+}

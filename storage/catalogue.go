@@ -381,7 +381,7 @@ func (m *metric) extendValueSpan(s window.Span) {
 	if s.Empty() || m.valueSpan.From <= s.From && s.To <= m.valueSpan.To {
 		return
 	}
-	m.valueSpan = enclosingSpan(m.valueSpan, s)
+	m.valueSpan = spanset.Enclosing(m.valueSpan, s)
 	m.extendGroupSpan(s)
 	for _, t := range m.containingTotals {
 		t.extendValueSpan(s)
@@ -391,7 +391,7 @@ func (m *metric) extendValueSpan(s window.Span) {
 func (m *metric) extendGroupSpan(s window.Span) {
 	if m.family != nil {
 		group := &m.family.spanByMetricGroup[m.indexInFamily/64]
-		*group = enclosingSpan(*group, s)
+		*group = spanset.Enclosing(*group, s)
 	}
 }
 
@@ -399,7 +399,7 @@ func (m *metric) extendGroupSpan(s window.Span) {
 // series was live.
 func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
 	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
-	m.liveSpan = enclosingSpan(m.liveSpan, span)
+	m.liveSpan = spanset.Enclosing(m.liveSpan, span)
 	m.extendGroupSpan(span)
 	c.nodeTimeBounds.Widen(node, span.From, span.To-1)
 }
@@ -424,17 +424,6 @@ func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
 	for _, g := range m.recentSeries.seriesByNodeGroup {
 		groups.Add(g.number)
 	}
-}
-
-// enclosingSpan returns the smallest span that contains a and b.
-func enclosingSpan(a, b window.Span) window.Span {
-	switch {
-	case a.Empty():
-		return b
-	case b.Empty():
-		return a
-	}
-	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
 }
 
 // allTime spans every valid timestamp.

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -53,7 +54,7 @@ func (c *catalogue) timeBounds(metrics ...*metric) (values, live window.Span) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, m := range metrics {
-		values, live = enclosingSpan(values, m.valueSpan), enclosingSpan(live, m.liveSpan)
+		values, live = spanset.Enclosing(values, m.valueSpan), spanset.Enclosing(live, m.liveSpan)
 	}
 	return values, live
 }

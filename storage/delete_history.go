@@ -3,6 +3,7 @@ package storage
 import (
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -28,7 +29,7 @@ func (h deleteHistory) withDelete(d Deletion) deleteHistory {
 	var next deleteHistory
 	for _, o := range h {
 		if window.Metric(o.Metric).Name() == name && slices.Equal(o.Nodes, d.Nodes) {
-			d.Metric, d.Span = name+"{*}", enclosingSpan(d.Span, o.Span)
+			d.Metric, d.Span = name+"{*}", spanset.Enclosing(d.Span, o.Span)
 		} else {
 			next = append(next, o)
 		}

@@ -153,10 +153,11 @@ type nodeBatch struct {
 }
 
 func (e *sketchExporter) run(p *planner) error {
-	grid, span, err := p.resolveSpan(nodeRows)
-	if err != nil {
+	plan := &queryPlan{rowKind: nodeRows}
+	if err := p.resolveSpan(plan); err != nil {
 		return err
 	}
+	grid, span := plan.grid, plan.span
 	metrics := e.matchingMetricsIn(span, p.nodeFilter.listedSet)
 	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
 	buffered := make([][]evaluate.Row, exportBatchNodes)

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/layout"
 	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -223,7 +224,7 @@ func (l *nodeInfoList) add(c nodeCounters) {
 	span := c.Span(l.view.cluster.Tiers.Base())
 	if i, ok := l.indexByNode[c.node]; ok {
 		n := &l.infos[i]
-		n.Span, n.Count, n.Buckets = enclosingSpan(n.Span, span), n.Count+c.Count, n.Buckets+c.Buckets
+		n.Span, n.Count, n.Buckets = spanset.Enclosing(n.Span, span), n.Count+c.Count, n.Buckets+c.Buckets
 		return
 	}
 	l.indexByNode[c.node] = len(l.infos)

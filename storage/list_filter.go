@@ -6,6 +6,7 @@ import (
 	"sort"
 
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -171,7 +172,7 @@ func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, erro
 	spans := make(map[uint32]window.Span, len(nodes))
 	err := l.eachValueSpan(l.ctx, m, nodes, incomplete, func(node uint32, s window.Span) {
 		if l.acceptsNode(node) {
-			spans[node] = enclosingSpan(spans[node], s)
+			spans[node] = spanset.Enclosing(spans[node], s)
 		}
 	})
 	return spans, err

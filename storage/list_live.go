@@ -389,7 +389,7 @@ func findOutermostSpans(p index.Partition, spans []window.Span, within window.Sp
 		if s = s.Intersect(within); s.Empty() {
 			continue
 		}
-		if c.Span = enclosingSpan(c.Span, s); s.From == c.From {
+		if c.Span = spanset.Enclosing(c.Span, s); s.From == c.From {
 			c.first = uint32(i)
 		}
 		if s.To == c.To {

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -128,7 +129,7 @@ func (sm *stateMachine) recordDelete(d Deletion, metrics []*metric) {
 	s := &sm.appliedState
 	var stored window.Span
 	for _, m := range metrics {
-		stored = enclosingSpan(stored, enclosingSpan(m.valueSpan, m.liveSpan))
+		stored = spanset.Enclosing(stored, spanset.Enclosing(m.valueSpan, m.liveSpan))
 	}
 	d.Span = d.Span.Intersect(window.Span{From: stored.From, To: sm.cluster.Tiers.Base().Bucket(s.clockMs / 1000).End()})
 	if sm.cluster.Format >= ClusterFormat7 && !stored.Empty() && !d.Span.Empty() {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -106,6 +107,7 @@ type queryRun struct {
 	nodeFilter     *nodeFilter
 	evaluator      *evaluate.Evaluator
 	completeness   *window.Completeness
+	absence        *federation.Absence // replaces completeness in QueryPartials
 	warnings       []string
 }
 
@@ -162,17 +164,18 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 	return done()
 }
 
-// findMissingNodes sets r.completeness after a scan of the query's window.
-func (r *queryRun) findMissingNodes(g metricGroup, scan *sketchScan) error {
-	switch c, err := (missingNodeFinder{r.probe, r.plan, r.nodeFilter}).find(g, &scan.seenNodes); {
-	case err == nil:
-		r.completeness = c
-	case r.probe.reachedRowLimit(err):
-		r.warnings = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}
-	default:
-		return err
+// findMissingNodes sets r.completeness or r.absence after a scan of the query's window.
+func (r *queryRun) findMissingNodes(g metricGroup, scan *sketchScan) (err error) {
+	finder := missingNodeFinder{r.probe, r.plan, r.nodeFilter}
+	if r.plan.partial != nil {
+		r.absence, err = finder.findAbsence(g, &scan.seenNodes)
+	} else {
+		r.completeness, err = finder.find(g, &scan.seenNodes)
 	}
-	return nil
+	if err != nil && r.probe.reachedRowLimit(err) {
+		r.warnings, err = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}, nil
+	}
+	return err
 }
 
 // runPasses scans the rows of each pass into a sink.

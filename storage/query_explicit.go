@@ -138,19 +138,7 @@ type numbersRun struct {
 
 func newNumbersRun(r *queryRun, batching queryBatching) *numbersRun {
 	run, stored := &numbersRun{queryRun: r, batching: batching}, r.plan.storedWindows
-	run.windows = make([]window.Span, 0, len(stored))
-	seen := make(map[window.Span]bool, len(stored))
-	add := func(w window.Span) {
-		if !w.Empty() && !seen[w] {
-			seen[w], run.windows = true, append(run.windows, w)
-		}
-	}
-	for _, w := range stored {
-		add(w.Outer)
-	}
-	for i := 0; i < len(stored) && r.plan.numbers.InnerWindows; i++ {
-		add(stored[i].Inner)
-	}
+	run.windows = r.plan.numbers.DistinctWindows(len(stored), func(i int) (outer, inner window.Span) { return stored[i].Outer, stored[i].Inner })
 	run.table = r.evaluator.NewTable(run.windows)
 	for _, s := range run.table.Sweeps {
 		run.covers = append(run.covers, r.scanner.splitByTier(r.plan.grid.cover(s.Spans...)))

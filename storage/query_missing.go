@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"math"
 	"math/big"
 	"slices"
 	"strings"
@@ -36,22 +35,31 @@ func (f missingNodeFinder) find(g metricGroup, reported *rows.NodeSet) (*window.
 	if f.plan.previousSpan.Empty() {
 		return nil, nil
 	}
+	c, missing, err := f.findSilentNodes(g, reported)
+	if err == nil {
+		err = f.estimateMissingValues(c, missing)
+	}
+	if err == nil {
+		err = f.listMissingNodes(c, missing)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// findSilentNodes counts the expected nodes, and returns the missing ones in ascending order.
+func (f missingNodeFinder) findSilentNodes(g metricGroup, reported *rows.NodeSet) (*window.Completeness, []uint32, error) {
 	before := f.plan.grid.alignOutward(f.plan.previousSpan)
 	nodes, err := f.findNodes(g.metrics, f.plan.grid.cover(before))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	expected := f.nodeFilter.filter(nodes.AppendTo(nil))
 	c := &window.Completeness{Before: before, Reported: reported.Count, Expected: len(expected)}
 	missing, err := f.filterSilentNodes(slices.DeleteFunc(expected, reported.Has), before)
-	if err != nil {
-		return nil, err
-	}
 	c.Missing = len(missing)
-	if err := f.estimateMissingValues(c, missing); err != nil {
-		return nil, err
-	}
-	return c, f.listMissingNodes(c, missing)
+	return c, missing, err
 }
 
 // estimateMissingValues estimates how many values the missing nodes would have sent. It counts
@@ -61,11 +69,6 @@ func (f missingNodeFinder) estimateMissingValues(c *window.Completeness, missing
 	if len(missing) == 0 || f.plan.onlyNamesMissingNodes {
 		return nil
 	}
-	grid := f.newRowGrid(nodeRows, nil)
-	before := grid.alignOutward(f.plan.previousSpan)
-	if c.Unknown = before.Empty(); c.Unknown {
-		return nil
-	}
 	some := missing
 	if len(missing) > maxSampledMissingNodes { // take an evenly spaced sample
 		some = make([]uint32, maxSampledMissingNodes)
@@ -73,72 +76,75 @@ func (f missingNodeFinder) estimateMissingValues(c *window.Completeness, missing
 			some[i] = missing[i*len(missing)/maxSampledMissingNodes]
 		}
 	}
-	metrics, err := f.chooseMetrics(before, nil, nodeRows, newNodeSet(some))
-	if err != nil {
+	counts, seconds, err := f.countPreviousValues(some)
+	if c.Unknown = seconds == 0; err != nil || c.Unknown {
 		return err
 	}
 	var count uint64
-	reader := f.newNodeRowReader(some, nodeRows)
-	add := func(_ int, r evaluate.Row) error {
+	for _, n := range counts {
+		count += n
+	}
+	share := big.NewRat(f.plan.span.Seconds(), seconds)
+	c.Estimated = evaluate.ScaleCount(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
+	return nil
+}
+
+// countPreviousValues counts the values of each of the ascending nodes in the previous window, widened
+// to the retained node rows. It also returns the length of that window, which is 0 if it has expired.
+func (f missingNodeFinder) countPreviousValues(nodes []uint32) (counts []uint64, seconds int64, _ error) {
+	grid := f.newRowGrid(nodeRows, nil)
+	before, counts := grid.alignOutward(f.plan.previousSpan), make([]uint64, len(nodes))
+	if before.Empty() {
+		return counts, 0, nil
+	}
+	metrics, err := f.chooseMetrics(before, nil, nodeRows, newNodeSet(nodes))
+	if err != nil {
+		return nil, 0, err
+	}
+	reader := f.newNodeRowReader(nodes, nodeRows)
+	add := func(at int, r evaluate.Row) error {
 		n, err := sketch.CompactCount(r.Sketch)
 		if err != nil {
 			return f.RowError(r, err)
 		}
-		count += n
+		counts[at] += n
 		return nil
 	}
-	if err := f.eachBucket(metrics, grid.cover(before), func(b bucketRows) error { return reader.read(b, add) }); err != nil {
-		return err
-	}
-	share := big.NewRat(f.plan.span.Seconds(), before.Seconds())
-	c.Estimated = multiplyCountRoundingUp(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
-	return nil
-}
-
-// multiplyCountRoundingUp returns count times a positive fraction, rounded up and capped at
-// MaxInt64.
-func multiplyCountRoundingUp(count uint64, share *big.Rat) uint64 {
-	n := new(big.Int).SetUint64(count)
-	n.Mul(n, share.Num()).Add(n, share.Denom()).Sub(n, big.NewInt(1)).Quo(n, share.Denom())
-	if !n.IsInt64() {
-		return math.MaxInt64
-	}
-	return n.Uint64()
+	return counts, before.Seconds(), f.eachBucket(metrics, grid.cover(before), func(b bucketRows) error { return reader.read(b, add) })
 }
 
 // listMissingNodes sets c.MissingNodes to the first window.MaxMissingNamed missing nodes in order
 // of ID. Each has the time at which it was last seen.
-func (f missingNodeFinder) listMissingNodes(c *window.Completeness, missing []uint32) error {
-	if len(missing) == 0 {
-		return nil
-	}
+func (f missingNodeFinder) listMissingNodes(c *window.Completeness, missing []uint32) (err error) {
 	missing = f.sortedByID(missing)[:min(len(missing), window.MaxMissingNamed)]
-	for _, node := range missing {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: f.nodes.ID(node)})
+	var lastSeen map[uint32]int64
+	if len(missing) > 0 && !f.plan.onlyNamesMissingNodes {
+		lastSeen, err = f.findLastSeen(missing, c.Before)
 	}
-	if f.plan.onlyNamesMissingNodes {
-		return nil
-	}
-	// Find each node's last value. It lies in the previous window, or later if the node has
-	// resumed.
-	lastSeen := make(map[uint32]int64, len(missing))
 	for _, node := range missing {
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: f.nodes.ID(node), LastSeen: lastSeen[node]})
+	}
+	return err
+}
+
+// findLastSeen returns the end of each node's last value. It lies in the previous window, or later if the
+// node has resumed.
+func (f missingNodeFinder) findLastSeen(nodes []uint32, before window.Span) (map[uint32]int64, error) {
+	lastSeen := make(map[uint32]int64, len(nodes))
+	for _, node := range nodes {
 		lastSeen[node] = window.MinTime + int64(f.cluster.Tiers.Base())
 	}
-	for _, m := range f.matchingMetricsIn(window.Span{From: c.Before.From, To: window.MaxTime}, newNodeSet(missing)) {
-		err := f.eachValueSpan(f.ctx, m, missing, false, func(node uint32, s window.Span) {
+	for _, m := range f.matchingMetricsIn(window.Span{From: before.From, To: window.MaxTime}, newNodeSet(nodes)) {
+		err := f.eachValueSpan(f.ctx, m, nodes, false, func(node uint32, s window.Span) {
 			if at, ok := lastSeen[node]; ok {
 				lastSeen[node] = max(at, s.To)
 			}
 		})
 		if err := cmp.Or(err, f.countRow()); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	for i, node := range missing {
-		c.MissingNodes[i].LastSeen = lastSeen[node]
-	}
-	return nil
+	return lastSeen, nil
 }
 
 // absentNodeLiveness summarises the liveness of a node that has no values in the window.

@@ -215,20 +215,6 @@ func bigOf(n sketch.Number) *big.Float {
 	return new(big.Float).SetPrec(200).SetFloat64(n.Float64())
 }
 
-func TestScaleCountByShare(t *testing.T) {
-	f := func(count uint64, a, b int64, want uint64) {
-		t.Helper()
-		if got := multiplyCountRoundingUp(count, big.NewRat(a, b)); got != want {
-			t.Errorf("scaled(%d, %d/%d) = %d, want %d", count, a, b, got, want)
-		}
-	}
-	f(0, 1, 2, 0)
-	f(10, 1, 1, 10)
-	f(10, 1, 3, 4)
-	f(1<<62, 1, 1, 1<<62)
-	f(1<<62, 1<<40, 1, 1<<63-1)
-}
-
 // A corrupt record is reported even if only the completeness needs it.
 func TestCompleteness_ReportsDamage(t *testing.T) {
 	q := window.Query{Metric: "m", Span: spanOf(20, 40)} // the previous window is [0, 20)

@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/match"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -19,7 +21,8 @@ import (
 // queryRequest is the common form of all kinds of query.
 type queryRequest struct {
 	query   window.Query
-	inParts bool // see evaluate.Options
+	inParts bool                // see evaluate.Options
+	partial *federation.Options // set by QueryPartials
 
 	// The other fields serve QueryWindows.
 	labelConditions       []LabelCondition
@@ -53,6 +56,11 @@ type queryPlan struct {
 
 	conflictingUnits []string // units that differ among metrics that are merged together
 	quarantineCount  int      // see window.Answer.Quarantines
+
+	// These fields serve QueryPartials; see federation.Head.
+	unknownMetric error
+	valuesSpan    window.Span
+	groupUnits    []federation.GroupUnits
 }
 
 // scanPass is a pass over time, with the stored buckets that make up its spans.
@@ -76,7 +84,7 @@ type metricGroup struct {
 func (g metricGroup) locateRows() (metrics []*metricSnapshot, span window.Span) {
 	for i, node := range g.nodes {
 		if r := g.ranges[node/64]; i == 0 || node/64 != g.nodes[i-1]/64 {
-			metrics, span = append(metrics, r.metrics...), enclosingSpan(span, r.span)
+			metrics, span = append(metrics, r.metrics...), spanset.Enclosing(span, r.span)
 		}
 	}
 	slices.SortFunc(metrics, func(a, b *metricSnapshot) int { return cmp.Compare(a.metric.number, b.metric.number) })
@@ -108,7 +116,7 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	if !p.query.ByNode && !p.query.Weighs() && p.selectsAllNodes() {
 		plan.rowKind = fleetRows
 	}
-	if plan.grid, plan.span, err = p.resolveSpan(plan.rowKind); err != nil {
+	if err := p.resolveSpan(plan); err != nil {
 		return nil, err
 	}
 	plan.storedWindows = p.resolveWindows(plan.grid, plan.rowKind)
@@ -143,11 +151,16 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 				return nil, err
 			}
 		}
-		units, err := p.findConflictingUnits(plan, g)
+		units, err := p.findUnits(plan, g)
 		if err != nil {
 			return nil, err
 		}
-		plan.conflictingUnits = append(plan.conflictingUnits, units...)
+		if len(units) > 1 {
+			plan.conflictingUnits = append(plan.conflictingUnits, units...)
+		}
+		if len(units) > 0 && p.partial != nil {
+			plan.groupUnits = append(plan.groupUnits, federation.GroupUnits{Labels: g.labels, Units: units})
+		}
 	}
 	slices.Sort(plan.conflictingUnits)
 	plan.conflictingUnits, plan.quarantineCount = slices.Compact(plan.conflictingUnits), p.countQuarantines(plan.resultSpan)
@@ -170,27 +183,35 @@ func (p *planner) selectsAllNodes() bool {
 	return len(rejected) == 0 || len(p.matchingMetricsIn(span, newNodeSet(rejected))) == 0
 }
 
-// resolveSpan returns the grid of the query's fleet rows or node rows, and the query's span widened
-// to that grid.
-func (p *planner) resolveSpan(kind rowKind) (grid *rowGrid, span window.Span, err error) {
+// resolveSpan sets the grid of the plan's kind of rows, and the query's span widened to that grid.
+func (p *planner) resolveSpan(plan *queryPlan) error {
+	err := p.checkMetricKnown()
+	if p.partial != nil && errors.Is(err, window.ErrUnknownMetric) { // another cluster may know it
+		plan.unknownMetric, err = err, nil
+	}
 	var lowResolution []rows.LowResolutionSpan
-	if err = p.checkMetricKnown(); err == nil && kind == fleetRows {
+	if err == nil && plan.rowKind == fleetRows {
 		lowResolution, err = p.findLowResolutionSpans()
 	}
 	if err != nil {
-		return nil, span, err
+		return err
 	}
-	if grid = p.newRowGrid(kind, lowResolution); !p.query.Span.IsAll() {
-		span = grid.alignOutward(p.query.Span)
-		if p.query.Align == window.Strict && span != p.query.Span {
-			err = alignmentError(grid, p.query.Span, span)
+	if plan.grid = p.newRowGrid(plan.rowKind, lowResolution); !p.query.Span.IsAll() {
+		plan.span = plan.grid.alignOutward(p.query.Span)
+		if p.query.Align == window.Strict && plan.span != p.query.Span {
+			return alignmentError(plan.grid, p.query.Span, plan.span)
 		}
-		return grid, span, err
+		return nil
 	}
-	if span, err = p.findSpanOfValues(kind); !span.Empty() {
-		span = grid.alignOutward(span)
+	if p.partial != nil && !p.partial.AllTime.Empty() {
+		plan.valuesSpan = p.partial.AllTime
+	} else {
+		plan.valuesSpan, err = p.findSpanOfValues(plan.rowKind)
 	}
-	return grid, span, err
+	if !plan.valuesSpan.Empty() {
+		plan.span = plan.grid.alignOutward(plan.valuesSpan)
+	}
+	return err
 }
 
 // findLowResolutionSpans returns the spans in which a delete or quarantine has reduced the
@@ -269,11 +290,11 @@ func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
 		// but all members must give the same result.
 		if err == nil && !t.endsBefore(retained.From) {
 			if kind == fleetRows && t.row.Count > 0 {
-				span = enclosingSpan(span, t.row.Span(p.cluster.Tiers.Base()))
+				span = spanset.Enclosing(span, t.row.Span(p.cluster.Tiers.Base()))
 			}
 			err = p.eachValueSpan(p.ctx, m, filter.listed, readsAllSeries, func(node uint32, s window.Span) {
 				if filter.selects(node) {
-					span = enclosingSpan(span, s)
+					span = spanset.Enclosing(span, s)
 				}
 			})
 		}
@@ -372,9 +393,7 @@ func (p *planner) groupByLabels(targets []*metricSnapshot) ([]metricGroup, error
 			return nil, err
 		}
 	}
-	slices.SortFunc(groups, func(a, b metricGroup) int {
-		return slices.CompareFunc(a.labels, b.labels, func(x, y window.Label) int { return strings.Compare(x.Value, y.Value) })
-	})
+	slices.SortFunc(groups, func(a, b metricGroup) int { return evaluate.CompareGroups(a.labels, b.labels) })
 	return groups, nil
 }
 
@@ -426,17 +445,17 @@ func (p *planner) selectNodes(metrics []*metricSnapshot, grid *rowGrid, span win
 	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
 }
 
-// findConflictingUnits returns the units of a group, if it merges several. A metric counts only if
-// the selected nodes have values of it in the query's windows. So an old unit is no longer reported
-// once its values have left them.
-func (p *planner) findConflictingUnits(plan *queryPlan, g *metricGroup) (units []string, _ error) {
+// findUnits returns the units of a group, unless they cannot conflict. A metric counts only if the
+// selected nodes have values of it in the query's windows. So an old unit is no longer reported once its
+// values have left them.
+func (p *planner) findUnits(plan *queryPlan, g *metricGroup) (units []string, _ error) {
 	byUnit := make(map[string][]*metricSnapshot)
 	for _, t := range g.metrics {
 		if unit := t.metricForResultLabels.unit; unit != "" {
 			byUnit[unit] = append(byUnit[unit], t)
 		}
 	}
-	if len(byUnit) < 2 {
+	if len(byUnit) == 0 || len(byUnit) == 1 && p.partial == nil { // another cluster may have a second unit
 		return nil, nil
 	}
 	visit := func(bucketRows) error { return errFound }
@@ -450,9 +469,6 @@ func (p *planner) findConflictingUnits(plan *queryPlan, g *metricGroup) (units [
 		} else if err != nil {
 			return nil, err
 		}
-	}
-	if len(units) < 2 {
-		return nil, nil
 	}
 	return units, nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -203,7 +204,7 @@ func (s *scanner) locateNodes(metrics []*metricSnapshot, cover []window.Run) (*r
 			if n := len(r.metrics); n == 0 || r.metrics[n-1] != rest[0] {
 				r.metrics = append(r.metrics, rest[0])
 			}
-			r.span = enclosingSpan(r.span, window.Span{From: b.Start, To: b.End()})
+			r.span = spanset.Enclosing(r.span, window.Span{From: b.Start, To: b.End()})
 			all.AddWord(i, word)
 		}
 		return err

@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -120,11 +121,11 @@ func (rm *remover) invalidateTotals(number uint32, r *removal) error {
 	values, _ := rm.catalogue.timeBounds(m)
 	span := r.span.Intersect(values)
 	for _, c := range row.LowResolutionSpans {
-		span = enclosingSpan(span, c.Span)
+		span = spanset.Enclosing(span, c.Span)
 	}
 	for _, g := range rm.catalogue.totalSetsOf(m.family) {
 		if record := rm.totalSets.edit(g); !record.Retired {
-			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
+			record.Unbuilt = spanset.Enclosing(record.Unbuilt, span).Intersect(allTime)
 		}
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -296,7 +297,7 @@ func (p *totalsPlanner) takeSample() {
 	spans := make([]window.Span, len(f.metrics))
 	for i, m := range f.metrics {
 		if !m.valueSpan.Empty() { // a label set with only liveness reports has no rows to merge
-			spans[i] = enclosingSpan(m.valueSpan, m.liveSpan)
+			spans[i] = spanset.Enclosing(m.valueSpan, m.liveSpan)
 			p.labelSetsEver++
 		}
 	}
@@ -330,7 +331,7 @@ func chooseTypicalMoment(spans []window.Span, seconds int64) window.Span {
 	const moments, week = 32, 7 * 24 * 3600
 	var all window.Span
 	for _, s := range spans {
-		all = enclosingSpan(all, s)
+		all = spanset.Enclosing(all, s)
 	}
 	moment := func(i int) window.Span { // the newest is 0
 		end := all.To - min(all.Seconds(), week)*int64(i)/moments

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -141,10 +142,10 @@ func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, e
 		if err != nil {
 			return nil, err
 		}
-		totals, used = append(totals, unbuiltTotal{total: t, row: row}), enclosingSpan(used, values)
+		totals, used = append(totals, unbuiltTotal{total: t, row: row}), spanset.Enclosing(used, values)
 		for _, c := range row.Ends {
 			if c.Exists {
-				used = enclosingSpan(used, window.Span{From: c.First, To: c.Last + 1})
+				used = spanset.Enclosing(used, window.Span{From: c.First, To: c.Last + 1})
 			}
 		}
 		for _, m := range members {

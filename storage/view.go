@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
@@ -32,7 +33,7 @@ type view struct {
 	fileState     state  // state stored in the read transaction
 	appliedState  state  // in-memory state when the heads were captured
 	index         uint64 // log index of the snapshot
-	snapshotState *state // points to fileState or appliedState, whichever has the higher log index
+	snapshotState *state // fileState or appliedState, whichever has the higher log index; see also restrictTo
 	cluster       Cluster
 	catalogue     *catalogue
 	selection     *metricSelection // metrics for which the snapshot was opened; nil means all metrics
@@ -421,6 +422,9 @@ func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, captur
 			err = v.beginTxAndDropFlushedHeads(db.callViewHook)
 		}
 		if err == nil {
+			if grid, ok := federation.GridOf(ctx); ok {
+				v.restrictTo(grid)
+			}
 			return v, nil
 		}
 		if v.close(); !errors.Is(err, errRemovalPending) {

@@ -7,7 +7,8 @@
 //
 //	Scan --rows--> Pass.Run --rows, boundaries--> Evaluation --> Evaluator.Results
 //
-// A Table gives plain numbers instead of results, and needs no Evaluation for classic histograms.
+// A Table gives plain numbers instead of results, and needs no Evaluation for classic histograms. With
+// ExportPartials, either gives the merged sketches themselves.
 //
 // The order of the rows within a window, and their division into sketches, do not affect a result.
 // No type is safe for concurrent use.
@@ -90,6 +91,8 @@ type Evaluator struct {
 	numbers *Numbers
 	inParts bool
 	merger  *merger
+
+	partials *partialCollector // nil unless ExportPartials was called
 }
 
 // New returns an Evaluator, which the caller must close.
@@ -125,7 +128,10 @@ func (e *Evaluator) Describe(r *window.Result, sketches [][]byte) (int, error) {
 
 func (e *Evaluator) describe(r *window.Result, acc *sketch.Accumulator) {
 	switch r.Count = acc.Count(); {
-	case r.Count == 0 || e.merger.countsOnly:
+	case r.Count == 0:
+	case e.partials != nil:
+		e.collectPartial(Partial{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}, acc)
+	case e.merger.countsOnly:
 	case e.numbers != nil:
 		e.describeForNumbers(r, acc)
 	default:

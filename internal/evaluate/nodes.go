@@ -3,6 +3,8 @@ package evaluate
 import (
 	"bytes"
 	"cmp"
+	"math"
+	"math/big"
 	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
@@ -92,6 +94,9 @@ func (v *votes) End(b Boundary) error {
 		return err
 	}
 	e := v.evaluator
+	if e.partials != nil {
+		return v.exportNodes(b, ids, sketches)
+	}
 	if err := cmp.Or(e.checkRoomFor(1, "step"), v.merger.source.Aborted()); err != nil {
 		return err
 	}
@@ -157,4 +162,15 @@ func (o *Outliers) Rank(q window.OutliersQuery) (window.Outliers, error) {
 		return decoded
 	}))
 	return ranked, err
+}
+
+// ScaleCount returns count times a positive fraction, rounded up and capped at MaxInt64. It serves to
+// estimate the values of missing nodes.
+func ScaleCount(count uint64, share *big.Rat) uint64 {
+	n := new(big.Int).SetUint64(count)
+	n.Mul(n, share.Num()).Add(n, share.Denom()).Sub(n, big.NewInt(1)).Quo(n, share.Denom())
+	if !n.IsInt64() {
+		return math.MaxInt64
+	}
+	return n.Uint64()
 }

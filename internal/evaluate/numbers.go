@@ -60,6 +60,25 @@ type Series struct {
 	Values  []float64     // the columns of each of these windows
 }
 
+// DistinctWindows returns the windows of a Table, given the outer and inner form of each of count listed ones.
+func (n *Numbers) DistinctWindows(count int, at func(int) (outer, inner window.Span)) []window.Span {
+	windows, seen := make([]window.Span, 0, count), make(map[window.Span]bool, count)
+	add := func(w window.Span) {
+		if !w.Empty() && !seen[w] {
+			seen[w], windows = true, append(windows, w)
+		}
+	}
+	for i := range count {
+		outer, _ := at(i)
+		add(outer)
+	}
+	for i := 0; i < count && n.InnerWindows; i++ {
+		_, inner := at(i)
+		add(inner)
+	}
+	return windows
+}
+
 // Append appends the columns of a result to values.
 func (n *Numbers) Append(values []float64, r *window.Result) []float64 {
 	values = append(values, float64(r.Count))

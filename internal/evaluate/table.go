@@ -172,6 +172,7 @@ func (t *Table) TakeResults() {
 func (t *Table) Finish(send func(Series) error) error {
 	for i, s := range t.series {
 		b := &t.buffer
+		b.Labels, b.Node = s.Labels, s.Node
 		if err := t.computeWindows(b, &t.vectors[i]); err != nil {
 			return err
 		}
@@ -200,6 +201,8 @@ func (t *Table) computeWindows(s *Series, v *sketch.Vectors) error {
 		switch totals := [2]uint64{v.Count(0, slots[0]), v.Count(0, slots[1])}; {
 		case totals[0] == totals[1]:
 			continue
+		case t.partials != nil:
+			t.exportSelected(Partial{Labels: s.Labels, Node: s.Node, Span: t.windows[k], Count: v.Select(slots[0], slots[1])}, v)
 		case totals == previous:
 			s.Values = append(s.Values, s.Values[len(s.Values)-len(s.Values)/len(s.Windows):]...)
 		default:

@@ -2,7 +2,13 @@
 // completely by its exported fields, so it can be printed, compared or sent to another process.
 package match
 
-import "slices"
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
 
 // Node stands for the node of a series in place of a label name. No label has this name.
 const Node = "<node>"
@@ -51,4 +57,16 @@ func (c Condition) Match(value string) bool {
 	}
 	_, found := slices.BinarySearch(c.Values, value)
 	return found != c.Negated
+}
+
+// FromSelector converts a condition of a selector. Its regular expressions are those of PromQL.
+func FromSelector(c window.Condition) Condition {
+	op, quoted, _ := strings.Cut(c.String()[len(c.Label()):], `"`)
+	value, _ := strconv.Unquote(`"` + quoted) // the escapes of a selector are a subset of Go's
+	converted := In(c.Label(), value)
+	if strings.HasSuffix(op, "~") && value != "" {
+		converted = Like(c.Label(), value, func(v string) bool { return c.Match(v) == (op == "=~") })
+	}
+	converted.Negated = op[0] == '!'
+	return converted
 }

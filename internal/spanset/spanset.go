@@ -73,3 +73,14 @@ func Seconds(set Set) (n int64) {
 	}
 	return n
 }
+
+// Enclosing returns the smallest span that contains a and b, either of which may be empty.
+func Enclosing(a, b window.Span) window.Span {
+	switch {
+	case a.Empty():
+		return b
+	case b.Empty():
+		return a
+	}
+	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
+}

@@ -1,0 +1,109 @@
+package evaluate
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Partial holds the merged values of one result, for a process that merges them with further values.
+// A query that weights nodes has one Partial for each node and window.
+type Partial struct {
+	Labels []window.Label
+	Node   string
+	Span   window.Span
+	Count  uint64
+	Nodes  int
+	Sketch []byte // in the standard encoding; nil if only counts are needed
+}
+
+// ComparePartials returns the order of the partials of q: by labels, by node and by time. If q weights
+// nodes, time precedes the node, so that the partials of one result are adjacent.
+func ComparePartials(q window.Query) func(a, b Partial) int {
+	weighs := q.Weighs()
+	return func(a, b Partial) int {
+		byNode, byTime := strings.Compare(a.Node, b.Node), cmp.Or(cmp.Compare(a.Span.To, b.Span.To), cmp.Compare(a.Span.From, b.Span.From))
+		if weighs {
+			return cmp.Or(CompareGroups(a.Labels, b.Labels), byTime, byNode)
+		}
+		return cmp.Or(CompareGroups(a.Labels, b.Labels), byNode, byTime)
+	}
+}
+
+// CompareGroups orders the groups of one query by their label values.
+func CompareGroups(a, b []window.Label) int {
+	return slices.CompareFunc(a, b, func(x, y window.Label) int { return strings.Compare(x.Value, y.Value) })
+}
+
+// partialCollector takes the place of the estimates in an Evaluator that exports partials.
+type partialCollector struct {
+	precision int
+	send      func([]Partial) error
+
+	mu        sync.Mutex // guards the fields below
+	pending   []Partial
+	sizeBytes int
+}
+
+// ExportPartials makes e collect a Partial for each result, instead of computing its estimates. Sketches
+// are coarsened to the given precision. FlushPartials passes them to send, which owns the slice. An
+// evaluation that weights nodes flushes after each window.
+func (e *Evaluator) ExportPartials(precision int, send func([]Partial) error) {
+	e.partials = &partialCollector{precision: precision, send: send}
+}
+
+// collectPartial may be called from several goroutines. acc is ignored if only counts are needed.
+func (e *Evaluator) collectPartial(p Partial, acc *sketch.Accumulator) {
+	c := e.partials
+	switch {
+	case e.merger.countsOnly:
+	case c.precision < e.merger.precision:
+		s := acc.Sketch()
+		s.Coarsen(c.precision)
+		p.Sketch, _ = s.AppendBinary(nil) // encoding never fails
+	default:
+		p.Sketch, _ = acc.AppendBinary(nil) // likewise
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pending, c.sizeBytes = append(c.pending, p), c.sizeBytes+len(p.Sketch)+resultBytes
+}
+
+// FlushPartials sends the collected partials in order, and empties e.Results.
+func (e *Evaluator) FlushPartials() error {
+	c := e.partials
+	list, sizeBytes := c.pending, c.sizeBytes
+	c.pending, c.sizeBytes, e.Results = nil, 0, e.Results[:0]
+	// One batch is collected while the previous one is sent.
+	if err := e.merger.memory.Need(querymem.List, 2, sizeBytes); err != nil || len(list) == 0 {
+		return err
+	}
+	slices.SortFunc(list, ComparePartials(e.query))
+	return c.send(list)
+}
+
+// exportNodes ends a window of an evaluation that weights nodes.
+func (v *votes) exportNodes(b Boundary, ids []string, sketches []*sketch.Sketch) error {
+	acc := v.merger.workers[0].acc
+	for i, s := range sketches {
+		acc.Merge(s)
+		v.evaluator.collectPartial(Partial{Labels: v.labels, Node: ids[i], Span: b.Window, Count: s.Count(), Nodes: 1}, acc)
+		acc.Reset(v.merger.precision)
+	}
+	return v.evaluator.FlushPartials()
+}
+
+// exportSelected collects the values that v has selected.
+func (t *Table) exportSelected(p Partial, v *sketch.Vectors) {
+	acc := t.merger.workers[0].acc
+	if !t.merger.countsOnly {
+		v.MergeInto(acc)
+	}
+	t.collectPartial(p, acc)
+	acc.Reset(t.merger.precision)
+}

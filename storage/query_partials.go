@@ -1,0 +1,207 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// QueryPartials computes this cluster's part of a query for this module's gateway: merged sketches instead
+// of estimates. Without listed windows, q.Query is a validated query, and the other fields of q are
+// ignored. An unknown metric is reported in the head. Otherwise errors and a slow onPart are handled as
+// in QueryStream.
+func (db *DB) QueryPartials(ctx context.Context, q WindowsQuery, o federation.Options, onPart func(federation.Part) error) (err error) {
+	req := queryRequest{query: q.Query}
+	if len(q.Windows) > 0 {
+		if req, err = q.request(db); err != nil {
+			return err
+		}
+	}
+	req.partial, req.countsOnly, req.inParts = &o, o.CountsOnly, true
+	if o.Numbers && len(q.Windows) > 0 && !q.Query.Weighs() {
+		req.numbers = &evaluate.Numbers{InnerWindows: o.InnerWindows, OnSeries: func(evaluate.Series) error { return nil }}
+	}
+	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[federation.Part]) error {
+		_, err := db.runQuery(ctx, req, func(r *queryRun) error { return r.sendPartials(db.queryBatching, send) })
+		return err
+	})
+	if !errors.Is(err, window.ErrUnknownMetric) {
+		return err
+	}
+	// Coarse values of other label sets would widen the windows of a single cluster with all the data.
+	v, viewErr := db.openView(ctx, &metricSelection{})
+	if viewErr != nil {
+		return viewErr
+	}
+	head := &federation.Head{Unknown: err, Index: v.index}
+	if metric := req.query.Metric; metricVisibilityOf(ctx).isVisible == nil || metricVisibilityOf(ctx).isVisible(metric) {
+		head.Grid.Wide = v.snapshotState.coarseSpans.forName(metric.Name()).runs()
+	}
+	v.close()
+	return onPart(federation.Part{Head: head, End: &federation.End{}})
+}
+
+// sendPartials evaluates the plan. The head goes with the first partials, by when the memory of a batch
+// is declared.
+func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation.Part]) (err error) {
+	o, head, inGaps := r.plan.partial, r.describePlan(), false
+	r.evaluator.ExportPartials(o.Precision, func(list []evaluate.Partial) error {
+		part := federation.Part{Head: head, Partials: list}
+		if o.Suspects != nil {
+			return nil
+		} else if inGaps {
+			part.Partials, part.Gaps = nil, list
+		}
+		head = nil
+		return send(part, time.Duration(len(list))*waitPerSketch)
+	})
+	end := new(federation.End)
+	switch {
+	case r.plan.numbers != nil:
+		err = r.addUpPartials(batching)
+	case r.plan.query.ByNode:
+		err = r.streamByNode(batching, func(a window.Answer, _ time.Duration) error {
+			if head != nil {
+				head.RowsMerged = a.BucketsMerged
+			}
+			return r.evaluator.FlushPartials()
+		})
+	default:
+		err = r.evaluate(math.MaxInt, r.evaluator.FlushPartials)
+		end.RowsMerged = r.scanner.rowsYielded
+	}
+	if inGaps = true; err == nil && o.Gaps {
+		if err = r.evaluateGaps(func(*window.Result) error { return nil }); err == nil {
+			err = r.evaluator.FlushPartials()
+		}
+	}
+	if err != nil {
+		return err
+	}
+	end.Warnings, end.Absence = r.warnings, r.absence
+	return send(federation.Part{Head: head, End: end}, 0)
+}
+
+// addUpPartials is the loop of QueryNumbers, with the nodes in the order of their IDs.
+func (r *queryRun) addUpPartials(batching queryBatching) error {
+	run := newNumbersRun(r, batching)
+	for _, g := range r.plan.groups {
+		batches := [][]uint32{g.nodes}
+		if r.plan.query.ByNode {
+			batches = slices.Collect(slices.Chunk(r.scanner.sortedByID(g.nodes), max(1, run.batchSize())))
+		}
+		for _, g.nodes = range batches {
+			if r.plan.query.ByNode {
+				slices.Sort(g.nodes) // the order of storage
+			}
+			if err := run.addUp(g); err != nil {
+				return err
+			}
+			if err := r.evaluator.FlushPartials(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (r *queryRun) describePlan() *federation.Head {
+	p, a := r.plan, r.answer()
+	h := &federation.Head{
+		Unknown: p.unknownMetric, Index: a.AppliedIndex, Span: p.span, ResultSpan: p.resultSpan, Values: p.valuesSpan,
+		Grid:  federation.Grid{NodeCutoffs: p.grid.cutoffs, FleetCutoffs: p.grid.cutoffs, Wide: p.grid.coarseSpans.runs()},
+		Units: p.groupUnits, Quarantines: a.Quarantines, Zone: a.Zone, UTCUntil: a.UTCUntil,
+	}
+	for _, l := range p.grid.lowResolutionSpans {
+		width := p.grid.tiers[l.Tier].Width
+		h.Grid.Wide = append(h.Grid.Wide, window.Run{Width: width, Span: l.Span.Outward(width)})
+	}
+	for _, w := range p.storedWindows {
+		h.Windows = append(h.Windows, federation.Window(w))
+	}
+	// Sliding windows and the previous window reach back, also into time that has expired.
+	if h.Examined = p.span; !p.query.Span.IsAll() {
+		h.Examined = spanset.Enclosing(p.span, p.query.Span)
+	}
+	if !h.Examined.Empty() {
+		h.Examined.From -= p.query.Reach()
+	}
+	if before, ok := p.query.WindowBefore(p.span); ok && !p.listsSeveralWindows() {
+		h.Examined = spanset.Enclosing(h.Examined, spanset.Enclosing(before, p.grid.alignOutward(before)))
+	}
+	h.Examined = spanset.Enclosing(h.Examined, p.resultSpan)
+	return h
+}
+
+func (l coarseSpanList) runs() (runs []window.Run) {
+	for _, c := range l {
+		runs = append(runs, window.Run{Width: c.Width, Span: c.Span})
+	}
+	return runs
+}
+
+// restrictTo makes the view read as if the cluster had the retention and the coarse values of a grid too.
+func (v *view) restrictTo(g federation.Grid) {
+	restricted := *v.snapshotState
+	both := g.Union(federation.Grid{NodeCutoffs: restricted.cutoffs.nodeRows, FleetCutoffs: restricted.cutoffs.fleetRows})
+	restricted.cutoffs = retentionCutoffs{both.NodeCutoffs, both.FleetCutoffs}
+	restricted.coarseSpans = slices.Clip(restricted.coarseSpans)
+	for _, r := range both.Wide {
+		restricted.coarseSpans = append(restricted.coarseSpans, Coarse{Width: r.Width, Span: r.Span})
+	}
+	v.snapshotState = &restricted
+}
+
+// findAbsence is find for one of several clusters. It names all silent nodes, or examines the suspects.
+func (f missingNodeFinder) findAbsence(g metricGroup, reported *rows.NodeSet) (*federation.Absence, error) {
+	if f.plan.previousSpan.Empty() {
+		return nil, nil
+	}
+	if f.plan.partial.Suspects != nil {
+		return f.examineSuspects(reported)
+	}
+	c, missing, err := f.findSilentNodes(g, reported)
+	if err != nil {
+		return nil, err
+	}
+	a := &federation.Absence{Before: c.Before, Reported: c.Reported, Expected: c.Expected}
+	for _, id := range f.idsOf(missing) {
+		a.Silent = append(a.Silent, federation.SilentNode{MissingNode: window.MissingNode{Node: id}})
+	}
+	return a, nil
+}
+
+func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.Absence, error) {
+	a := &federation.Absence{Before: f.plan.grid.alignOutward(f.plan.previousSpan)}
+	known := f.nodeFilter.filter(f.catalogue.lookUpNodes(f.nodes.Len(), f.plan.partial.Suspects...))
+	silent, err := f.filterSilentNodes(slices.DeleteFunc(slices.Clone(known), reported.Has), a.Before)
+	if err != nil {
+		return nil, err
+	}
+	a.Present = f.idsOf(slices.DeleteFunc(known, newNodeSet(silent).Has))
+	counts, lastSeen := make([]uint64, len(silent)), make(map[uint32]int64)
+	if !f.plan.onlyNamesMissingNodes {
+		if counts, a.CountedSeconds, err = f.countPreviousValues(silent); err != nil {
+			return nil, err
+		}
+		if lastSeen, err = f.findLastSeen(silent, a.Before); err != nil {
+			return nil, err
+		}
+	}
+	for i, node := range silent {
+		// The catalogue also has nodes of metrics that the caller may not see, so name only those with values.
+		if lastSeen[node] > a.Before.From {
+			seen := window.MissingNode{Node: f.nodes.ID(node), LastSeen: lastSeen[node]}
+			a.Silent = append(a.Silent, federation.SilentNode{MissingNode: seen, Count: counts[i]})
+		}
+	}
+	return a, nil
+}
