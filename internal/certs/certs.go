@@ -40,6 +40,7 @@ func (f Files) Given() bool { return f != Files{} }
 // most once a second. If a reload fails, it keeps the last valid contents.
 type Identity struct {
 	files  Files
+	usage  x509.ExtKeyUsage // that the certificate must permit
 	loaded *reload.Value[credentials]
 	// serverName, if set, is the name that a dialled member's certificate must have. If it is
 	// empty, the certificate must match the dialled host name.
@@ -62,7 +63,16 @@ func Open(f Files) (*Identity, error) {
 	if f.CA == "" || (f.Cert == "") != (f.Key == "") {
 		return nil, errors.New("give the CA (ca) together with a certificate and its key; a client with a token needs only the CA")
 	}
-	id := &Identity{files: f}
+	id := &Identity{files: f, usage: x509.ExtKeyUsageClientAuth}
+	return id.initialLoad(id.parseCertificates)
+}
+
+// OpenServer is Open for a gateway, whose certificate identifies only a server.
+func OpenServer(f Files) (*Identity, error) {
+	if f.Cert == "" || f.Key == "" || f.CA == "" {
+		return nil, errors.New("a gateway needs a certificate, its key and the CA that has signed it (cert, key, ca)")
+	}
+	id := &Identity{files: f, usage: x509.ExtKeyUsageServerAuth}
 	return id.initialLoad(id.parseCertificates)
 }
 
@@ -107,7 +117,7 @@ func (id *Identity) parseCertificates(texts fileContents) (credentials, error) {
 		}
 		intermediates.AddCert(c)
 	}
-	chains, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	chains, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{id.usage}})
 	if err != nil {
 		return credentials{}, fmt.Errorf("verify %s against the CA in %s: %w", id.files.Cert, id.files.CA, err)
 	}

@@ -49,6 +49,17 @@ func CreateCA(dir, name string) error {
 // NAME.crt and NAME.key into dir, which must contain a CA, and replaces existing files.
 func MakeMember(dir, name string, hosts []string, validity time.Duration) error {
 	template := &x509.Certificate{Subject: pkix.Name{CommonName: name, OrganizationalUnit: []string{Member}}, NotAfter: time.Now().Add(validity)}
+	return issueCertificate(dir, name, withHosts(template, hosts))
+}
+
+// MakeGateway is MakeMember for a gateway. Its certificate gives no access to a cluster.
+func MakeGateway(dir, name string, hosts []string, validity time.Duration) error {
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(validity)}
+	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+	return issueCertificate(dir, name, withHosts(template, hosts))
+}
+
+func withHosts(template *x509.Certificate, hosts []string) *x509.Certificate {
 	for _, h := range hosts {
 		if ip := net.ParseIP(h); ip != nil {
 			template.IPAddresses = append(template.IPAddresses, ip)
@@ -56,7 +67,7 @@ func MakeMember(dir, name string, hosts []string, validity time.Duration) error 
 			template.DNSNames = append(template.DNSNames, h)
 		}
 	}
-	return issueCertificate(dir, name, template)
+	return template
 }
 
 // MakeClient issues a client certificate. It writes NAME.crt and NAME.key into dir, which must
@@ -74,7 +85,9 @@ func issueCertificate(dir, name string, template *x509.Certificate) error {
 		return err
 	}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
-	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+	if template.ExtKeyUsage == nil {
+		template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+	}
 	return writeKeyPair(dir, name, template, &ca)
 }
 
