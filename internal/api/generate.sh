@@ -1,5 +1,5 @@
 #!/bin/sh
-# Generates the Go code for dmt/v1/tracker.proto.
+# Generates the Go code for the .proto files in dmt/v1.
 #
 #   generate.sh [DIR]
 #
@@ -28,4 +28,4 @@ trap 'rm -rf "$bin"' EXIT
 PATH="$bin:$PATH" protoc -I "$api" \
 	--go_out="$out" --go_opt=paths=source_relative \
 	--connect-go_out="$out" --connect-go_opt=paths=source_relative \
-	dmt/v1/tracker.proto
+	dmt/v1/tracker.proto dmt/v1/federation.proto

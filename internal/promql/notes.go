@@ -2,10 +2,12 @@ package promql
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -44,38 +46,78 @@ func (v *evaluation) noteInexactWindows(r *sketchQuery, windows []windowWithStor
 	}
 }
 
-// noteLaggingSenders warns if a regular sender has missed two of its intervals at the end of the last
-// window. It examines only the few nodes that have been silent longest.
-func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error {
-	end, base := min(r.applyTimeModifiers(r.instants.At(r.instants.Len()-1)), v.Now.Unix()), int64(v.Tiers.Base())
-	if end < storage.AliveFrom(v.Now.Unix()) || r.coverage != nil && len(r.coverage.Own) == 0 {
-		return nil
+// LagQuery selects the senders to examine for lag.
+type LagQuery struct {
+	Name       string
+	Conditions []match.Condition
+	Span       window.Span // from the start of the last window to the time of its evaluation
+	ByJob      bool        // the metric has the label job
+}
+
+// Lag describes a sender that has missed two of its intervals. The zero Lag stands for none.
+type Lag struct {
+	Node                   string
+	IntervalSeconds, Until int64
+}
+
+// FindLag examines the senders in a source, as an evaluation does for its last window.
+func FindLag(ctx context.Context, source Source, tiers window.Tiers, q LagQuery) (Lag, error) {
+	s := &resolvedSelector{resolvedName: resolvedName{name: q.Name}}
+	for _, c := range q.Conditions {
+		if c.Name == match.Node {
+			s.nodeConditions = append(s.nodeConditions, c)
+		} else {
+			s.labelConditions = append(s.labelConditions, c)
+		}
 	}
+	if q.ByJob {
+		s.labelNames = []string{jobLabel}
+	}
+	v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: tiers}, ctx: ctx, sampledSchedules: make(map[string]reportingSchedule)}
+	return v.findLag(s, q.Span.From, q.Span.To)
+}
+
+// planLagCheck returns a function that finds a lagging sender of r at the end of the last window.
+func (v *evaluation) planLagCheck(r *sketchQuery, last window.Span) func() (Lag, error) {
+	end := min(r.applyTimeModifiers(r.instants.At(r.instants.Len()-1)), v.Now.Unix())
+	switch {
+	case end < storage.AliveFrom(v.Now.Unix()) || r.coverage != nil && len(r.coverage.Own) == 0:
+		return func() (Lag, error) { return Lag{}, nil }
+	case v.Remote == nil:
+		return func() (Lag, error) { return v.findLag(r.resolvedSelector, last.From, end) }
+	}
+	q := LagQuery{Name: r.name, Conditions: r.conditions(), Span: window.Span{From: last.From, To: end}, ByJob: r.hasLabel(jobLabel)}
+	return startIfRemote(v, func() (Lag, error) { return v.Remote.FindLag(v.ctx, q) })
+}
+
+// findLag looks for a regular sender that has missed two of its intervals at the end of a window. It
+// examines only the few nodes that have been silent longest.
+func (v *evaluation) findLag(s *resolvedSelector, from, end int64) (Lag, error) {
 	// A rare label set says little about its sender, so look at all label sets of the target.
-	sender := *r.resolvedSelector
-	sender.labelConditions = coverage.OnTarget(r.labelConditions)
+	sender, base := *s, int64(v.Tiers.Base())
+	sender.labelConditions = coverage.OnTarget(s.labelConditions)
 	// Series that stopped long ago matter only if no sender is up to date.
 	upToDate := end - livenessGapSeconds
-	recent := window.Span{From: min(last.From, upToDate-maxLagSeconds), To: window.MaxTime}
+	recent := window.Span{From: min(from, upToDate-maxLagSeconds), To: window.MaxTime}
 	untilByNode, err := v.Source.LiveUntil(v.ctx, sender.storageFilter(recent), window.MaxTime)
 	if err == nil && !slices.ContainsFunc(slices.Collect(maps.Values(untilByNode)), func(until int64) bool { return until >= upToDate }) {
 		untilByNode, err = v.Source.LiveUntil(v.ctx, sender.storageFilter(window.Span{}), window.MaxTime)
 	}
 	if err != nil || len(untilByNode) == 0 {
-		return err
+		return Lag{}, err
 	}
 	newest := min(end, slices.Max(slices.Collect(maps.Values(untilByNode))))
-	oldest := min(last.From, newest-maxLagSeconds)
+	oldest := min(from, newest-maxLagSeconds)
 	maps.DeleteFunc(untilByNode, func(_ string, until int64) bool { return until < oldest || until+2*base > end })
 	if len(untilByNode) == 0 {
-		return nil
+		return Lag{}, nil
 	}
 	nodes := slices.Collect(maps.Keys(untilByNode))
-	if len(sender.labelConditions) < len(r.labelConditions) {
-		f := r.storageFilter(window.Span{From: oldest, To: end})
+	if len(sender.labelConditions) < len(s.labelConditions) {
+		f := s.storageFilter(window.Span{From: oldest, To: end})
 		f.Labels = append(f.Labels, match.In(match.Node, nodes...))
 		if nodes, err = v.Source.NodeIDs(v.ctx, f); err != nil {
-			return err
+			return Lag{}, err
 		}
 	}
 	slices.SortFunc(nodes, func(a, b string) int {
@@ -86,44 +128,82 @@ func (v *evaluation) noteLaggingSenders(r *sketchQuery, last window.Span) error 
 		sender.nodeConditions = []match.Condition{match.In(match.Node, node)}
 		schedule, err := v.sampleReportingSchedule(&sender, until)
 		if err != nil {
-			return err
+			return Lag{}, err
 		}
 		interval := cmp.Or(schedule.intervalSeconds, schedule.cycleSeconds)
 		if interval > 0 && until+2*interval <= end {
-			v.Warn("the newest values of %s are missing: the sender of %s is behind or has stopped; it sent every %d s until %s",
-				r.name, node, interval, window.FormatTime(until))
-			break
+			return Lag{node, interval, until}, nil
 		}
 		if interval > 0 && len(nodes) > numSampledNodes { // in a fleet, the next nodes are of the same kind
 			break
 		}
 	}
-	return nil
+	return Lag{}, nil
 }
 
-// noteMissingNodes warns about nodes that have no values in the last window, or else about a
-// sender's lag. If c is nil, it queries storage for the missing nodes.
-func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *window.Completeness) error {
+// startIfRemote returns a function that gives the result of read. With a remote source, read starts at
+// once, so that its round trips overlap with those of the scan. It must not change v.
+func startIfRemote[T any](v *evaluation, read func() (T, error)) func() (T, error) {
+	if v.Remote == nil {
+		return read
+	}
+	var (
+		result T
+		err    error
+		done   = make(chan struct{})
+	)
+	v.background.Go(func() {
+		defer close(done)
+		result, err = read()
+	})
+	return func() (T, error) {
+		<-done
+		return result, err
+	}
+}
+
+// planMissingNodesNote returns a function that warns about nodes that have no values in the last window,
+// or else about a sender's lag. Its argument is the completeness that the scan has reported, if any.
+func (v *evaluation) planMissingNodesNote(r *sketchQuery, windows []window.Span) func(*window.Completeness) error {
 	last := windows[len(windows)-1]
 	span := window.Span{From: max(window.MinTime, min(last.From, last.To-missingAfterSeconds)), To: last.To}
 	key := fmt.Sprint(r.seriesKey(), span)
 	if v.isCheckedForMissingNodes[key] || r.resultKind == kindPresence {
-		return nil
+		return func(*window.Completeness) error { return nil }
 	}
 	v.isCheckedForMissingNodes[key] = true
-	if c == nil || span != last {
-		q := r.storageQuery(window.Query{})
-		q.Windows = []window.Span{span}
-		a, err := v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnSeries: func(evaluate.Series) error { return nil }})
-		if err != nil {
-			return ignoreUnknownMetric(err)
+	q := r.storageQuery(window.Query{})
+	q.Windows = []window.Span{span}
+	query := func() (storage.WindowsPart, error) {
+		return v.Source.QueryNumbers(v.ctx, q, evaluate.Numbers{OnSeries: func(evaluate.Series) error { return nil }})
+	}
+	if span != last || windows[0] != last { // the scan cannot report this window
+		query = startIfRemote(v, query)
+	}
+	findLag := v.planLagCheck(r, last)
+	return func(c *window.Completeness) error {
+		if c == nil || span != last {
+			a, err := query()
+			if err != nil {
+				return ignoreUnknownMetric(err)
+			}
+			c = a.Completeness
+			v.Merge(Notes{Warnings: a.Warnings})
 		}
-		c = a.Completeness
-		v.Merge(Notes{Warnings: a.Warnings})
+		if c != nil && c.Missing > 0 {
+			v.warnMissingNodes(c)
+			return nil
+		}
+		lag, err := findLag()
+		if lag.Node != "" {
+			v.Warn("the newest values of %s are missing: the sender of %s is behind or has stopped; it sent every %d s until %s",
+				r.name, lag.Node, lag.IntervalSeconds, window.FormatTime(lag.Until))
+		}
+		return err
 	}
-	if c == nil || c.Missing == 0 {
-		return v.noteLaggingSenders(r, last)
-	}
+}
+
+func (v *evaluation) warnMissingNodes(c *window.Completeness) {
 	var names []string
 	for _, n := range c.MissingNodes[:min(maxListedMissingNodes, len(c.MissingNodes))] {
 		names = append(names, n.Node)
@@ -131,8 +211,11 @@ func (v *evaluation) noteMissingNodes(r *sketchQuery, windows []window.Span, c *
 	if len(names) < c.Missing {
 		names = append(names, "..")
 	}
-	v.Warn("%d of %d nodes are missing at the end: %s", c.Missing, c.Expected, strings.Join(names, ", "))
-	return nil
+	expected := strconv.Itoa(c.Expected)
+	if c.NodesUpperBound {
+		expected = "at most " + expected
+	}
+	v.Warn("%d of %s nodes are missing at the end: %s", c.Missing, expected, strings.Join(names, ", "))
 }
 
 // ignoreUnknownMetric returns err, or nil if err is window.ErrUnknownMetric. A metric that was

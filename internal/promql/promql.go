@@ -17,6 +17,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	prom "github.com/prometheus/prometheus/promql"
@@ -63,6 +64,7 @@ type Upstream func(ctx context.Context, expression string, at Instants) (json.Ra
 // Evaluator evaluates the expressions of one request.
 type Evaluator struct {
 	Source   Source
+	Remote   Remote          // nil unless Source calls other processes
 	Upstream Upstream        // nil if no upstream Prometheus is configured
 	Coverage *coverage.Cache // of the same upstream; if nil, dmt answers all steps of its histograms
 	Now      time.Time
@@ -187,6 +189,8 @@ type evaluation struct {
 	memory *querymem.Account
 	blocks storage.BlockCache
 
+	background sync.WaitGroup // see startIfRemote
+
 	resolvedBySelector map[*parser.VectorSelector]*resolvedSelector
 	subexprs           []subexpr
 	scans              []*scan
@@ -217,11 +221,14 @@ func (e Evaluator) Eval(ctx context.Context, expression string, at Instants) (*R
 	if e.Coverage != nil {
 		e.Source = sourceWithExclusions{e.Source, e.Coverage}
 	}
+	ctx, cancel := context.WithCancel(ctx)
 	v := &evaluation{
 		Evaluator: e, ctx: ctx, memory: querymem.From(ctx),
 		resolvedBySelector: make(map[*parser.VectorSelector]*resolvedSelector), aliasByLabel: make(map[string]string),
 		isCheckedForMissingNodes: make(map[string]bool), sampledSchedules: make(map[string]reportingSchedule),
 	}
+	defer v.background.Wait()
+	defer cancel()
 	result, err := v.evaluate(expression, at)
 	if err != nil {
 		return nil, err

@@ -181,10 +181,14 @@ func (s *resolvedSelector) storageFilter(span window.Span) storage.Filter {
 	return f
 }
 
+// conditions returns the conditions of s on labels and on the node.
+func (s *resolvedSelector) conditions() []match.Condition {
+	return lists.Map(s.storageFilter(window.Span{}).Labels, func(l storage.LabelCondition) match.Condition { return l.(match.Condition) })
+}
+
 // seriesKey is equal for selectors that differ only in their suffix, le, bound or order of matchers.
 func (s *resolvedSelector) seriesKey() string {
-	conditions := lists.Map(s.storageFilter(window.Span{}).Labels, func(l storage.LabelCondition) string {
-		c := l.(match.Condition)
+	conditions := lists.Map(s.conditions(), func(c match.Condition) string {
 		return fmt.Sprintf("%q %q %q %t", c.Name, c.Values, c.Pattern, c.Negated)
 	})
 	slices.Sort(conditions)

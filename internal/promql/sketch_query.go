@@ -80,6 +80,7 @@ func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
 	if len(f.requested) == 0 {
 		return nil
 	}
+	noteMissingNodes := f.planMissingNodesNote(f.r, f.requested)
 	if err := f.fetch(); err != nil {
 		return err
 	}
@@ -102,7 +103,7 @@ func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
 	if f.hasSamples {
 		f.noteInexactWindows(f.r, f.windows)
 	}
-	return f.noteMissingNodes(f.r, f.requested, f.completeness)
+	return noteMissingNodes(f.completeness)
 }
 
 // summariseSteps returns the summaries of the series that is being visited, from the given column on.

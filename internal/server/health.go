@@ -13,18 +13,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// healthService serves the health checks of a member or a gateway.
+type healthService struct {
+	checkLive  func() error
+	checkReady func(ctx context.Context, requireLeader bool) error
+}
+
 // serveHealthz is the liveness check. It responds with 200 while the member works, and with 503
 // after a fatal error such as a broken disk. It ignores the state of the cluster, so that a
 // supervisor does not kill members during a cluster outage.
-func (s *Server) serveHealthz(w http.ResponseWriter, _ *http.Request) {
-	writeHealthResponse(w, s.Err())
+func (s healthService) serveHealthz(w http.ResponseWriter, _ *http.Request) {
+	writeHealthResponse(w, s.checkLive())
 }
 
 // serveReadyz is the readiness check. It responds with 200 if the member belongs to a cluster with
 // a leader, has the current tokens, and is neither awaiting a repair nor shutting down. With
 // ?noleader it does not require a leader, which suits rolling restarts.
-func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
-	writeHealthResponse(w, s.checkReady(!r.URL.Query().Has("noleader")))
+func (s healthService) serveReadyz(w http.ResponseWriter, r *http.Request) {
+	writeHealthResponse(w, s.checkReady(r.Context(), !r.URL.Query().Has("noleader")))
 }
 
 func writeHealthResponse(w http.ResponseWriter, err error) {
@@ -39,7 +45,7 @@ func writeHealthResponse(w http.ResponseWriter, err error) {
 }
 
 // checkReady returns the reason why the member cannot serve requests, or nil if it is ready.
-func (s *Server) checkReady(requireLeader bool) error {
+func (s *Server) checkReady(_ context.Context, requireLeader bool) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
@@ -64,12 +70,12 @@ func (s *Server) checkReady(requireLeader bool) error {
 
 // Check implements the gRPC health protocol. The request must name the Tracker service, or no
 // service to check the whole server.
-func (s *Server) Check(_ context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
+func (s healthService) Check(ctx context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
 	if req.Service != "" && req.Service != dmtv1connect.TrackerName {
 		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf("unknown service %q", req.Service))
 	}
 	status := grpchealth.StatusServing
-	if s.checkReady(true) != nil {
+	if s.checkReady(ctx, true) != nil {
 		status = grpchealth.StatusNotServing
 	}
 	return &grpchealth.CheckResponse{Status: status}, nil

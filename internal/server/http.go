@@ -1,21 +1,32 @@
 package server
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"math"
 	"net"
 	"net/http"
 	"runtime"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
+	"github.com/distributed-median-tracker/dmt/internal/server/listener"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 )
 
 // The HTTP timeouts do not affect Raft connections, because net/http clears the
@@ -40,10 +51,67 @@ const (
 	maxHTTP2Streams = 250
 )
 
-// handlerOptions returns the options of dmt's own RPC handlers.
-func (s *Server) handlerOptions() connect.HandlerOption {
+// frontend holds the parts that serve HTTP, which are the same in a member and in a gateway.
+type frontend struct {
+	log               *slog.Logger
+	listener          *listener.Listener
+	httpServer        *http.Server
+	admission         *admission.Controller
+	metrics           *metrics.Metrics
+	rejectionReporter *rejection.Reporter
+	queryMemory       *querymem.Budget
+	upstream          *upstream.Client // nil if no upstream Prometheus is configured
+	coverage          *coverage.Cache  // nil without an upstream
+	errMapper         rpcerr.Mapper
+}
+
+// newFrontend creates the parts that need neither the port nor data, and hold no resources yet. It also returns
+// the settings of the port.
+func newFrontend(o Options) (_ *frontend, port listener.Config, err error) {
+	f := &frontend{log: o.Logger, metrics: metrics.New(), admission: admission.New(o.MemoryScale)}
+	f.rejectionReporter = rejection.NewReporter(o.Logger, f.metrics.ObserveRejectedRequest)
+	f.upstream, err = newUpstreamClient(o, f.metrics)
+	return f, listener.Config{
+		Address: o.Listen, Listener: o.Listener, Advertise: o.Advertise, AllowRemote: o.allowsRemoteConnections(),
+		Certificates: o.Certificates, MemberSecret: o.MemberSecret, FirstByteTimeout: readHeaderTimeout,
+		OnHandshakeError: f.rejectionReporter.ReportHandshake,
+		MaxConnections:   o.MaxConnections, MaxConnectionsPerAddress: o.MaxConnectionsPerAddress, MemoryBytes: o.ConnectionBytes,
+	}, err
+}
+
+// prepareReads creates the memory budget of queries, and the comparison of a store with the upstream.
+func (f *frontend) prepareReads(shutdownCtx context.Context, o Options, store coverage.Store) {
+	if f.upstream != nil {
+		f.coverage = coverage.NewCache(store, f.probeUpstream, o.RemoteWrite)
+	}
+	f.queryMemory = querymem.New(o.QueryMemoryBytes, shutdownCtx.Done())
+	f.metrics.RegisterQueryMemory(f.queryMemory)
+}
+
+// acceptedHosts returns the names that the Host header may have.
+func (f *frontend) acceptedHosts(o Options) []string {
+	hosts := slices.Clone(o.Hosts)
+	for _, address := range []string{o.Listen, f.listener.Advertised()} {
+		host, _, _ := net.SplitHostPort(address) // the listener has validated the address
+		hosts = append(hosts, host)
+	}
+	return hosts
+}
+
+// drain stops accepting requests, and waits for those in flight until ctx ends.
+func (f *frontend) drain(ctx context.Context) error {
+	defer time.AfterFunc(upstreamDrainTimeout, f.upstream.Close).Stop()
+	if err := f.httpServer.Shutdown(ctx); err != nil {
+		return errors.Join(fmt.Errorf("wait for requests in flight: %w", err), f.httpServer.Close())
+	}
+	return nil
+}
+
+// handlerOptions returns the options of dmt's own RPC handlers. audit may be empty.
+func (f *frontend) handlerOptions(audit ...connect.Interceptor) connect.HandlerOption {
 	return connect.WithHandlerOptions(
-		connect.WithInterceptors(route.RetryInterceptor(), s.metrics, s.auth.AuditInterceptor(), admission.Interceptor()),
+		connect.WithInterceptors(route.RetryInterceptor(), f.metrics), connect.WithInterceptors(audit...),
+		connect.WithInterceptors(admission.Interceptor()),
 		connect.WithHandlerOptions(api.Codecs()...),
 		admission.WithSizeLimit(),
 		connect.WithCompressMinBytes(minCompressBytes),
@@ -55,24 +123,24 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 			}
 			return nil
 		}),
-		connect.WithRecover(s.errMapper.Recover),
+		connect.WithRecover(f.errMapper.Recover),
 	)
 }
 
 // newHTTPServer returns the HTTP server, which serves the route table through the middleware.
 // DESIGN.md explains the order of the middleware.
-func (s *Server) newHTTPServer(o Options) *http.Server {
-	mux := route.NewMux(s.routes(o), httpjson.NotFound,
-		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, s.auth.Wrap, ignoreMemberRejections,
-		s.listener.Wrap, s.admission.Wrap, query.WithBudget(s.queryMemory), withStreamDeadlines)
+func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize route.Middleware) *http.Server {
+	mux := route.NewMux(routes, httpjson.NotFound,
+		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, authorize, ignoreMemberRejections,
+		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory), withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
-		Handler:           s.rejectionReporter.Wrap(httpjson.Wrap(mux)),
-		ConnState:         s.onConnState,
-		ConnContext:       s.listener.ConnContext,
+		Handler:           f.rejectionReporter.Wrap(httpjson.Wrap(mux)),
+		ConnState:         f.onConnState,
+		ConnContext:       f.listener.ConnContext,
 		Protocols:         protocols,
 		ReadHeaderTimeout: readHeaderTimeout,
 		ReadTimeout:       readTimeout,
@@ -82,17 +150,17 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxHTTP2Streams, WriteByteTimeout: writeTimeout},
 		// The errors that net/http logs mostly come from port scanners, so they get the debug
 		// level.
-		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+		ErrorLog: slog.NewLogLogger(f.log.Handler(), slog.LevelDebug),
 	}
 }
 
 // onConnState is the hook for http.Server.ConnState. With HTTP/1.1, the goroutine that is about to
 // serve a request reports StateActive.
-func (s *Server) onConnState(c net.Conn, state http.ConnState) {
+func (f *frontend) onConnState(c net.Conn, state http.ConnState) {
 	if state == http.StateActive {
 		growStack()
 	}
-	s.listener.ConnState(c, state)
+	f.listener.ConnState(c, state)
 }
 
 // growStack grows the stack to the 16 KiB that a request needs, while there are few frames to copy.

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"connectrpc.com/grpchealth"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -125,8 +124,6 @@ func TestHealth_ReadinessNeedsALeader(t *testing.T) {
 		}
 	})
 }
-
-var _ grpchealth.Checker = (*server.Server)(nil)
 
 // A member that waits for the cluster to bootstrap reports that it is not ready, and rejects writes
 // before their deadline.

@@ -43,6 +43,23 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 	}, dmtv1connect.TrackerClient.Quarantine)
 }
 
+// Quarantines lists the active and recently ended quarantine rules.
+func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
+	fresh, err := parseFreshness(req.Msg)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	rules, index, err := s.reader.Quarantines(ctx, fresh)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
+	for i := range rules {
+		res.Quarantines = append(res.Quarantines, quarantineRuleToProto(&rules[i]))
+	}
+	return connect.NewResponse(res), nil
+}
+
 func quarantineRuleToProto(r *storage.Ruling) *dmtv1.QuarantineInfo {
 	m := &dmtv1.QuarantineInfo{
 		Metric: r.Metric, Nodes: r.Nodes, Release: r.Release, Reason: r.Reason, By: r.By,

@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
+	"google.golang.org/protobuf/types/known/structpb"
 )
 
 const (
@@ -27,55 +28,76 @@ const (
 	nodesPerMessage = 1000
 )
 
-// readService serves the RPCs that read data. It depends only on its source, and not on Raft.
+// readService serves the RPCs that read data. It depends only on its sources, and not on Raft.
 type readService struct {
-	source      query.Source
-	errMapper   rpcerr.Mapper
-	shutdownCtx context.Context
+	sources    query.Opener
+	changedAt  func(window.Selector) (uint64, error) // see query.Reader; nil on a gateway
+	errors     rpcerr.Mapper
+	streamsCtx context.Context // ends the watches at shutdown
 
 	watchLimiter, resultStreamLimiter streamingRPCLimiter
 }
 
+// runRead runs one attempt after another of a read with a source of its own; see querymem.Run.
+func runRead[R any](
+	ctx context.Context, s *readService, partial bool, read func(context.Context, query.Source) (*R, error),
+) (*connect.Response[R], error) {
+	res, err := querymem.Run(ctx, func(ctx context.Context) (*R, error) {
+		return read(ctx, s.sources.Open(ctx, query.Request{Partial: partial}))
+	})
+	if err != nil {
+		return nil, s.errors.Map(err)
+	}
+	return connect.NewResponse(res), nil
+}
+
 // Query evaluates a query.
 func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
-	now := s.source.Now()
+	now := s.sources.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.errMapper.Map(err)
+		return nil, s.errors.Map(err)
 	}
-	res, err := querymem.Run(ctx, func(ctx context.Context) (window.Answer, error) { return s.source.Query(ctx, q, now) })
-	if err != nil {
-		return nil, s.errMapper.Map(err)
-	}
-	return connect.NewResponse(api.AnswerToProto(res)), nil
+	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, error) {
+		res, err := source.Query(ctx, q, now)
+		if err != nil {
+			return nil, err
+		}
+		res.Warnings = append(res.Warnings, source.Notices().Settings...)
+		return api.AnswerToProto(res), nil
+	})
 }
 
 // Outliers ranks the nodes that move the fleet's median the most.
 func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.OutliersRequest]) (*connect.Response[dmtv1.OutliersResponse], error) {
-	now := s.source.Now()
+	now := s.sources.Now()
 	q, err := api.OutliersFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.errMapper.Map(err)
+		return nil, s.errors.Map(err)
 	}
-	res, err := querymem.Run(ctx, func(ctx context.Context) (window.Outliers, error) { return s.source.Outliers(ctx, q, now) })
-	if err != nil {
-		return nil, s.errMapper.Map(err)
-	}
-	return connect.NewResponse(api.OutliersAnswerToProto(res)), nil
+	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
+		res, err := source.Outliers(ctx, q, now)
+		if err != nil {
+			return nil, err
+		}
+		res.Warnings = append(res.Warnings, source.Notices().Settings...)
+		return api.OutliersAnswerToProto(res), nil
+	})
 }
 
 // QueryStream evaluates a query, and streams the result while it is computed. A final message marks
 // success, so the client can detect an incomplete result.
 func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
-	now := s.source.Now()
+	now := s.sources.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return s.errMapper.Map(err)
+		return s.errors.Map(err)
 	}
-	return streamResult(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		results := 0
-		err := s.source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
+	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
+		source, results := s.sources.Open(ctx, query.Request{Partial: req.Msg.GetPartial()}), 0
+		err := source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
 			results += len(part.Results)
+			part.Warnings = slices.Concat(part.Warnings, source.Notices().Settings)
 			return api.PartToProto(part, q.Estimates(), send)
 		})
 		if err != nil {
@@ -85,16 +107,20 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 	})
 }
 
+func senderOf[M any](ctx context.Context, stream *connect.ServerStream[M]) func(*M) error {
+	return func(m *M) error { return sendWithTimeout(ctx, stream, m) }
+}
+
 // streamResult runs a read that sends its result in several messages. Until it has sent the first, the
 // read may be restarted to wait for memory.
-func streamResult[M any](ctx context.Context, s *readService, stream *connect.ServerStream[M],
+func streamResult[M any](ctx context.Context, s *readService, sendNow func(*M) error,
 	read func(ctx context.Context, send func(*M) error) error,
 ) error {
 	send := func(m *M) error {
 		if err := querymem.From(ctx).Commit(); err != nil {
 			return err
 		}
-		return sendWithTimeout(ctx, stream, m)
+		return sendNow(m)
 	}
 	_, err := querymem.Run(ctx, func(ctx context.Context) (any, error) {
 		if err := s.resultStreamLimiter.acquire(maxStreamedResults, "streamed results"); err != nil {
@@ -103,18 +129,19 @@ func streamResult[M any](ctx context.Context, s *readService, stream *connect.Se
 		defer s.resultStreamLimiter.release()
 		return nil, read(ctx, send)
 	})
-	return finalStreamError(ctx, s.errMapper, err)
+	return finalStreamError(ctx, s.errors, err)
 }
 
 // Sketches streams stored sketches. A final message marks success.
 func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
-	now := s.source.Now()
+	now := s.sources.Now()
 	q, err := api.SketchesFromProto(req.Msg, now)
 	if err != nil {
-		return s.errMapper.Map(err)
+		return s.errors.Map(err)
 	}
-	return streamResult(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.SketchesResponse) error) error {
-		index, err := s.source.Sketches(ctx, q, now, func(rows []storage.Row) error {
+	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.SketchesResponse) error) error {
+		source := s.sources.Open(ctx, query.Request{})
+		index, err := source.Sketches(ctx, q, now, func(rows []storage.Row) error {
 			sketches := sketchesToProto(rows)
 			if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
 				if err := flattenSketches(sketches); err != nil {
@@ -126,11 +153,13 @@ func (s *readService) Sketches(ctx context.Context, req *connect.Request[dmtv1.S
 		if err != nil {
 			return err
 		}
-		unmatched, err := s.source.Unmatched(ctx, q, false)
+		unmatched, err := source.Unmatched(ctx, q, false)
 		if err != nil {
 			return err
 		}
-		return send(&dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
+		return send(&dmtv1.SketchesResponse{
+			AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched), Warnings: api.StringsToProto(source.Notices().Settings),
+		})
 	})
 }
 
@@ -184,47 +213,43 @@ func parseFreshness(req listRequest) (f query.Freshness, err error) {
 func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
 	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
-		return nil, s.errMapper.Map(err)
+		return nil, s.errors.Map(err)
 	}
 	var selector *window.Selector
 	if text := req.Msg.GetSelector(); text != "" {
 		sel, err := api.SelectorFromProto(text)
 		if err != nil {
-			return nil, s.errMapper.Map(err)
+			return nil, s.errors.Map(err)
 		}
 		selector = &sel
 	}
-	var index uint64
-	infos, err := querymem.Run(ctx, func(ctx context.Context) (infos []storage.MetricInfo, err error) {
-		infos, index, err = s.source.Metrics(ctx, fresh, selector)
-		return infos, err
+	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+		infos, index, err := source.Metrics(ctx, fresh, selector)
+		res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos)), MissingClusters: missingClusters(source)}
+		for i, m := range infos {
+			res.Metrics[i] = &dmtv1.MetricInfo{Metric: string(m.Metric), Count: m.Count, Nodes: int32(m.Nodes), Buckets: m.Buckets}
+			if res.Metrics[i].First, res.Metrics[i].Last = api.SpanToProto(m.Span); m.NodesUpperBound {
+				res.Metrics[i].NodesUpperBound = new(true)
+			}
+		}
+		return res, err
 	})
-	if err != nil {
-		return nil, s.errMapper.Map(err)
-	}
-	res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos))}
-	for i, m := range infos {
-		res.Metrics[i] = &dmtv1.MetricInfo{Metric: string(m.Metric), Count: m.Count, Nodes: int32(m.Nodes), Buckets: m.Buckets}
-		res.Metrics[i].First, res.Metrics[i].Last = api.SpanToProto(m.Span)
-	}
-	return connect.NewResponse(res), nil
+}
+
+func missingClusters(source query.Source) *structpb.ListValue {
+	return api.StringsToProto(source.Notices().MissingClusters)
 }
 
 // Nodes lists the nodes that have values of a metric.
 func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
-		return nil, s.errMapper.Map(err)
+		return nil, s.errors.Map(err)
 	}
-	var index uint64
-	nodes, err := querymem.Run(ctx, func(ctx context.Context) (nodes []storage.NodeInfo, err error) {
-		nodes, index, err = s.source.Nodes(ctx, fresh, metric)
-		return nodes, err
+	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, error) {
+		nodes, index, err := source.Nodes(ctx, fresh, metric)
+		return &dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes), MissingClusters: missingClusters(source)}, err
 	})
-	if err != nil {
-		return nil, s.errMapper.Map(err)
-	}
-	return connect.NewResponse(&dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes)}), nil
 }
 
 // NodesStream lists the nodes of a metric in several messages. The list is read first, so a slow
@@ -232,10 +257,11 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
-		return s.errMapper.Map(err)
+		return s.errors.Map(err)
 	}
-	return streamResult(ctx, s, stream, func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
-		nodes, index, err := s.source.Nodes(ctx, fresh, metric)
+	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
+		source := s.sources.Open(ctx, query.Request{Partial: req.Msg.GetPartial()})
+		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
 			return err
 		}
@@ -244,7 +270,7 @@ func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv
 				return err
 			}
 		}
-		return send(&dmtv1.NodesResponse{AppliedIndex: index})
+		return send(&dmtv1.NodesResponse{AppliedIndex: index, MissingClusters: missingClusters(source)})
 	})
 }
 
@@ -264,21 +290,4 @@ func nodesToProto(infos []storage.NodeInfo) []*dmtv1.NodeInfo {
 		nodes[i].First, nodes[i].Last = api.SpanToProto(n.Span)
 	}
 	return nodes
-}
-
-// Quarantines lists the active and recently ended quarantine rules.
-func (s *readService) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
-	fresh, err := parseFreshness(req.Msg)
-	if err != nil {
-		return nil, s.errMapper.Map(err)
-	}
-	rules, index, err := s.source.Quarantines(ctx, fresh)
-	if err != nil {
-		return nil, s.errMapper.Map(err)
-	}
-	res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
-	for i := range rules {
-		res.Quarantines = append(res.Quarantines, quarantineRuleToProto(&rules[i]))
-	}
-	return connect.NewResponse(res), nil
 }

@@ -45,19 +45,19 @@ const maxSendersListings = 8
 func (s *Server) Senders(
 	ctx context.Context, req *connect.Request[dmtv1.SendersRequest],
 ) (*connect.Response[dmtv1.SendersResponse], error) {
-	res, err := s.listSenders(ctx, req.Msg.GetName())
+	res, err := s.listSenders(ctx, req.Msg)
 	if err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (s *Server) listSenders(ctx context.Context, name string) (*dmtv1.SendersResponse, error) {
+func (s *Server) listSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
 	if err := s.sendersLimiter.acquire(maxSendersListings, "listings of senders"); err != nil {
 		return nil, err
 	}
 	defer s.sendersLimiter.release()
-	return s.senders.List(ctx, window.Metric(name).Name()), auth.CallerOf(ctx).Recheck()
+	return s.senders.List(ctx, window.Metric(req.GetName()).Name()), auth.CallerOf(ctx).Recheck()
 }
 
 // Senders returns this member's own outcomes to another member.

@@ -21,6 +21,7 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 		for i := range rpcs.Len() {
 			streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
 		}
+		streams[dmtv1connect.FederationReadProcedure] = true
 		srv, _ := startSingleMember(t)
 		for _, rt := range srv.routes(Options{}) {
 			if got, want := rt.Kind == route.ServerStream, streams[strings.TrimPrefix(rt.Pattern, api.MemberPrefix)]; got != want {

@@ -22,19 +22,26 @@ import (
 
 // routes returns the route table. Paths that are not in the table get status 404.
 func (s *Server) routes(o Options) []route.Route {
-	options := s.handlerOptions()
+	options := s.handlerOptions(s.auth.AuditInterceptor())
 	ui := &webui.UI{
-		Reader: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller, Senders: s.listSenders,
+		Sources: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller, Senders: s.listSenders,
 		MemberID: s.raftNode.ID(), Version: s.version, ClusterID: s.raftNode.ClusterID,
 	}
-	tracker := s.trackerRoutes(options)
+	tracker := trackerRoutes(s, options)
 	return slices.Concat(
-		withProtocol("api", tracker),
+		withProtocol("api", slices.Concat(tracker, s.federationRoutes(options))),
 		s.ingestProtocolRoutes(o, options),
 		withProtocol("member", s.memberRoutes(tracker, options)),
-		withProtocol("system", s.systemRoutes(o)),
-		withProtocol("promql", promapi.Routes(s.reader, s.errMapper, s.metrics, promapi.Options{
-			Upstream: s.upstream, Coverage: s.coverage, SenderNodeLabel: o.RemoteWrite.NodeLabel, PreferNodeLabel: o.PreferNodeLabel,
+		s.sharedRoutes(o, ui, healthService{s.Err, s.checkReady}),
+	)
+}
+
+// sharedRoutes lists the routes that differ between a member and a gateway only in their sources.
+func (f *frontend) sharedRoutes(o Options, ui *webui.UI, health healthService) []route.Route {
+	return slices.Concat(
+		withProtocol("system", f.systemRoutes(o, health)),
+		withProtocol("promql", promapi.Routes(ui.Sources, f.errMapper, f.metrics, promapi.Options{
+			Upstream: f.upstream, Coverage: f.coverage, SenderNodeLabel: o.RemoteWrite.NodeLabel, PreferNodeLabel: o.PreferNodeLabel,
 		})),
 		withProtocol("page", ui.Routes()),
 	)
@@ -48,8 +55,8 @@ func withProtocol(name string, routes []route.Route) []route.Route {
 }
 
 // trackerRoutes lists the RPCs of the public API.
-func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
-	_, tracker := dmtv1connect.NewTrackerHandler(s, options)
+func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerOption) []route.Route {
+	_, tracker := dmtv1connect.NewTrackerHandler(handler, options)
 	rpc := func(procedure string, permission route.Permission, kind route.Kind) route.Route {
 		return route.Route{Pattern: procedure, Permission: permission, Kind: kind, Handler: tracker}
 	}
@@ -97,20 +104,26 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	}
 }
 
-// ingestProtocolRoutes lists the ingest protocols of other systems.
+const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
+
+// ingestProtocolRoutes lists the ingest protocols of other systems, with the handlers of a member.
 func (s *Server) ingestProtocolRoutes(o Options, options connect.HandlerOption) []route.Route {
-	const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
 	o.OTLP.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "otlp"))
 	o.RemoteWrite.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "remote_write"))
 	otlp := ingest.OTLP(o.OTLP, s.metrics)
+	return protocolRoutes(
+		s.ingester.GRPCHandler(otlp, otlpProcedure, options), s.ingester.HTTPHandler(otlp), s.ingester.RemoteWriteHandler(o.RemoteWrite))
+}
+
+func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route {
 	post := func(pattern, name string, h http.Handler, writeError route.ErrorWriter, payload string) route.Route {
 		h = httpjson.RequirePost(payload, h)
 		return route.Route{Pattern: pattern, Permission: route.Write, Kind: route.Ingest, Protocol: name, Handler: h, WriteError: writeError}
 	}
 	return []route.Route{
-		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Protocol: "otlp", Handler: s.ingester.GRPCHandler(otlp, otlpProcedure, options)},
-		post("/v1/metrics", "otlp", s.ingester.HTTPHandler(otlp), route.WriteTextError, "OTLP metrics, for example from an OpenTelemetry exporter"),
-		post("/api/v1/write", "remote_write", s.ingester.RemoteWriteHandler(o.RemoteWrite), ingest.WriteRemoteWriteError,
+		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Protocol: "otlp", Handler: otlpGRPC},
+		post("/v1/metrics", "otlp", otlpHTTP, route.WriteTextError, "OTLP metrics, for example from an OpenTelemetry exporter"),
+		post("/api/v1/write", "remote_write", remoteWrite, ingest.WriteRemoteWriteError,
 			"remote write samples; in Prometheus, set this address as the url of a remote_write"),
 	}
 }
@@ -133,7 +146,7 @@ func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOpti
 }
 
 // systemRoutes lists the endpoints for monitoring and API discovery.
-func (s *Server) systemRoutes(o Options) []route.Route {
+func (f *frontend) systemRoutes(o Options, s healthService) []route.Route {
 	get := []string{http.MethodGet}
 	health := func(pattern string, h http.HandlerFunc) route.Route {
 		return route.Route{Pattern: pattern, Methods: get, Permission: route.Public, Kind: route.Probe, Handler: h}
@@ -144,7 +157,7 @@ func (s *Server) systemRoutes(o Options) []route.Route {
 	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
 	return []route.Route{
 		{Pattern: pprofPath, Permission: route.Admin, Kind: route.Control, Handler: newPprofHandler(o.Upstream.Redact)},
-		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Diagnostic: true, Handler: s.metrics.Handler(s.log)},
+		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Diagnostic: true, Handler: f.metrics.Handler(f.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProtoFile)},
 		health("/healthz", s.serveHealthz),
 		health("/readyz", s.serveReadyz),

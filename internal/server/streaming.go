@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -44,6 +45,28 @@ func withShutdownCancel(ctx, shutdownCtx context.Context) (context.Context, cont
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(shutdownCtx, func() { cancel(raftfsm.ErrClosed) })
 	return ctx, func() { stop(); cancel(nil) }
+}
+
+// keepAlive calls send at an interval until stop is called. The context ends if send fails.
+func keepAlive(ctx context.Context, interval time.Duration, send func() error) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var sender sync.WaitGroup
+	sender.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(interval):
+				if send() != nil {
+					cancel() // the client is gone
+				}
+			}
+		}
+	})
+	return ctx, func() {
+		cancel()
+		sender.Wait()
+	}
 }
 
 // finalStreamError returns the error that ends a streaming RPC. If ctx was cancelled, its cause,

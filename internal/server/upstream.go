@@ -40,8 +40,8 @@ func newUpstreamClient(o Options, serverMetrics *metrics.Metrics) (*upstream.Cli
 }
 
 // probeUpstream implements coverage.API.
-func (s *Server) probeUpstream(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
-	res, err := s.upstream.Call(ctx, path, form)
+func (f *frontend) probeUpstream(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
+	res, err := f.upstream.Call(ctx, path, form)
 	if e, ok := errors.AsType[*upstream.Error](err); ok && e.Status == http.StatusUnprocessableEntity {
 		return nil, fmt.Errorf("%w: %w", coverage.ErrTooLarge, err)
 	}

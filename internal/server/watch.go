@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -26,6 +25,9 @@ const (
 	// changed. It bounds the delay until the result reflects values that expire or leave a moving
 	// window.
 	watchRefreshInterval = 10 * time.Second
+
+	// minGatewayPollInterval limits how often a gateway, which learns of no changes, reruns a query.
+	minGatewayPollInterval = time.Second
 )
 
 // Watch streams the result of a query whenever the result changes. A client that reads too slowly
@@ -33,16 +35,16 @@ const (
 func (s *readService) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
 	w, err := s.newWatch(req.Msg)
 	if err != nil {
-		return s.errMapper.Map(err)
+		return s.errors.Map(err)
 	}
 	if err := s.watchLimiter.acquire(maxWatches, "watches"); err != nil {
 		return err
 	}
 	defer s.watchLimiter.release()
-	ctx, cancel := withShutdownCancel(ctx, s.shutdownCtx)
+	ctx, cancel := withShutdownCancel(ctx, s.streamsCtx)
 	defer cancel()
 	w.send = func(m *dmtv1.WatchResponse) error { return sendWithTimeout(ctx, stream, m) }
-	return finalStreamError(ctx, s.errMapper, w.run(ctx))
+	return finalStreamError(ctx, s.errors, w.run(ctx))
 }
 
 // queryWatch is the state of one Watch RPC, which reruns a query whenever its data changes.
@@ -70,7 +72,7 @@ func (s *readService) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
 	if w.query == nil {
 		return nil, &window.InputError{Field: "query", Reason: window.ReasonEmpty, Message: "a query to watch is required"}
 	}
-	q, err := api.QueryFromProto(w.query, s.source.Now())
+	q, err := api.QueryFromProto(w.query, s.sources.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -82,8 +84,19 @@ func (s *readService) newWatch(m *dmtv1.WatchRequest) (*queryWatch, error) {
 		return nil, err
 	}
 	w.clientHasInitialResult = w.minAppliedIndex > 0 && !moving
-	w.mayHaveSkippedResults = w.minAppliedIndex > 0
+	w.mayHaveSkippedResults, w.query.Partial = w.minAppliedIndex > 0, nil
+	if s.changedAt == nil {
+		w.pollInterval, w.clientHasInitialResult = max(w.pollInterval, minGatewayPollInterval), false
+	}
 	return w, nil
+}
+
+// changedAt returns the log index of the metric's latest change. A gateway must presume one at every poll.
+func (w *queryWatch) changedAt() (uint64, error) {
+	if w.service.changedAt == nil {
+		return w.lastChangeIndex + 1, nil
+	}
+	return w.service.changedAt(w.selector)
 }
 
 // run polls for changes until ctx ends.
@@ -105,7 +118,7 @@ func (w *queryWatch) run(ctx context.Context) error {
 // poll reruns the query if the metric has changed or a refresh is due. It sends a keep-alive on an
 // idle stream.
 func (w *queryWatch) poll(ctx context.Context) error {
-	changedIndex, err := w.service.source.ChangedAt(w.selector)
+	changedIndex, err := w.changedAt()
 	if err != nil {
 		return err
 	}
@@ -133,6 +146,10 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 		return nil // the metric may be created later
 	case err != nil:
 		return err
+	case w.service.changedAt == nil:
+		// A sum of indexes falls if a cluster is replaced, and the client would then discard every result.
+		w.minAppliedIndex = max(w.minAppliedIndex, res.Msg.GetAppliedIndex())
+		res.Msg.AppliedIndex = w.minAppliedIndex
 	case res.Msg.GetAppliedIndex() < w.minAppliedIndex:
 		return nil // the client already has a newer result, from another member
 	}
@@ -144,7 +161,7 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 	if w.lastResult == (api.AnswerDigest{}) && w.clientHasInitialResult {
 		// The metric may have changed again while the query waited for this member to catch up. The
 		// result includes that change, so read the index of the latest change again.
-		if changedIndex, err = w.service.source.ChangedAt(w.selector); err != nil {
+		if changedIndex, err = w.changedAt(); err != nil {
 			return err
 		}
 		same = changedIndex <= w.minAppliedIndex
@@ -159,22 +176,8 @@ func (w *queryWatch) rerunQuery(ctx context.Context, changedIndex uint64) error 
 // queryWithKeepAlives runs the watched query. It sends keep-alives meanwhile, or the client would give up
 // its place in the queue for memory.
 func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (*connect.Response[dmtv1.QueryResponse], error) {
-	ctx, cancel := context.WithCancel(ctx)
-	var sender sync.WaitGroup
-	defer sender.Wait()
-	defer cancel()
-	sender.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(watchKeepAliveInterval):
-				if w.send(&dmtv1.WatchResponse{}) != nil {
-					cancel() // the client is gone
-				}
-			}
-		}
-	})
+	ctx, stop := keepAlive(ctx, watchKeepAliveInterval, func() error { return w.send(&dmtv1.WatchResponse{}) })
+	defer stop()
 	return w.service.Query(ctx, connect.NewRequest(w.query))
 }
 

@@ -50,7 +50,12 @@ var errPending = errors.New("the upstream Prometheus has not listed its series y
 
 // Cache holds the surveys of the names that queries have used. It is safe for concurrent use.
 type Cache struct {
-	store    Store
+	store Store
+	*surveySet
+}
+
+// surveySet is the state that a Cache shares with the results of its WithStore.
+type surveySet struct {
 	upstream prober
 	rules    remotewrite.Options
 
@@ -85,13 +90,17 @@ type entry struct {
 
 // NewCache returns an empty cache. The rules are those by which dmt ingests remote write.
 func NewCache(store Store, api API, rules remotewrite.Options) *Cache {
-	c := &Cache{
-		store: store, upstream: prober{call: api}, rules: rules.WithDefaults(),
+	c := &Cache{store, &surveySet{
+		upstream: prober{call: api}, rules: rules.WithDefaults(),
 		slots: make(chan struct{}, maxRunningSurveys), entries: make(map[entryKey]*entry),
-	}
+	}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
+
+// WithStore returns a Cache with the same surveys, which reads the same data through another store. That
+// includes the surveys that its calls start, which outlast them.
+func (c *Cache) WithStore(store Store) *Cache { return &Cache{store, c.surveySet} }
 
 // Close ends the running surveys and waits for them. It does nothing on a nil Cache.
 func (c *Cache) Close() {

@@ -77,11 +77,10 @@ type Config struct {
 
 // Authorizer identifies callers and enforces the permissions of routes.
 type Authorizer struct {
-	cfg                   Config
-	audit                 *auditLog
-	tokenCache            tokenCache
-	crossOriginProtection http.CrossOriginProtection
-	tokensSynced          chan struct{} // closed by SyncTokens once the token list is current
+	cfg          Config
+	audit        *auditLog
+	tokenCache   tokenCache
+	tokensSynced chan struct{} // closed by SyncTokens once the token list is current
 
 	// refreshLock guards the fields below. It is a channel so that waiting for it can time out.
 	refreshLock          chan struct{}
@@ -126,10 +125,7 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 				w.Header().Set("Connection", "close")
 			}
 			if ce.Code() == connect.CodeUnauthenticated {
-				w.Header().Set("WWW-Authenticate", "Bearer")
-				if rt.Kind != route.Page { // some clients send a password only when challenged
-					w.Header().Add("WWW-Authenticate", `Basic realm="dmt"`)
-				}
+				challenge(w, rt)
 			}
 			route.Reject(w, r, ce)
 			return
@@ -151,6 +147,18 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r.WithContext(ctx))
 	})
+}
+
+func challenge(w http.ResponseWriter, rt *route.Route) {
+	w.Header().Set("WWW-Authenticate", "Bearer")
+	if rt.Kind != route.Page { // some clients send a password only when challenged
+		w.Header().Add("WWW-Authenticate", `Basic realm="dmt"`)
+	}
+}
+
+// isTrustedWithoutToken reports whether a cluster without tokens serves r: TLS needs a client certificate.
+func isTrustedWithoutToken(r *http.Request) bool {
+	return r.TLS == nil || len(r.TLS.PeerCertificates) > 0
 }
 
 // reauthorizeStream checks the caller of a streaming RPC again every recheckInterval. It cancels
@@ -176,8 +184,7 @@ func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, per
 func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*Caller, error) {
 	encrypted := r.TLS != nil
 	if a.cfg.RequireTLS && !encrypted {
-		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
-			"this port requires TLS: use https://%s, and trust the cluster's CA (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
+		return nil, errNeedsTLS(r)
 	}
 	if err := a.checkOrigin(r, permission == route.Member); err != nil {
 		return nil, err
@@ -205,7 +212,7 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 			return c, nil
 		}
 	}
-	allowsAnonymous := r.TLS == nil || len(r.TLS.PeerCertificates) > 0
+	allowsAnonymous := isTrustedWithoutToken(r) && r.Header.Get(needsTokenHeader) == ""
 	// Wait until this member has the cluster's current tokens. One exception lets Status work
 	// during startup: a member without tokens serves route.AnyRole routes at once.
 	if len(list) > 0 || permission != route.AnyRole || !allowsAnonymous {
@@ -246,6 +253,11 @@ func (a *Authorizer) anonymousCaller(name string) *Caller {
 	return &Caller{Name: name, role: tokens.RoleAdmin, clusterHasNoTokens: func() bool { return !a.HasTokens() }}
 }
 
+func errNeedsTLS(r *http.Request) error {
+	return api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
+		"this port requires TLS: use https://%s, and trust the cluster's CA (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
+}
+
 func errNoCredentials(list []storage.Token) error {
 	or := ""
 	if len(list) == 0 {
@@ -272,23 +284,36 @@ func tokenSecretOf(r *http.Request) string {
 // rejects cross-origin changes, to prevent CSRF. If a request needs no credentials, it also rejects
 // unknown host names, to prevent DNS rebinding. Member routes without TLS need no credentials.
 func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
-	if err := a.crossOriginProtection.Check(r); err != nil {
+	// The Host header needs no check if the request needs credentials, which a malicious web site does
+	// not have.
+	return checkOrigin(r, a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens(), a.cfg.Hosts)
+}
+
+func checkOrigin(r *http.Request, anyHost bool, hosts []string) error {
+	if err := new(http.CrossOriginProtection).Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "request from a web page of another site: %v", err)
 	}
-	if a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens() {
-		// Skip the check of the Host header. Either the check is disabled, or the request needs
-		// credentials, which a malicious web site does not have.
+	if anyHost {
 		return nil
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
-	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(a.cfg.Hosts, host) {
+	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(hosts, host) {
 		return nil
 	}
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""),
-		"this member serves only its own machine and does not trust the host name %.200q: use localhost, or allow the name with --host", host)
+		"this server serves only its own machine and does not trust the host name %.200q: use localhost, or allow the name with --host", host)
+}
+
+// RequireSynced is c.Require for a handler whose route admits any role. Such a route takes a caller for
+// anonymous even before the member has the cluster's tokens.
+func (a *Authorizer) RequireSynced(c *Caller, permission route.Permission) error {
+	if c.clusterHasNoTokens != nil && !a.TokensSynced() && !a.isLeaderlessTooLong() {
+		return errTokensNotSynced()
+	}
+	return c.Require(permission)
 }
 
 // CheckLogin returns an error unless secret grants read access. It audits failures.

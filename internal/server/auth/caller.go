@@ -21,7 +21,8 @@ type Caller struct {
 	// clusterHasNoTokens is set only for an anonymous caller. That caller's access ends once the
 	// function returns false.
 	clusterHasNoTokens           func() bool
-	Scoped                       bool // the token is limited to some metrics or nodes
+	Scoped                       bool     // the token is limited to some metrics or nodes
+	MetricPatterns               []string // sorted; empty if the token may read all metrics
 	allowedMetrics, allowedNodes window.NodeMatcher
 }
 

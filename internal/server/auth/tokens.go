@@ -2,6 +2,7 @@ package auth
 
 import (
 	"crypto/subtle"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,6 +33,7 @@ func (t *tokenCache) compileTokens(list []storage.Token) []compiledToken {
 	t.storedTokens, t.compiledTokens = list, make([]compiledToken, len(list))
 	for i, token := range list {
 		c := Caller{Name: token.Name, role: token.Role, Scoped: len(token.Metrics)+len(token.Nodes) > 0}
+		c.MetricPatterns = slices.Compact(slices.Sorted(slices.Values(token.Metrics)))
 		var err, err2 error
 		c.allowedMetrics, err = window.CompileNodes(token.Metrics)
 		c.allowedNodes, err2 = window.CompileNodes(token.Nodes)

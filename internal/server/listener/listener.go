@@ -19,6 +19,7 @@ type Config struct {
 	Address     string       // host:port to bind
 	Listener    net.Listener // if set, this open listener is used and Address is ignored
 	Advertise   string       // host:port that clients and members dial; empty means Address, with the bound port
+	IsGateway   bool         // no member dials the port, so it needs neither an address to advertise nor a member certificate
 	AllowRemote bool         // permits addresses other than loopback
 
 	Certificates *certs.Identity // enables TLS
@@ -104,7 +105,7 @@ func bindSocket(ctx context.Context, cfg Config) (net.Listener, string, error) {
 		}
 	}
 	advertise, err := advertisedAddress(l.Addr(), cfg)
-	if err == nil && cfg.Certificates != nil {
+	if err == nil && cfg.Certificates != nil && !cfg.IsGateway {
 		if err = cfg.Certificates.CheckMember(advertise); err != nil {
 			err = &window.InputError{Field: "cert", Reason: window.ReasonRange, Message: err.Error()}
 		}
@@ -125,6 +126,9 @@ func advertisedAddress(bound net.Addr, cfg Config) (string, error) {
 	tcp, ok := bound.(*net.TCPAddr)
 	if ok && !tcp.IP.IsLoopback() && !cfg.AllowRemote {
 		return "", errNotLoopback(bound.String())
+	}
+	if cfg.IsGateway {
+		return bound.String(), nil
 	}
 	if cfg.Advertise == "" {
 		if ok && tcp.IP.IsUnspecified() {

@@ -21,7 +21,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
-	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -55,7 +54,7 @@ type Options struct {
 }
 
 type handler struct {
-	reader    query.Source
+	sources   query.Opener
 	options   Options
 	errMapper rpcerr.Mapper
 	metrics   *metrics.Metrics
@@ -99,8 +98,8 @@ func constantEndpoint(s string) endpointFunc {
 }
 
 // Routes returns the routes of the Prometheus query API.
-func Routes(reader query.Source, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
-	h := &handler{reader: reader, options: o, errMapper: errMapper, metrics: m}
+func Routes(sources query.Opener, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
+	h := &handler{sources: sources, options: o, errMapper: errMapper, metrics: m}
 	var routes []route.Route
 	for path, e := range map[string]endpointFunc{
 		"query":               (*apiRequest).instantQuery,
@@ -172,12 +171,20 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if err := r.ParseForm(); err != nil {
 		return nil, promql.Notes{}, badRequestErrorf("parameters: %v", err)
 	}
-	p := &apiRequest{
-		reader: h.reader, form: r.Form, labelName: r.PathValue("name"),
-		senderNodeLabel: h.options.SenderNodeLabel, preferNodeLabel: h.options.PreferNodeLabel,
+	partial, err := query.ParsePartial(r.Form)
+	if err != nil {
+		return nil, promql.Notes{}, err
 	}
-	if !auth.CallerOf(r.Context()).Scoped {
-		p.upstream, p.coverage = h.options.Upstream, h.options.Coverage
+	expressions := r.Form["match[]"]
+	if r.Form.Has("query") {
+		expressions = r.Form["query"]
+	}
+	selectors, groups := promql.UsageOf(api.ClusterLabel, expressions...)
+	// Results show the cluster only on request, so that they equal those of one cluster.
+	usage := query.Request{Partial: partial, Selectors: selectors, HidesClusterLabel: r.Form.Has("query") && !groups}
+	p := &apiRequest{
+		reader: h.sources.Open(r.Context(), usage), form: r.Form, labelName: r.PathValue("name"),
+		senderNodeLabel: h.options.SenderNodeLabel, preferNodeLabel: h.options.PreferNodeLabel,
 	}
 	timeout, err := p.parseCommonParameters()
 	if err != nil {
@@ -189,13 +196,16 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if _, err := window.ParseRead(r.Form.Get("read")); err != nil {
 		return nil, promql.Notes{}, err
 	}
-	if p.upstream != nil { // leave time to forward the request
+	if h.options.Upstream != nil { // leave time to forward the request
 		timeout /= 2
 	}
 	catchUpCtx, cancelCatchUp := context.WithTimeout(p.ctx, timeout)
 	defer cancelCatchUp()
-	notice, lagErr := h.reader.CatchUp(catchUpCtx, r.Form.Get("read"), time.UTC)
-	if lagErr != nil && (p.upstream == nil || auth.CallerOf(p.ctx).Recheck() != nil) {
+	notice, lagErr := p.reader.CatchUp(catchUpCtx, r.Form.Get("read"), time.UTC)
+	if p.reader.MayReadAll(p.ctx) {
+		p.upstream, p.coverage = h.options.Upstream, h.coverageFor(p.reader, selectors != nil)
+	}
+	if lagErr != nil && p.upstream == nil {
 		return nil, promql.Notes{}, lagErr
 	}
 	initial := *p
@@ -204,13 +214,32 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 		p.ctx = ctx
 		return e(p)
 	})
+	// A missing cluster may have a metric that the others have left to the upstream.
+	notices := p.reader.Notices()
+	if text := notices.MissingText(); text != "" {
+		p.Warn("%s", text)
+	}
 	if p.isUpstreamOnly {
 		return write, p.Notes, err
 	}
+	p.Merge(promql.Notes{Infos: notices.Settings})
 	if notice != "" {
 		p.Warn("%s", notice)
 	}
 	return write, p.Notes, cmp.Or(lagErr, err)
+}
+
+// coverageFor returns the comparison with the upstream for a request. That of a gateway is of all its
+// clusters together, so it does not apply to a request that tells them apart or lacks some.
+func (h *handler) coverageFor(source query.Source, usesClusterLabel bool) *coverage.Cache {
+	store, isGateway := source.(coverage.Store)
+	switch {
+	case !isGateway || h.options.Coverage == nil:
+		return h.options.Coverage
+	case usesClusterLabel || len(source.Notices().MissingClusters) > 0:
+		return nil
+	}
+	return h.options.Coverage.WithStore(store)
 }
 
 func badRequestErrorf(format string, args ...any) error {

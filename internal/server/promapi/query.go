@@ -110,6 +110,7 @@ func (p *apiRequest) evalExpression(expression string, at promql.Instants, prome
 		Source: warningSource{p.reader, p}, Upstream: prometheus, Now: p.reader.Now(), Tiers: tiers,
 		SenderNodeLabel: p.senderNodeLabel, PreferNodeLabel: p.preferNodeLabel, NeedsStats: p.form.Get("stats") != "",
 	}
+	evaluator.Remote, _ = p.reader.(promql.Remote) // nil on a member
 	if prometheus != nil {
 		evaluator.Coverage = p.coverage
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -37,14 +38,17 @@ func runListRead[T any](ctx context.Context, r *Reader, f Freshness, list func(c
 
 // Metrics lists the metrics that sel selects, or all metrics if sel is nil. It also returns the log
 // index of the state that it has read.
-func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector) ([]storage.MetricInfo, uint64, error) {
-	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
+func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector) ([]MetricInfo, uint64, error) {
+	list, index, err := runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
 		if sel == nil {
 			return r.raftNode.Metrics(ctx, level)
 		}
 		return r.raftNode.MetricsOf(ctx, level, *sel)
 	})
+	return lists.Map(list, ofOneCluster), index, err
 }
+
+func ofOneCluster(m storage.MetricInfo) MetricInfo { return MetricInfo{MetricInfo: m} }
 
 // Search selects the metrics that meet each of its fields that is set.
 type Search struct {
@@ -64,17 +68,17 @@ func (s *Search) matches(m window.Metric) bool {
 // SearchMetrics returns the metrics that a search selects, and the number of matches for
 // each metric name. A positive limit truncates the list, but not the counts. It reads local state
 // without contacting the leader.
-func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
+func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list []MetricInfo, names map[string]int, err error) {
 	c := auth.CallerOf(ctx)
 	// storage.Visible replaces the context's filter, which hides the metrics outside the caller's
 	// scope. The new filter must therefore check the scope too.
 	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) })
 	if limit > 0 {
-		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {
-			list, names, err = r.raftNode.Store().FirstMetrics(ctx, limit)
-			return list, err
+		first, err := runRead(ctx, r, func(ctx context.Context) (first []storage.MetricInfo, err error) {
+			first, names, err = r.raftNode.Store().FirstMetrics(ctx, limit)
+			return first, err
 		})
-		return list, names, err
+		return lists.Map(first, ofOneCluster), names, err
 	}
 	list, _, err = r.Metrics(ctx, Stale, nil)
 	names = make(map[string]int)

@@ -49,6 +49,19 @@ func NewReader(node *raftfsm.Node, f *forward.Forwarder, outcomes Outcomes, obse
 	return &Reader{Outcomes: outcomes, raftNode: node, forwarder: f, observeQuery: observe}
 }
 
+// Open implements Opener. All requests share r.
+func (r *Reader) Open(context.Context, Request) Source { return r }
+
+// MayReadAll reports whether the caller is known to have a token without limits, or to need none. Only
+// such a caller may use the upstream Prometheus.
+func (r *Reader) MayReadAll(ctx context.Context) bool {
+	c := auth.CallerOf(ctx)
+	return !c.Scoped && c.Recheck() == nil
+}
+
+// Notices describes the reads so far. A member has none.
+func (r *Reader) Notices() Notices { return Notices{} }
+
 // Now returns the wall clock of the member.
 func (r *Reader) Now() time.Time { return r.raftNode.Now() }
 
@@ -64,7 +77,7 @@ func (r *Reader) Tiers() (window.Tiers, error) {
 // ChangedAt returns a log index after which the selected metrics have not changed.
 func (r *Reader) ChangedAt(sel window.Selector) (uint64, error) {
 	metric, one := sel.Metric()
-	if !one || r.mayHaveOldSpelling(metric) {
+	if !one || mayHaveOldSpelling(r, metric) {
 		metric = "" // stands for all metrics
 	}
 	return r.raftNode.Store().ChangedAt(metric)
@@ -145,7 +158,7 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
 	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
-	restoreGroupNames(res.Results, groupBy)
+	RestoreGroupNames(res.Results, groupBy)
 	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
@@ -176,7 +189,7 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 				return err
 			}
 		}
-		restoreGroupNames(part.Results, groupBy)
+		RestoreGroupNames(part.Results, groupBy)
 		return send(q, part)
 	})
 	if err == nil {
@@ -263,6 +276,14 @@ func (r *Reader) queryOutliers(ctx context.Context, q window.OutliersQuery, now 
 	res.Unmatched, err = r.Unmatched(ctx, q.Query, res.Nodes > 0)
 	r.observeQuery(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
+}
+
+// Await waits until the local state is as recent as f requires.
+func (r *Reader) Await(ctx context.Context, f Freshness) error {
+	_, _, err := runListRead(ctx, r, f, func(ctx context.Context, level window.Read) (struct{}, uint64, error) {
+		return struct{}{}, 0, r.raftNode.CatchUp(ctx, level)
+	})
+	return err
 }
 
 // catchUpTimeout is how long a page or dashboard waits for a leader. Most elections take less time.

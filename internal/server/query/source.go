@@ -1,7 +1,11 @@
 package query
 
 import (
+	"cmp"
 	"context"
+	"net/url"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
@@ -9,12 +13,51 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// Opener gives each request its Source. Reader and gateway.Clusters implement it.
+type Opener interface {
+	// Open does not block. ctx is that of the request, and identifies the caller.
+	Open(ctx context.Context, r Request) Source
+	Now() time.Time
+}
+
+// Request describes how a request uses the clusters of a gateway. A member ignores it.
+type Request struct {
+	// Partial permits results without the unavailable clusters.
+	Partial bool
+	// Selectors holds the conditions of each selector that will be read after CatchUp. A cluster that
+	// all of them exclude is not contacted. Nil excludes none.
+	Selectors [][]storage.LabelCondition
+	// HidesClusterLabel omits api.ClusterLabel from LabelNames.
+	HidesClusterLabel bool
+}
+
+// Notices tell how the results of a gateway differ from those of one cluster with all the data.
+type Notices struct {
+	MissingClusters []string
+	Settings        []string // sentences on unequal precision and retention
+}
+
+// MissingText returns a sentence that names the missing clusters, or "".
+func (n Notices) MissingText() string {
+	if len(n.MissingClusters) == 0 {
+		return ""
+	}
+	return "partial result: it lacks the values of these unavailable clusters: " + strings.Join(n.MissingClusters, ", ")
+}
+
+// MetricInfo describes a metric in one or more clusters.
+type MetricInfo struct {
+	storage.MetricInfo
+	NodesUpperBound bool // Nodes and Buckets are sums over several clusters
+}
+
 // Source is the interface through which the read RPCs, the web UI and the Prometheus API read.
 // Reader implements it for one member, and documents the methods.
 //
 // Callers describe the series to read only with data: selectors, a Search, and the conditions of
 // packages window and match. They leave the callback Node of storage's filters nil. An implementation
-// can thus pass a request on to another process.
+// can thus pass a request on to another process. They call CatchUp before any method without a
+// consistency level, except SearchMetrics.
 type Source interface {
 	promql.Source
 	Outcomes
@@ -22,7 +65,8 @@ type Source interface {
 	Now() time.Time
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
-	ChangedAt(window.Selector) (uint64, error)
+	MayReadAll(context.Context) bool
+	Notices() Notices
 
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
 	QueryStream(context.Context, window.Query, time.Time, func(window.Query, window.Answer) error) error
@@ -31,10 +75,18 @@ type Source interface {
 	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (uint64, error)
 	Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error)
 
-	Metrics(context.Context, Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
-	SearchMetrics(ctx context.Context, s Search, limit int) ([]storage.MetricInfo, map[string]int, error)
+	Metrics(context.Context, Freshness, *window.Selector) ([]MetricInfo, uint64, error)
+	SearchMetrics(ctx context.Context, s Search, limit int) ([]MetricInfo, map[string]int, error)
 	Nodes(context.Context, Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
-	Quarantines(context.Context, Freshness) ([]storage.Ruling, uint64, error)
+}
+
+// ParsePartial parses the URL parameter "partial".
+func ParsePartial(form url.Values) (bool, error) {
+	partial, err := strconv.ParseBool(cmp.Or(form.Get("partial"), "false"))
+	if err != nil {
+		return false, &window.InputError{Field: "partial", Reason: window.ReasonUnknown, Message: "must be true or false"}
+	}
+	return partial, nil
 }

@@ -25,23 +25,26 @@ func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error
 
 // mayHaveOldSpelling reports whether a name in the selector, or one of the labels, may stand for
 // another stored name.
-func (r *Reader) mayHaveOldSpelling(selector window.Metric, labels ...string) bool {
+func mayHaveOldSpelling(source spelling.Source, selector window.Metric, labels ...string) bool {
 	names := append(selectorToken.FindAllString(string(selector), 1+2*window.MaxMatchers), labels...)
-	return slices.ContainsFunc(names, func(name string) bool { return len(r.EscapedNames(name)) > 0 })
+	return slices.ContainsFunc(names, func(name string) bool { return len(source.EscapedNames(name)) > 0 })
 }
 
-// resolveOldSpellings replaces the old spellings in q by stored names, and returns warnings for the
-// result. It leaves q unchanged after an error, which the query itself then reports.
 func (r *Reader) resolveOldSpellings(ctx context.Context, q *window.Query, now time.Time) (warnings []string) {
-	tiers, err := r.Tiers()
-	if err != nil || q.Quarantined || len(q.GroupBy) > window.MaxMatchers || !r.mayHaveOldSpelling(q.Metric, q.GroupBy...) {
+	return ResolveOldSpellings(ctx, r.raftNode.Store(), q, now)
+}
+
+// ResolveOldSpellings replaces the old spellings in q by stored names, and returns warnings for the
+// result. It leaves q unchanged after an error, which the query itself then reports.
+func ResolveOldSpellings(ctx context.Context, source spelling.Source, q *window.Query, now time.Time) (warnings []string) {
+	if q.Quarantined || len(q.GroupBy) > window.MaxMatchers || !mayHaveOldSpelling(source, q.Metric, q.GroupBy...) {
 		return nil
 	}
-	valid, err := window.Query{Metric: q.Metric, Span: q.Span}.Check(now, tiers.Base())
+	valid, err := window.Query{Metric: q.Metric, Span: q.Span}.Check(now, 1) // without steps, the base width does not matter
 	if err != nil {
 		return nil
 	}
-	resolver := spelling.Resolver{Source: r.raftNode.Store(), Span: valid.Span}
+	resolver := spelling.Resolver{Source: source, Span: valid.Span}
 	resolver.Span.From -= int64(q.Range / time.Second)
 	name, err := resolver.Metric(ctx, valid.Metric.Name())
 	resolveLabel := func(label string) string {
@@ -62,8 +65,8 @@ func (r *Reader) resolveOldSpellings(ctx context.Context, q *window.Query, now t
 	return slices.Compact(resolver.Warnings)
 }
 
-// restoreGroupNames gives the labels of results the names by which the query asked for them.
-func restoreGroupNames(results []window.Result, groupBy []string) {
+// RestoreGroupNames gives the labels of results the names by which the query asked for them.
+func RestoreGroupNames(results []window.Result, groupBy []string) {
 	for i := range results {
 		for k, l := range results[i].Labels {
 			if l.Name != groupBy[k] {

@@ -138,6 +138,11 @@ func (v *View) List(ctx context.Context, name string) *dmtv1.SendersResponse {
 	return res
 }
 
+// Merge adds up the rows of several clusters, and sorts them by importance.
+func Merge(rows []*dmtv1.SenderOutcome) []*dmtv1.SenderOutcome {
+	return mergeVisibleRows(new(auth.Caller), rows)
+}
+
 // mergeVisibleRows adds up the rows that the caller may see, and sorts them by importance. It does
 // not modify its input. Only metric limits matter, because a token that reads has no node limits.
 func mergeVisibleRows(caller *auth.Caller, rows []*dmtv1.SenderOutcome) (merged []*dmtv1.SenderOutcome) {

@@ -50,9 +50,12 @@ func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names [
 		}
 		return names, err
 	}
+	if ui.IsGateway {
+		names = []string{api.ClusterLabel}
+	}
 	variants, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
 	if err != nil || len(variants) < 2 {
-		return nil, err
+		return names, err
 	}
 	// The selector fixes the values of these labels, so grouping by them would give a single group.
 	fixed := own.Short().Labels()
@@ -96,7 +99,7 @@ func (ui *UI) queryGroups(ctx context.Context, form url.Values, q *dmtv1.QueryRe
 	v := &groupsView{By: strings.Join(by, ", "), Omitted: max(0, len(res.Results)-maxGroupRows)}
 	for _, r := range res.Results[:len(res.Results)-v.Omitted] {
 		v.Widths.Add(r.Resolutions)
-		line := groupRow{pageLink: pageLink{Text: display.Labels(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
+		line := groupRow{pageLink: pageLink{Text: display.Labels(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: formatNodeCount(r.Nodes, r.NodesUpperBound)}
 		if e, ok := r.Quantile(0.5); ok {
 			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(e), display.Upper(e)
 		}

@@ -38,6 +38,8 @@ type metricView struct {
 	Name        string   // metric name without labels
 	Warnings    []string // problems of the name's senders
 	StaleNotice string   // notice that the data may be stale
+	Partial     string   // the URL parameter of that name
+	PartialLink string   // the page without the unavailable clusters; empty unless these are the Problem
 	// Units is a notice that the selected metrics have different units, or nil. It lists the units,
 	// and links to the same page grouped by unit.
 	Units     *pageLink
@@ -97,6 +99,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	v := &metricView{
 		layoutView: ui.newLayout(pageTitleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
 		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
+		Partial: form.Get("partial"),
 	}
 	form.Del("step")
 	compare := form.Has(compareAllParam)
@@ -120,8 +123,16 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 		v.PictureLink += "&read=stale"
 	}
 	status := http.StatusOK
+	detail, _ := api.FromError(err) // nil for other errors
+	if reason := detail.GetReason(); reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated {
+		v.PartialLink = metricLink(form, "partial", "true")
+	} else {
+		v.Notices = ui.Reader.Notices()
+	}
 	switch code := connect.CodeOf(ui.Errors.Map(err)); {
 	case err == nil:
+	case code == connect.CodeUnauthenticated:
+		return nil, err
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
 		if v.Found = ui.findDataOutsideWindow(ctx, form, v.zone); v.Found == nil {
@@ -135,8 +146,9 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	default:
 		v.Problem, status = messageOf(ui.Errors.Map(err)), api.HTTPStatus(code)
 	}
-	clusterStatus := ui.Status(ctx) // fetch the status last, because the queries may have waited for an election
-	v.Alarms = clusterStatus.GetAlarms()
+	if !ui.IsGateway { // its status would contact the clusters that the selector excludes
+		v.Alarms = ui.Status(ctx).GetAlarms() // fetch the status last, because the queries may have waited for an election
+	}
 	p, err := renderTemplate("metric.html", v)
 	if err == nil {
 		p.status = status
@@ -226,7 +238,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		return connect.NewError(connect.CodeNotFound, fmt.Errorf("query returned %d results, want 1", len(res.Results)))
 	}
 	r := res.Results[0]
-	v.Count, v.NodeCount = strconv.FormatUint(r.Count, 10), strconv.Itoa(r.Nodes)
+	v.Count, v.NodeCount = strconv.FormatUint(r.Count, 10), formatNodeCount(r.Nodes, r.NodesUpperBound)
 	v.From, v.To, v.Min, v.Max = formatPageTime(r.Span.From, v.zone), formatPageTime(r.Span.To, v.zone), r.Min.Rounded(-1), r.Max.Rounded(1)
 	if v.Bounds = r.Extremes != nil; v.Bounds {
 		v.Min, v.Max = display.Extremes(r.Extremes)
@@ -268,4 +280,11 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 
 func formatPageTime(unix int64, zone *time.Location) string {
 	return time.Unix(unix, 0).In(zone).Format("2006-01-02 15:04:05")
+}
+
+func formatNodeCount(n int, isUpperBound bool) string {
+	if isUpperBound {
+		return "≤\u00a0" + strconv.Itoa(n)
+	}
+	return strconv.Itoa(n)
 }

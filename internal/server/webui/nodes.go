@@ -30,12 +30,13 @@ const (
 // missingNodesView is the template data for the nodes that reported earlier but have no values in
 // the window.
 type missingNodesView struct {
-	Missing, Expected int
-	From, To          string // the span before the window; a node with values in it is expected in the window too
-	Nodes             []missingNodeRow
-	Omitted           int    // number of missing nodes that are not listed
-	Values            string // estimate of how many values the missing nodes would have sent; empty if unknown
-	Bounds            string // range in which the median would lie if the missing nodes had reported; may be empty
+	Missing  int
+	Expected string
+	From, To string // the span before the window; a node with values in it is expected in the window too
+	Nodes    []missingNodeRow
+	Omitted  int    // number of missing nodes that are not listed
+	Values   string // estimate of how many values the missing nodes would have sent; empty if unknown
+	Bounds   string // range in which the median would lie if the missing nodes had reported; may be empty
 }
 
 type missingNodeRow struct{ Node, LastSeen string }
@@ -46,7 +47,8 @@ func newMissingNodesView(c *window.Completeness, zone *time.Location) *missingNo
 	if c == nil || c.Expected == 0 {
 		return nil
 	}
-	v := &missingNodesView{Missing: c.Missing, Expected: c.Expected, From: formatPageTime(c.Before.From, zone), To: formatPageTime(c.Before.To, zone)}
+	v := &missingNodesView{Missing: c.Missing, From: formatPageTime(c.Before.From, zone), To: formatPageTime(c.Before.To, zone)}
+	v.Expected = formatNodeCount(c.Expected, c.NodesUpperBound)
 	for _, n := range c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))] {
 		v.Nodes = append(v.Nodes, missingNodeRow{n.Node, formatPageTime(n.LastSeen, zone)})
 	}

@@ -18,7 +18,6 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -57,7 +56,7 @@ type metricTableRow struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Las
 // all label sets of a name added up. In the second case, Metric is the bare name, and Nodes is the
 // maximum over the label sets.
 type metricSummary struct {
-	storage.MetricInfo
+	query.MetricInfo
 	labelSetCount int
 }
 
@@ -83,18 +82,22 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	if err != nil {
 		data.Problem = messageOf(err)
 	}
+	data.Notices = ui.Reader.Notices()
 	data.Columns = sortTable(rows, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
 	for _, row := range rows[:min(len(rows), maxPageMetrics)] {
 		data.Metrics = append(data.Metrics, newMetricTableRow(row, form))
 		data.CountsOmitted = data.CountsOmitted || row.Count == 0
 	}
 	data.Omitted = total - len(data.Metrics)
-	for _, m := range status.GetMembers() {
-		line := newMemberRow(m)
-		if status.GetLeaderId() == "" {
-			line.Skew = "-" // clock skew is unknown, because only a leader measures it
+	if !ui.IsGateway {
+		data.Members = memberRows("", status)
+	}
+	for _, c := range status.GetGateway().GetClusters() {
+		data.Members = append(data.Members, memberRows(c.GetName()+"/", c.GetStatus())...)
+		if c.GetStatus() == nil {
+			address := strings.Join(c.GetAddresses(), ", ")
+			data.Members = append(data.Members, memberRow{c.GetName(), address, c.GetState(), "-", "-", "-", true})
 		}
-		data.Members = append(data.Members, line)
 	}
 	data.FailuresTolerated = -1
 	if n := status.FailuresTolerated; n != nil {
@@ -120,6 +123,17 @@ func alarmLines(s *dmtv1.StatusResponse) []string {
 		}
 	}
 	return lines
+}
+
+func memberRows(prefix string, status *dmtv1.StatusResponse) (rows []memberRow) {
+	for _, m := range status.GetMembers() {
+		line := newMemberRow(m)
+		if line.ID = prefix + line.ID; status.GetLeaderId() == "" {
+			line.Skew = "-" // clock skew is unknown, because only a leader measures it
+		}
+		rows = append(rows, line)
+	}
+	return rows
 }
 
 func newMemberRow(m *dmtv1.Member) memberRow {
@@ -187,12 +201,13 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string) (rows [
 
 // sumCountsByMetricName adds up the value counts of the label sets of each metric name. It returns
 // one table row per key of sets, which maps each name to its number of label sets.
-func sumCountsByMetricName(list []storage.MetricInfo, sets map[string]int) []metricSummary {
-	sums := make(map[string]storage.MetricInfo, len(sets))
+func sumCountsByMetricName(list []query.MetricInfo, sets map[string]int) []metricSummary {
+	sums := make(map[string]query.MetricInfo, len(sets))
 	for _, m := range list {
 		name := m.Metric.Name()
 		if sum, ok := sums[name]; ok {
 			m.Count, m.Nodes = sum.Count+m.Count, max(sum.Nodes, m.Nodes)
+			m.NodesUpperBound = m.NodesUpperBound || sum.NodesUpperBound
 			m.Span = window.Span{From: min(sum.Span.From, m.Span.From), To: max(sum.Span.To, m.Span.To)}
 		}
 		sums[name] = m
@@ -215,10 +230,13 @@ func newMetricTableRow(row metricSummary, form url.Values) metricTableRow {
 		line.Link, line.SetsLink = metricLink(nil, "metric", name+"{*}"), "./?"+withParams(form, "name", name).Encode()
 	}
 	if row.Count > 0 {
-		line.Count, line.Nodes = strconv.FormatUint(row.Count, 10), strconv.Itoa(row.Nodes)
+		line.Count, line.Nodes = strconv.FormatUint(row.Count, 10), formatNodeCount(row.Nodes, row.NodesUpperBound)
 		line.First, line.Last = formatPageTime(row.Span.From, time.UTC), formatPageTime(row.Span.To, time.UTC)
 		if row.labelSetCount > 1 {
 			line.Nodes = "≥\u00a0" + line.Nodes
+			if row.NodesUpperBound { // the maximum of upper bounds is a bound in neither direction
+				line.Nodes = "≈\u00a0" + strconv.Itoa(row.Nodes)
+			}
 		}
 	}
 	return line

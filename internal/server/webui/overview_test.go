@@ -45,13 +45,13 @@ type manyLabelSetsReader struct {
 	sets int
 }
 
-func (r manyLabelSetsReader) SearchMetrics(_ context.Context, _ query.Search, limit int) ([]storage.MetricInfo, map[string]int, error) {
+func (r manyLabelSetsReader) SearchMetrics(_ context.Context, _ query.Search, limit int) ([]query.MetricInfo, map[string]int, error) {
 	if limit == 0 {
 		limit = r.sets
 	}
-	list := make([]storage.MetricInfo, limit)
+	list := make([]query.MetricInfo, limit)
 	for i := range list {
-		list[i] = storage.MetricInfo{Metric: `lat{a="b"}`, Count: 1}
+		list[i] = query.MetricInfo{MetricInfo: storage.MetricInfo{Metric: `lat{a="b"}`, Count: 1}}
 	}
 	return list, map[string]int{"lat": r.sets}, nil
 }

@@ -15,6 +15,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -26,6 +27,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -63,19 +65,21 @@ type Authenticator interface {
 	CheckLogin(r *http.Request, secret string) error
 }
 
-// UI serves the pages. All fields are required.
+// UI serves the pages. Each request works on a copy.
 type UI struct {
-	Reader query.Source
-	Auth   Authenticator
-	Errors rpcerr.Mapper
+	Sources query.Opener
+	Reader  query.Source // set in the copy
+	Auth    Authenticator
+	Errors  rpcerr.Mapper
 
 	// Status returns the cluster status, limited to the parts that the caller may see.
 	Status func(context.Context) *dmtv1.StatusResponse
 	// Senders returns the outcomes that the caller may see, for one metric name or for all.
-	Senders func(ctx context.Context, name string) (*dmtv1.SendersResponse, error)
+	Senders func(context.Context, *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error)
 
 	MemberID, Version string
 	ClusterID         func() string
+	IsGateway         bool // MemberID and ClusterID are then unused
 }
 
 // Routes returns the routes of the web UI.
@@ -85,25 +89,35 @@ func (ui *UI) Routes() []route.Route {
 		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: ui.servePage(build), WriteError: ui.writePageError}
 	}
 	return []route.Route{
-		view("/{$}", ui.overviewPage),
-		view("/metric", ui.metricPage),
-		view("/senders", ui.sendersPage),
-		view("/plot.svg", ui.plotPage),
+		view("/{$}", (*UI).overviewPage),
+		view("/metric", (*UI).metricPage),
+		view("/senders", (*UI).sendersPage),
+		view("/plot.svg", (*UI).plotPage),
 		// the script is public because the login page loads it too
-		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(loadJavaScriptFile)},
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage((*UI).loadJavaScriptFile)},
 		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
 		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
 	}
 }
 
 // pageBuilder renders a page for the given URL parameters.
-type pageBuilder func(context.Context, url.Values) (*renderedPage, error)
+type pageBuilder func(*UI, context.Context, url.Values) (*renderedPage, error)
 
 func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 		defer cancel()
-		p, err := querymem.Run(ctx, func(ctx context.Context) (*renderedPage, error) { return build(ctx, r.URL.Query()) })
+		p, err := querymem.Run(ctx, func(ctx context.Context) (*renderedPage, error) {
+			own, err := ui.forRequest(ctx, r)
+			if err != nil {
+				return nil, err
+			}
+			return build(own, ctx, r.URL.Query())
+		})
+		if connect.CodeOf(err) == connect.CodeUnauthenticated { // a gateway learns this only from its clusters
+			ui.writePageError(w, r, ui.Errors.ConnectError(err))
+			return
+		}
 		if err != nil {
 			p = ui.errorPage(err)
 		}
@@ -112,7 +126,20 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	}
 }
 
-func loadJavaScriptFile(context.Context, url.Values) (*renderedPage, error) {
+// forRequest returns a copy of ui with the Reader of a request. The overview is always allowed to be
+// partial, because operators need it most when a cluster is down.
+func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
+	own, form := *ui, r.URL.Query()
+	partial, err := query.ParsePartial(form)
+	usage := query.Request{Partial: partial || r.URL.Path == "/"}
+	if sel, err := window.ParseSelector(form.Get("metric")); err == nil { // the page reports an invalid one
+		usage.Selectors = [][]storage.LabelCondition{storageFilter(sel.Name(), conditionsOf(sel), window.Span{}).Labels}
+	}
+	own.Reader = ui.Sources.Open(ctx, usage)
+	return &own, err
+}
+
+func (*UI) loadJavaScriptFile(context.Context, url.Values) (*renderedPage, error) {
 	body, err := pageFiles.ReadFile("pages/page.js")
 	return &renderedPage{http.StatusOK, "text/javascript; charset=utf-8", body}, err
 }
@@ -165,10 +192,17 @@ type layoutView struct {
 	Member, Cluster, Version string
 	Zone                     string // name of the time zone in which the page shows times
 	Tokens                   bool   // the cluster has tokens, so the page offers a logout
+
+	IsGateway bool
+	Notices   query.Notices
 }
 
 func (ui *UI) newLayout(title string) layoutView {
-	return layoutView{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
+	v := layoutView{Title: title, Refresh: refreshSeconds, Version: ui.Version, Zone: "UTC", IsGateway: ui.IsGateway}
+	if v.Tokens = ui.Auth.HasTokens(); !ui.IsGateway {
+		v.Member, v.Cluster = ui.MemberID, ui.ClusterID()
+	}
+	return v
 }
 
 // throttleAutoRefresh lengthens the refresh interval of a slow page, so that an open tab
@@ -205,6 +239,9 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	g, err := ui.queryGraphs(ctx, form, false)
 	if err != nil {
 		return nil, err
+	}
+	if missing := ui.Reader.Notices().MissingClusters; len(missing) > 0 {
+		g.series.Metric = "partial, without " + strings.Join(missing, ", ") + ": " + g.series.Metric
 	}
 	return &renderedPage{http.StatusOK, "image/svg+xml", g.series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
 }

@@ -28,8 +28,8 @@ func serveUI(t *testing.T) (*raftfsm.Node, func(target string) (status int, body
 	t.Helper()
 	node, forwarder := nodetest.Open(t)
 	ui := &UI{
-		Reader: query.NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {}),
-		Auth:   noTokens{}, Errors: nodetest.Errors, ClusterID: node.ClusterID,
+		Sources: query.NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {}),
+		Auth:    noTokens{}, Errors: nodetest.Errors, ClusterID: node.ClusterID,
 		Status: func(context.Context) *dmtv1.StatusResponse {
 			return &dmtv1.StatusResponse{Alarms: []string{"disk_full"}}
 		},

@@ -4157,8 +4157,9 @@ type SketchesResponse struct {
 	Sketches []*BucketSketch `protobuf:"bytes,1,rep,name=sketches,proto3" json:"sketches,omitempty"`
 	// The applied log index that the sketches reflect. 0 in all messages but the last.
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// As in QueryResponse. Set only in the last message.
-	Unmatched     *NodeMatches `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	// These are as in QueryResponse, and set only in the last message.
+	Unmatched     *NodeMatches        `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	Warnings      *structpb.ListValue `protobuf:"bytes,4,opt,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4210,6 +4211,13 @@ func (x *SketchesResponse) GetAppliedIndex() uint64 {
 func (x *SketchesResponse) GetUnmatched() *NodeMatches {
 	if x != nil {
 		return x.Unmatched
+	}
+	return nil
+}
+
+func (x *SketchesResponse) GetWarnings() *structpb.ListValue {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -10916,11 +10924,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\x12$\n" +
 	"\vnode_syntax\x18\f \x01(\tH\x00R\n" +
 	"nodeSyntax\x88\x01\x01B\x0e\n" +
-	"\f_node_syntax\"\x9c\x01\n" +
+	"\f_node_syntax\"\xd4\x01\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x121\n" +
-	"\tunmatched\x18\x03 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\"\x81\x01\n" +
+	"\tunmatched\x18\x03 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
+	"\bwarnings\x18\x04 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\"\x81\x01\n" +
 	"\fBucketSketch\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
@@ -11757,191 +11766,192 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	135, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	135, // 79: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 80: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 81: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 82: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	135, // 83: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	135, // 84: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	135, // 85: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 86: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	55,  // 87: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 88: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	60,  // 89: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	136, // 90: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	135, // 91: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	135, // 92: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	135, // 93: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	135, // 94: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	135, // 95: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 96: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	135, // 97: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	135, // 98: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 99: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	64,  // 100: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	64,  // 101: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	63,  // 102: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	33,  // 103: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 104: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	136, // 105: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	136, // 106: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	136, // 107: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	41,  // 108: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	41,  // 109: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	64,  // 110: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	137, // 111: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	137, // 112: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	137, // 113: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	137, // 114: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	135, // 115: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	76,  // 116: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	77,  // 117: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	74,  // 118: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	75,  // 119: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	73,  // 120: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	135, // 121: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	72,  // 122: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	67,  // 123: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	68,  // 124: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	66,  // 125: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	71,  // 126: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	135, // 127: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	133, // 128: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	77,  // 129: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	86,  // 130: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	135, // 131: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	135, // 132: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	135, // 133: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	86,  // 134: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	92,  // 135: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	98,  // 136: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	135, // 137: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	135, // 138: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	135, // 139: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	135, // 140: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	135, // 141: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	135, // 142: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	135, // 143: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	77,  // 144: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	107, // 145: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	108, // 146: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	113, // 147: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	114, // 148: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	135, // 149: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	135, // 150: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	76,  // 151: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 152: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	135, // 153: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	135, // 154: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	137, // 155: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	137, // 156: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	117, // 157: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 158: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 159: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	137, // 160: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	137, // 161: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	121, // 162: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	121, // 163: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	134, // 164: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	121, // 165: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	73,  // 166: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	121, // 167: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	129, // 168: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	130, // 169: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	136, // 170: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	135, // 171: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	135, // 172: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	129, // 173: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	135, // 174: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 175: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 176: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 177: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 178: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 179: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 180: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 181: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 182: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 183: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 184: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 185: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 186: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 187: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	127, // 188: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 189: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 190: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 191: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 192: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	78,  // 193: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	80,  // 194: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	82,  // 195: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	95,  // 196: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	96,  // 197: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	99,  // 198: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	101, // 199: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	102, // 200: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	84,  // 201: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	87,  // 202: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	88,  // 203: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	103, // 204: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	105, // 205: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	69,  // 206: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	109, // 207: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	111, // 208: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	119, // 209: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	122, // 210: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	124, // 211: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 212: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	118, // 213: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	90,  // 214: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	93,  // 215: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	131, // 216: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 217: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 218: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 219: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 220: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 221: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 222: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 223: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 224: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 225: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 226: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 227: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 228: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 229: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	128, // 230: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 231: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 232: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 233: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 234: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	79,  // 235: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	81,  // 236: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	83,  // 237: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	97,  // 238: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	97,  // 239: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	100, // 240: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	100, // 241: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	100, // 242: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	85,  // 243: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	86,  // 244: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	89,  // 245: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	104, // 246: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	106, // 247: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	70,  // 248: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	110, // 249: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	112, // 250: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	120, // 251: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	123, // 252: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	125, // 253: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 254: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	107, // 255: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	91,  // 256: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	94,  // 257: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	132, // 258: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	217, // [217:259] is the sub-list for method output_type
-	175, // [175:217] is the sub-list for method input_type
-	175, // [175:175] is the sub-list for extension type_name
-	175, // [175:175] is the sub-list for extension extendee
-	0,   // [0:175] is the sub-list for field type_name
+	136, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	135, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	135, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	135, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	135, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	136, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	135, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	135, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	135, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	135, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	135, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	135, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	135, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	135, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	136, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	136, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	136, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	137, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	137, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	137, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	137, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	135, // 116: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	76,  // 117: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	77,  // 118: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	74,  // 119: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	75,  // 120: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	73,  // 121: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	135, // 122: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	72,  // 123: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	67,  // 124: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	68,  // 125: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	66,  // 126: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	71,  // 127: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	135, // 128: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	133, // 129: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	77,  // 130: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	86,  // 131: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	135, // 132: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	135, // 133: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	135, // 134: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	86,  // 135: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	92,  // 136: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	98,  // 137: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	135, // 138: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	135, // 139: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	135, // 140: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	135, // 141: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	135, // 142: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	135, // 143: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	135, // 144: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	77,  // 145: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	107, // 146: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	108, // 147: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	113, // 148: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	114, // 149: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	135, // 150: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	135, // 151: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	76,  // 152: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 153: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	135, // 154: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	135, // 155: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	137, // 156: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	137, // 157: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	117, // 158: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 159: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 160: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	137, // 161: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	137, // 162: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	121, // 163: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	121, // 164: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	134, // 165: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	121, // 166: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	73,  // 167: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	121, // 168: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	129, // 169: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	130, // 170: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	136, // 171: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	135, // 172: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	135, // 173: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	129, // 174: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	135, // 175: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 176: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 177: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 178: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 179: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 180: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 181: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 182: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 183: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 184: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 185: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 186: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 187: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 188: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	127, // 189: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 190: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 191: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 192: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 193: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	78,  // 194: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	80,  // 195: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	82,  // 196: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	95,  // 197: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	96,  // 198: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	99,  // 199: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	101, // 200: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	102, // 201: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	84,  // 202: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	87,  // 203: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	88,  // 204: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	103, // 205: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	105, // 206: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	69,  // 207: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	109, // 208: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	111, // 209: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	119, // 210: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	122, // 211: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	124, // 212: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 213: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	118, // 214: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	90,  // 215: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	93,  // 216: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	131, // 217: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 218: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 219: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 220: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 221: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 222: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 223: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 224: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 225: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 226: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 227: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 228: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 229: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 230: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	128, // 231: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 232: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 233: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 234: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 235: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	79,  // 236: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	81,  // 237: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	83,  // 238: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	97,  // 239: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	97,  // 240: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	100, // 241: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	100, // 242: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	100, // 243: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	85,  // 244: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	86,  // 245: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	89,  // 246: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	104, // 247: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	106, // 248: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	70,  // 249: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	110, // 250: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	112, // 251: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	120, // 252: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	123, // 253: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	125, // 254: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 255: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	107, // 256: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	91,  // 257: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	94,  // 258: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	132, // 259: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	218, // [218:260] is the sub-list for method output_type
+	176, // [176:218] is the sub-list for method input_type
+	176, // [176:176] is the sub-list for extension type_name
+	176, // [176:176] is the sub-list for extension extendee
+	0,   // [0:176] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }

@@ -1,0 +1,130 @@
+package gateway
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// probeTimeout is how long a cluster that hangs delays a scrape or a health check.
+const probeTimeout = 900 * time.Millisecond
+
+// maxGrants bounds the callers whose scrapes are remembered.
+const maxGrants = 64
+
+// grantCache remembers who may scrape the gateway, for an outage of all clusters.
+type grantCache struct {
+	mu      sync.Mutex
+	granted map[[sha256.Size]byte]bool
+}
+
+// Authorize checks route.Monitor or route.Admin. At least one cluster must grant it, and none may deny it.
+func (g *Clusters) Authorize(ctx context.Context, permission route.Permission) error {
+	req := &dmtv1.IdentifyRequest{Permission: dmtv1.IdentifyRequest_ADMIN}
+	if permission == route.Monitor {
+		req.Permission = dmtv1.IdentifyRequest_MONITOR
+	}
+	errs := inParallel(g.all, func(c *cluster) error {
+		began := time.Now()
+		_, err := c.identify(ctx, probeTimeout, req)
+		g.observe(c, began, 0, err)
+		return err
+	})
+	isDenied := slices.ContainsFunc(errs, func(err error) bool { return stateOf(err) == api.ClusterDenied })
+	isGranted := !isDenied && slices.Contains(errs, nil)
+	if permission == route.Monitor {
+		isGranted = g.grants.update(auth.CredentialsOf(ctx).Fingerprint(), isGranted, isDenied)
+	}
+	if isGranted {
+		return nil
+	}
+	return joinFailures(errs...)
+}
+
+// update records a decision, if there is one, and returns the latest.
+func (c *grantCache) update(caller [sha256.Size]byte, isGranted, isDenied bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case isDenied:
+		delete(c.granted, caller)
+	case isGranted && len(c.granted) > 0 && len(c.granted) < maxGrants:
+		c.granted[caller] = true
+	case isGranted:
+		c.granted = map[[sha256.Size]byte]bool{caller: true}
+	}
+	return c.granted[caller]
+}
+
+// CheckLogin returns an error unless every available cluster grants read access to a secret.
+func (g *Clusters) CheckLogin(r *http.Request, secret string) error {
+	ctx := auth.WithCredentials(r.Context(), auth.CredentialsOf(r.Context()).WithSecret(secret))
+	_, err := g.newSession(ctx, query.Request{Partial: true}).CatchUp(ctx, window.Stale.String(), time.UTC)
+	return err
+}
+
+// readinessCache keeps health checks, which need no token, from multiplying into the clusters.
+type readinessCache struct {
+	mu        sync.Mutex
+	checkedAt time.Time
+	isReady   bool
+}
+
+// CheckAnyReady returns an error unless a member of some cluster has been ready within the last second.
+func (g *Clusters) CheckAnyReady(ctx context.Context) error {
+	c := &g.readiness
+	c.mu.Lock()
+	isReady, isDue := c.isReady, time.Since(c.checkedAt) >= time.Second
+	if isDue {
+		c.checkedAt = time.Now()
+	}
+	c.mu.Unlock()
+	if isDue {
+		isReady = g.probeMembers(context.WithoutCancel(ctx))
+		c.mu.Lock()
+		c.isReady = isReady
+		c.mu.Unlock()
+	}
+	if !isReady {
+		return errors.New(`no cluster is ready; "dmt status" shows why`)
+	}
+	return nil
+}
+
+// probeMembers reports whether any member is ready. It returns at the first one.
+func (g *Clusters) probeMembers(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(auth.WithCredentials(ctx, auth.Credentials{}), probeTimeout)
+	defer cancel()
+	var members []*member
+	for _, c := range g.all {
+		members = append(members, c.members...)
+	}
+	return slices.Contains(inParallel(members, func(m *member) bool {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.url.JoinPath("readyz").String(), nil)
+		if err != nil {
+			return false
+		}
+		res, err := credentialTransport{g.transport}.Do(req)
+		if err != nil {
+			return false
+		}
+		_, err = io.Copy(io.Discard, io.LimitReader(res.Body, 1<<10)) // lets the connection serve another call
+		if errors.Join(err, res.Body.Close()) != nil || res.StatusCode != http.StatusOK {
+			return false
+		}
+		time.AfterFunc(probeTimeout/10, cancel) // cancelling at once would close the connections of healthy members
+		return true
+	}), true)
+}

@@ -1,0 +1,63 @@
+package gateway
+
+import (
+	"context"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// maxRounds limits the attempts to align the clusters. The second one has the union of their grids. More are
+// needed only if that widens a window into further differences, or if a grid changes meanwhile.
+const maxRounds = 5
+
+// readAligned reads partials, and repeats the request until all clusters have chosen the same windows. It
+// leaves the grid and the span that achieved this in req.
+func (s *session) readAligned(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest) (*fanOut, error) {
+	for range maxRounds {
+		f, err := s.read(ctx, clusters, req)
+		if err != nil {
+			return nil, err
+		}
+		var grid federation.Grid
+		var examined, values window.Span
+		for _, st := range f.streams {
+			if grid = grid.Union(parts.GridFromProto(st.head.GetGrid())); st.head.GetUnknown() == "" {
+				examined = spanset.Enclosing(examined, parts.SpanFromProto(st.head.GetExamined()))
+				values = spanset.Enclosing(values, parts.SpanFromProto(st.head.GetValues()))
+			}
+		}
+		deviates := func(st *stream) bool {
+			own := parts.SpanFromProto(st.head.GetValues())
+			return st.head.GetUnknown() == "" && (own != values || !parts.GridFromProto(st.head.GetGrid()).AgreesWith(grid, examined))
+		}
+		if examined.Empty() || !slices.ContainsFunc(f.streams, deviates) {
+			return f, nil
+		}
+		f.close()
+		// The windows can grow by a bucket at each end, and the previous window by as much again.
+		margin := 4 * int64(max(window.Day, s.tiers[len(s.tiers)-1].Width))
+		near := grid.Near(window.Span{From: examined.From - margin, To: examined.To + margin})
+		req.Grid, req.Partials.AllTime = parts.GridToProto(s.retained.Union(near)), parts.SpanToProto(values)
+	}
+	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonTimeout, RetryAfterMs: api.ShortRetryMs},
+		"the clusters did not agree on the windows in %d rounds, because deletes or coarse values keep changing them: retry", maxRounds)
+}
+
+// plan returns the head of a cluster that knows the metric, or nil. After readAligned, all such heads have
+// the same spans and windows.
+func (f *fanOut) plan() *dmtv1.ReadHead {
+	for _, st := range f.streams {
+		if st.head.GetUnknown() == "" {
+			return st.head
+		}
+	}
+	return nil
+}

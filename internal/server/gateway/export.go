@@ -1,0 +1,88 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// exportPartBytes is the approximate memory of the rows in one part of an export.
+const exportPartBytes = 256 << 10
+
+// Sketches implements query.Source. It interleaves the rows of the clusters, and merges those of one series
+// and time. Rows with coarse values keep their width.
+func (s *session) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (uint64, error) {
+	t, err := s.resolve(ctx, q, now)
+	if err != nil {
+		return 0, err
+	}
+	f, err := s.read(ctx, t.clusters, t.request(dmtv1.ReadRequest_SKETCHES))
+	if err != nil {
+		return 0, err
+	}
+	defer f.close()
+	if err := cmp.Or(s.unknownMetricError(f, t.sent.Metric), f.memory.Need(querymem.Results, 2, exportPartBytes)); err != nil {
+		return 0, err
+	}
+	var pending []storage.Row
+	sizeBytes := 0
+	flush := func() error {
+		part := pending
+		pending, sizeBytes = nil, 0
+		return send(part)
+	}
+	var sources []func() (*dmtv1.Row, error)
+	for _, st := range f.streams {
+		st.onKeepAlive, sources = flush, append(sources, st.next)
+	}
+	compare := func(a, b *dmtv1.Row) int {
+		return cmp.Or(cmp.Compare(a.GetText(), b.GetText()), cmp.Compare(a.GetFrom(), b.GetFrom()), cmp.Compare(a.GetNode(), b.GetNode()))
+	}
+	rows, err := newMerger(compare, sources...)
+	for err == nil && rows.peek() != nil {
+		first := rows.peek()
+		var equal []*dmtv1.Row
+		err = rows.popWhile(func(r *dmtv1.Row) bool { return compare(r, first) == 0 }, func(r *dmtv1.Row) error {
+			equal = append(equal, r)
+			return nil
+		})
+		row, mergeErr := mergeRows(equal, s.precision)
+		pending, sizeBytes = append(pending, row), sizeBytes+decodedRowBytes+len(row.Sketch)
+		if err = cmp.Or(err, mergeErr); err == nil && sizeBytes >= exportPartBytes {
+			err = flush()
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	return f.appliedIndex(), flush()
+}
+
+// mergeRows merges the rows of one series and start, at a precision.
+func mergeRows(rows []*dmtv1.Row, precision int) (storage.Row, error) {
+	first := rows[0]
+	row := storage.Row{Metric: window.Metric(first.GetText()), Node: first.GetNode(), Sketch: first.GetSketch()}
+	row.Bucket = window.Bucket{Start: first.GetFrom(), Width: window.Width(spanOf(first).Seconds())}
+	if h, err := sketch.ReadHeader(row.Sketch); err == nil && h.Precision == precision && len(rows) == 1 {
+		return row, nil
+	}
+	all := sketch.New(precision)
+	for _, r := range rows {
+		var one sketch.Sketch
+		if err := one.UnmarshalBinary(r.GetSketch()); err != nil {
+			return row, fmt.Errorf("decode the sketch of %s, node %s, at %s: %w", row.Metric, row.Node, window.FormatTime(r.GetFrom()), err)
+		}
+		one.Coarsen(precision)
+		all.Merge(&one)
+		row.Bucket.Width = max(row.Bucket.Width, window.Width(spanOf(r).Seconds()))
+	}
+	row.Sketch, _ = all.AppendBinary(nil) // encoding never fails
+	return row, nil
+}

@@ -1,0 +1,173 @@
+// Package gateway reads from several independent clusters as if they were one, and forwards writes to one of
+// them. It stores nothing, and calls each cluster with the token of its own caller. DESIGN.md has the
+// protocol and its invariants.
+package gateway
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Cluster names a cluster and the addresses of its members, as host:port or as URLs.
+type Cluster struct {
+	Name      string
+	Addresses []string
+}
+
+// Config holds the settings and dependencies of Clusters. All fields but WriteTo and CA are required.
+type Config struct {
+	Clusters []Cluster
+	WriteTo  string          // the name of the cluster that receives writes; empty rejects them
+	CA       *certs.Identity // has no certificate; if it is set, addresses without a scheme use TLS
+	Timeout  time.Duration   // how long a cluster may be silent
+	Dial     func(ctx context.Context, address string) (net.Conn, error)
+	Errors   rpcerr.Mapper
+
+	// ObserveCall receives the outcome of each call to a cluster: a value of ClusterStatus.state, or "rejected".
+	ObserveCall  func(cluster, state string, took time.Duration, receivedBytes int)
+	ObserveQuery query.Observer
+}
+
+var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
+
+// Check validates the clusters and WriteTo. It returns a *window.InputError.
+func (cfg Config) Check() error {
+	invalid := func(field, format string, args ...any) error {
+		return &window.InputError{Field: field, Reason: window.ReasonConflict, Message: fmt.Sprintf(format, args...)}
+	}
+	if len(cfg.Clusters) == 0 {
+		return invalid("cluster", "a gateway needs at least one, such as eu=eu1:7171,eu2:7171")
+	}
+	var names []string
+	owners := make(map[string]string)
+	for _, c := range cfg.Clusters {
+		switch {
+		case !clusterName.MatchString(c.Name):
+			return invalid("cluster", "%.80q is not a name of up to 63 letters, digits and the characters _ . -", c.Name)
+		case slices.Contains(names, c.Name):
+			return invalid("cluster", "the name %s is given twice", c.Name)
+		case len(c.Addresses) == 0:
+			return invalid("cluster", "%s has no address", c.Name)
+		}
+		for _, address := range c.Addresses {
+			u, err := parseAddress(address, cfg.CA != nil)
+			if err != nil {
+				return invalid("cluster", "%s: %v", c.Name, err)
+			}
+			if owner, ok := owners[u.String()]; ok && owner != c.Name {
+				return invalid("cluster", "%s and %s both have the address %s, so its values would count twice", owner, c.Name, address)
+			}
+			owners[u.String()] = c.Name
+		}
+		names = append(names, c.Name)
+	}
+	if cfg.WriteTo != "" && !slices.Contains(names, cfg.WriteTo) {
+		return invalid("write-to", "%.80q is not one of the clusters %s", cfg.WriteTo, strings.Join(names, ", "))
+	}
+	return nil
+}
+
+// Clusters is the gateway's connection to all its clusters. It is safe for concurrent use.
+type Clusters struct {
+	cfg       Config
+	all       []*cluster
+	writeTo   *cluster                   // nil if writes are rejected
+	writer    dmtv1connect.TrackerClient // calls writeTo
+	transport *http.Transport
+	hasTokens atomic.Bool
+	grants    grantCache
+	readiness readinessCache
+}
+
+// New returns the clusters of a valid Config, without contacting any.
+func New(cfg Config) (*Clusters, error) {
+	if err := cfg.Check(); err != nil {
+		return nil, err
+	}
+	// HTTP/1.1 closes a connection when a call times out. HTTP/2 would keep using a dead one.
+	g := &Clusters{cfg: cfg, transport: &http.Transport{
+		DialContext:         func(ctx context.Context, _, address string) (net.Conn, error) { return cfg.Dial(ctx, address) },
+		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS12},
+		TLSHandshakeTimeout: cfg.Timeout, MaxIdleConnsPerHost: 128, IdleConnTimeout: time.Minute, DisableCompression: true,
+	}}
+	if cfg.CA != nil { // Dial reloads the CA when its file changes
+		dial := cfg.CA.Dial(cfg.Dial)
+		g.transport.DialTLSContext = func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) }
+	}
+	client, limit := credentialTransport{g.transport}, connect.WithReadMaxBytes(api.MaxResponseBytes)
+	for _, settings := range cfg.Clusters {
+		c := &cluster{name: settings.Name, addresses: settings.Addresses}
+		for _, address := range settings.Addresses {
+			u, _ := parseAddress(address, cfg.CA != nil) // Check has validated it
+			c.members = append(c.members, &member{
+				address: address, url: u,
+				federation: dmtv1connect.NewFederationClient(client, u.String(), limit),
+				tracker:    dmtv1connect.NewTrackerClient(client, u.String(), limit),
+			})
+		}
+		c.preferred.Store(rand.Int64N(int64(len(c.members)))) // several gateways spread over the members
+		if g.all = append(g.all, c); c.name == cfg.WriteTo {
+			g.writeTo, g.writer = c, dmtv1connect.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
+		}
+	}
+	return g, nil
+}
+
+// Close closes the idle connections.
+func (g *Clusters) Close() { g.transport.CloseIdleConnections() }
+
+// HasTokens reports whether any cluster has been seen to require tokens.
+func (g *Clusters) HasTokens() bool { return g.hasTokens.Load() }
+
+// Open implements query.Opener.
+func (g *Clusters) Open(ctx context.Context, r query.Request) query.Source {
+	return g.newSession(ctx, r)
+}
+
+// Now implements query.Opener.
+func (g *Clusters) Now() time.Time { return time.Now() }
+
+func (g *Clusters) newSession(ctx context.Context, r query.Request) *session {
+	return &session{gateway: g, request: r, credentials: auth.CredentialsOf(ctx)}
+}
+
+// timeoutWithin returns the given timeout, or less if the caller would give up before it learns the cause.
+func timeoutWithin(ctx context.Context, timeout time.Duration) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(timeout, time.Until(deadline)*4/5)
+	}
+	return timeout
+}
+
+// observe records the outcome of a call that began at the given time.
+func (g *Clusters) observe(c *cluster, began time.Time, receivedBytes int, err error) {
+	state := stateOf(err)
+	if errors.Is(err, context.Canceled) || errors.Is(err, querymem.ErrExhausted) {
+		return // the gateway has ended the call
+	}
+	if state == api.ClusterDenied {
+		g.hasTokens.Store(true)
+	}
+	g.cfg.ObserveCall(c.name, state, time.Since(began), receivedBytes)
+}

@@ -1,0 +1,343 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/match"
+	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The methods in this file implement query.Source and coverage.Store. Each unites the lists of the clusters.
+
+// collect runs a read, and visits all its rows. It returns the closed read.
+func (s *session) collect(
+	ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, visit func(*stream, *dmtv1.Row),
+) (*fanOut, error) {
+	f, err := s.read(ctx, clusters, req)
+	if err != nil {
+		return nil, err
+	}
+	defer f.close()
+	return f, f.eachRow(visit)
+}
+
+// list is collect for the clusters and series of a filter.
+func (s *session) list(ctx context.Context, f storage.Filter, req *dmtv1.ReadRequest, visit func(*stream, *dmtv1.Row)) (err error) {
+	var clusters []*participant
+	clusters, f.Labels = s.selected(f.Labels)
+	if req.Filter, err = parts.FilterToProto(f); err == nil {
+		_, err = s.collect(ctx, clusters, req, visit)
+	}
+	return err
+}
+
+func (s *session) listTexts(ctx context.Context, f storage.Filter, req *dmtv1.ReadRequest) (texts []string, _ error) {
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) { texts = append(texts, r.GetText()) })
+	return sortedSet(texts), err
+}
+
+// namesResult holds the units by metric name.
+type namesResult map[string][]string
+
+// Names reuses the results for filters without conditions, which PromQL requests for every selector.
+func (s *session) Names(ctx context.Context, f storage.Filter) (_ map[string][]string, err error) {
+	key := strings.Join(f.Names, ",")
+	isPlain := len(f.Names) > 0 && len(f.Labels) == 0 && f.Span == window.Span{}
+	s.mu.Lock()
+	names, isKnown := s.names[key]
+	s.mu.Unlock()
+	if isPlain && isKnown {
+		return maps.Clone(names), nil
+	}
+	clusters, conditions := s.selected(f.Labels)
+	req, names := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES}, make(namesResult)
+	f.Labels = conditions
+	if req.Filter, err = parts.FilterToProto(f); err != nil {
+		return nil, err
+	}
+	read, err := s.collect(ctx, clusters, req, func(_ *stream, r *dmtv1.Row) {
+		names[r.GetText()] = sortedSet(append(names[r.GetText()], r.GetUnits()...))
+	})
+	if err != nil || !isPlain {
+		return names, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.names == nil {
+		s.names, s.notes = make(map[string]namesResult), make(map[string]*dmtv1.NameNotes)
+	}
+	for _, name := range f.Names {
+		s.notes[name] = read.notesOn(name)
+	}
+	s.names[key] = names
+	return maps.Clone(names), nil
+}
+
+// notesOn unites the notes of all clusters on a metric name.
+func (f *fanOut) notesOn(name string) *dmtv1.NameNotes {
+	all := new(dmtv1.NameNotes)
+	for _, st := range f.streams {
+		n := st.head.GetNotes()[name]
+		for _, w := range n.GetWarnings() {
+			all.Warnings = append(all.Warnings, "cluster "+st.name+": "+w)
+		}
+		if all.Exclusions = append(all.Exclusions, n.GetExclusions()...); all.Explanation == "" && n.GetExplanation() != "" {
+			all.Explanation = "in cluster " + st.name + ", " + n.GetExplanation()
+		}
+	}
+	return all
+}
+
+func (s *session) knownNotes(name string) *dmtv1.NameNotes {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.notes[name]
+}
+
+// fetchNotes returns nil after an error, which the read of the metric itself then reports.
+func (s *session) fetchNotes(ctx context.Context, name string) *dmtv1.NameNotes {
+	if s.knownNotes(name) == nil {
+		_, _ = s.Names(ctx, storage.Filter{Names: []string{name}}) // see above
+	}
+	return s.knownNotes(name)
+}
+
+func (s *session) Warnings(ctx context.Context, name string) []string {
+	return s.fetchNotes(ctx, name).GetWarnings()
+}
+
+func (s *session) ExplainUnknown(ctx context.Context, name string) string {
+	return s.fetchNotes(ctx, name).GetExplanation()
+}
+
+// Exclusions needs a call of Names with the name, which PromQL makes to resolve a selector.
+func (s *session) Exclusions(name string) []storage.Quarantine {
+	return lists.Map(s.knownNotes(name).GetExclusions(), func(m *dmtv1.QuarantineInfo) storage.Quarantine {
+		span := window.Span{From: window.MinTime, To: window.MaxTime}
+		if m.GetFrom() != nil {
+			span.From = m.GetFrom().GetSeconds()
+		}
+		if m.GetTo() != nil {
+			span.To = m.GetTo().GetSeconds()
+		}
+		return storage.Quarantine{Deletion: storage.Deletion{Metric: m.GetMetric(), Nodes: m.GetNodes(), Span: span}, Release: m.GetRelease()}
+	})
+}
+
+func (s *session) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {
+	names, err := s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LABEL_NAMES})
+	names = slices.DeleteFunc(names, func(name string) bool { return name == api.ClusterLabel })
+	if err != nil || s.request.HidesClusterLabel {
+		return names, err
+	}
+	if len(names) == 0 { // metrics without labels have this one too
+		if found, err := s.Names(ctx, f); err != nil || len(found) == 0 {
+			return nil, err
+		}
+	}
+	return sortedSet(append(names, api.ClusterLabel)), nil
+}
+
+func (s *session) LabelValues(ctx context.Context, f storage.Filter, label string) (values []string, _ error) {
+	if label != api.ClusterLabel {
+		return s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LABEL_VALUES, Labels: []string{label}})
+	}
+	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES}, func(st *stream, _ *dmtv1.Row) { values = append(values, st.name) })
+	return sortedSet(values), err
+}
+
+func (s *session) NodeIDs(ctx context.Context, f storage.Filter) ([]string, error) {
+	return s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NODE_IDS})
+}
+
+func (s *session) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
+	ids, err := s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_SOME_NODE_IDS, Limit: uint32(limit)})
+	return ids[:min(len(ids), limit)], err
+}
+
+func seriesOf(r *dmtv1.Row) storage.Series {
+	return storage.Series{Metric: window.Metric(r.GetText()), Node: r.GetNode()}
+}
+
+func compareSeries(a, b storage.Series) int {
+	return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
+}
+
+func (s *session) FirstSeries(ctx context.Context, f storage.Filter, limit int) (series []storage.Series, _ error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_SERIES, Limit: uint32(limit)}
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) { series = append(series, seriesOf(r)) })
+	slices.SortFunc(series, compareSeries)
+	series = slices.Compact(series)
+	return series[:min(len(series), limit)], err
+}
+
+func (s *session) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
+	first := window.MaxTime
+	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_VALUE}, func(_ *stream, r *dmtv1.Row) { first = min(first, r.GetFrom()) })
+	return first, err
+}
+
+// BucketEdges adds api.ClusterLabel to each metric, unless the request hides it.
+func (s *session) BucketEdges(ctx context.Context, f storage.Filter, fn func(storage.Series, []float64)) error {
+	edges := make(map[storage.Series][]float64)
+	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_BUCKET_EDGES}, func(st *stream, r *dmtv1.Row) {
+		series := seriesOf(r)
+		if !s.request.HidesClusterLabel {
+			series.Metric = withClusterLabel(series.Metric, st.name)
+		}
+		edges[series] = layout.Union(r.GetEdges(), edges[series])
+	})
+	if err != nil {
+		return err
+	}
+	for _, series := range slices.SortedFunc(maps.Keys(edges), compareSeries) {
+		fn(series, edges[series])
+	}
+	return nil
+}
+
+func (s *session) LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) (groups []storage.LiveGroup, _ error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_GROUPS, Labels: withoutClusterLabel(groupBy), ByNode: byNode}
+	indexes := make(map[[2]string]int)
+	err := s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
+		labels := st.labelsOf(r, groupBy)
+		key := [2]string{groupKey(labels), r.GetNode()}
+		i, ok := indexes[key]
+		if !ok {
+			i, indexes[key], groups = len(groups), len(groups), append(groups, storage.LiveGroup{Labels: labels, Node: r.GetNode()})
+		}
+		groups[i].Spans = spanset.AddAll(groups[i].Spans, lists.Map(r.GetLive(), parts.SpanFromProto))
+	})
+	return groups, err
+}
+
+func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error) {
+	until := make(map[string]int64)
+	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Time: since}, func(_ *stream, r *dmtv1.Row) {
+		until[r.GetNode()] = max(r.GetTo(), cmp.Or(until[r.GetNode()], window.MinTime))
+	})
+	return until, err
+}
+
+// FindLag implements promql.Remote. A sender is not behind if it has continued in another cluster.
+func (s *session) FindLag(ctx context.Context, q promql.LagQuery) (lag promql.Lag, _ error) {
+	f := storage.Filter{Names: []string{q.Name}, Span: q.Span}
+	for _, c := range q.Conditions {
+		f.Labels = append(f.Labels, c)
+	}
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LAGGING_SENDER}
+	if q.ByJob {
+		req.Labels = []string{"job"}
+	}
+	var lags []promql.Lag
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
+		lags = append(lags, promql.Lag{Node: r.GetNode(), IntervalSeconds: int64(r.GetCount()), Until: r.GetTo()})
+	})
+	if err != nil || len(lags) == 0 {
+		return lag, err
+	}
+	nodes := match.In(match.Node, lists.Map(lags, func(l promql.Lag) string { return l.Node })...)
+	until, err := s.LiveUntil(ctx, storage.Filter{Names: f.Names, Labels: append(coverage.OnTarget(f.Labels), nodes)}, window.MaxTime)
+	if lags = slices.DeleteFunc(lags, func(l promql.Lag) bool { return until[l.Node] > l.Until }); err != nil || len(lags) == 0 {
+		return lag, err
+	}
+	return slices.MinFunc(lags, func(a, b promql.Lag) int { return cmp.Or(cmp.Compare(a.Until, b.Until), cmp.Compare(a.Node, b.Node)) }), nil
+}
+
+func (s *session) Metrics(ctx context.Context, f query.Freshness, sel *window.Selector) ([]query.MetricInfo, uint64, error) {
+	list, _, index, err := s.listMetrics(ctx, f, query.Search{Selector: sel}, 0)
+	return list, index, err
+}
+
+// SearchMetrics counts too few matches of a name if a cluster has more than the limit, and the clusters have
+// different ones.
+func (s *session) SearchMetrics(ctx context.Context, search query.Search, limit int) ([]query.MetricInfo, map[string]int, error) {
+	list, most, _, err := s.listMetrics(ctx, query.Stale, search, limit)
+	counts := make(map[string]int)
+	for _, m := range list {
+		counts[m.Metric.Name()]++
+	}
+	for name, n := range most {
+		counts[name] = max(counts[name], n)
+	}
+	if limit > 0 {
+		list = list[:min(len(list), limit)]
+	}
+	return list, counts, err
+}
+
+// listMetrics also returns the most matches of each name in any one cluster, and the applied index.
+func (s *session) listMetrics(
+	ctx context.Context, f query.Freshness, search query.Search, limit int,
+) (list []query.MetricInfo, most map[string]int, index uint64, _ error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_METRICS, Limit: uint32(limit), Search: &dmtv1.MetricSearch{Name: search.Name, Words: search.Words}}
+	var onCluster []storage.LabelCondition
+	if search.Selector != nil {
+		var rest window.Metric
+		rest, onCluster = splitSelector(*search.Selector)
+		req.Search.Selector = string(rest)
+	}
+	if err := s.beginOnce(ctx, onCluster, f); err != nil {
+		return nil, nil, 0, err
+	}
+	clusters, _ := s.selected(onCluster)
+	infos, most := make(map[string]query.MetricInfo), make(map[string]int)
+	read, err := s.collect(ctx, clusters, req, func(_ *stream, r *dmtv1.Row) {
+		if name := strings.Join(r.GetLabels(), ""); name != "" {
+			most[name] = max(most[name], int(r.GetCount()))
+			return
+		}
+		m, isShared := infos[r.GetText()]
+		m.Metric, m.NodesUpperBound, m.Nodes = window.Metric(r.GetText()), isShared, m.Nodes+int(r.GetNodes())
+		s.addCounters(&m.Span, &m.Count, &m.Buckets, r)
+		infos[r.GetText()] = m
+	})
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	byMetric := func(a, b query.MetricInfo) int { return cmp.Compare(a.Metric, b.Metric) }
+	return slices.SortedFunc(maps.Values(infos), byMetric), most, read.appliedIndex(), nil
+}
+
+// addCounters adds the counters of a row. The clusters may have counted the same buckets.
+func (s *session) addCounters(span *window.Span, count, buckets *uint64, r *dmtv1.Row) {
+	*span, *count = spanset.Enclosing(*span, spanOf(r)), *count+r.GetCount()
+	*buckets = min(*buckets+r.GetBuckets(), uint64(span.Seconds()/int64(s.tiers.Base())))
+}
+
+func spanOf(r *dmtv1.Row) window.Span { return window.Span{From: r.GetFrom(), To: r.GetTo()} }
+
+func (s *session) Nodes(ctx context.Context, f query.Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
+	t, err := s.resolve(ctx, window.Query{Metric: metric, Read: f.Level, MaxStaleness: f.MaxStaleness}, s.Now())
+	if err != nil {
+		return nil, 0, err
+	}
+	infos := make(map[string]storage.NodeInfo)
+	read, err := s.collect(ctx, t.clusters, t.request(dmtv1.ReadRequest_NODES), func(_ *stream, r *dmtv1.Row) {
+		n := infos[r.GetNode()]
+		n.Node = r.GetNode()
+		s.addCounters(&n.Span, &n.Count, &n.Buckets, r)
+		infos[n.Node] = n
+	})
+	if err == nil {
+		err = s.unknownMetricError(read, t.sent.Metric)
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	return slices.SortedFunc(maps.Values(infos), func(a, b storage.NodeInfo) int { return cmp.Compare(a.Node, b.Node) }), read.appliedIndex(), nil
+}

@@ -1,0 +1,291 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// partial is a merged sketch of one cluster.
+type partial struct {
+	evaluate.Partial
+	cluster string
+}
+
+// mergeRun feeds the partials of all clusters to an evaluator, one series at a time.
+type mergeRun struct {
+	*fanOut
+	session   *session
+	ctx       context.Context
+	request   *dmtv1.ReadRequest
+	options   evaluate.Options
+	groupKey  func([]window.Label) string // as in storage.WindowsQuery; may be nil
+	evaluator *evaluate.Evaluator
+	partials  *merger[partial]
+
+	groupCount   int
+	lastLabels   []window.Label
+	completeness *window.Completeness
+	hasFinished  bool // the missing nodes were looked for
+	warnings     []string
+}
+
+// startMerge sends a request for partials. o.Query is the query as the caller sees it. The caller must close
+// the result.
+func (s *session) startMerge(
+	ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, o evaluate.Options, groupKey func([]window.Label) string,
+) (_ *mergeRun, err error) {
+	r := &mergeRun{session: s, ctx: ctx, request: req, options: o, groupKey: groupKey}
+	if r.fanOut, err = s.readAligned(ctx, clusters, req); err != nil {
+		return nil, err
+	}
+	o.Precision, o.Memory = s.precision, r.memory
+	r.evaluator = evaluate.New(r, o)
+	if err = s.unknownMetricError(r.fanOut, window.Metric(req.GetQuery().GetMetric())); err == nil {
+		err = r.orderPartials()
+	}
+	if err != nil {
+		r.close()
+		return nil, err
+	}
+	return r, nil
+}
+
+func (r *mergeRun) close() {
+	r.fanOut.close()
+	r.evaluator.Close()
+}
+
+// Aborted implements evaluate.Source.
+func (r *mergeRun) Aborted() error { return r.ctx.Err() }
+
+// RowError implements evaluate.Source.
+func (r *mergeRun) RowError(row evaluate.Row, cause error) error {
+	return joinFailures(&clusterError{name: row.Metric, state: api.ClusterUnavailable, text: fmt.Sprintf("it sent an invalid sketch: %v", cause)})
+}
+
+func (r *mergeRun) partialOf(st *stream, row *dmtv1.Row) *partial {
+	return &partial{evaluate.Partial{
+		Labels: st.labelsOf(row, r.options.Query.GroupBy), Node: row.GetNode(), Span: spanOf(row),
+		Count: row.GetCount(), Nodes: int(row.GetNodes()), Sketch: row.GetSketch(),
+	}, st.name}
+}
+
+func (p *partial) row() evaluate.Row { return evaluate.Row{Sketch: p.Sketch, Metric: p.cluster} }
+
+// orderPartials merges the sorted streams. Groups that share a key are not adjacent in them, so with a key
+// function all partials are read first.
+func (r *mergeRun) orderPartials() (err error) {
+	order := evaluate.ComparePartials(r.options.Query)
+	compare := func(a, b *partial) int { return order(a.Partial, b.Partial) }
+	var sources []func() (*partial, error)
+	if r.groupKey == nil {
+		for _, st := range r.streams {
+			sources = append(sources, func() (*partial, error) {
+				row, err := st.next()
+				if row == nil {
+					return nil, err
+				}
+				return r.partialOf(st, row), nil
+			})
+		}
+		r.partials, err = newMerger(compare, sources...)
+		return err
+	}
+	var all []*partial
+	labelsByKey := make(map[string][]window.Label)
+	err = r.eachRow(func(st *stream, row *dmtv1.Row) {
+		p := r.partialOf(st, row)
+		if row.GetSameSeries() {
+			p.Labels = all[len(all)-1].Labels
+		} else if key := r.groupKey(p.Labels); labelsByKey[key] != nil {
+			p.Labels = labelsByKey[key]
+		} else {
+			labelsByKey[key] = p.Labels
+		}
+		all = append(all, p)
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(all, compare)
+	r.partials, err = newMerger(compare, func() (next *partial, _ error) {
+		if len(all) > 0 {
+			next, all = all[0], all[1:]
+		}
+		return next, nil
+	})
+	return err
+}
+
+// evaluate computes the results, and calls afterSeries whenever those of a series are complete.
+func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string) error) error {
+	for first := r.partials.peek(); first != nil; first = r.partials.peek() {
+		if r.groupCount == 0 || evaluate.CompareGroups(first.Labels, r.lastLabels) != 0 {
+			if r.groupCount, r.lastLabels = r.groupCount+1, first.Labels; r.groupCount > window.MaxGroups {
+				return evaluate.LimitError("group_by", window.MaxGroups, "groups")
+			}
+		}
+		merge := r.mergeSeries
+		if r.options.Query.Weighs() {
+			merge = r.weighWindow
+		}
+		if err := merge(first); err != nil {
+			return err
+		}
+		if err := cmp.Or(afterSeries(first.Labels, first.Node), r.Aborted()); err != nil {
+			return err
+		}
+	}
+	_, err := r.finish()
+	return err
+}
+
+// mergeSeries computes the results of one group and node.
+func (r *mergeRun) mergeSeries(first *partial) error {
+	e, q := r.evaluator, &r.options.Query
+	inSeries := func(p *partial) bool {
+		return p.Node == first.Node && evaluate.CompareGroups(p.Labels, first.Labels) == 0
+	}
+	evaluation, before := e.Start(first.Labels, []string{first.Node}), len(e.Results)
+	var isSum []bool // for each result
+	for next := first; next != nil && inSeries(next); next = r.partials.peek() {
+		sum, clusters := window.Result{Labels: first.Labels, Node: first.Node, Span: next.Span}, 0
+		err := r.partials.popWhile(func(p *partial) bool { return p.Span == sum.Span && inSeries(p) }, func(p *partial) error {
+			if sum.Count, sum.Nodes, clusters = sum.Count+p.Count, sum.Nodes+p.Nodes, clusters+1; r.options.CountsOnly {
+				return nil
+			}
+			return evaluation.Add(0, p.row())
+		})
+		switch isSum = append(isSum, clusters > 1 && !q.ByNode); {
+		case err != nil:
+		case q.Step != 0 && len(isSum) > window.MaxPoints:
+			err = evaluate.LimitError("step", window.MaxPoints, "points")
+		case r.options.CountsOnly:
+			e.Results = append(e.Results, sum)
+		default:
+			err = evaluation.End(evaluate.Boundary{Window: sum.Span, Nodes: sum.Nodes})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	missing, err := r.finish()
+	if len(r.request.GetPartials().GetWindows()) > 0 { // listed windows only name the missing nodes
+		missing = nil
+	}
+	if err == nil {
+		err = evaluation.Finish(missing)
+	}
+	for i := range min(len(isSum), len(e.Results)-before) {
+		e.Results[before+i].NodesUpperBound = isSum[i]
+	}
+	return err
+}
+
+// popNodes removes the next partials, which must ascend by node, and lists their distinct nodes. It stops before
+// a partial that wants rejects, unless that would split a node. wants also receives the number of nodes so far.
+func (r *mergeRun) popNodes(wants func(nodes int, p *partial) bool) (nodes []string, list []*partial, err error) {
+	isSame := func(p *partial) bool { return len(list) > 0 && r.partials.compare(p, list[len(list)-1]) == 0 }
+	sizeBytes := 0
+	err = r.partials.popWhile(func(p *partial) bool { return isSame(p) || wants(len(nodes), p) }, func(p *partial) error {
+		if !isSame(p) {
+			nodes = append(nodes, p.Node)
+		}
+		list, sizeBytes = append(list, p), sizeBytes+decodedRowBytes+len(p.Sketch)
+		return r.memory.Need(querymem.LabelSets, 1, sizeBytes)
+	})
+	return nodes, list, err
+}
+
+// addByNode passes the partials of popNodes to a sink, and ends the window.
+func addByNode(sink evaluate.Sink, list []*partial, span window.Span) error {
+	node := 0
+	for i, p := range list {
+		if i > 0 && p.Node != list[i-1].Node {
+			node++
+		}
+		if err := sink.Add(node, p.row()); err != nil {
+			return err
+		}
+	}
+	return sink.End(evaluate.Boundary{Window: span})
+}
+
+// weighWindow computes the result of one group and window from the sketches of its nodes. A node with values
+// in several clusters has one vote.
+func (r *mergeRun) weighWindow(first *partial) error {
+	nodes, list, err := r.popNodes(func(_ int, p *partial) bool {
+		return p.Span == first.Span && evaluate.CompareGroups(p.Labels, first.Labels) == 0
+	})
+	if err != nil {
+		return err
+	}
+	evaluation := r.evaluator.Start(first.Labels, nodes)
+	if err := addByNode(evaluation, list, first.Span); err != nil {
+		return err
+	}
+	missing, err := r.finish()
+	if err != nil {
+		return err
+	}
+	if missing != nil {
+		missing.Reported = len(nodes) // the bound needs the exact number
+	}
+	return evaluation.Finish(missing)
+}
+
+// finish looks for missing nodes once the last partial is read. It returns nil before that, and in later calls.
+func (r *mergeRun) finish() (_ *window.Completeness, err error) {
+	if r.partials.peek() != nil || r.hasFinished {
+		return nil, nil
+	}
+	r.hasFinished = true
+	r.completeness, err = r.findMissingNodes()
+	return r.completeness, err
+}
+
+// conflictingUnits returns the sorted units that differ within a group.
+func (r *mergeRun) conflictingUnits() (conflicts []string) {
+	keyOf := r.groupKey
+	if keyOf == nil {
+		keyOf = groupKey
+	}
+	byGroup := make(map[string][]string)
+	for _, st := range r.streams {
+		for _, row := range st.head.GetUnits() {
+			key := keyOf(st.labelsOf(row, r.options.Query.GroupBy))
+			byGroup[key] = sortedSet(append(byGroup[key], row.GetUnits()...))
+		}
+	}
+	for _, units := range byGroup {
+		if len(units) > 1 {
+			conflicts = append(conflicts, units...)
+		}
+	}
+	return sortedSet(conflicts)
+}
+
+// answer returns the results so far, with the metadata of the query.
+func (r *mergeRun) answer() window.Answer {
+	q, plan := &r.options.Query, r.plan()
+	a := window.Answer{
+		Metric: q.Metric, Asked: q.Span, Span: parts.SpanFromProto(plan.GetResultSpan()), Read: q.Read, Method: q.Method, Vote: q.Vote,
+		MaxShare: q.MaxShare, AppliedIndex: r.appliedIndex(), Results: r.evaluator.Results, Completeness: r.completeness,
+		Zone: cmp.Or(plan.GetTz(), q.Steps(nil).Zone.Name), UTCUntil: plan.GetUtcDaysUntil(), Units: r.conflictingUnits(),
+		Warnings: slices.Clone(r.warnings), MissingClusters: r.session.notices.MissingClusters,
+	}
+	for _, st := range r.streams {
+		a.BucketsMerged += int(st.head.GetRowsMerged() + st.end.GetRowsMerged())
+		a.Quarantines += int(st.head.GetQuarantines())
+	}
+	return a
+}

@@ -1,0 +1,97 @@
+package gateway
+
+import (
+	"cmp"
+	"maps"
+	"math/big"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// maxSuspectBytes limits the names that the clusters are asked about, so that they fit into a request.
+const maxSuspectBytes = 2 << 20
+
+// findMissingNodes combines the absences of all clusters, whose streams must have ended. A node that one cluster
+// misses may have moved to another, so it asks all of them about such nodes. It returns nil if the query reports
+// no missing nodes.
+func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
+	var c window.Completeness
+	var known []*participant
+	missing, sizeBytes, withNodes := make(map[string]int64), 0, 0 // the time at which each was last seen
+	for _, st := range r.streams {
+		if st.head.GetUnknown() != "" {
+			continue
+		}
+		a := st.end.GetAbsence()
+		if a == nil || len(r.options.Query.GroupBy) > 0 {
+			r.warnings = st.end.GetWarnings()
+			return nil, nil
+		}
+		known, c.Before = append(known, st.participant), parts.SpanFromProto(a.GetBefore())
+		if c.Reported, c.Expected = c.Reported+int(a.GetReported()), c.Expected+int(a.GetExpected()); a.GetReported()+a.GetExpected() > 0 {
+			withNodes++
+		}
+		for _, n := range a.GetSilent() {
+			missing[n.GetNode()], sizeBytes = 0, sizeBytes+len(n.GetNode())
+		}
+	}
+	switch c.NodesUpperBound = withNodes > 1; {
+	case len(known) == 0:
+		return nil, nil
+	case len(missing) == 0:
+		return &c, nil
+	case sizeBytes > maxSuspectBytes:
+		r.warnings = []string{"missing nodes were not looked for, because the clusters miss too many: select fewer nodes"}
+		return nil, nil
+	}
+	if ok, err := r.examineSuspects(known, &c, missing); !ok {
+		return nil, err
+	}
+	c.Missing = len(missing)
+	for _, node := range slices.Sorted(maps.Keys(missing))[:min(c.Missing, window.MaxMissingNamed)] {
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: node, LastSeen: missing[node]})
+	}
+	return &c, nil
+}
+
+// examineSuspects removes the nodes that are present in any cluster, and sets the details of the others.
+func (r *mergeRun) examineSuspects(clusters []*participant, c *window.Completeness, lastSeen map[string]int64) (ok bool, _ error) {
+	req := proto.CloneOf(r.request)
+	req.Partials.Suspects, req.Partials.CountsOnly, req.Partials.Gaps = slices.Collect(maps.Keys(lastSeen)), true, false
+	f, err := r.session.collect(r.ctx, clusters, req, func(*stream, *dmtv1.Row) {})
+	if err != nil {
+		return false, err
+	}
+	for _, st := range f.streams {
+		if warnings := st.end.GetWarnings(); len(warnings) > 0 {
+			r.warnings = warnings
+			return false, nil
+		}
+		for _, node := range st.end.GetAbsence().GetPresent() {
+			delete(lastSeen, node)
+		}
+	}
+	if len(lastSeen) == 0 || len(req.GetPartials().GetWindows()) > 0 { // listed windows only name the missing nodes
+		return true, nil
+	}
+	var count uint64
+	var countedSeconds int64
+	for _, st := range f.streams {
+		countedSeconds = max(countedSeconds, st.end.GetAbsence().GetCountedS())
+		for _, n := range st.end.GetAbsence().GetSilent() {
+			if at, isMissing := lastSeen[n.GetNode()]; isMissing {
+				count, lastSeen[n.GetNode()] = count+n.GetCount(), max(n.GetTo(), cmp.Or(at, window.MinTime))
+			}
+		}
+	}
+	if c.Unknown = countedSeconds <= 0; !c.Unknown {
+		c.Estimated = evaluate.ScaleCount(count, big.NewRat(parts.SpanFromProto(r.plan().GetSpan()).Seconds(), countedSeconds))
+	}
+	return true, nil
+}

@@ -1,0 +1,136 @@
+package gateway
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/match"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/senders"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// callEach begins a session in all clusters, and then calls a Tracker RPC in each.
+func callEach[Q, R any](
+	ctx context.Context, s *session, f query.Freshness, req *Q, method func(*member) rpcFunc[Q, R], visit func(name string, res *R),
+) error {
+	if err := s.beginOnce(ctx, nil, f); err != nil {
+		return err
+	}
+	responses := make([]*R, len(s.participants))
+	err := joinFailures(inParallel(s.participants, func(p *participant) (err error) {
+		responses[slices.Index(s.participants, p)], err = hedge(ctx, p.cluster, timeoutWithin(ctx, s.gateway.cfg.Timeout), req, nil, method)
+		return err
+	})...)
+	for i := 0; err == nil && i < len(responses); i++ {
+		visit(s.participants[i].name, responses[i])
+	}
+	return err
+}
+
+// Quarantines lists the rules of all clusters.
+func (g *Clusters) Quarantines(
+	ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest],
+) (_ *connect.Response[dmtv1.QuarantinesResponse], err error) {
+	var f query.Freshness
+	if f.Level, f.MaxStaleness, err = api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness()); err != nil {
+		return nil, g.cfg.Errors.Map(err)
+	}
+	s, all := g.newSession(ctx, query.Request{Partial: req.Msg.GetPartial()}), new(dmtv1.QuarantinesResponse)
+	method := func(m *member) rpcFunc[dmtv1.QuarantinesRequest, dmtv1.QuarantinesResponse] {
+		return m.tracker.Quarantines
+	}
+	err = callEach(ctx, s, f, req.Msg, method, func(name string, res *dmtv1.QuarantinesResponse) {
+		for _, q := range res.GetQuarantines() {
+			q.Cluster = &name
+		}
+		all.AppliedIndex, all.Quarantines = all.AppliedIndex+res.GetAppliedIndex(), append(all.Quarantines, res.GetQuarantines()...)
+	})
+	if all.MissingClusters = api.StringsToProto(s.notices.MissingClusters); err != nil {
+		return nil, g.cfg.Errors.Map(err)
+	}
+	return connect.NewResponse(all), nil
+}
+
+// Senders lists the outcomes of points, summed over the clusters.
+func (g *Clusters) Senders(ctx context.Context, req *connect.Request[dmtv1.SendersRequest]) (*connect.Response[dmtv1.SendersResponse], error) {
+	res, err := g.ListSenders(ctx, req.Msg)
+	if err != nil {
+		return nil, g.cfg.Errors.Map(err)
+	}
+	return connect.NewResponse(res), nil
+}
+
+// ListSenders implements Senders. The ID of each member begins with the name of its cluster.
+func (g *Clusters) ListSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+	s, all := g.newSession(ctx, query.Request{Partial: req.GetPartial()}), new(dmtv1.SendersResponse)
+	method := func(m *member) rpcFunc[dmtv1.SendersRequest, dmtv1.SendersResponse] { return m.tracker.Senders }
+	err := callEach(ctx, s, query.Stale, req, method, func(name string, res *dmtv1.SendersResponse) {
+		for _, m := range res.GetMembers() {
+			m.Id = name + "/" + m.GetId()
+		}
+		all.Members, all.Outcomes = append(all.Members, res.GetMembers()...), append(all.Outcomes, res.GetOutcomes()...)
+	})
+	all.Outcomes, all.MissingClusters = senders.Merge(all.Outcomes), api.StringsToProto(s.notices.MissingClusters)
+	return all, err
+}
+
+const (
+	// sharedWithin is how recently a series must have been live in two clusters. A shorter time misses slow
+	// senders, and a longer one reports a sender for longer after it has moved.
+	sharedWithin = 5 * time.Minute
+
+	maxSharedSeries = 1000
+
+	// The series of up to maxSharedNodes nodes are compared, and up to maxComparedSeries of each cluster.
+	maxSharedNodes, maxComparedSeries = 5000, 100_000
+)
+
+// SharedSeries lists the series that were recently live in several clusters.
+func (g *Clusters) SharedSeries(
+	ctx context.Context, _ *connect.Request[dmtv1.SharedSeriesRequest],
+) (*connect.Response[dmtv1.SharedSeriesResponse], error) {
+	res, err := querymem.Run(ctx, func(ctx context.Context) (*dmtv1.SharedSeriesResponse, error) {
+		return g.newSession(ctx, query.Request{}).findSharedSeries(ctx)
+	})
+	if err != nil {
+		return nil, g.cfg.Errors.Map(err)
+	}
+	return connect.NewResponse(res), nil
+}
+
+func (s *session) findSharedSeries(ctx context.Context) (*dmtv1.SharedSeriesResponse, error) {
+	if err := s.beginOnce(ctx, nil, query.Freshness{}); err != nil {
+		return nil, err
+	}
+	f := storage.Filter{Span: window.Span{From: s.Now().Add(-sharedWithin).Unix(), To: window.MaxTime}}
+	res, clustersOfNode := &dmtv1.SharedSeriesResponse{Since: api.TimeToProto(f.Span.From)}, make(map[string]int)
+	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NODE_IDS}, func(_ *stream, r *dmtv1.Row) { clustersOfNode[r.GetText()]++ })
+	if maps.DeleteFunc(clustersOfNode, func(_ string, n int) bool { return n < 2 }); err != nil || len(clustersOfNode) == 0 {
+		return res, err
+	}
+	nodes := slices.Sorted(maps.Keys(clustersOfNode))
+	f.Labels = []storage.LabelCondition{match.In(match.Node, nodes[:min(len(nodes), maxSharedNodes)]...)}
+	clustersOf, listed := make(map[storage.Series][]string), make(map[string]int)
+	err = s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_SERIES, Limit: maxComparedSeries}, func(st *stream, r *dmtv1.Row) {
+		clustersOf[seriesOf(r)] = append(clustersOf[seriesOf(r)], st.name)
+		listed[st.name]++
+	})
+	maps.DeleteFunc(clustersOf, func(_ storage.Series, names []string) bool { return len(names) < 2 })
+	shared := slices.SortedFunc(maps.Keys(clustersOf), compareSeries)
+	res.Truncated = len(nodes) > maxSharedNodes || len(shared) > maxSharedSeries ||
+		slices.Contains(slices.Collect(maps.Values(listed)), maxComparedSeries)
+	res.Series = lists.Map(shared[:min(len(shared), maxSharedSeries)], func(series storage.Series) *dmtv1.SharedSeries {
+		return &dmtv1.SharedSeries{Metric: string(series.Metric), Node: series.Node, Clusters: clustersOf[series]}
+	})
+	return res, err
+}

@@ -1,0 +1,305 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// session is the query.Source of one request. Its first call fixes the clusters and their common settings,
+// so that all its reads agree. After that call it is safe for concurrent use.
+type session struct {
+	gateway     *Clusters
+	request     query.Request
+	credentials auth.Credentials
+
+	hasBegun     bool
+	participants []*participant // empty if the session has failed to begin
+	precision    int
+	tiers        window.Tiers
+	retained     federation.Grid
+	notices      query.Notices
+
+	mu    sync.Mutex // guards the fields below
+	names map[string]namesResult
+	notes map[string]*dmtv1.NameNotes // by metric name
+}
+
+// participant is a cluster that has begun a read.
+type participant struct {
+	*cluster
+	*dmtv1.BeginResponse
+	minIndex uint64 // 0 for a stale read
+	tiers    window.Tiers
+}
+
+// isSelected reports whether the conditions on api.ClusterLabel accept c.
+func (c *cluster) isSelected(conditions []storage.LabelCondition) bool {
+	return !slices.ContainsFunc(conditions, func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel && !l.Match(c.name) })
+}
+
+// selectClusters returns the clusters that any selector accepts.
+func (g *Clusters) selectClusters(selectors ...[]storage.LabelCondition) []*cluster {
+	return slices.DeleteFunc(slices.Clone(g.all), func(c *cluster) bool { return selectors != nil && !slices.ContainsFunc(selectors, c.isSelected) })
+}
+
+// CatchUp implements query.Source. After an error, the session may still read the clusters that have
+// responded, if Notices names the others. Only PromQL does so, to find out that it needs none of them.
+func (s *session) CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error) {
+	if _, err := window.ParseRead(level); err != nil {
+		return "", err
+	}
+	clusters := s.gateway.selectClusters(s.request.Selectors...)
+	if len(clusters) == 0 { // the results are empty, but the caller must still be authorised
+		clusters = s.gateway.all
+	}
+	err = s.begin(ctx, clusters, &dmtv1.BeginRequest{Read: level, MayBeStale: level == "", Tz: zone.String()})
+	var notices []string
+	for _, p := range s.participants {
+		if text := p.GetStaleNotice(); text != "" {
+			notices = append(notices, strings.Replace(text, ": ", ": cluster "+p.name+": ", 1))
+		}
+	}
+	return strings.Join(notices, "; "), err
+}
+
+// beginOnce begins the session for a read with its own consistency level, unless it has begun.
+func (s *session) beginOnce(ctx context.Context, conditions []storage.LabelCondition, f query.Freshness) error {
+	if s.hasBegun {
+		return nil
+	}
+	clusters := s.gateway.selectClusters(conditions)
+	if len(clusters) == 0 {
+		return s.noClusterError()
+	}
+	req := &dmtv1.BeginRequest{Read: f.Level.String()}
+	if f.MaxStaleness > 0 {
+		req.MaxStaleness = window.FormatDuration(f.MaxStaleness)
+	}
+	err := s.begin(ctx, clusters, req)
+	s.hasBegun = err == nil
+	return err
+}
+
+func (s *session) noClusterError() error {
+	names := make([]string, len(s.gateway.all))
+	for i, c := range s.gateway.all {
+		names[i] = c.name
+	}
+	list := strings.Join(names, ", ")
+	return &window.InputError{
+		Field: "metric", Reason: window.ReasonUnknown, Limit: list, Message: api.ClusterLabel + " selects none of the clusters " + list,
+	}
+}
+
+func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.BeginRequest) error {
+	ctx, timeout := auth.WithCredentials(ctx, s.credentials), timeoutWithin(ctx, s.gateway.cfg.Timeout)
+	type outcome struct {
+		*participant
+		err error
+	}
+	outcomes := inParallel(clusters, func(c *cluster) outcome {
+		began := time.Now()
+		p, err := c.begin(ctx, timeout, req)
+		size := 0
+		if err == nil {
+			size = proto.Size(p.BeginResponse)
+		}
+		s.gateway.observe(c, began, size, err)
+		return outcome{p, err}
+	})
+	var ready []*participant
+	var missing []string
+	var errs []error
+	isFatal := false
+	for _, o := range outcomes {
+		if e, ok := errors.AsType[*clusterError](o.err); o.err == nil {
+			ready = append(ready, o.participant)
+		} else if errs = append(errs, o.err); ok && e.isMemberSpecific() {
+			missing = append(missing, e.name)
+		} else {
+			isFatal = true
+		}
+	}
+	if conflicts := findConflicts(ready); isFatal || len(ready) == 0 || len(conflicts) > 0 {
+		return joinFailures(append(errs, conflicts...)...)
+	}
+	s.hasBegun, s.participants, s.notices.MissingClusters = true, ready, missing
+	s.agreeOnSettings()
+	if s.request.Partial {
+		return nil
+	}
+	return joinFailures(errs...)
+}
+
+func (c *cluster) begin(ctx context.Context, timeout time.Duration, req *dmtv1.BeginRequest) (*participant, error) {
+	isCurrent := func(r *dmtv1.BeginResponse) bool { return r.GetStaleNotice() == "" }
+	method := func(m *member) rpcFunc[dmtv1.BeginRequest, dmtv1.BeginResponse] { return m.federation.Begin }
+	res, err := hedge(ctx, c, timeout, req, isCurrent, method)
+	if err == nil {
+		err = c.verifyID(ctx, res.GetClusterId())
+	}
+	if err != nil {
+		return nil, err
+	}
+	p := &participant{cluster: c, BeginResponse: res}
+	if req.GetRead() != window.Stale.String() && isCurrent(res) {
+		p.minIndex = res.GetAppliedIndex()
+	}
+	if p.tiers, err = window.ParseTiers(res.GetTiers()); err == nil {
+		err = parts.GridFromProto(res.GetRetained()).Check(p.tiers)
+	}
+	if err != nil || res.GetPrecision() < sketch.MinPrecision || res.GetPrecision() > sketch.MaxPrecision {
+		return nil, &clusterError{name: c.name, state: api.ClusterIncompatible, text: "the gateway cannot use its settings: upgrade the gateway"}
+	}
+	return p, nil
+}
+
+// originDigits is the length of the end of a cluster ID that "dmt restore --new-cluster" keeps.
+const originDigits = 16
+
+// duplicateError returns an error if two cluster IDs stand for the same values.
+func duplicateError(name, id, otherName, otherID string) error {
+	origin := func(id string) string { return id[max(0, len(id)-originDigits):] }
+	switch {
+	case id == "" || origin(id) != origin(otherID):
+		return nil
+	case id == otherID:
+		return &clusterError{name: name, state: api.ClusterDuplicate, text: fmt.Sprintf(
+			"it is the cluster %s or its restored copy (ID %s), so values would count twice: remove one of them from --cluster", otherName, id)}
+	}
+	return &clusterError{name: name, state: api.ClusterDuplicate, text: fmt.Sprintf(
+		"it has the same origin as %s, through a restore (IDs %s and %s), so values would count twice: remove one of them from --cluster",
+		otherName, id, otherID)}
+}
+
+// findConflicts returns an error for each cluster that cannot be merged with an earlier one.
+func findConflicts(list []*participant) (errs []error) {
+	for i, p := range list {
+		first := list[0]
+		for _, other := range list[:i] {
+			if err := duplicateError(p.name, p.GetClusterId(), other.name, other.GetClusterId()); err != nil {
+				errs = append(errs, err)
+			}
+		}
+		if !p.tiers.SameWidths(first.tiers) {
+			errs = append(errs, widthsError(p.name, first.name))
+		}
+		if !slices.Equal(p.GetMetricPatterns(), first.GetMetricPatterns()) {
+			errs = append(errs, &clusterError{name: p.name, state: api.ClusterIncompatible, text: fmt.Sprintf(
+				"the token may read other metrics than in %s, which would hide a part of the values: give it the same limits in both", first.name)})
+		}
+	}
+	return errs
+}
+
+func widthsError(name, other string) error {
+	return &clusterError{name: name, state: api.ClusterIncompatible, text: fmt.Sprintf(
+		"its tiers have other bucket widths than those of %s, so their windows cannot be merged", other)}
+}
+
+// agreeOnSettings adopts the lowest precision and the shortest retention.
+func (s *session) agreeOnSettings() {
+	s.precision, s.tiers = sketch.MaxPrecision, s.participants[0].tiers
+	var settings []clusterSettings
+	for _, p := range s.participants {
+		s.precision, s.retained = min(s.precision, int(p.GetPrecision())), s.retained.Union(parts.GridFromProto(p.GetRetained()))
+		settings = append(settings, clusterSettings{p.name, int(p.GetPrecision()), p.tiers})
+		if p.GetHasTokens() {
+			s.gateway.hasTokens.Store(true)
+		}
+	}
+	s.notices.Settings = describeDifferences(settings)
+}
+
+type clusterSettings struct {
+	name      string
+	precision int
+	tiers     window.Tiers
+}
+
+// describeDifferences names the clusters whose settings limit the results. All must have equal widths.
+func describeDifferences(list []clusterSettings) (notes []string) {
+	isShorter := func(a, b int64) bool { return a != 0 && (b == 0 || a < b) }
+	keepsLess := func(a, b clusterSettings) bool {
+		return !slices.EqualFunc(a.tiers, b.tiers, func(x, y window.Tier) bool {
+			return !isShorter(x.KeepNode, y.KeepNode) && !isShorter(x.KeepFleet, y.KeepFleet)
+		})
+	}
+	lowest := sketch.MaxPrecision
+	for _, c := range list {
+		lowest = min(lowest, c.precision)
+	}
+	var coarse, short []string
+	for _, c := range list {
+		if c.precision == lowest {
+			coarse = append(coarse, c.name)
+		}
+		if slices.ContainsFunc(list, func(o clusterSettings) bool { return keepsLess(c, o) }) {
+			short = append(short, c.name)
+		}
+	}
+	if len(coarse) < len(list) {
+		notes = append(notes, fmt.Sprintf("the clusters differ in precision, so results have the precision %d of %s", lowest, strings.Join(coarse, ", ")))
+	}
+	if len(short) > 0 {
+		notes = append(notes, "the clusters differ in retention, so results have the shorter retention of "+strings.Join(short, ", "))
+	}
+	return notes
+}
+
+// selected returns the participants that the conditions on api.ClusterLabel accept, and the other conditions.
+func (s *session) selected(conditions []storage.LabelCondition) ([]*participant, []storage.LabelCondition) {
+	return slices.DeleteFunc(slices.Clone(s.participants), func(p *participant) bool { return !p.isSelected(conditions) }),
+		slices.DeleteFunc(slices.Clone(conditions), func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel })
+}
+
+var errNotBegun = errors.New("the read has not begun in any cluster")
+
+// Now implements query.Source.
+func (s *session) Now() time.Time { return time.Now() }
+
+// Tiers implements query.Source. Only the widths are common to all clusters.
+func (s *session) Tiers() (window.Tiers, error) {
+	if !s.hasBegun {
+		return nil, errNotBegun
+	}
+	return s.tiers, nil
+}
+
+// MayReadAll implements query.Source.
+func (s *session) MayReadAll(context.Context) bool {
+	return s.hasBegun && !slices.ContainsFunc(s.participants, func(p *participant) bool { return p.GetLimited() })
+}
+
+// Notices implements query.Source.
+func (s *session) Notices() query.Notices { return s.notices }
+
+// EscapedNames implements query.Source.
+func (s *session) EscapedNames(old string) (names []string) {
+	for _, p := range s.participants {
+		names = append(names, p.GetSpellings()[old].GetTexts()...)
+	}
+	return sortedSet(names)
+}
+
+func sortedSet(list []string) []string {
+	slices.Sort(list)
+	return slices.Compact(list)
+}

@@ -1,0 +1,223 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
+)
+
+// decodedRowBytes is the memory of a decoded row, without its strings and its sketch.
+const decodedRowBytes = 300
+
+// stream is the response of one cluster to a read. It holds one message at a time.
+type stream struct {
+	*participant
+	head *dmtv1.ReadHead
+	gaps []*dmtv1.Row
+	end  *dmtv1.ReadEnd // nil until all rows are received
+
+	// onKeepAlive, if not nil, is called for each keep-alive after the head.
+	onKeepAlive func() error
+
+	fanOut        *fanOut
+	member        *member
+	ctx           context.Context
+	cancel        context.CancelCauseFunc
+	rpc           *connect.ServerStreamForClient[dmtv1.ReadResponse]
+	rows          []*dmtv1.Row // unread
+	began         time.Time
+	receivedBytes int
+	heldBytes     int
+	err           error
+}
+
+// fanOut is one read in several clusters.
+type fanOut struct {
+	gateway *Clusters
+	streams []*stream
+	memory  *querymem.Account
+	cancel  context.CancelFunc
+
+	mu        sync.Mutex // guards heldBytes
+	heldBytes int        // by the messages of all streams
+}
+
+// read sends a request to some participants, and waits for the head of each response. The caller must
+// close the result.
+func (s *session) read(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest) (*fanOut, error) {
+	if !s.hasBegun {
+		return nil, errNotBegun
+	}
+	if req.Precision = uint32(s.precision); req.Grid == nil {
+		req.Grid = parts.GridToProto(s.retained)
+	}
+	f := &fanOut{gateway: s.gateway, memory: querymem.From(ctx)}
+	ctx, f.cancel = context.WithCancel(auth.WithCredentials(ctx, s.credentials))
+	for _, p := range clusters {
+		f.streams = append(f.streams, &stream{participant: p, fanOut: f, began: time.Now()})
+	}
+	err := joinFailures(inParallel(f.streams, func(st *stream) error {
+		own := proto.CloneOf(req)
+		own.ClusterId, own.MinIndex = st.GetClusterId(), st.minIndex
+		if st.err = st.open(ctx, own); st.err != nil {
+			f.cancel()
+		}
+		return st.err
+	})...)
+	if err != nil {
+		f.close()
+		return nil, err
+	}
+	return f, nil
+}
+
+func (f *fanOut) close() {
+	f.cancel()
+	for _, st := range f.streams {
+		st.close()
+		f.gateway.observe(st.cluster, st.began, st.receivedBytes, st.err)
+	}
+}
+
+// appliedIndex returns the sum of the clusters' log indexes, which grows with every write to any of them.
+func (f *fanOut) appliedIndex() (sum uint64) {
+	for _, st := range f.streams {
+		sum += max(st.head.GetAppliedIndex(), st.end.GetAppliedIndex())
+	}
+	return sum
+}
+
+// open tries one member after another, until one sends the head.
+func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) {
+	for _, st.member = range st.rotation() {
+		st.close()
+		st.ctx, st.cancel = context.WithCancelCause(ctx)
+		err = st.await(func() (err error) {
+			st.rpc, err = st.member.federation.Read(st.ctx, connect.NewRequest(req))
+			return err
+		})
+		for err == nil && st.head == nil {
+			err = st.receive()
+		}
+		if e, ok := errors.AsType[*clusterError](err); !ok || !e.isMemberSpecific() {
+			break
+		}
+	}
+	return err
+}
+
+func (st *stream) close() {
+	if st.cancel != nil {
+		st.cancel(nil)
+	}
+	if st.rpc != nil {
+		_ = st.rpc.Close() // the call is complete or cancelled
+		st.rpc = nil
+	}
+}
+
+// await runs a call that blocks on the member, and ends it if the member is silent for too long.
+func (st *stream) await(call func() error) error {
+	timeout := timeoutWithin(st.ctx, st.fanOut.gateway.cfg.Timeout)
+	cancel := st.cancel
+	timer := time.AfterFunc(timeout, func() { cancel(errSilent) })
+	err := call()
+	timer.Stop()
+	if err == nil {
+		return nil
+	}
+	if cause := context.Cause(st.ctx); errors.Is(cause, errSilent) {
+		err = cause
+	} else if cause != nil {
+		return cause
+	}
+	e := st.classify(st.member, err, timeout)
+	if e.isMemberSpecific() {
+		st.avoid(st.member)
+	}
+	return e
+}
+
+// receive replaces the rows by those of the next message.
+func (st *stream) receive() error {
+	var m *dmtv1.ReadResponse
+	err := st.await(func() error {
+		if !st.rpc.Receive() {
+			return cmp.Or(st.rpc.Err(), errors.New("the response ended early"))
+		}
+		if m = st.rpc.Msg(); m.GetEnd() != nil {
+			st.rpc.Receive() // the end of the body lets the connection serve another call
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	size := proto.Size(m)
+	if st.receivedBytes += size; size == 0 && st.onKeepAlive != nil {
+		return st.onKeepAlive()
+	}
+	if st.head == nil {
+		st.head = m.GetHead()
+	}
+	if st.rows, st.gaps, st.end = m.GetRows(), append(st.gaps, m.GetGaps()...), m.GetEnd(); st.head == nil && size > 0 {
+		return &clusterError{name: st.name, state: api.ClusterIncompatible, text: "its response has no head"}
+	}
+	for i, r := range st.rows {
+		if r.GetSameSeries() && i > 0 {
+			r.Labels, r.Node = st.rows[i-1].GetLabels(), st.rows[i-1].GetNode()
+		}
+	}
+	f, held := st.fanOut, size+decodedRowBytes*(len(st.rows)+len(st.gaps))
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.heldBytes, st.heldBytes = f.heldBytes+held-st.heldBytes, held
+	return f.memory.Need(querymem.Scan, 1, f.heldBytes)
+}
+
+// next returns the next row, or nil after the last.
+func (st *stream) next() (*dmtv1.Row, error) {
+	for len(st.rows) == 0 && st.end == nil {
+		if st.err = st.receive(); st.err != nil {
+			return nil, joinFailures(st.err)
+		}
+	}
+	if len(st.rows) == 0 {
+		return nil, nil
+	}
+	row := st.rows[0]
+	st.rows = st.rows[1:]
+	return row, nil
+}
+
+// eachRow visits the rows of one cluster after another. The visitor may keep them.
+func (f *fanOut) eachRow(visit func(*stream, *dmtv1.Row)) error {
+	sizeBytes := 0
+	for _, st := range f.streams {
+		for {
+			row, err := st.next()
+			if err != nil {
+				return err
+			} else if row == nil {
+				break
+			}
+			visit(st, row)
+			sizeBytes += decodedRowBytes + proto.Size(row)
+			if err := f.memory.Need(querymem.List, 1, sizeBytes); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,187 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/match"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// target is a query in which nothing is left for a cluster to interpret in its own way.
+type target struct {
+	clusters []*participant
+	query    window.Query // validated, as the caller sees it
+	sent     window.Query // without api.ClusterLabel, with stored names, and with node names escaped
+	warnings []string
+}
+
+func (t *target) request(kind dmtv1.ReadRequest_Kind) *dmtv1.ReadRequest {
+	return &dmtv1.ReadRequest{Kind: kind, Query: api.QueryToProto(t.sent)}
+}
+
+// resolve begins the session if needed, and validates q at now.
+func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*target, error) {
+	sel, err := window.ParseSelector(string(q.Metric))
+	if err != nil {
+		return nil, err
+	}
+	rest, onCluster := splitSelector(sel)
+	if err := s.beginOnce(ctx, onCluster, query.Freshness{Level: q.Read, MaxStaleness: q.MaxStaleness}); err != nil {
+		return nil, err
+	}
+	t := new(target)
+	if t.clusters, _ = s.selected(onCluster); len(t.clusters) == 0 {
+		return nil, s.noClusterError()
+	}
+	if t.query, err = q.Check(now, s.tiers.Base()); err != nil {
+		return nil, err
+	}
+	t.sent = t.query
+	t.sent.Metric, t.sent.GroupBy = rest, withoutClusterLabel(q.GroupBy)
+	if t.warnings = query.ResolveOldSpellings(ctx, s, &t.sent, now); len(onCluster) == 0 {
+		t.query.Metric = t.sent.Metric
+	}
+	return t, s.resolveNodeNames(ctx, t)
+}
+
+// resolveNodeNames decides for all clusters at once whether a text such as worker[1] is a name or a pattern.
+func (s *session) resolveNodeNames(ctx context.Context, t *target) error {
+	q, isKnown := &t.sent, make(map[string]bool)
+	if q.NodeSyntax != window.AutoNodes || !slices.ContainsFunc(slices.Concat(q.Nodes, q.Exclude), window.AmbiguousNode) {
+		return nil
+	}
+	for _, texts := range []*[]string{&q.Nodes, &q.Exclude} {
+		if !slices.ContainsFunc(*texts, window.AmbiguousNode) {
+			continue
+		}
+		req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_KNOWN_NODES, Query: api.QueryToProto(window.Query{Metric: q.Metric, Nodes: *texts})}
+		if _, err := s.collect(ctx, t.clusters, req, func(_ *stream, r *dmtv1.Row) { isKnown[r.GetNode()] = true }); err != nil {
+			return err
+		}
+		*texts = window.AutoNodes.Patterns(*texts, func(id string) bool { return isKnown[id] })
+	}
+	q.NodeSyntax = window.PatternNodes
+	return nil
+}
+
+// splitSelector separates the conditions on api.ClusterLabel from the rest of a selector.
+func splitSelector(sel window.Selector) (rest window.Metric, onCluster []storage.LabelCondition) {
+	if metric, isSingle := sel.Metric(); isSingle {
+		for _, l := range metric.Labels() {
+			if l.Name == api.ClusterLabel {
+				return withClusterLabel(metric), []storage.LabelCondition{match.In(l.Name, l.Value)}
+			}
+		}
+		return metric, nil
+	}
+	var others []string
+	for _, c := range sel.Conditions() {
+		if c.Label() == api.ClusterLabel {
+			onCluster = append(onCluster, c)
+		} else {
+			others = append(others, c.String())
+		}
+	}
+	if len(onCluster) == 0 {
+		return window.Metric(sel.String()), nil
+	}
+	return window.Metric(sel.Name() + "{" + strings.Join(append(others, "*"), ",") + "}"), onCluster
+}
+
+func withoutClusterLabel(names []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == api.ClusterLabel })
+}
+
+// withClusterLabel replaces api.ClusterLabel in m by the given value, or removes it if there is none. It returns
+// m unchanged if that has no room for another label.
+func withClusterLabel(m window.Metric, value ...string) window.Metric {
+	labels := slices.DeleteFunc(m.Labels(), func(l window.Label) bool { return l.Name == api.ClusterLabel })
+	for _, v := range value {
+		labels = append(labels, window.Label{Name: api.ClusterLabel, Value: v})
+	}
+	if labelled, err := window.NewMetric(m.Name(), labels...); err == nil {
+		return labelled
+	}
+	return m
+}
+
+// labelsOf returns the labels of a row's group. groupBy may include api.ClusterLabel, which the row lacks.
+func (c *cluster) labelsOf(r *dmtv1.Row, groupBy []string) (labels []window.Label) {
+	values := r.GetLabels()
+	for _, name := range groupBy {
+		l := window.Label{Name: name}
+		if name == api.ClusterLabel {
+			l.Value = c.name
+		} else if len(values) > 0 {
+			l.Value, values = values[0], values[1:]
+		}
+		labels = append(labels, l)
+	}
+	return labels
+}
+
+// groupKey joins label values with NUL, which no value contains.
+func groupKey(labels []window.Label) string {
+	var b strings.Builder
+	for _, l := range labels {
+		b.WriteString(l.Value)
+		b.WriteByte(0)
+	}
+	return b.String()
+}
+
+// unknownMetricError returns an error if no cluster knows the metric, unless a missing one might.
+func (s *session) unknownMetricError(f *fanOut, metric window.Metric) error {
+	subject := ""
+	for _, st := range f.streams {
+		text := st.head.GetUnknown()
+		if text == "" || len(s.notices.MissingClusters) > 0 {
+			return nil
+		} else if len(text) > len(subject) { // a longer text has advice
+			subject = text
+		}
+	}
+	if quote := f.notesOn(metric.Name()).GetExplanation(); quote != "" {
+		subject += "; " + quote
+	}
+	return fmt.Errorf("%s: %w", subject, window.ErrUnknownMetric)
+}
+
+// unmatched returns the node names and patterns that match nothing in any cluster.
+func (f *fanOut) unmatched() (list []window.NodeMatch) {
+	for i, st := range f.streams {
+		own := api.NodeMatchesFromProto(st.head.GetUnmatched())
+		if i == 0 {
+			list = slices.Clone(own)
+		}
+		list = slices.DeleteFunc(list, func(m window.NodeMatch) bool {
+			return !slices.ContainsFunc(own, func(o window.NodeMatch) bool { return o.Text == m.Text && o.Exclude == m.Exclude })
+		})
+	}
+	return list
+}
+
+// Unmatched implements query.Source.
+func (s *session) Unmatched(ctx context.Context, q window.Query, _ bool) ([]window.NodeMatch, error) {
+	if len(q.Nodes)+len(q.Exclude) == 0 {
+		return nil, nil
+	}
+	t, err := s.resolve(ctx, q, s.Now())
+	if err != nil {
+		return nil, err
+	}
+	f, err := s.read(ctx, t.clusters, t.request(dmtv1.ReadRequest_UNMATCHED))
+	if err != nil {
+		return nil, err
+	}
+	defer f.close()
+	return f.unmatched(), nil
+}

@@ -1,0 +1,156 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httputil"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+)
+
+// writeTimeout ends a write to a member that hangs. A member responds within ten seconds even during an
+// election or an overload.
+const writeTimeout = 15 * time.Second
+
+func errNoWrites() *connect.Error {
+	return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonGateway, "", ""),
+		"this gateway accepts no writes: send them to a cluster, or start the gateway with --write-to")
+}
+
+// writeError converts the error of a write. The cluster's own errors keep their code and reason, which tell
+// senders whether to retry.
+func (g *Clusters) writeError(err error) *connect.Error {
+	if wire, ok := errors.AsType[*connect.Error](err); ok && connect.IsWireError(err) {
+		if _, hasDetail := api.FromError(err); hasDetail || wire.Code() != connect.CodeUnavailable {
+			return relay(wire, "cluster "+g.writeTo.name+": "+wire.Message())
+		}
+	}
+	detail := api.ErrorDetail{Reason: api.ReasonClusterUnavailable, Limit: g.writeTo.name, RetryAfterMs: api.ShortRetryMs}
+	return api.Error(connect.CodeUnavailable, detail, "cluster %s, which receives this gateway's writes, is unavailable: %v", g.writeTo.name, err)
+}
+
+// forwardRPC repeats an RPC in the cluster that receives the writes.
+func forwardRPC[Q, R any](
+	ctx context.Context, g *Clusters, req *connect.Request[Q],
+	method func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Q]) (*connect.Response[R], error),
+) (*connect.Response[R], error) {
+	if g.writeTo == nil {
+		return nil, errNoWrites()
+	}
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	defer cancel()
+	res, err := method(g.writer, ctx, connect.NewRequest(req.Msg))
+	if err != nil {
+		return nil, g.writeError(err)
+	}
+	return connect.NewResponse(res.Msg), nil
+}
+
+// Ingest forwards batches of sketches.
+func (g *Clusters) Ingest(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Ingest)
+}
+
+// AddValues forwards raw numbers.
+func (g *Clusters) AddValues(
+	ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest],
+) (*connect.Response[dmtv1.AddValuesResponse], error) {
+	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.AddValues)
+}
+
+// Settled forwards a writer's question about its batches.
+func (g *Clusters) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
+	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Settled)
+}
+
+// WriteHandler returns a handler that forwards OTLP and remote write without decoding them. observe has the
+// signature of metrics.Metrics.ObserveRequest.
+func (g *Clusters) WriteHandler(log *slog.Logger, observe func(context.Context, string, bool, time.Duration, error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if g.writeTo == nil {
+			route.Reject(w, r, errNoWrites())
+			return
+		}
+		// The transport may read the body even after the handler has returned, so it needs a copy.
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			wire, ok := errors.AsType[*connect.Error](err)
+			if !ok {
+				wire = connect.NewError(connect.CodeInvalidArgument, err)
+			}
+			route.Reject(w, r, wire)
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
+		defer cancel()
+		began := time.Now()
+		proxy := httputil.ReverseProxy{
+			Rewrite: func(p *httputil.ProxyRequest) {
+				p.Out.Body, p.Out.ContentLength, p.Out.TransferEncoding = io.NopCloser(bytes.NewReader(body)), int64(len(body)), nil
+				p.Out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+			},
+			Transport: writeTransport{g.writeTo, credentialTransport{g.transport}},
+			ModifyResponse: func(res *http.Response) error {
+				var err error
+				if res.StatusCode >= http.StatusMultipleChoices {
+					err = connect.NewError(codeOfStatus(res.StatusCode), errors.New("cluster "+g.writeTo.name+": "+res.Status))
+				}
+				observe(r.Context(), route.FromContext(ctx).Protocol, false, time.Since(began), err)
+				return nil
+			},
+			ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+				observe(r.Context(), route.FromContext(ctx).Protocol, false, time.Since(began), g.writeError(err))
+				route.Reject(w, r, g.writeError(err))
+			},
+			ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		}
+		proxy.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+// codeOfStatus is the inverse of api.HTTPStatus.
+func codeOfStatus(status int) connect.Code {
+	for code := connect.CodeInvalidArgument; code <= connect.CodeUnauthenticated; code++ {
+		if api.HTTPStatus(code) == status {
+			return code
+		}
+	}
+	return connect.CodeUnknown
+}
+
+// commandByProcedure names the command behind each RPC that concerns only one cluster.
+var commandByProcedure = map[string]string{
+	dmtv1connect.TrackerDeleteProcedure: "delete", dmtv1connect.TrackerMatchNodesProcedure: "delete|quarantine",
+	dmtv1connect.TrackerQuarantineProcedure: "quarantine|release", dmtv1connect.TrackerHandInStreamsProcedure: "salvage",
+	dmtv1connect.TrackerRetentionProcedure: "retention", dmtv1connect.TrackerSetRetentionProcedure: "retention",
+	dmtv1connect.TrackerClockProcedure: "clock", dmtv1connect.TrackerAcceptClockProcedure: "clock", dmtv1connect.TrackerSetClockProcedure: "clock",
+	dmtv1connect.TrackerJoinProcedure: "join", dmtv1connect.TrackerRemoveProcedure: "remove", dmtv1connect.TrackerTransferProcedure: "transfer",
+	dmtv1connect.TrackerTokensProcedure: "token", dmtv1connect.TrackerSetTokenProcedure: "token", dmtv1connect.TrackerRevokeTokenProcedure: "token",
+	dmtv1connect.TrackerVerifyProcedure: "verify", dmtv1connect.TrackerVerificationProcedure: "verify",
+	dmtv1connect.TrackerCompactProcedure: "compact", dmtv1connect.TrackerBackupProcedure: "backup",
+}
+
+// IsAdministration reports whether a gateway refuses an RPC.
+func IsAdministration(procedure string) bool { return commandByProcedure[procedure] != "" }
+
+// RefuseAdministration responds with the command to run on each cluster.
+func (g *Clusters) RefuseAdministration(w http.ResponseWriter, r *http.Request) {
+	command := commandByProcedure[route.FromContext(r.Context()).Pattern]
+	var names, commands []string
+	for _, c := range g.all {
+		names, commands = append(names, c.name), append(commands, "dmt "+command+" ... --addr "+c.addresses[0]+" ("+c.name+")")
+	}
+	route.Reject(w, r, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonGateway, "", strings.Join(names, ", ")),
+		`this is a gateway, which administers no cluster; run the command on each one that "dmt status" lists: %s`, strings.Join(commands, "; ")))
+}
