@@ -205,7 +205,9 @@ func statusFromProto(r *dmtv1.StatusResponse) *Status {
 		s.HeldBack = append(s.HeldBack, HeldBack{Entry: h.GetEntry(), Members: h.GetMembers()})
 	}
 	for _, c := range r.GetGateway().GetClusters() {
-		cluster := ClusterStatus{Name: c.GetName(), Addresses: c.GetAddresses(), Writes: c.GetWrites(), State: c.GetState(), Error: c.GetError()}
+		cluster := ClusterStatus{
+			Name: c.GetName(), Addresses: c.GetAddresses(), Writes: c.GetWrites(), State: c.GetState(), Error: c.GetError(),
+		}
 		if c.GetStatus() != nil {
 			cluster.Status = statusFromProto(c.GetStatus())
 		}

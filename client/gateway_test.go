@@ -26,7 +26,7 @@ type fakeGateway struct {
 	watches   int
 }
 
-var errClusterDown = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonClusterUnavailable, Limit: "us"}, "cluster us is silent")
+var errClusterDown = api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, "", "us"), "cluster us is silent")
 
 // respond returns the response that build makes for a partial request. Any other request fails after 4 s.
 func respond[R any](ctx context.Context, partial bool, build func(missing *structpb.ListValue) *R) (*connect.Response[R], error) {
@@ -47,13 +47,17 @@ func (*fakeGateway) Query(ctx context.Context, r *connect.Request[dmtv1.QueryReq
 	})
 }
 
-func (*fakeGateway) Metrics(ctx context.Context, r *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+func (*fakeGateway) Metrics(
+	ctx context.Context, r *connect.Request[dmtv1.MetricsRequest],
+) (*connect.Response[dmtv1.MetricsResponse], error) {
 	return respond(ctx, r.Msg.GetPartial(), func(missing *structpb.ListValue) *dmtv1.MetricsResponse {
 		return &dmtv1.MetricsResponse{MissingClusters: missing}
 	})
 }
 
-func (*fakeGateway) NodesStream(ctx context.Context, r *connect.Request[dmtv1.NodesRequest], s *connect.ServerStream[dmtv1.NodesResponse]) error {
+func (*fakeGateway) NodesStream(
+	ctx context.Context, r *connect.Request[dmtv1.NodesRequest], s *connect.ServerStream[dmtv1.NodesResponse],
+) error {
 	res, err := respond(ctx, r.Msg.GetPartial(), func(missing *structpb.ListValue) *dmtv1.NodesResponse {
 		return &dmtv1.NodesResponse{AppliedIndex: 1, MissingClusters: missing}
 	})
@@ -73,7 +77,9 @@ func (g *fakeGateway) Watch(_ context.Context, _ *connect.Request[dmtv1.WatchReq
 	return s.Send(&dmtv1.WatchResponse{Answer: api.AnswerToProto(window.Answer{Metric: "m", Span: window.Span{To: 10}})})
 }
 
-func (g *fakeGateway) Status(ctx context.Context, r *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
+func (g *fakeGateway) Status(
+	ctx context.Context, r *connect.Request[dmtv1.StatusRequest],
+) (*connect.Response[dmtv1.StatusResponse], error) {
 	res, err := g.fakeCluster.Status(ctx, r)
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -150,7 +156,8 @@ func TestGateway_OnlyStatusContactsAllClusters(t *testing.T) {
 			t.Errorf("Reach, Flush and Status contact %q, want %q", g.contacted, want)
 		}
 		us := ClusterStatus{Name: "us", Addresses: []string{"us:1"}, State: ClusterUnavailable, Error: "silent"}
-		if len(st.Clusters) != 2 || !st.Clusters[0].Writes || st.Clusters[0].Status.ClusterID != "c1" || !reflect.DeepEqual(st.Clusters[1], us) {
+		if len(st.Clusters) != 2 || !st.Clusters[0].Writes || st.Clusters[0].Status.ClusterID != "c1" ||
+			!reflect.DeepEqual(st.Clusters[1], us) {
 			t.Errorf("Status lists %+v, want eu with its status, and %+v", st.Clusters, us)
 		}
 	})

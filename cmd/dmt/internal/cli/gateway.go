@@ -25,7 +25,8 @@ const partialFlag = "partial"
 // the output with them. WithClient then ends the command with ExitPartial.
 func (c *Connection) PartialFlag(cmd *cobra.Command, o *Output) {
 	c.output = o
-	cmd.Flags().BoolVar(&c.Partial, partialFlag, false, "on a gateway, leave out unavailable clusters instead of failing; the exit code is then 7")
+	cmd.Flags().BoolVar(&c.Partial, partialFlag, false,
+		"on a gateway, leave out unavailable clusters instead of failing; the exit code is then 7")
 }
 
 // partialOutcome replaces the outcome of a command whose result is partial, since "no data" or a verdict
