@@ -21,14 +21,22 @@ type certArgs struct {
 	validDays int
 }
 
+// serverCertKind describes the certificate of a member or a gateway.
+type serverCertKind struct {
+	holder        string
+	command, port string // for the suggested next step
+	create        func(dir, name string, hosts []string, validity time.Duration) error
+}
+
 func newCertCmd(s cli.Streams) *cobra.Command {
 	a := &certArgs{}
 	cmd := &cobra.Command{
 		Use:   "cert",
-		Short: "Create TLS certificates for members and clients",
+		Short: "Create TLS certificates for members, gateways and clients",
 		Long: `Cert creates the TLS certificates of a cluster. First create a certificate authority
 (CA). Then create one certificate per member, listing the hosts at which it is reached,
-and one per client.
+and one per client. A gateway's certificate only lets it serve TLS, and grants no access
+to a cluster.
 
 Anyone with ca.key can issue valid certificates, so keep it off the members. A member
 needs only ca.crt and its own certificate and key. Reissuing a certificate under the
@@ -46,18 +54,22 @@ unit "` + certs.Member + `".`,
 		c.Flags().IntVar(&a.validDays, "days", 365, "validity period in `days`")
 		return c
 	}
-	member := withDaysFlag(&cobra.Command{
-		Use: "member HOST...", Short: "Create a member certificate that is valid for the given hosts",
-		Args: cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, hosts []string) error { return a.createMemberCert(s, hosts) },
-	})
-	member.Flags().StringVar(&a.name, "name", "", "base `name` of the certificate and key files (default: the first host)")
+	serverCmd := func(kind serverCertKind) *cobra.Command {
+		c := withDaysFlag(&cobra.Command{
+			Use: kind.holder + " HOST...", Short: "Create a " + kind.holder + " certificate that is valid for the given hosts",
+			Args: cobra.MinimumNArgs(1),
+			RunE: func(_ *cobra.Command, hosts []string) error { return a.createServerCert(s, kind, hosts) },
+		})
+		c.Flags().StringVar(&a.name, "name", "", "base `name` of the certificate and key files (default: the first host)")
+		return c
+	}
 	cmd.AddCommand(
 		&cobra.Command{
 			Use: "authority", Short: "Create the CA that signs all other certificates", Args: cobra.NoArgs,
 			RunE: func(*cobra.Command, []string) error { return a.createCA(s) },
 		},
-		member,
+		serverCmd(serverCertKind{"member", "serve", "7171", certs.MakeMember}),
+		serverCmd(serverCertKind{"gateway", "gateway --cluster NAME=ADDRESSES", "7170", certs.MakeGateway}),
 		withDaysFlag(&cobra.Command{
 			Use: "client NAME", Short: "Create a client certificate", Args: cli.ExactArgs("NAME"),
 			RunE: func(_ *cobra.Command, args []string) error { return a.createClientCert(s, args[0]) },
@@ -74,18 +86,20 @@ func (a *certArgs) createCA(s cli.Streams) error {
 	return err
 }
 
-func (a *certArgs) createMemberCert(s cli.Streams, hosts []string) error {
+func (a *certArgs) createServerCert(s cli.Streams, kind serverCertKind, hosts []string) error {
 	for _, h := range hosts {
 		if strings.ContainsAny(h, ":/ ") && strings.Count(h, ":") < 2 {
 			return cli.Usagef("HOST: %q is neither a host name nor an IP address; omit the port", h)
 		}
 	}
 	name := cmp.Or(a.name, strings.ReplaceAll(hosts[0], ":", "-"))
-	if err := a.issueCert(func(validity time.Duration) error { return certs.MakeMember(a.dir, name, hosts, validity) }); err != nil {
+	if err := a.issueCert(func(validity time.Duration) error { return kind.create(a.dir, name, hosts, validity) }); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, copy these files and ca.crt to the member, and run: dmt serve --addr %s --cert %s --key %s --ca ca.crt\n",
-		a.path(name, ".crt"), a.path(name, ".key"), shell.Quote(net.JoinHostPort(hosts[0], "7171")), shell.Quote(name+".crt"), shell.Quote(name+".key"))
+	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, copy these files and ca.crt to the %s, and run: "+
+		"dmt %s --addr %s --cert %s --key %s --ca ca.crt\n",
+		a.path(name, ".crt"), a.path(name, ".key"), kind.holder, kind.command,
+		shell.Quote(net.JoinHostPort(hosts[0], kind.port)), shell.Quote(name+".crt"), shell.Quote(name+".key"))
 	return err
 }
 

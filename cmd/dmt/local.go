@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -25,20 +28,24 @@ import (
 // useful.
 const maxLocal = 9
 
+// maxLocalClusters is the maximum number of local clusters.
+const maxLocalClusters = 16
+
 // localTimeoutScale is the raftfsm.Options.TimeoutScale of a local cluster with several
 // members. Only tests set it, so that a busy machine does not cause elections.
 var localTimeoutScale float64
 
 type localArgs struct {
-	memberCount int
-	dir         string
-	addr        string
-	retention   string
-	precision   int
-	limits      member.LimitFlags
-	logs        cli.LogFlags
+	memberCount  int
+	clusterCount int // 0 for one cluster without a gateway
+	dir          string
+	addr         string
+	retention    string
+	precision    int
+	limits       member.LimitFlags
+	logs         cli.LogFlags
 
-	addrFlagSet, membersFlagSet bool
+	addrFlagSet, membersFlagSet, clustersFlagSet bool
 }
 
 func newLocalCmd(s cli.Streams) *cobra.Command {
@@ -54,19 +61,26 @@ directory keeps all data.
 With port 0, the members pick free ports and save them in the directory.
 
 A member removed with "dmt remove" stops while the others keep running. If its directory
-is deleted, it rejoins at the next start.`,
+is deleted, it rejoins at the next start.
+
+With --clusters, it runs that many clusters, named a, b, c and so on, and a gateway that
+writes to a. The gateway listens on --addr and the members on the following ports. After
+"ready" it prints the gateway's address, and then NAME=ADDRESSES for each cluster.`,
 		Example: `  dmt local
-  dmt local --members 1 --dir /tmp/dmt --addr 127.0.0.1:9000`,
+  dmt local --members 1 --dir /tmp/dmt --addr 127.0.0.1:9000
+  dmt local --clusters 3 --dir three`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			a.addrFlagSet, a.membersFlagSet = cmd.Flags().Changed("addr"), cmd.Flags().Changed("members")
+			a.clustersFlagSet = cmd.Flags().Changed("clusters")
 			return runLocal(cmd.Context(), s, a)
 		},
 	}
 	f := cmd.Flags()
 	f.IntVar(&a.memberCount, "members", 3, "`number` of members")
+	f.IntVar(&a.clusterCount, "clusters", 0, "`number` of clusters to run behind a gateway (default: one cluster and no gateway)")
 	f.StringVar(&a.dir, "dir", "dmt-local", "data `directory`, created if missing")
-	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` of the first member")
+	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` of the first member, or of the gateway")
 	f.StringVar(&a.retention, "retention", "forever", "retention of a new cluster: standard, forever or a `file`")
 	f.IntVar(&a.precision, "precision", 7, "sketch precision of a new cluster, 5 to 8")
 	a.limits.Flags(cmd)
@@ -78,6 +92,9 @@ is deleted, it rejoins at the next start.`,
 func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	if a.memberCount < 1 || a.memberCount > maxLocal {
 		return cli.Usagef("--members: %d is not in 1..%d", a.memberCount, maxLocal)
+	}
+	if a.clusterCount < 0 || a.clusterCount > maxLocalClusters {
+		return cli.Usagef("--clusters: %d is not in 0..%d", a.clusterCount, maxLocalClusters)
 	}
 	if a.precision < 5 || a.precision > 8 {
 		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
@@ -98,22 +115,74 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	if err != nil {
 		return err
 	}
-	servers, err := member.Start(ctx, listeners, func(i int) server.Options {
-		raft := raftfsm.Options{Dir: filepath.Join(a.dir, member.Name(i)), Precision: a.precision, Tiers: tiers}
-		if len(listeners) > 1 {
-			raft.TimeoutScale = localTimeoutScale
+	start := func(dir string, logger *slog.Logger, listeners []net.Listener) ([]*server.Server, error) {
+		return member.Start(ctx, listeners, func(i int) server.Options {
+			raft := raftfsm.Options{Dir: filepath.Join(dir, member.Name(i)), Precision: a.precision, Tiers: tiers}
+			if len(listeners) > 1 {
+				raft.TimeoutScale = localTimeoutScale
+			}
+			return server.Options{Logger: logger.With("member", member.Name(i)), Limits: limits, Raft: raft}
+		})
+	}
+	if a.clusterCount == 0 {
+		servers, err := start(a.dir, logger, listeners)
+		if err != nil {
+			return err
 		}
-		return server.Options{Logger: logger.With("member", member.Name(i)), Limits: limits, Raft: raft}
-	})
-	if err != nil {
+		return member.Serve(ctx, s, logger, servers...)
+	}
+
+	var clusters [][]*server.Server
+	abort := func(err error) error {
+		err = errors.Join(err, member.Shutdown(slices.Concat(clusters...)))
+		for _, l := range listeners {
+			_ = l.Close() // the servers have already closed theirs
+		}
 		return err
 	}
-	return member.Serve(ctx, s, logger, servers...)
+	o := server.GatewayOptions{Version: cli.Version(), WriteTo: member.ClusterName(0)}
+	o.Listener, o.Logger = listeners[0], logger.With("member", "gateway")
+	for own := range slices.Chunk(listeners[1:], a.memberCount) {
+		name := member.ClusterName(len(clusters))
+		servers, err := start(filepath.Join(a.dir, name), logger.With("cluster", name), own)
+		if err != nil {
+			return abort(fmt.Errorf("cluster %s: %w", name, err))
+		}
+		clusters = append(clusters, servers)
+		o.Clusters = append(o.Clusters, server.GatewayCluster{Name: name, Addresses: lists.Map(servers, (*server.Server).Addr)})
+	}
+	gateway, err := server.StartGateway(ctx, o)
+	if err != nil {
+		return abort(err)
+	}
+	return member.ServeGateway(ctx, s, logger, gateway, clusters...)
 }
 
 // savedAddresses is the content of local.json: the members' listen addresses.
 type savedAddresses struct {
+	// Clusters is the value of --clusters. Unless it is 0, the first address is the gateway's, and the
+	// members follow cluster by cluster.
+	Clusters  int      `json:"clusters,omitempty"`
 	Addresses []string `json:"addresses"`
+}
+
+// serverName names the server that listens on the i-th address.
+func (a *localArgs) serverName(i int) string {
+	switch {
+	case a.clusterCount == 0:
+		return member.Name(i)
+	case i == 0:
+		return "gateway"
+	}
+	return member.ClusterName((i-1)/a.memberCount) + "/" + member.Name((i-1)%a.memberCount)
+}
+
+// addressCount returns the number of members and gateways.
+func (a *localArgs) addressCount() int {
+	if a.clusterCount == 0 {
+		return a.memberCount
+	}
+	return 1 + a.clusterCount*a.memberCount
 }
 
 // listen opens a listener for each member. It saves the addresses in the directory, because the
@@ -123,11 +192,11 @@ func (a *localArgs) listen(ctx context.Context) ([]net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	listeners, err := member.Listen(ctx, wanted)
+	listeners, err := member.Listen(ctx, wanted, a.serverName)
 	if err != nil {
 		return nil, err
 	}
-	var p savedAddresses
+	p := savedAddresses{Clusters: a.clusterCount}
 	for _, l := range listeners {
 		p.Addresses = append(p.Addresses, l.Addr().String())
 	}
@@ -141,7 +210,7 @@ func (a *localArgs) listen(ctx context.Context) ([]net.Listener, error) {
 }
 
 // addresses returns the listen addresses: the saved ones if the directory has a cluster, or else
-// those from the flags.
+// those from the flags. It adopts the saved numbers of clusters and members.
 func (a *localArgs) addresses() ([]string, error) {
 	// DMT_ADDR may list all members for use by clients. Use the first.
 	a.addr, _, _ = strings.Cut(a.addr, ",")
@@ -152,27 +221,38 @@ func (a *localArgs) addresses() ([]string, error) {
 	if len(old.Addresses) == 0 {
 		return a.flagAddresses()
 	}
-	first := old.Addresses[0]
+	first, members := old.Addresses[0], len(old.Addresses)
+	if old.Clusters > 0 {
+		members = (members - 1) / old.Clusters
+	}
 	switch {
+	case a.clustersFlagSet && a.clusterCount != old.Clusters && old.Clusters == 0:
+		return nil, cli.Usagef("--clusters: %s was created without it, for one cluster and no gateway; use another --dir", a.dir)
+	case a.clustersFlagSet && a.clusterCount != old.Clusters:
+		return nil, cli.Usagef("--clusters: %s was created with %d, not %d; use another --dir", a.dir, old.Clusters, a.clusterCount)
 	case a.addrFlagSet && a.addr != first && !strings.HasSuffix(a.addr, ":0"):
 		return nil, cli.Usagef("--addr: the cluster in %s listens on %s, not %s", a.dir, first, a.addr)
-	case a.membersFlagSet && a.memberCount != len(old.Addresses):
-		return nil, cli.Usagef("--members: the cluster in %s has %d members, not %d", a.dir, len(old.Addresses), a.memberCount)
+	case a.membersFlagSet && a.memberCount != members:
+		return nil, cli.Usagef("--members: the cluster in %s has %d members, not %d", a.dir, members, a.memberCount)
+	}
+	a.clusterCount, a.memberCount = old.Clusters, members
+	if a.addressCount() != len(old.Addresses) || members == 0 || old.Clusters < 0 || old.Clusters > maxLocalClusters {
+		return nil, fmt.Errorf("%s: %d addresses do not fit %d clusters", a.addressesPath(), len(old.Addresses), old.Clusters)
 	}
 	return old.Addresses, nil
 }
 
-// flagAddresses returns --members consecutive addresses, starting at --addr.
+// flagAddresses returns consecutive addresses for all servers, starting at --addr.
 func (a *localArgs) flagAddresses() ([]string, error) {
 	host, portText, err := net.SplitHostPort(a.addr)
 	if err != nil {
 		return nil, cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
-	if err != nil || int(port)+a.memberCount-1 > 65535 {
-		return nil, cli.Usagef("--addr: cannot use %d consecutive ports starting at %q", a.memberCount, portText)
+	if err != nil || int(port)+a.addressCount()-1 > 65535 {
+		return nil, cli.Usagef("--addr: cannot use %d consecutive ports starting at %q", a.addressCount(), portText)
 	}
-	addrs := make([]string, a.memberCount)
+	addrs := make([]string, a.addressCount())
 	for i := range addrs {
 		addrs[i] = net.JoinHostPort(host, strconv.Itoa(int(port)))
 		if port != 0 {

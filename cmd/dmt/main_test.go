@@ -172,7 +172,7 @@ func scriptReady(ts *testscript.TestScript, _ bool, args []string) {
 			return err
 		}
 		output := strings.Split(string(text), "\n")
-		if len(output) != 3 || output[0] != "ready" {
+		if len(output) < 3 || output[0] != "ready" {
 			return fmt.Errorf("the file contains %q", text)
 		}
 		ts.Setenv("DMT_ADDR", output[1])

@@ -246,7 +246,7 @@ func TestExamples_Work(t *testing.T) {
 	run("dmt add rtt_ms 1 --node web-1")
 	run(`dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1`)
 	// Long-running commands are covered by scripts; here they are only parsed.
-	longRunning := map[string]bool{"serve": true, "local": true, "agent": true, "watch": true}
+	longRunning := map[string]bool{"serve": true, "gateway": true, "local": true, "agent": true, "watch": true}
 	// These commands need a cluster in a particular state, so they too are only parsed.
 	needsSetup := map[string]bool{"join": true, "remove": true, "demo": true, "bench": true, "compact": true, "recover": true, "salvage": true, "verify": true, "delete": true, "quarantine": true, "release": true, "token": true}
 	for _, cmd := range newRootCmd(cli.Streams{}).Commands() {

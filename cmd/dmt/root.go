@@ -65,7 +65,7 @@ Exit codes:
 	add("Query", cli.ReadOnly, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
 		newDiffCmd(s), newOutliersCmd(s), newSLOCmd(s), newMetricsCmd(s), newNodesCmd(s), newSendersCmd(s), newExportCmd(s))
 	add("Ingest", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
-	add("Operate", cli.Runs, newServeCmd(s), newCertCmd(s))
+	add("Operate", cli.Runs, newServeCmd(s), newGatewayCmd(s), newCertCmd(s))
 	add("Operate", cli.ReadOnly, newStatusCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
 	add("Operate", cli.Changes, newJoinCmd(s), newRemoveCmd(s), newTransferCmd(s), newTokenCmd(s), newBackupCmd(s), newRestoreCmd(s), newCompactCmd(s))
 	add("Repair", cli.ReadOnly, newInspectCmd(s))

@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -19,12 +17,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/certs"
-	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/otlp"
-	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
-	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -35,13 +29,12 @@ import (
 const trailingLogs = 8192
 
 type serveArgs struct {
-	dir, addr, advertise, id            string
+	serverFlags
+	dir, advertise, id                  string
 	joinAddrs                           []string
 	bootstrapExpect                     int
 	retention                           string
 	precision                           int
-	insecure                            bool
-	certificates                        cli.Certificates
 	unencryptedConnPolicy, memberSecret string
 	snapshotEntries                     uint64
 	trailingLogs                        uint64
@@ -49,19 +42,8 @@ type serveArgs struct {
 	keepLogForAbsentMember              time.Duration
 	maxRoundTrip                        time.Duration
 	limits                              member.LimitFlags
-	maxConnections                      int
-	maxConnectionsPerAddress            int
-	minFreeDisk, queryMemory            int64
-	logs                                cli.LogFlags
-	auditLog                            string
+	minFreeDisk                         int64
 	otlp                                otlp.Options
-	allowedHosts, trustedProxies        []string
-	proxies                             proxy.Trusted // parsed form of trustedProxies
-	remoteWrite                         remotewrite.Options
-	preferNodeLabel                     bool
-	mergeLabels                         []string
-	upstream                            member.UpstreamFlags
-	settings                            cli.Settings
 }
 
 func newServeCmd(s cli.Streams) *cobra.Command {
@@ -105,17 +87,13 @@ docs/settings.md for settings, docs/limits.md for limits, and docs/security.md f
 func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "dmt-data", "data `directory`, created if missing")
-	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` to listen on; port 0 picks a free port")
+	a.serverFlags.addFlags(cmd, server.DefaultListen)
 	f.StringVar(&a.advertise, "advertise", "", "`host:port` that clients and members connect to (default: the listen address)")
-	f.StringSliceVar(&a.allowedHosts, "host", nil, "host `names` that a local reverse proxy may use for a member without tokens or TLS")
-	f.StringSliceVar(&a.trustedProxies, "trusted-proxy", nil, "IP `addresses` or networks of reverse proxies whose X-Forwarded-For header is trusted for logging")
 	f.StringVar(&a.id, "id", "", "member `name` (default: random, then stored in the directory)")
 	f.StringSliceVar(&a.joinAddrs, "join", nil, "`addresses` of members to join or to bootstrap a cluster with")
 	f.IntVar(&a.bootstrapExpect, "bootstrap-expect", 0, "bootstrap a cluster once this `number` of servers is connected")
 	f.StringVar(&a.retention, "retention", "standard", "retention of a new cluster: standard, forever or a `file`")
 	f.IntVar(&a.precision, "precision", 7, "sketch precision of a new cluster, 5 to 8: bins are 2.2, 1.1, 0.54 or 0.27 % wide")
-	f.BoolVar(&a.insecure, "insecure", false, "allow listening on non-loopback addresses without TLS and authentication")
-	a.certificates.Flags(cmd)
 	f.StringVar(&a.unencryptedConnPolicy, "plain-text", "refuse", "policy for unencrypted connections while certificates or a member secret are introduced: `refuse|accept|dial`")
 	f.StringVar(&a.memberSecret, "member-secret-file", "", "`file` with a shared secret that authenticates members without certificates; reloaded when it changes")
 	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "number of log `entries` after which the log is truncated")
@@ -124,27 +102,13 @@ func (a *serveArgs) addFlags(cmd *cobra.Command) {
 	cli.DurationVar(f, &a.keepLogForAbsentMember, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")
 	a.limits.Flags(cmd)
-	f.IntVar(&a.maxConnections, "max-connections", 0,
-		"maximum number of open client `connections` (default 8192, more above 1.25 GiB of memory; at most half the open file limit)")
-	f.IntVar(&a.maxConnectionsPerAddress, "max-connections-per-address", 0, "maximum number of open `connections` from one address (default half of --max-connections)")
-	cli.AutoSizeVar(f, &a.queryMemory, "query-memory", "`size` of the memory that all queries share; auto is a quarter of the "+
-		"memory limit or of the machine, and 0 is no limit")
 	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "free disk `size` below which this member rejects values, such as 200MiB; auto is the "+
 		"smaller of 1 GiB and a quarter of the volume; 0 is no limit")
-	a.logs.Flags(cmd, "info")
-	f.StringVar(&a.auditLog, "audit-log", "", "`file` that records admin changes and denied requests, reopened on SIGHUP (default: the main log)")
 	f.StringVar(&a.otlp.NodeAttribute, "otlp-node", "", "OpenTelemetry resource `attribute` that names the node (default: the first of host.name, "+
 		"k8s.pod.name, service.instance.id, service.name)")
 	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "OpenTelemetry resource `attributes` to keep as labels, besides the service and the unit")
 	f.BoolVar(&a.otlp.Values, "otlp-values", false, "also ingest OpenTelemetry gauges and sums, one value per point")
 	f.BoolVar(&a.remoteWrite.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
-	f.StringVar(&a.remoteWrite.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "Prometheus `label` that names the node")
-	f.StringSliceVar(&a.remoteWrite.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
-	f.StringSliceVar(&a.mergeLabels, "merge-labels", nil, "`rules` of the form NAME:LABEL, such as http_*:path, that merge a label away "+
-		"in OTLP and remote write")
-	f.BoolVar(&a.preferNodeLabel, "promql-node-label", false, "give PromQL results the label node instead of instance, as 0.2.0 did")
-	a.upstream.Flags(cmd)
-	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 }
 
@@ -159,39 +123,20 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 	if err != nil {
 		return err
 	}
-	if a.auditLog != "" {
-		log, err := member.OpenAuditLog(a.auditLog)
-		if err != nil {
-			return fmt.Errorf("--audit-log: %w", err)
+	return a.run(ctx, o, func(o server.Options) error {
+		if raftfsm.NeedsMigration(a.dir) {
+			cli.Notify(o.Logger, "STATUS=migrating the state file")
 		}
-		defer func() {
-			if err := log.Close(); err != nil {
-				o.Logger.Error("failed to close the audit log", "error", err)
-			}
-		}()
-		o.Audit = slog.New(slog.NewJSONHandler(log, nil))
-	}
-	member.LimitMemory(&o)
-	if raftfsm.NeedsMigration(a.dir) {
-		cli.Notify(o.Logger, "STATUS=migrating the state file")
-	}
-	srv, err := server.Start(ctx, o)
-	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
-		o.Logger.Info("stopping", "during", err)
-		return nil
-	}
-	if setting := (*upstream.SettingError)(nil); errors.As(err, &setting) {
-		return cli.UsageError{Err: err}
-	}
-	if err != nil {
-		return err
-	}
-	watching, stop := context.WithCancel(ctx)
-	var memory sync.WaitGroup
-	memory.Go(func() { member.BoundGarbage(watching) })
-	defer memory.Wait()
-	defer stop()
-	return member.Serve(ctx, s, o.Logger, srv)
+		srv, err := server.Start(ctx, o)
+		if errors.Is(err, context.Canceled) && ctx.Err() != nil {
+			o.Logger.Info("stopping", "during", err)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		return member.Serve(ctx, s, o.Logger, srv)
+	})
 }
 
 // check validates the flags before any file or socket is opened.
@@ -214,8 +159,6 @@ func (a *serveArgs) check() error {
 		return cli.Usagef("--max-round-trip: %v is not between 10ms and %v", a.maxRoundTrip, raftfsm.MaxRoundTrip)
 	case a.keepLogForAbsentMember < 0:
 		return cli.Usagef("--hold-log: %v is negative", a.keepLogForAbsentMember)
-	case a.maxConnections < 0 || a.maxConnectionsPerAddress < 0:
-		return cli.Usagef("--max-connections: must not be negative, nor may --max-connections-per-address")
 	case a.bootstrapExpect < 0:
 		return cli.Usagef("--bootstrap-expect: %d is negative", a.bootstrapExpect)
 	case a.bootstrapExpect > 1 && len(a.joinAddrs) == 0:
@@ -225,20 +168,15 @@ func (a *serveArgs) check() error {
 	if err != nil {
 		return cli.Usagef("--otlp-resource-labels: %v", err)
 	}
-	if a.otlp.MergeRules, err = intake.ParseMergeRules(a.mergeLabels); err != nil {
-		return cli.Usagef("--merge-labels: %v", err)
-	}
-	a.remoteWrite.MergeRules = a.otlp.MergeRules
-	if a.proxies, err = proxy.ParseTrusted(a.trustedProxies); err != nil {
-		return cli.Usagef("--trusted-proxy: %v", err)
-	}
 	for _, address := range a.joinAddrs {
 		_, port, err := net.SplitHostPort(address)
 		if _, bad := strconv.ParseUint(port, 10, 16); address != "" && (err != nil || bad != nil) {
 			return cli.Usagef("--join: %q is not host:port; separate addresses with commas", address)
 		}
 	}
-	return a.upstream.Check()
+	err = a.serverFlags.check()
+	a.otlp.MergeRules = a.remoteWrite.MergeRules
+	return err
 }
 
 func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
@@ -246,46 +184,28 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	if err != nil {
 		return server.Options{}, err
 	}
-	logger, err := a.logs.Logger(stderr)
-	if err != nil {
-		return server.Options{}, err
-	}
 	limits, err := a.limits.Limits()
 	if err != nil {
 		return server.Options{}, err
 	}
-	certificates, err := a.certificates.Open()
+	o, err := a.serverFlags.options(stderr)
 	if err != nil {
 		return server.Options{}, err
 	}
-	secret, err := openMemberSecret(a.memberSecret, logger)
+	secret, err := openMemberSecret(a.memberSecret, o.Logger)
 	if err != nil {
 		return server.Options{}, cli.Usagef("--member-secret-file: %v", err)
 	}
-	if err := a.upstream.CheckFileModes(logger); err != nil {
-		return server.Options{}, err
+	o.MemberSecret, o.PlainText = secret, server.PlainText(a.unencryptedConnPolicy)
+	o.Advertise, o.Limits, o.OTLP = a.advertise, limits, a.otlp
+	o.Raft = raftfsm.Options{
+		Dir: a.dir, ID: a.id, Join: a.joinAddrs, BootstrapExpect: a.bootstrapExpect,
+		Precision: a.precision, Tiers: tiers, Version: cli.Version(),
+		SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval,
+		HoldLog:     cmp.Or(a.keepLogForAbsentMember, -1),
+		MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
 	}
-	return server.Options{
-		Certificates: certificates, MemberSecret: secret, PlainText: server.PlainText(a.unencryptedConnPolicy),
-
-		Listen:    a.addr,
-		Advertise: a.advertise,
-		Insecure:  a.insecure,
-		Hosts:     a.allowedHosts,
-		Logger:    logger,
-		Limits:    limits,
-		OTLP:      a.otlp,
-
-		RemoteWrite: a.remoteWrite, Upstream: a.upstream.Config, TrustedProxies: a.proxies, PreferNodeLabel: a.preferNodeLabel,
-
-		MaxConnections: a.maxConnections, MaxConnectionsPerAddress: a.maxConnectionsPerAddress, QueryMemoryBytes: a.queryMemory,
-		Raft: raftfsm.Options{
-			Dir: a.dir, ID: a.id, Join: a.joinAddrs, BootstrapExpect: a.bootstrapExpect,
-			Precision: a.precision, Tiers: tiers, Version: cli.Version(),
-			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval, HoldLog: cmp.Or(a.keepLogForAbsentMember, -1),
-			MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
-		},
-	}, nil
+	return o, nil
 }
 
 // openMemberSecret checks the permissions of the member secret file and opens it. It returns nil if

@@ -17,7 +17,7 @@ func TestDocs_ListEverySetting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, command := range []string{"serve", "agent"} {
+	for _, command := range []string{"serve", "gateway", "agent"} {
 		_, table, ok := strings.Cut(string(text), "\n## dmt "+command+"\n")
 		if !ok {
 			t.Errorf("docs/settings.md has no section for dmt %s", command)

@@ -10,7 +10,10 @@ import (
 )
 
 // Certificates holds the paths of a command's TLS certificate, key and CA.
-type Certificates struct{ Files certs.Files }
+type Certificates struct {
+	Files      certs.Files
+	ServerOnly bool // the certificate is a gateway's, which need not identify a client
+}
 
 // Flags declares --cert, --key and --ca.
 func (c *Certificates) Flags(cmd *cobra.Command) {
@@ -28,7 +31,11 @@ func (c *Certificates) Open() (*certs.Identity, error) {
 	if !c.Files.Given() {
 		return nil, nil
 	}
-	p, err := certs.Open(c.Files)
+	open := certs.Open
+	if c.ServerOnly {
+		open = certs.OpenServer
+	}
+	p, err := open(c.Files)
 	if err != nil {
 		return nil, UsageError{Err: fmt.Errorf("--cert, --key, --ca: %w", err)}
 	}

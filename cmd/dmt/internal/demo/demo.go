@@ -114,7 +114,7 @@ type demo struct {
 
 // start brings up the members and the client, with one recorder per node.
 func (d *demo) start(ctx context.Context) error {
-	listeners, err := member.Listen(ctx, slices.Repeat([]string{"127.0.0.1:0"}, clusterSize))
+	listeners, err := member.Listen(ctx, slices.Repeat([]string{"127.0.0.1:0"}, clusterSize), member.Name)
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,5 @@
 // Package member runs members of a cluster in this process, for "dmt serve", "dmt local"
-// and the demo.
+// and the demo. It also runs gateways.
 package member
 
 import (
@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -22,6 +23,9 @@ import (
 
 // Name returns the ID of the member with zero-based index i in a local cluster.
 func Name(i int) string { return "member-" + strconv.Itoa(i+1) }
+
+// ClusterName returns the name of the local cluster with zero-based index i, which must be below 26.
+func ClusterName(i int) string { return string(rune('a' + i)) }
 
 // Start starts one member per listener, all in one cluster. If any fails to start, it stops the
 // others.
@@ -59,14 +63,15 @@ func ignoreClosed(err error) error {
 	return err
 }
 
-// Listen opens a listener for each address. On error, it closes the listeners already opened.
-func Listen(ctx context.Context, addrs []string) ([]net.Listener, error) {
+// Listen opens a listener for each address. On error, it closes the listeners already opened, and
+// names the server with that index.
+func Listen(ctx context.Context, addrs []string, name func(i int) string) ([]net.Listener, error) {
 	var config net.ListenConfig
 	var listeners []net.Listener
 	for i, addr := range addrs {
 		l, err := config.Listen(ctx, "tcp", addr)
 		if err != nil {
-			err = fmt.Errorf("%s: %w", Name(i), err)
+			err = fmt.Errorf("%s: %w", name(i), err)
 			for _, l := range listeners {
 				err = errors.Join(err, l.Close())
 			}
@@ -105,10 +110,26 @@ func ReadRetention(text string) (window.Tiers, error) {
 // Serve reports readiness to systemd immediately. Otherwise a member that waits for its peers would
 // hit systemd's start timeout.
 func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*server.Server) error {
+	return ServeGateway(ctx, s, log, nil, servers)
+}
+
+// ServeGateway is like Serve for a gateway, which may be nil, and any number of local clusters. It prints the
+// gateway's address after "ready", and then NAME=ADDRESSES for each cluster. The gateway stops first.
+func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway *server.Gateway, clusters ...[]*server.Server) error {
+	servers := slices.Concat(clusters...)
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watches sync.WaitGroup
 	defer watches.Wait()
 	defer cancel(nil)
+	if gateway != nil {
+		watches.Go(func() {
+			select {
+			case <-gateway.Done():
+				cancel(cli.Failure{Err: gateway.Err()})
+			case <-ctx.Done():
+			}
+		})
+	}
 	var removed atomic.Int64
 	for _, srv := range servers {
 		watches.Go(func() {
@@ -126,7 +147,7 @@ func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*ser
 		})
 	}
 	cli.Notify(log, "READY=1", "STATUS=waiting for a leader")
-	err := announceReady(ctx, s, servers)
+	err := announceReady(ctx, s, gateway, clusters)
 	if err == nil {
 		cli.Notify(log, "STATUS=ready")
 		<-ctx.Done()
@@ -139,7 +160,7 @@ func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*ser
 		log.Info("stopping")
 	}
 	cli.Notify(log, "STOPPING=1", "STATUS=stopping")
-	stopped := Shutdown(servers)
+	stopped := shutdown(gateway, servers)
 	if failure.Err != nil && stopped != nil {
 		// return only the original failure, which has the cause and the advice
 		log.Info("shutdown after a failure also failed", "error", stopped)
@@ -150,7 +171,27 @@ func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*ser
 
 // announceReady waits until all servers accept writes and are voters, and then prints "ready" and
 // their addresses.
-func announceReady(ctx context.Context, s cli.Streams, servers []*server.Server) error {
+func announceReady(ctx context.Context, s cli.Streams, gateway *server.Gateway, clusters [][]*server.Server) error {
+	lines := []string{"ready"}
+	if gateway != nil {
+		lines = append(lines, gateway.Addr())
+	}
+	for i, servers := range clusters {
+		addrs, err := waitReady(ctx, servers)
+		if err != nil {
+			return err
+		}
+		if gateway != nil {
+			addrs = ClusterName(i) + "=" + addrs
+		}
+		lines = append(lines, addrs)
+	}
+	_, err := fmt.Fprintln(s.Out, strings.Join(lines, "\n"))
+	return err
+}
+
+// waitReady waits for the servers of one cluster, and returns the addresses of those that were not removed.
+func waitReady(ctx context.Context, servers []*server.Server) (string, error) {
 	var members []*server.Server
 	var addrs []string
 	for _, srv := range servers {
@@ -159,15 +200,11 @@ func announceReady(ctx context.Context, s cli.Streams, servers []*server.Server)
 			continue
 		}
 		if err != nil {
-			return err
+			return "", err
 		}
 		members, addrs = append(members, srv), append(addrs, srv.Addr())
 	}
-	if err := WaitVoters(ctx, members); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintf(s.Out, "ready\n%s\n", strings.Join(addrs, ","))
-	return err
+	return strings.Join(addrs, ","), WaitVoters(ctx, members)
 }
 
 // WaitVoters waits until every server sees len(servers) voters. The members of a new cluster are
@@ -199,10 +236,17 @@ func countVoters(srv *server.Server) int {
 
 // Shutdown stops the servers, followers first. If the leader stopped first, the last follower would
 // wait for an election that cannot succeed.
-func Shutdown(servers []*server.Server) error {
+func Shutdown(servers []*server.Server) error { return shutdown(nil, servers) }
+
+func shutdown(gateway *server.Gateway, servers []*server.Server) error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout-closeReserve)
 	defer cancel()
-	return runWithTimeout(stopTimeout, func() error { return shutdownAll(ctx, servers) })
+	return runWithTimeout(stopTimeout, func() (err error) {
+		if gateway != nil {
+			err = gateway.Shutdown(ctx)
+		}
+		return errors.Join(err, shutdownAll(ctx, servers))
+	})
 }
 
 // runWithTimeout returns the result of stop, or an error if stop takes longer than limit. stop is
