@@ -76,11 +76,17 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		return nil, err
 	}
 	at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == r.GetToken().GetName() })
-	if at >= 0 && list[at].Secrets[len(list[at].Secrets)-1].Hash == secret.Hash {
-		return tokenToProto(&list[at]), nil // the secret is already stored, so the request is a retry
+	if at >= 0 && isTokenSet(list[at], r) {
+		return tokenToProto(&list[at]), nil // the request is a retry
 	}
+	holder := slices.IndexFunc(list, func(t storage.Token) bool {
+		return slices.ContainsFunc(t.Secrets, func(s storage.Secret) bool { return s.Hash == secret.Hash })
+	})
 	var next storage.Token
 	switch {
+	case holder >= 0 && (holder != at || r.GetRotate()):
+		return nil, api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, "secret_sha256", ""),
+			"token %q has this secret: use a new one", list[holder].Name)
 	case r.GetRotate() && at < 0:
 		return nil, errUnknownToken(r.GetToken().GetName())
 	case r.GetRotate():
@@ -106,6 +112,21 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		return nil, err
 	}
 	return tokenToProto(&next), nil
+}
+
+// isTokenSet reports whether t already has the secret and the settings that r asks for.
+func isTokenSet(t storage.Token, r *dmtv1.SetTokenRequest) bool {
+	want, expiresMs := r.GetToken(), int64(0)
+	if want.GetExpires() != nil {
+		expiresMs = want.GetExpires().AsTime().UnixMilli()
+	}
+	switch {
+	case t.Secrets[len(t.Secrets)-1].Hash != [sha256.Size]byte(r.GetSecretSha256()):
+		return false
+	case r.GetRotate():
+		return expiresMs == 0 || expiresMs == t.ExpiresMs
+	}
+	return t.Role == want.GetRole() && t.ExpiresMs == expiresMs && slices.Equal(t.Metrics, want.GetMetrics()) && slices.Equal(t.Nodes, want.GetNodes())
 }
 
 // rotateTokenSecret returns a copy of token t with a new secret. If the request r has an expiry
