@@ -145,6 +145,7 @@ func (s *scan) fetch() error {
 			return countValues(1)
 		}
 	}
+	fetchLiveGroups := s.planLiveGroups()
 	a, err := s.Source.QueryNumbers(s.ctx, q, n)
 	if err := ignoreUnknownMetric(err); err != nil {
 		s.numPoints, s.numValues = s.numPoints-s.numValues*s.pointsChargedPerValue, 0 // the upstream may answer instead
@@ -156,9 +157,9 @@ func (s *scan) fetch() error {
 	s.setWindows(a.Windows, last.Spans)
 	isFull := len(q.Query.GroupBy) == 0 && !q.Query.ByNode && len(last.Windows) == len(last.Spans) &&
 		!slices.ContainsFunc(s.spanIndexes, func(i summaryPair[int32]) bool { return i.outer == 0 })
-	if s.needsLiveSet && !isFull {
-		live, err := s.fetchLiveGroups()
-		if err != nil {
+	if !isFull {
+		live, err := fetchLiveGroups()
+		if err := cmp.Or(err, s.memory.Need(querymem.Points, len(live), seriesBytes)); err != nil {
 			return err
 		}
 		for _, l := range live {
@@ -185,13 +186,17 @@ func (s *scan) setWindows(stored []storage.StoredWindow, spans []window.Span) {
 	}
 }
 
-// fetchLiveGroups returns the times at which each label set was live, with or without values.
-func (s *scan) fetchLiveGroups() ([]storage.LiveGroup, error) {
+// planLiveGroups returns a function that reads the times at which each label set was live, with or without
+// values. It reads nothing if the scan has no use for them.
+func (s *scan) planLiveGroups() func() ([]storage.LiveGroup, error) {
+	if !s.needsLiveSet {
+		return func() ([]storage.LiveGroup, error) { return nil, nil }
+	}
 	span := window.Span{From: s.requested[0].From, To: s.requested[len(s.requested)-1].To}
 	filter := s.first.storageFilter(span)
 	if since := s.Now.Unix() - livenessGapSeconds; s.first.rangeDuration == 0 && span.To > since {
 		filter.PendingSince, filter.Span.From = since, min(span.From, since)
 	}
-	live, err := s.Source.LiveGroups(s.ctx, filter, s.query.GroupBy, s.query.ByNode)
-	return live, cmp.Or(err, s.memory.Need(querymem.Points, len(live), seriesBytes))
+	ctx, groupBy, byNode := s.ctx, s.query.GroupBy, s.query.ByNode
+	return startIfRemote(s.evaluation, func() ([]storage.LiveGroup, error) { return s.Source.LiveGroups(ctx, filter, groupBy, byNode) })
 }
