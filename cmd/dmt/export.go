@@ -74,6 +74,7 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 		}
 		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
+			querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
 		}
 		if errors.Is(err, client.ErrNoData) {
 			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span})

@@ -61,7 +61,7 @@ members. Every flag can also be set in the environment or in the --config file, 
 	cli.Must(cmd.MarkFlagFilename("cluster-ca"))
 	f.Lookup("ca").Usage = "`file` with the CA certificate that signed --cert"
 	f.Lookup("host").Usage = "host `names` that a local reverse proxy may use for a gateway without TLS"
-	f.Lookup("audit-log").Usage = "`file` that records denied requests, reopened on SIGHUP (default: the main log)"
+	f.Lookup("audit-log").Usage = "`file` that records the requests that the gateway itself denies, reopened on SIGHUP (default: the main log)"
 	return cmd
 }
 

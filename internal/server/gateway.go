@@ -149,6 +149,10 @@ func (g *Gateway) routes(o Options) []route.Route {
 			rt.Permission, rt.Handler = route.AnyRole, http.HandlerFunc(g.RefuseAdministration)
 		}
 	}
+	// auth.Relay tells another gateway what this is. Without a route, it would seem to be an outdated member.
+	for _, procedure := range []string{dmtv1connect.FederationIdentifyProcedure, dmtv1connect.FederationBeginProcedure} {
+		tracker = append(tracker, route.Route{Pattern: procedure, Permission: route.AnyRole, Handler: http.NotFoundHandler()})
+	}
 	ui := &webui.UI{
 		Sources: g.Clusters, Auth: g.Clusters, Errors: g.errMapper, Senders: g.ListSenders, Version: g.version, IsGateway: true,
 		Status: func(ctx context.Context) *dmtv1.StatusResponse {

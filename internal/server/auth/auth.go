@@ -225,7 +225,7 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 	case len(list) == 0 && allowsAnonymous:
 		return a.anonymousCaller(clientCertificateName(r)), nil
 	case secret == "":
-		return nil, errNoCredentials(list)
+		return nil, errNoCredentials(r, list)
 	case !diagnostic && errors.Is(a.cfg.Node.CheckAge(maxTokenStaleness), raftfsm.ErrTooStale):
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 			"this member has had no contact with the leader for %v and cannot check for revoked tokens: try another member", maxTokenStaleness)
@@ -239,7 +239,7 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 		return nil, errTokensNotSynced()
 	}
 	if list = a.cfg.Store.Tokens(); len(list) == 0 {
-		return nil, errNoCredentials(list)
+		return nil, errNoCredentials(r, list)
 	}
 	c := a.tokenCache.callerBySecret(list, secret, a.cfg.Node.Now())
 	if c == nil {
@@ -258,9 +258,11 @@ func errNeedsTLS(r *http.Request) error {
 		"this port requires TLS: use https://%s, and trust the cluster's CA (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 }
 
-func errNoCredentials(list []storage.Token) error {
+func errNoCredentials(r *http.Request, list []storage.Token) error {
 	or := ""
-	if len(list) == 0 {
+	if len(list) == 0 && r.Header.Get(gatewayHeader) != "" {
+		or = "; the cluster has no tokens yet, and a gateway cannot pass on a certificate"
+	} else if len(list) == 0 {
 		or = " or connect with a certificate from its CA"
 	}
 	return api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsCredentials, "", ""),

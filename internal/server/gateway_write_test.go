@@ -1,0 +1,139 @@
+package server_test
+
+import (
+	"slices"
+	"bytes"
+	"encoding/binary"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/server"
+)
+
+// exportOverGRPC returns the gRPC status of an OTLP export.
+func exportOverGRPC(t *testing.T, address string, message []byte) string {
+	transport := &http.Transport{DialContext: memnet.Shared.DialContext, Protocols: new(http.Protocols)}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	defer transport.CloseIdleConnections()
+	frame := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
+	target := "http://" + address + "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
+	res, err := (&http.Client{Transport: transport}).Post(target, "application/grpc", bytes.NewReader(frame))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	if _, err := io.Copy(io.Discard, res.Body); err != nil {
+		t.Fatal(err)
+	}
+	return res.Header.Get("Grpc-Status") + res.Trailer.Get("Grpc-Status")
+}
+
+func TestGateway_WritesGoToOneCluster(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		home, other := startCluster(t, 3), startCluster(t, 1)
+		process := startDualProcess(t)
+		// write adds one value in each protocol.
+		write := func(address string, rpcReason string, httpStatus int, grpcStatus string) {
+			t.Helper()
+			req := &dmtv1.AddValuesRequest{Metric: "lat", Node: "rpc", Values: []int64{1}}
+			_, err := newAuthClient(t, address, nil).tracker().AddValues(t.Context(), connect.NewRequest(req))
+			wantReason(t, err, rpcReason, "")
+			export := func(node string) []byte {
+				const delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
+				body, _ := proto.Marshal(exportOf(node, "lat", delta, time.Now().Add(-time.Second), time.Now(), 1))
+				return body
+			}
+			if status, response := postExport(t, address, "application/x-protobuf", "", export("http")); status != httpStatus {
+				t.Errorf("OTLP over HTTP = %d %q, want %d", status, response, httpStatus)
+			}
+			if status := exportOverGRPC(t, address, export("grpc")); status != grpcStatus {
+				t.Errorf("OTLP over gRPC has the status %q, want %s", status, grpcStatus)
+			}
+			process.Observe(1)
+			scrape := writetest.Histogram(writetest.Labels("__name__", "scraped", "instance", "web"), time.Now(), process.snapshot())
+			want := http.StatusNoContent
+			if httpStatus != http.StatusOK {
+				want = http.StatusServiceUnavailable // Prometheus keeps its samples
+			}
+			if status, response := remoteWrite(t, address, writetest.Compressed(scrape)); status != want {
+				t.Errorf("remote write = %d %q, want %d", status, response, want)
+			}
+			time.Sleep(15 * time.Second)
+		}
+		g := startGateway(t, func(o *server.GatewayOptions) { // the first member rejects connections
+			o.Clusters[0].Addresses = append([]string{"127.0.0.1:1"}, home.Addrs()...)
+		}, home, other)
+		write(g.Addr(), "", http.StatusOK, "0")
+		write(g.Addr(), "", http.StatusOK, "0")
+		wantCount(t, home.Addr(1), "lat{*}", 6)
+		wantCount(t, home.Addr(1), "scraped{*}", 1) // the first scrape is the baseline
+
+		write(startGateway(t, func(o *server.GatewayOptions) { o.WriteTo = "" }, other).Addr(), api.ReasonGateway, http.StatusBadRequest, "9")
+		for i := range home.Len() {
+			home.Kill(i)
+		}
+		write(g.Addr(), api.ReasonClusterUnavailable, http.StatusServiceUnavailable, "14")
+		res, err := dial(t, other.Addr(0)).tracker().Metrics(t.Context(), connect.NewRequest(new(dmtv1.MetricsRequest)))
+		if err != nil || len(res.Msg.GetMetrics()) > 0 {
+			t.Errorf("the other cluster lists %v, %v, want no metrics", res, err)
+		}
+	})
+}
+
+func TestGateway_ClientAddsLocallyAndReadsGlobally(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		home, other := startCluster(t, 3), startCluster(t, 1)
+		addAt(t, other, "lat", "far", time.Now().Unix(), slices.Repeat([]int64{100}, 50)...)
+		g := startGateway(t, nil, home, other)
+		c, err := client.New([]string{g.Addr()}, clientOptions(t, nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close(t.Context())
+		tracker := c.MedianTracker("lat")
+		for i := range 40 {
+			tracker.AddValue("near", 1)
+			if time.Sleep(300 * time.Millisecond); i == 20 {
+				home.Kill(home.Leader())
+			}
+		}
+		if got := tracker.EstimateMedian(); got != 100 || tracker.Err() != nil {
+			t.Errorf("median = %v, %v, want 100", got, tracker.Err())
+		}
+		wantCount(t, g.Addr(), "lat", 90)
+		wantCount(t, other.Addr(0), "lat", 50)
+	})
+}
+
+func TestGateway_RefusesAdministration(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b := startTwoClusters(t)
+		c := dial(t, startGateway(t, nil, a, b).Addr())
+		_, err := c.tracker().Delete(t.Context(), connect.NewRequest(&dmtv1.DeleteRequest{Metric: "lat"}))
+		wantReason(t, err, api.ReasonGateway, "dmt delete ... --addr "+b.Addr(0))
+		wantCount(t, c.address, "lat", 3)
+		methods := dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
+		for i := range methods.Len() {
+			if m := methods.Get(i); !m.IsStreamingServer() {
+				if _, response := c.post(string(m.Name()), "{}"); strings.Contains(response, "unimplemented") {
+					t.Errorf("%s is neither served nor refused: %s", m.Name(), response)
+				}
+			}
+		}
+	})
+}
