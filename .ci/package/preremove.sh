@@ -3,5 +3,5 @@
 # because members must be restarted one at a time.
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
-	systemctl disable --now dmt.service dmt-agent.service || true
+	systemctl disable --now dmt.service dmt-agent.service dmt-gateway.service || true
 fi

@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -24,5 +25,29 @@ func TestUnits_RunCommandsThatExist(t *testing.T) {
 		}
 		command, _, _ = strings.Cut(command, "\n")
 		checkCommand(t, unit, command)
+	}
+}
+
+func TestUnits_StopWithTheirPackage(t *testing.T) {
+	script, err := os.ReadFile("../../.ci/package/preremove.sh")
+	check(t, err)
+	units, err := filepath.Glob("../../docs/systemd/*.service")
+	check(t, err)
+	for _, unit := range units {
+		if name := filepath.Base(unit); !slices.Contains(strings.Fields(string(script)), name) {
+			t.Errorf("preremove.sh does not disable %s", name)
+		}
+	}
+}
+
+func TestUnits_HaveTheSandboxOfTheMember(t *testing.T) {
+	sandbox := findIn(t, readDoc(t, "systemd/dmt.service"), `(?s)\n(CapabilityBoundingSet=.*?\n)\n`)
+	for _, name := range []string{"dmt-agent.service", "dmt-gateway.service"} {
+		unit := readDoc(t, "systemd/"+name)
+		for line := range strings.Lines(sandbox) {
+			if !strings.Contains(unit, "\n"+line) {
+				t.Errorf("%s lacks %s", name, line)
+			}
+		}
 	}
 }
