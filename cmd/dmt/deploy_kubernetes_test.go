@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -28,12 +29,14 @@ type (
 		Selector                 map[string]string
 		Ports                    []struct{ TargetPort string }
 	}
-	kubeStatefulSet struct {
+	// kubeWorkload is a StatefulSet or a Deployment.
+	kubeWorkload struct {
 		Replicas                         int
 		ServiceName, PodManagementPolicy string
 		Template                         kubeObject[kubePod]
 	}
-	kubePod struct {
+	kubeSelector struct{ MatchLabels map[string]string }
+	kubePod      struct {
 		Containers []kubeContainer
 		Volumes    []struct {
 			Secret struct{ DefaultMode os.FileMode }
@@ -49,7 +52,7 @@ type (
 			Name          string
 			ContainerPort int
 		}
-		VolumeMounts                                []struct{ MountPath string }
+		VolumeMounts                                []struct{ Name, MountPath string }
 		StartupProbe, LivenessProbe, ReadinessProbe kubeProbe
 	}
 	kubeProbe struct {
@@ -58,11 +61,18 @@ type (
 )
 
 // newPod returns the pod with the given ordinal, with $(NAME) expanded as by the kubelet.
-func newPod(set kubeObject[kubeStatefulSet], namespace string, ordinal int) *container {
+func newPod(set kubeObject[kubeWorkload], namespace string, ordinal int) *container {
 	spec, name := set.Spec.Template.Spec.Containers[0], fmt.Sprintf("%s-%d", set.Metadata.Name, ordinal)
 	c := &container{
 		host: name + "." + set.Spec.ServiceName + "." + namespace + ".svc", port: fmt.Sprint(spec.Ports[0].ContainerPort),
-		dataPath: spec.VolumeMounts[0].MountPath, tlsPath: spec.VolumeMounts[1].MountPath,
+		dataPath: "/data", // the image's working directory
+	}
+	for _, m := range spec.VolumeMounts {
+		if m.Name == "tls" {
+			c.tlsPath = m.MountPath
+		} else {
+			c.dataPath = m.MountPath
+		}
 	}
 	fields := map[string]string{"metadata.name": name, "metadata.namespace": namespace}
 	var defined []string
@@ -98,33 +108,48 @@ func (c *container) probe(p kubeProbe, want int) (cert *x509.Certificate) {
 
 // The API server does not check references between objects.
 func TestDeploy_ManifestsAreConsistent(t *testing.T) {
-	set := readYAML[kubeObject[kubeStatefulSet]](t, "kubernetes/statefulset.yaml")[0].Spec
-	labels, spec := set.Template.Metadata.Labels, set.Template.Spec.Containers[0]
-	services := readYAML[kubeObject[kubeService]](t, "kubernetes/services.yaml")
-	if s := services[0]; s.Metadata.Name != set.ServiceName || s.Spec.ClusterIP != "None" || !s.Spec.PublishNotReadyAddresses || set.PodManagementPolicy != "Parallel" {
+	set := checkReferences(t, "kubernetes/", "statefulset.yaml", "services.yaml")
+	s := readYAML[kubeObject[kubeService]](t, "kubernetes/services.yaml")[0]
+	if s.Metadata.Name != set.ServiceName || s.Spec.ClusterIP != "None" || !s.Spec.PublishNotReadyAddresses || set.PodManagementPolicy != "Parallel" {
 		t.Errorf("pods cannot find each other before they are ready: policy %q, Service %+v", set.PodManagementPolicy, s)
 	}
-	for _, s := range services {
+	gateways := checkReferences(t, "kubernetes/gateway/", "deployment.yaml", "service.yaml")
+	if labels := gateways.Template.Metadata.Labels; maps.Equal(labels, set.Template.Metadata.Labels) {
+		t.Errorf("gateways and members both have the labels %v", labels)
+	}
+}
+
+// checkReferences checks that the objects of a kustomization refer to the pods of its workload, and returns that.
+func checkReferences(t *testing.T, dir, workloadFile, servicesFile string) kubeWorkload {
+	t.Helper()
+	const budgetFile = "disruption-budget.yaml"
+	want := []string{servicesFile, workloadFile, budgetFile}
+	if got := readYAML[struct{ Resources []string }](t, dir+"kustomization.yaml")[0].Resources; !slices.Equal(got, want) {
+		t.Errorf("%s has the resources %v, want %v", dir, got, want)
+	}
+	workload := readYAML[kubeObject[kubeWorkload]](t, dir+workloadFile)[0].Spec
+	labels, spec := workload.Template.Metadata.Labels, workload.Template.Spec.Containers[0]
+	for _, s := range readYAML[kubeObject[kubeService]](t, dir+servicesFile) {
 		if !maps.Equal(s.Spec.Selector, labels) || s.Spec.Ports[0].TargetPort != spec.Ports[0].Name {
 			t.Errorf("Service %+v does not select port %s of %v", s, spec.Ports[0].Name, labels)
 		}
 	}
-	for _, p := range []kubeProbe{spec.StartupProbe, spec.LivenessProbe, spec.ReadinessProbe} {
+	for _, p := range []kubeProbe{cmp.Or(spec.StartupProbe, spec.LivenessProbe), spec.LivenessProbe, spec.ReadinessProbe} {
 		if p.HTTPGet.Port != spec.Ports[0].Name {
 			t.Errorf("probe %+v does not use port %s", p, spec.Ports[0].Name)
 		}
 	}
-	type budget struct {
-		Selector struct{ MatchLabels map[string]string }
+	for _, file := range []string{workloadFile, budgetFile} {
+		if got := readYAML[kubeObject[struct{ Selector kubeSelector }]](t, dir+file)[0].Spec.Selector.MatchLabels; !maps.Equal(got, labels) {
+			t.Errorf("%s selects %v, want %v", dir+file, got, labels)
+		}
 	}
-	if got := readYAML[kubeObject[budget]](t, "kubernetes/disruption-budget.yaml")[0].Spec.Selector.MatchLabels; !maps.Equal(got, labels) {
-		t.Errorf("the disruption budget selects %v, want %v", got, labels)
-	}
+	return workload
 }
 
 func TestDeploy_Kubernetes(t *testing.T) {
 	t.Parallel()
-	set := readYAML[kubeObject[kubeStatefulSet]](t, "kubernetes/statefulset.yaml")[0]
+	set := readYAML[kubeObject[kubeWorkload]](t, "kubernetes/statefulset.yaml")[0]
 	namespace := readYAML[struct{ Namespace string }](t, "kubernetes/kustomization.yaml")[0].Namespace
 	spec, mode := set.Spec.Template.Spec.Containers[0], set.Spec.Template.Spec.Volumes[0].Secret.DefaultMode
 	var pods []*container

@@ -40,7 +40,7 @@ func check(t *testing.T, err error) {
 	}
 }
 
-// container is a simulated container that runs one member, configured from a deployment file.
+// container is a simulated container that runs a member or a gateway, configured from a deployment file.
 type container struct {
 	host, port        string // address at which other containers reach this one
 	args, env         []string
@@ -148,7 +148,7 @@ func (c *container) command(args []string) *exec.Cmd {
 	cmd := exec.CommandContext(c.engine.t.Context(), "dmt-container")
 	cmd.Dir = c.root + c.dataPath
 	cmd.Env = []string{dnsVariable + "=" + c.engine.dns.LocalAddr().String(), "DMT_TIMEOUT=" + testTimeout.String()}
-	if args[0] != "serve" {
+	if args[0] != "serve" && args[0] != "gateway" {
 		cmd.Env = append(cmd.Env, "DMT_ADDR="+c.addr.String()) // the default address, mapped to this container
 	}
 	for _, arg := range args {

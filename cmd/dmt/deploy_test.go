@@ -54,6 +54,16 @@ func deploySteps(t *testing.T, heading string) string {
 	return findIn(t, readDoc(t, "containers.md"), `(?s)\n## `+heading+`\n(.*?)\n## `)
 }
 
+// runScript runs shell commands in dir, and fails the test at the first one that fails.
+func runScript(t *testing.T, dir, script string) {
+	t.Helper()
+	cmd := exec.Command("sh", "-ec", script)
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+}
+
 // issueCertificate runs the "dmt cert" commands of steps in dir, and mounts the files that
 // steps name. A second call renews the certificate.
 func (e *engine) issueCertificate(steps, dir string, mode os.FileMode) {
@@ -62,11 +72,7 @@ func (e *engine) issueCertificate(steps, dir string, mode os.FileMode) {
 		hosts = append(hosts, c.addr.Addr().String())
 	}
 	script := "test -d dmt-certs || " + findIn(e.t, steps, `((?:dmt cert .*\n)+)`)
-	cmd := exec.Command("sh", "-ec", strings.ReplaceAll(script, "127.0.0.1", strings.Join(hosts, " ")))
-	cmd.Dir = dir
-	if out, err := cmd.CombinedOutput(); err != nil {
-		e.t.Fatalf("%s: %v\n%s", script, err, out)
-	}
+	runScript(e.t, dir, strings.ReplaceAll(script, "127.0.0.1", strings.Join(hosts, " ")))
 	for word := range strings.FieldsSeq(steps) {
 		if strings.HasPrefix(word, "dmt-certs/") {
 			files = append(files, filepath.Join(dir, word))

@@ -1,4 +1,4 @@
-# A member or an agent in a container. From the top of the repository:
+# A member, a gateway or an agent in a container. From the top of the repository:
 #
 #	docker build -f docs/docker/Dockerfile -t dmt .
 FROM golang:1.26.8 AS build

@@ -1,0 +1,13 @@
+# Two gateways in front of several clusters. docs/containers.md has the steps.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: dmt
+resources:
+  - service.yaml
+  - deployment.yaml
+  - disruption-budget.yaml
+images:
+  # Build docs/docker/Dockerfile, push it to your registry, and name it here.
+  - name: dmt
+    newName: registry.example.org/dmt
+    newTag: VERSION
