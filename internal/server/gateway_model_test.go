@@ -261,6 +261,7 @@ func (m *partitionModel) checkQuery(q *dmtv1.QueryRequest) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
+	defer streamed.Close()
 	joined := new(dmtv1.QueryResponse)
 	for streamed.Receive() {
 		proto.Merge(joined, streamed.Msg().GetHead())
@@ -279,6 +280,9 @@ func (m *partitionModel) checkQuery(q *dmtv1.QueryRequest) {
 	}
 	if notes := prototext.Format(g.GetWarnings()); m.isUnequal != (strings.Contains(notes, "precision 5 of c0") && strings.Contains(notes, "retention of c0")) {
 		m.t.Errorf("%v: warnings %s, want notes on the settings: %v", q, notes, m.isUnequal)
+	}
+	if _, err := m.parts[0].Server(0).Query(ctx, connect.NewRequest(q)); connect.CodeOf(err) == connect.CodeNotFound {
+		g.Quarantines = w.Quarantines // the rule is in a cluster without the metric
 	}
 	g.AppliedIndex, g.BucketsMerged, g.Warnings = w.AppliedIndex, w.BucketsMerged, w.Warnings
 	m.wantEqual(q, g, w)
@@ -300,7 +304,11 @@ func (m *partitionModel) checkExport(metric string) {
 	req := &dmtv1.SketchesRequest{Metric: metric, MaxEncoding: 2}
 	export := func(tracker dmtv1connect.TrackerClient) (all []*dmtv1.BucketSketch, _ error) {
 		stream, err := tracker.Sketches(m.t.Context(), connect.NewRequest(req))
-		for err == nil && stream.Receive() {
+		if err != nil {
+			return nil, err
+		}
+		defer stream.Close()
+		for stream.Receive() {
 			all = append(all, stream.Msg().GetSketches()...)
 		}
 		return all, stream.Err()

@@ -48,7 +48,7 @@ func Open(t testing.TB) (*raftfsm.Node, *forward.Forwarder) {
 }
 
 // Add stores one value for a metric and node, with a timestamp of one minute ago.
-func Add(t *testing.T, leader *raftfsm.Node, metric, node string, value int64) {
+func Add(t testing.TB, leader *raftfsm.Node, metric, node string, value int64) {
 	t.Helper()
 	s := sketch.New(sketch.DefaultPrecision)
 	s.AddInt(value)
