@@ -1,12 +1,12 @@
 package server_test
 
 import (
-	"net/http/httputil"
 	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httputil"
 	"net/url"
 	"slices"
 	"strings"

@@ -1,11 +1,11 @@
 package server_test
 
 import (
-	"slices"
 	"bytes"
 	"encoding/binary"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
