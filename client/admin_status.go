@@ -150,9 +150,10 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 	return c.fetchStatus(ctx, api.ContactAll)
 }
 
-// WriteStatus is like Status, but a gateway contacts only the cluster that receives its writes. It
+// WriteStatus is like Status, but a gateway lists only the cluster that receives its writes. It
 // suits programs that only write, and should not wait for other clusters. While that cluster does not
-// respond, WriteStatus retries, and finally returns ErrUnavailable.
+// respond, WriteStatus retries, and finally returns ErrUnavailable. If a gateway accepts no writes, it
+// returns a *RefusedError.
 func (c *Client) WriteStatus(ctx context.Context) (*Status, error) {
 	return c.fetchStatus(ctx, api.ContactWrites)
 }

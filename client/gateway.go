@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -20,7 +21,6 @@ const (
 	ClusterDenied       = api.ClusterDenied       // it rejects the caller's token
 	ClusterDuplicate    = api.ClusterDuplicate    // another entry is the same cluster or a restored copy
 	ClusterIncompatible = api.ClusterIncompatible // its results cannot be merged with those of the others
-	ClusterNotContacted = api.ClusterNotContacted // see Client.WriteStatus
 )
 
 // ClusterStatus is the state of one cluster as seen by a gateway.
@@ -29,7 +29,7 @@ type ClusterStatus struct {
 	Addresses []string `json:"addresses"`
 	Writes    bool     `json:"writes"`           // the cluster receives the gateway's writes
 	State     string   `json:"state"`            // one of the Cluster constants
-	Error     string   `json:"error,omitempty"`  // explains a state other than ClusterOK and ClusterNotContacted
+	Error     string   `json:"error,omitempty"`  // explains a state other than ClusterOK
 	Status    *Status  `json:"status,omitempty"` // nil if no member responded
 }
 
@@ -78,12 +78,15 @@ func (c *Client) reportPartial(response any) {
 	}
 }
 
-// writeClusterError returns an error if r is the status of a gateway that cannot reach the cluster for its writes.
+// writeClusterError returns an error if r is the status of a gateway that has no cluster for its writes, or
+// cannot reach it.
 func writeClusterError(r *dmtv1.StatusResponse) error {
-	for _, c := range r.GetGateway().GetClusters() {
-		if c.GetWrites() && r.GetClusterId() == "" {
-			return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, "", c.GetName()), "%s", c.GetError())
-		}
+	clusters := r.GetGateway().GetClusters()
+	switch i := slices.IndexFunc(clusters, (*dmtv1.ClusterStatus).GetWrites); {
+	case i < 0 && r.GetGateway() != nil:
+		return api.NoWritesError(connect.CodeFailedPrecondition)
+	case i >= 0 && r.GetClusterId() == "":
+		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, "", clusters[i].GetName()), "%s", clusters[i].GetError())
 	}
 	return nil
 }

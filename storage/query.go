@@ -166,7 +166,7 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 
 // findMissingNodes sets r.completeness or r.absence after a scan of the query's window.
 func (r *queryRun) findMissingNodes(g metricGroup, scan *sketchScan) (err error) {
-	finder := missingNodeFinder{r.probe, r.plan, r.nodeFilter}
+	finder := missingNodeFinder{scanner: r.probe, plan: r.plan, nodeFilter: r.nodeFilter}
 	if r.plan.partial != nil {
 		r.absence, err = finder.findAbsence(g, &scan.seenNodes)
 	} else {

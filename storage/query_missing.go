@@ -27,6 +27,7 @@ type missingNodeFinder struct {
 	*scanner
 	plan       *queryPlan
 	nodeFilter *nodeFilter
+	ended      *rows.NodeSet // if not nil, filterSilentNodes adds the nodes whose series have all ended
 }
 
 // find describes the missing nodes of a group, given the nodes with values in the queried window.
@@ -209,6 +210,11 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 	})
 	if err != nil {
 		return nil, err
+	}
+	for i, a := range found {
+		if f.ended != nil && a.seriesEnded && !a.hasSilentSeries && !a.liveInWindow {
+			f.ended.Add(absent[i])
+		}
 	}
 	if absent, found = dropLiveOrEndedNodes(absent, found); all {
 		return absent, nil // the query selects every label set of the name, so no other label set can be live

@@ -182,19 +182,21 @@ func (f missingNodeFinder) findAbsence(g metricGroup, reported *rows.NodeSet) (*
 func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.Absence, error) {
 	a := &federation.Absence{Before: f.plan.grid.alignOutward(f.plan.previousSpan)}
 	known := f.nodeFilter.filter(f.catalogue.lookUpNodes(f.nodes.Len(), f.plan.partial.Suspects...))
+	f.ended = new(rows.NodeSet)
 	silent, err := f.filterSilentNodes(slices.DeleteFunc(slices.Clone(known), reported.Has), a.Before)
 	if err != nil {
 		return nil, err
 	}
-	a.Present = f.idsOf(slices.DeleteFunc(known, newNodeSet(silent).Has))
-	counts, lastSeen := make([]uint64, len(silent)), make(map[uint32]int64)
-	if !f.plan.onlyNamesMissingNodes {
-		if counts, a.CountedSeconds, err = f.countPreviousValues(silent); err != nil {
-			return nil, err
-		}
-		if lastSeen, err = f.findLastSeen(silent, a.Before); err != nil {
-			return nil, err
-		}
+	silent = f.ended.AppendTo(silent)
+	slices.Sort(silent)
+	a.Present, a.Ended = f.idsOf(slices.DeleteFunc(known, newNodeSet(silent).Has)), f.idsOf(f.ended.AppendTo(nil))
+	lastSeen, err := f.findLastSeen(silent, a.Before)
+	counts := make([]uint64, len(silent))
+	if err == nil && !f.plan.onlyNamesMissingNodes {
+		counts, a.CountedSeconds, err = f.countPreviousValues(silent)
+	}
+	if err != nil {
+		return nil, err
 	}
 	for i, node := range silent {
 		// The catalogue also has nodes of metrics that the caller may not see, so name only those with values.

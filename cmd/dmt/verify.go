@@ -88,6 +88,10 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 
 // verifyGateway lists the series that are live in several clusters of a gateway.
 func verifyGateway(ctx context.Context, s cli.Streams, a *verifyArgs, c *client.Client) error {
+	commands, err := cli.CommandPerCluster(ctx, c, "dmt verify")
+	if err != nil {
+		return err
+	}
 	ctx, answer := api.WithRawResponse(ctx)
 	shared, err := c.SharedSeries(ctx)
 	if err != nil {
@@ -100,7 +104,7 @@ func verifyGateway(ctx context.Context, s cli.Streams, a *verifyArgs, c *client.
 	if err := a.Write(s.Out, t, *answer); err != nil {
 		return err
 	}
-	cli.Notef(s.Err, "a gateway verifies no checksums; for those, run:%s", a.CommandPerCluster("dmt verify"))
+	cli.Notef(s.Err, "a gateway verifies no checksums; for those, run:%s", commands)
 	count, since := fmt.Sprint(len(shared.Series)), a.Time(shared.Since.Unix())
 	if len(shared.Series) == 0 {
 		cli.Notef(s.Err, "no series has been live in several clusters since %s", since)

@@ -77,8 +77,10 @@ type Absence struct {
 	// Silent lists the missing nodes by name. With Options.Suspects, it has instead the details of each
 	// suspect that the cluster knows, except for those in Present.
 	Silent []SilentNode
-	// Present lists the suspects that have values in the window, were live in it, or have ended.
+	// Present lists the suspects that have values in the window, or were live in it.
 	Present []string
+	// Ended lists the suspects whose series have ended. Another cluster may have seen them later.
+	Ended []string
 	// CountedSeconds is the length of the time that SilentNode.Count covers. It is 0 if that has expired.
 	CountedSeconds int64
 }

@@ -36,6 +36,12 @@ func UsageOf(label string, expressions ...string) (selectors [][]storage.LabelCo
 			return nil, false
 		}
 		groups = groups || collectLabelUsage(e).groupingLabelNames[label]
+		parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
+			if b, ok := node.(*parser.BinaryExpr); ok && b.VectorMatching != nil {
+				groups = groups || slices.Contains(b.VectorMatching.Include, label)
+			}
+			return nil
+		})
 		for _, matchers := range parser.ExtractSelectors(e) {
 			var conditions []storage.LabelCondition
 			for _, m := range matchers {

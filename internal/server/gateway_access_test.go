@@ -86,7 +86,7 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 			"/api/v1/label/__name__/values", "/api/v1/series?match[]=" + url.QueryEscape(`{node!=""}`), "/api/v1/rules",
 			instantQuery("sum(increase(lat_count[5m]))"), instantQuery("cores"), instantQuery(`cores{dmt_cluster="none"}`),
 		}
-		for _, path := range append(reads, "/metrics", "/dmt.v1.Tracker/Metrics", "/dmt.v1.Tracker/Status", "/dmt.v1.Tracker/SharedSeries") {
+		for _, path := range append(reads, "/metrics", "/dmt.v1.Tracker/Metrics", "/dmt.v1.Tracker/Status", "/dmt.v1.Tracker/Delete") {
 			for _, secret := range []string{"", tokens.New()} {
 				if g.withToken(secret).requestDenial(t, path) == "" {
 					t.Errorf("%s is served to the secret %q", path, secret)
@@ -95,6 +95,10 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 			if denial := g.withToken(admin).requestDenial(t, path); denial != "" {
 				t.Errorf("%s is denied to the admin: %s", path, denial)
 			}
+		}
+		contactNone := connect.NewRequest(&dmtv1.StatusRequest{Clusters: new(api.ContactNone)})
+		if status := messageOf(g.tracker().Status(t.Context(), contactNone)).GetGateway(); status == nil || len(status.GetClusters()) > 0 {
+			t.Errorf("status without a token = %v, want a gateway without clusters", status)
 		}
 		prometheus.takeLastRequest()
 		reader := &testClient{t: t, address: strings.TrimPrefix(g.baseURL, "http://"), httpClient: &http.Client{Transport: g.withToken(limited)}}
@@ -126,6 +130,33 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 		wantPage(t, reader, "/readyz", http.StatusServiceUnavailable, "no cluster is ready")
 		reader.httpClient.Transport = g
 		wantPage(t, reader, "/metrics", http.StatusServiceUnavailable, "unavailable")
+	})
+}
+
+func TestGateway_UpstreamNeedsAllClusters(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		guarded, open := startTwoClusters(t)
+		secret := shareToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}, newAuthClient(t, guarded.Addr(0), nil))
+		address := startGateway(t, func(o *server.GatewayOptions) {
+			o.Upstream = upstream.Config{URL: startFakePrometheus(t).URL, Dial: memnet.Shared.DialContext}
+		}, guarded, open).Addr()
+		f := func(secret, path string, isServed bool) {
+			t.Helper()
+			c := &testClient{t: t, address: address, httpClient: &http.Client{Transport: newAuthClient(t, address, nil).withToken(secret)}}
+			if _, body := c.get(path); isServed != (strings.Contains(body, `"4"]`) || strings.Contains(body, "theirs")) {
+				t.Errorf("%s = %s, want the upstream's data: %v", path, body, isServed)
+			}
+		}
+		f("", instantQuery(`cores{dmt_cluster=~"c1|"}`), false)
+		f("", instantQuery("cores"), false)
+		guarded.Kill(0)
+		f("", instantQuery("cores")+"&partial=true", false)
+		guarded.Restart(0)
+		open.Kill(0)
+		f(secret, instantQuery("cores"), false)
+		f(secret, instantQuery("cores")+"&partial=true", true)
+		f(secret, "/api/v1/rules", true)
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -15,11 +16,13 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -149,6 +152,12 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 				wantMissing(messageOf(c.tracker().Outliers(ctx, connect.NewRequest(&dmtv1.OutliersRequest{Metric: "lat", Partial: partial}))))
 				wantMissing(messageOf(c.tracker().Metrics(ctx, connect.NewRequest(&dmtv1.MetricsRequest{Partial: partial}))))
 				wantMissing(messageOf(c.tracker().Nodes(ctx, connect.NewRequest(&dmtv1.NodesRequest{Metric: "lat", Partial: partial}))))
+				nodes, err := c.tracker().NodesStream(ctx, connect.NewRequest(&dmtv1.NodesRequest{Metric: "only_far", Partial: partial}))
+				if err != nil || !nodes.Receive() || nodes.Msg().GetAppliedIndex() == 0 {
+					t.Fatalf("the list of no nodes has no final message: %v", err)
+				}
+				wantMissing(nodes.Msg())
+				nodes.Close()
 
 				export, err := c.tracker().Sketches(ctx, connect.NewRequest(&dmtv1.SketchesRequest{Metric: "lat"}))
 				if err != nil || export.Receive() {
@@ -273,6 +282,11 @@ func TestGateway_ClusterLabel(t *testing.T) {
 		wantPage(t, c, instantQuery(`sum by (dmt_cluster) (increase(lat_count{dmt_cluster!="far"}[5m])) == 2`), http.StatusOK,
 			`"result":[{"metric":{"dmt_cluster":"c1"},"value":`)
 		wantPage(t, c, "/api/v1/label/dmt_cluster/values?match[]="+url.QueryEscape(`lat{dmt_cluster!="far"}`), http.StatusOK, `["c0","c1"]`)
+		wantPage(t, c, "/api/v1/series?match[]="+url.QueryEscape(`lat{dmt_cluster!="far"}`), http.StatusOK, `"dmt_cluster":"c1"`)
+		const count = `increase(lat_count{dmt_cluster="c1"}[5m])`
+		wantPage(t, c, instantQuery("sum by (instance) ("+count+") * on (instance) group_left (dmt_cluster) "+count), http.StatusOK, `"dmt_cluster":"c1"`)
+		addAt(t, b, `lat{dmt_cluster="z"}`, "web-2", time.Now().Unix()-60, 1)
+		wantPage(t, c, instantQuery(count), http.StatusOK, "cluster c1: lat has a stored label dmt_cluster")
 	})
 }
 
@@ -387,6 +401,41 @@ func TestGateway_RoundTrips(t *testing.T) {
 		for _, upstreamURL := range []string{"", startFakePrometheus(t).URL} {
 			f(upstreamURL, graph("histogram_quantile(0.99, sum by (le) (rate(lat_bucket[5m])))"), 5)
 			f(upstreamURL, graph(`histogram_quantile(0.5, sum by (job) (rate(lat{job="web"}[1m])))`), 5)
+		}
+	})
+}
+
+func TestGateway_MovedNodeIsMissingUnlessItEndedLast(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b := startTwoClusters(t)
+		now := time.Now().Unix()
+		scrape := func(c *clustertest.Cluster, node string, from int64, ends bool) {
+			process, labels := startDualProcess(t), writetest.Labels("__name__", "http", "instance", node)
+			var series [][]byte
+			for at := from; at < from+120; at += 15 {
+				process.Observe(1)
+				series = append(series, writetest.Histogram(labels, time.Unix(at, 0), process.snapshot()))
+			}
+			if ends {
+				series = append(series, writetest.Sample(labels, time.Unix(from+120, 0), math.Float64frombits(value.StaleNaN)))
+			}
+			for _, s := range series {
+				if status, response := remoteWrite(t, c.Addr(0), writetest.Compressed(s)); status != http.StatusNoContent {
+					t.Fatalf("write = %d %q, want 204", status, response)
+				}
+			}
+		}
+		scrape(a, "died", now-1100, true)
+		scrape(b, "died", now-900, false)
+		scrape(a, "retired", now-1100, false)
+		scrape(b, "retired", now-900, true)
+		scrape(a, "moved", now-1100, false)
+		scrape(b, "moved", now-200, false)
+		q := &dmtv1.QueryRequest{Metric: "http{*}", From: fmt.Sprint(now - 600), To: fmt.Sprint(now)}
+		c := messageOf(dial(t, startGateway(t, nil, a, b).Addr()).tracker().Query(t.Context(), connect.NewRequest(q))).GetCompleteness()
+		if list := c.GetMissingNodes(); len(list) != 1 || list[0].GetNode() != "died" {
+			t.Errorf("completeness = %v, want only the node died to be missing", c)
 		}
 	})
 }

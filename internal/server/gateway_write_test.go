@@ -2,7 +2,9 @@ package server_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -15,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	_ "github.com/distributed-median-tracker/dmt/client/spool"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
@@ -81,7 +84,9 @@ func TestGateway_WritesGoToOneCluster(t *testing.T) {
 		wantCount(t, home.Addr(1), "lat{*}", 6)
 		wantCount(t, home.Addr(1), "scraped{*}", 1) // the first scrape is the baseline
 
-		write(startGateway(t, func(o *server.GatewayOptions) { o.WriteTo = "" }, other).Addr(), api.ReasonGateway, http.StatusBadRequest, "9")
+		write(startGateway(t, func(o *server.GatewayOptions) { o.WriteTo = "" }, other).Addr(), api.ReasonGateway, http.StatusServiceUnavailable, "14")
+		mixed := func(o *server.GatewayOptions) { o.Clusters[0].Addresses = []string{home.Addr(0), other.Addr(0)} }
+		write(startGateway(t, mixed, home).Addr(), api.ReasonClusterUnavailable, http.StatusServiceUnavailable, "14")
 		for i := range home.Len() {
 			home.Kill(i)
 		}
@@ -116,6 +121,33 @@ func TestGateway_ClientAddsLocallyAndReadsGlobally(t *testing.T) {
 		}
 		wantCount(t, g.Addr(), "lat", 90)
 		wantCount(t, other.Addr(0), "lat", 50)
+	})
+}
+
+func TestGateway_WithoutWritesLeavesASpoolIntact(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		home, options := startCluster(t, 1), clientOptions(t, nil)
+		options.Spool = t.TempDir()
+		readOnly := startGateway(t, func(o *server.GatewayOptions) { o.WriteTo = "" }, home)
+		for _, address := range []string{readOnly.Addr(), readOnly.Addr(), startGateway(t, nil, home).Addr()} {
+			c, err := client.New([]string{address}, options)
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.MedianTracker("lat").AddValue("near", 1)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			if err := c.Flush(ctx); (address == readOnly.Addr()) != strings.Contains(fmt.Sprint(err), "accepts no writes") {
+				t.Errorf("Flush = %v, want a failure only without --write-to", err)
+			}
+			c.Close(ctx)
+			cancel()
+		}
+		wantCount(t, home.Addr(0), "lat", 3)
+		_, err := dial(t, readOnly.Addr()).tracker().Ingest(t.Context(), ingestRequest(batchOf(1, 1)))
+		if connect.CodeOf(err) != connect.CodeUnavailable {
+			t.Errorf("Ingest = %v, want a code after which released clients keep their values", err)
+		}
 	})
 }
 

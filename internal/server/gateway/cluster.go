@@ -199,9 +199,17 @@ type writeTransport struct {
 // Do implements connect.HTTPClient.
 func (t writeTransport) Do(r *http.Request) (*http.Response, error) { return t.RoundTrip(r) }
 
-// RoundTrip implements http.RoundTripper. It uses only the path and the query of the request's URL. A
-// request with a body must have GetBody.
+// RoundTrip implements http.RoundTripper. It uses only the path and the query of the request's URL. The
+// request must have a body, and GetBody.
 func (t writeTransport) RoundTrip(r *http.Request) (res *http.Response, err error) {
+	if c := t.cluster; len(c.members) > 1 && c.verifiedID.Load() == nil {
+		// If no member identifies the cluster, the write reports the cause.
+		if own, err := c.identify(r.Context(), 2*hedgeDelay, new(dmtv1.IdentifyRequest)); err == nil {
+			if err := c.verifyID(r.Context(), own.GetClusterId()); err != nil {
+				return nil, errors.Join(err, r.Body.Close())
+			}
+		}
+	}
 	for i, m := range t.cluster.rotation() {
 		out := r.Clone(r.Context())
 		out.URL.Scheme, out.URL.Host, out.URL.Path, out.Host = m.url.Scheme, m.url.Host, m.url.Path+r.URL.Path, ""

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -32,7 +33,7 @@ func (s *session) collect(
 		return nil, err
 	}
 	defer f.close()
-	return f, f.eachRow(visit)
+	return f, f.eachRow(math.MaxInt, visit)
 }
 
 // list is collect for the clusters and series of a filter.
@@ -177,9 +178,17 @@ func compareSeries(a, b storage.Series) int {
 	return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
 }
 
+// FirstSeries adds api.ClusterLabel to each metric if f has a condition on it.
 func (s *session) FirstSeries(ctx context.Context, f storage.Filter, limit int) (series []storage.Series, _ error) {
 	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_SERIES, Limit: uint32(limit)}
-	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) { series = append(series, seriesOf(r)) })
+	showsCluster := slices.ContainsFunc(f.Labels, func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel })
+	err := s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
+		one := seriesOf(r)
+		if showsCluster {
+			one.Metric = withClusterLabel(one.Metric, st.name)
+		}
+		series = append(series, one)
+	})
 	slices.SortFunc(series, compareSeries)
 	series = slices.Compact(series)
 	return series[:min(len(series), limit)], err

@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -13,6 +14,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// maxRelabelledBytes bounds the partials of a query that must hold all of them. No limit on points applies
+// before they are merged.
+const maxRelabelledBytes = 256 << 20
 
 // partial is a merged sketch of one cluster.
 type partial struct {
@@ -102,7 +107,7 @@ func (r *mergeRun) orderPartials() (err error) {
 	}
 	var all []*partial
 	labelsByKey := make(map[string][]window.Label)
-	err = r.eachRow(func(st *stream, row *dmtv1.Row) {
+	err = r.eachRow(maxRelabelledBytes, func(st *stream, row *dmtv1.Row) {
 		p := r.partialOf(st, row)
 		if row.GetSameSeries() {
 			p.Labels = all[len(all)-1].Labels
@@ -113,7 +118,9 @@ func (r *mergeRun) orderPartials() (err error) {
 		}
 		all = append(all, p)
 	})
-	if err != nil {
+	if errors.Is(err, errTooManyRows) {
+		return evaluate.LimitError("query", maxRelabelledBytes>>20, "MiB of sketches to relabel in the gateway")
+	} else if err != nil {
 		return err
 	}
 	slices.SortFunc(all, compare)

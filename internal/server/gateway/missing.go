@@ -60,7 +60,8 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 	return &c, nil
 }
 
-// examineSuspects removes the nodes that are present in any cluster, and sets the details of the others.
+// examineSuspects removes the nodes that are present in any cluster, or have ended in the one that saw them last.
+// It sets the details of the others.
 func (r *mergeRun) examineSuspects(clusters []*participant, c *window.Completeness, lastSeen map[string]int64) (ok bool, _ error) {
 	req := proto.CloneOf(r.request)
 	req.Partials.Suspects, req.Partials.CountsOnly, req.Partials.Gaps = slices.Collect(maps.Keys(lastSeen)), true, false
@@ -77,18 +78,31 @@ func (r *mergeRun) examineSuspects(clusters []*participant, c *window.Completene
 			delete(lastSeen, node)
 		}
 	}
-	if len(lastSeen) == 0 || len(req.GetPartials().GetWindows()) > 0 { // listed windows only name the missing nodes
-		return true, nil
-	}
-	var count uint64
-	var countedSeconds int64
+	counts, endedAt, countedSeconds := make(map[string]uint64), make(map[string]int64), int64(0)
 	for _, st := range f.streams {
-		countedSeconds = max(countedSeconds, st.end.GetAbsence().GetCountedS())
-		for _, n := range st.end.GetAbsence().GetSilent() {
-			if at, isMissing := lastSeen[n.GetNode()]; isMissing {
-				count, lastSeen[n.GetNode()] = count+n.GetCount(), max(n.GetTo(), cmp.Or(at, window.MinTime))
+		a := st.end.GetAbsence()
+		ended := sortedSet(a.GetEnded())
+		countedSeconds = max(countedSeconds, a.GetCountedS())
+		for _, n := range a.GetSilent() {
+			node := n.GetNode()
+			if at, isMissing := lastSeen[node]; isMissing {
+				counts[node], lastSeen[node] = counts[node]+n.GetCount(), max(n.GetTo(), cmp.Or(at, window.MinTime))
+			}
+			if _, hasEnded := slices.BinarySearch(ended, node); hasEnded {
+				endedAt[node] = max(n.GetTo(), cmp.Or(endedAt[node], window.MinTime))
 			}
 		}
+	}
+	var count uint64
+	for node, at := range lastSeen {
+		if end, hasEnded := endedAt[node]; hasEnded && end >= at {
+			delete(lastSeen, node)
+		} else {
+			count += counts[node]
+		}
+	}
+	if len(lastSeen) == 0 || len(req.GetPartials().GetWindows()) > 0 { // listed windows only name the missing nodes
+		return true, nil
 	}
 	if c.Unknown = countedSeconds <= 0; !c.Unknown {
 		c.Estimated = evaluate.ScaleCount(count, big.NewRat(parts.SpanFromProto(r.plan().GetSpan()).Seconds(), countedSeconds))

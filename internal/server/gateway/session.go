@@ -59,8 +59,8 @@ func (g *Clusters) selectClusters(selectors ...[]storage.LabelCondition) []*clus
 	return slices.DeleteFunc(slices.Clone(g.all), func(c *cluster) bool { return selectors != nil && !slices.ContainsFunc(selectors, c.isSelected) })
 }
 
-// CatchUp implements query.Source. After an error, the session may still read the clusters that have
-// responded, if Notices names the others. Only PromQL does so, to find out that it needs none of them.
+// CatchUp implements query.Source. If it fails only because some clusters are missing, Notices names
+// them, and MayReadAll still works.
 func (s *session) CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error) {
 	if _, err := window.ParseRead(level); err != nil {
 		return "", err
@@ -137,8 +137,13 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 			isFatal = true
 		}
 	}
-	if conflicts := findConflicts(ready); isFatal || len(ready) == 0 || len(conflicts) > 0 {
-		return joinFailures(append(errs, conflicts...)...)
+	for i, p := range ready {
+		if err := p.findConflict(ready[:i]); err != nil {
+			errs, isFatal = append(errs, err), true
+		}
+	}
+	if isFatal || len(ready) == 0 {
+		return joinFailures(errs...)
 	}
 	s.hasBegun, s.participants, s.notices.MissingClusters = true, ready, missing
 	s.agreeOnSettings()
@@ -189,24 +194,20 @@ func duplicateError(name, id, otherName, otherID string) error {
 		otherName, id, otherID)}
 }
 
-// findConflicts returns an error for each cluster that cannot be merged with an earlier one.
-func findConflicts(list []*participant) (errs []error) {
-	for i, p := range list {
-		first := list[0]
-		for _, other := range list[:i] {
-			if err := duplicateError(p.name, p.GetClusterId(), other.name, other.GetClusterId()); err != nil {
-				errs = append(errs, err)
-			}
-		}
-		if !p.tiers.SameWidths(first.tiers) {
-			errs = append(errs, widthsError(p.name, first.name))
-		}
-		if !slices.Equal(p.GetMetricPatterns(), first.GetMetricPatterns()) {
-			errs = append(errs, &clusterError{name: p.name, state: api.ClusterIncompatible, text: fmt.Sprintf(
-				"the token may read other metrics than in %s, which would hide a part of the values: give it the same limits in both", first.name)})
+// findConflict returns an error if p cannot be merged with one of the others.
+func (p *participant) findConflict(others []*participant) error {
+	for _, other := range others {
+		switch err := duplicateError(p.name, p.GetClusterId(), other.name, other.GetClusterId()); {
+		case err != nil:
+			return err
+		case !p.tiers.SameWidths(other.tiers):
+			return widthsError(p.name, other.name)
+		case !slices.Equal(p.GetMetricPatterns(), other.GetMetricPatterns()):
+			return &clusterError{name: p.name, state: api.ClusterIncompatible, text: fmt.Sprintf(
+				"the token may read other metrics than in %s, which would hide a part of the values: give it the same limits in both", other.name)}
 		}
 	}
-	return errs
+	return nil
 }
 
 func widthsError(name, other string) error {
@@ -283,9 +284,12 @@ func (s *session) Tiers() (window.Tiers, error) {
 	return s.tiers, nil
 }
 
-// MayReadAll implements query.Source.
+// MayReadAll implements query.Source. Neither a selector nor an outage may leave the decision to a cluster that
+// is more open than the others.
 func (s *session) MayReadAll(context.Context) bool {
-	return s.hasBegun && !slices.ContainsFunc(s.participants, func(p *participant) bool { return p.GetLimited() })
+	isOpen := !slices.ContainsFunc(s.participants, (*participant).GetHasTokens)
+	return s.hasBegun && len(s.participants)+len(s.notices.MissingClusters) == len(s.gateway.all) && (!isOpen || !s.gateway.HasTokens()) &&
+		!slices.ContainsFunc(s.participants, (*participant).GetLimited)
 }
 
 // Notices implements query.Source.

@@ -32,30 +32,30 @@ func (g *Clusters) Describe(ctx context.Context, contact string) (*dmtv1.StatusR
 	if !slices.Contains([]string{"", api.ContactAll, api.ContactWrites, api.ContactNone}, contact) {
 		return res, &window.InputError{Field: "clusters", Reason: window.ReasonUnknown, Message: `must be "all", "writes" or "none"`}
 	}
-	list, errs := make([]*dmtv1.ClusterStatus, len(g.all)), make([]error, len(g.all))
-	inParallel(g.all, func(c *cluster) bool {
-		i := slices.Index(g.all, c)
-		list[i] = &dmtv1.ClusterStatus{Name: c.name, Addresses: c.addresses, Writes: c == g.writeTo, State: api.ClusterNotContacted}
-		if contact != api.ContactNone && (contact != api.ContactWrites || c == g.writeTo) {
-			list[i].Status, errs[i] = g.statusOf(ctx, c)
-			list[i].State = api.ClusterOK
-		}
-		return true
+	// A cluster that is not contacted cannot authorise the caller, and so is not listed.
+	contacted := slices.DeleteFunc(slices.Clone(g.all), func(c *cluster) bool {
+		return contact == api.ContactNone || contact == api.ContactWrites && c != g.writeTo
+	})
+	errs := make([]error, len(contacted))
+	list := inParallel(contacted, func(c *cluster) *dmtv1.ClusterStatus {
+		own := &dmtv1.ClusterStatus{Name: c.name, Addresses: c.addresses, Writes: c == g.writeTo}
+		own.Status, errs[slices.Index(contacted, c)] = g.statusOf(ctx, c)
+		return own
 	})
 	res.Gateway.Clusters, res.Warnings = list, compareClusters(list, errs)
-	denials := 0
+	isGranted := slices.ContainsFunc(list, func(c *dmtv1.ClusterStatus) bool { return c.GetStatus() != nil })
 	for i, c := range list {
-		if errs[i] != nil {
-			if c.State, c.Error = stateOf(errs[i]), errs[i].Error(); c.State == api.ClusterDenied {
-				denials++
-			} else {
-				RaiseAlarm(res, "cluster_"+c.State, c.Error)
-			}
+		if c.State = stateOf(errs[i]); errs[i] != nil {
+			c.Error = errs[i].Error()
+		}
+		switch {
+		case c.State == api.ClusterDenied && (c.GetWrites() || !isGranted):
+			res.Gateway.Clusters = nil
+			return res, joinFailures(errs[i])
+		case c.State != api.ClusterDenied && c.State != api.ClusterOK:
+			RaiseAlarm(res, "cluster_"+c.State, c.Error)
 		}
 		summarise(res, c)
-	}
-	if i := slices.Index(g.all, g.writeTo); denials == len(list) || i >= 0 && list[i].State == api.ClusterDenied {
-		return res, joinFailures(errs...)
 	}
 	return res, nil
 }
@@ -97,7 +97,7 @@ func compareClusters(list []*dmtv1.ClusterStatus, errs []error) []string {
 // their values, so it has that identity.
 func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 	own := c.GetStatus()
-	if c.GetWrites() && c.GetState() != api.ClusterNotContacted {
+	if c.GetWrites() {
 		res.ClusterId, res.History, res.LeaderId, res.Term = own.GetClusterId(), own.GetHistory(), own.GetLeaderId(), own.GetTerm()
 		res.Precision, res.Tiers, res.Clock, res.ClusterFormat = own.GetPrecision(), own.GetTiers(), own.GetClock(), own.GetClusterFormat()
 	}

@@ -201,8 +201,11 @@ func (st *stream) next() (*dmtv1.Row, error) {
 	return row, nil
 }
 
-// eachRow visits the rows of one cluster after another. The visitor may keep them.
-func (f *fanOut) eachRow(visit func(*stream, *dmtv1.Row)) error {
+var errTooManyRows = errors.New("the rows exceed their limit")
+
+// eachRow visits the rows of one cluster after another. The visitor may keep them. It stops with
+// errTooManyRows after maxBytes.
+func (f *fanOut) eachRow(maxBytes int, visit func(*stream, *dmtv1.Row)) error {
 	sizeBytes := 0
 	for _, st := range f.streams {
 		for {
@@ -213,7 +216,9 @@ func (f *fanOut) eachRow(visit func(*stream, *dmtv1.Row)) error {
 				break
 			}
 			visit(st, row)
-			sizeBytes += decodedRowBytes + proto.Size(row)
+			if sizeBytes += decodedRowBytes + proto.Size(row); sizeBytes > maxBytes {
+				return errTooManyRows
+			}
 			if err := f.memory.Need(querymem.List, 1, sizeBytes); err != nil {
 				return err
 			}

@@ -23,11 +23,6 @@ import (
 // election or an overload.
 const writeTimeout = 15 * time.Second
 
-func errNoWrites() *connect.Error {
-	return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonGateway, "", ""),
-		"this gateway accepts no writes: send them to a cluster, or start the gateway with --write-to")
-}
-
 // writeError converts the error of a write. The cluster's own errors keep their code and reason, which tell
 // senders whether to retry.
 func (g *Clusters) writeError(err error) *connect.Error {
@@ -46,7 +41,7 @@ func forwardRPC[Q, R any](
 	method func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Q]) (*connect.Response[R], error),
 ) (*connect.Response[R], error) {
 	if g.writeTo == nil {
-		return nil, errNoWrites()
+		return nil, api.NoWritesError(connect.CodeUnavailable)
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
@@ -66,6 +61,9 @@ func (g *Clusters) Ingest(ctx context.Context, req *connect.Request[dmtv1.Ingest
 func (g *Clusters) AddValues(
 	ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest],
 ) (*connect.Response[dmtv1.AddValuesResponse], error) {
+	if g.writeTo == nil {
+		return nil, api.NoWritesError(connect.CodeFailedPrecondition)
+	}
 	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.AddValues)
 }
 
@@ -79,7 +77,7 @@ func (g *Clusters) Settled(ctx context.Context, req *connect.Request[dmtv1.Settl
 func (g *Clusters) WriteHandler(log *slog.Logger, observe func(context.Context, string, bool, time.Duration, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if g.writeTo == nil {
-			route.Reject(w, r, errNoWrites())
+			route.Reject(w, r, api.NoWritesError(connect.CodeUnavailable))
 			return
 		}
 		// The transport may read the body even after the handler has returned, so it needs a copy.
@@ -146,6 +144,10 @@ func IsAdministration(procedure string) bool { return commandByProcedure[procedu
 
 // RefuseAdministration responds with the command to run on each cluster.
 func (g *Clusters) RefuseAdministration(w http.ResponseWriter, r *http.Request) {
+	if _, err := g.Describe(r.Context(), api.ContactAll); err != nil { // the caller may not know the addresses
+		route.Reject(w, r, g.cfg.Errors.ConnectError(err))
+		return
+	}
 	command := commandByProcedure[route.FromContext(r.Context()).Pattern]
 	var names, commands []string
 	for _, c := range g.all {

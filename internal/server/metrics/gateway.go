@@ -14,12 +14,12 @@ import (
 func (m *Metrics) RegisterClusterCalls() func(cluster, result string, took time.Duration, receivedBytes int) {
 	calls := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "dmt_gateway_calls_total", Help: "Calls to each cluster, by result: ok, rejected, denied, unavailable, outdated or incompatible.",
-	}, []string{"dmt_cluster", "result"})
+	}, []string{"cluster_name", "result"})
 	received := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "dmt_gateway_received_bytes_total", Help: "Bytes of the responses of each cluster to reads.",
-	}, []string{"dmt_cluster"})
+	}, []string{"cluster_name"})
 	duration := prometheus.NewHistogramVec(
-		histogramOpts("dmt_gateway_call_seconds", "Duration of the calls to each cluster.", durationBuckets), []string{"dmt_cluster"})
+		histogramOpts("dmt_gateway_call_seconds", "Duration of the calls to each cluster.", durationBuckets), []string{"cluster_name"})
 	m.registry.MustRegister(calls, received, duration)
 	return func(cluster, result string, took time.Duration, receivedBytes int) {
 		calls.WithLabelValues(cluster, result).Inc()

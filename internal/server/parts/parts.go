@@ -163,6 +163,11 @@ func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...str
 			continue
 		}
 		n := &dmtv1.NameNotes{Warnings: s.Reader.Warnings(ctx, name), Explanation: s.Reader.ExplainUnknown(ctx, name)}
+		// After an error, the read itself fails too.
+		if values, _ := s.Node.Store().LabelValues(ctx, storage.Filter{Names: []string{name}}, api.ClusterLabel); len(values) > 0 {
+			n.Warnings = append(n.Warnings, name+" has a stored label "+api.ClusterLabel+", which a gateway replaces by the cluster's name: "+
+				"query the cluster itself to use it, or rename it in the sender")
+		}
 		if withExclusions {
 			for _, q := range s.Node.Store().Exclusions(name) {
 				m := &dmtv1.QuarantineInfo{Metric: q.Metric, Nodes: q.Nodes, Release: q.Release}
@@ -214,7 +219,7 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		})
 	case dmtv1.ReadRequest_NODES:
 		var nodes []storage.NodeInfo
-		nodes, w.head.AppliedIndex, err = store.Nodes(ctx, q.Metric)
+		nodes, w.end.AppliedIndex, err = store.Nodes(ctx, q.Metric)
 		addRows(w, nodes, func(n storage.NodeInfo) *dmtv1.Row {
 			return &dmtv1.Row{Node: n.Node, From: n.Span.From, To: n.Span.To, Count: n.Count, Buckets: n.Buckets}
 		})

@@ -121,6 +121,6 @@ func absenceToProto(a *federation.Absence) *dmtv1.Absence {
 	}
 	return &dmtv1.Absence{
 		Before: SpanToProto(a.Before), Reported: uint32(a.Reported), Expected: uint32(a.Expected),
-		Silent: lists.Map(a.Silent, toProto), Present: a.Present, CountedS: a.CountedSeconds,
+		Silent: lists.Map(a.Silent, toProto), Present: a.Present, Ended: a.Ended, CountedS: a.CountedSeconds,
 	}
 }

@@ -205,7 +205,9 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	if p.reader.MayReadAll(p.ctx) {
 		p.upstream, p.coverage = h.options.Upstream, h.coverageFor(p.reader, selectors != nil)
 	}
-	if lagErr != nil && p.upstream == nil {
+	// A missing cluster may have a metric that the others would leave to the upstream.
+	notices, readsSeries := p.reader.Notices(), len(expressions) > 0
+	if lagErr != nil && (p.upstream == nil || len(notices.MissingClusters) > 0 && readsSeries) {
 		return nil, promql.Notes{}, lagErr
 	}
 	initial := *p
@@ -214,9 +216,7 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 		p.ctx = ctx
 		return e(p)
 	})
-	// A missing cluster may have a metric that the others have left to the upstream.
-	notices := p.reader.Notices()
-	if text := notices.MissingText(); text != "" {
+	if text := notices.MissingText(); text != "" && (readsSeries || !p.isUpstreamOnly) {
 		p.Warn("%s", text)
 	}
 	if p.isUpstreamOnly {

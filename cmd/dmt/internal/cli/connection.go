@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,9 +26,9 @@ type Connection struct {
 	AcceptsGateway bool // the command is of the kind Changes, but has a use on a gateway
 
 	cmd             *cobra.Command
-	output          *Output              // receives the missing clusters of a partial result
-	memberResponded bool                 // a member responded to the last WaitForMember
-	gateway         *dmtv1.GatewayStatus // not nil if that was a gateway
+	output          *Output // receives the missing clusters of a partial result
+	memberResponded bool    // a member responded to the last WaitForMember
+	isGateway       bool    // it was a gateway that responded
 }
 
 // Flags declares --addr, --timeout, and the certificate and token flags.
@@ -107,8 +106,10 @@ func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error
 	ctx, response := api.WithRawResponse(ctx)
 	err := cl.Reach(ctx)
 	status, _ := (*response).(*dmtv1.StatusResponse)
-	c.memberResponded, c.gateway = err == nil, status.GetGateway()
-	return cmp.Or(err, c.refuseChange())
+	if c.memberResponded, c.isGateway = err == nil, status.GetGateway() != nil; err != nil {
+		return err
+	}
+	return c.refuseChange(ctx, cl)
 }
 
 // WithAddresses extends an "unavailable" error with the addresses that were tried and, if the cluster has

@@ -91,16 +91,19 @@ func (o *Output) NodeCount(n int, upperBound bool) string {
 }
 
 // IsGateway reports whether the last WaitForMember reached a gateway.
-func (c *Connection) IsGateway() bool { return c.gateway != nil }
+func (c *Connection) IsGateway() bool { return c.isGateway }
 
 // refuseChange returns a gateway's refusal if the command would change a cluster. The gateway refuses the
 // change itself too, but only after the command's preparatory requests and its prompt.
-func (c *Connection) refuseChange() error {
+func (c *Connection) refuseChange(ctx context.Context, cl *client.Client) error {
 	if !c.IsGateway() || c.AcceptsGateway || commandKind(c.cmd, c.cmd.Flags().Args()) != Changes {
 		return nil
 	}
-	const message = "a gateway does not administer its clusters; run the command on each cluster concerned:"
-	return &client.RefusedError{Message: message + c.CommandPerCluster(commandWithoutAddr(c.cmd))}
+	commands, err := CommandPerCluster(ctx, cl, commandWithoutAddr(c.cmd))
+	if err != nil {
+		return err
+	}
+	return &client.RefusedError{Message: "a gateway does not administer its clusters; run the command on each cluster concerned:" + commands}
 }
 
 // commandWithoutAddr returns the command line of cmd for a shell, without --addr. It must keep all other flags:
@@ -129,13 +132,16 @@ func commandWithoutAddr(cmd *cobra.Command) string {
 
 // CommandPerCluster returns one line for each cluster of the gateway, with command and its --addr. Each
 // line starts with a line break.
-func (c *Connection) CommandPerCluster(command string) string {
-	var b strings.Builder
-	for _, cluster := range c.gateway.GetClusters() {
-		addrs := strings.Join(cluster.GetAddresses(), ",")
-		fmt.Fprintf(&b, "\n  %s --addr %s  # %s", command, shell.Quote(addrs), cluster.GetName())
+func CommandPerCluster(ctx context.Context, gateway *client.Client, command string) (string, error) {
+	status, err := gateway.Status(ctx)
+	if err != nil {
+		return "", err
 	}
-	return b.String()
+	var b strings.Builder
+	for _, cluster := range status.Clusters {
+		fmt.Fprintf(&b, "\n  %s --addr %s  # %s", command, shell.Quote(strings.Join(cluster.Addresses, ",")), cluster.Name)
+	}
+	return b.String(), nil
 }
 
 // CheckNotGateway returns the refusal of a gateway, for a command that prompts before it connects. It leaves

@@ -146,7 +146,11 @@ func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway 
 			}
 		})
 	}
-	cli.Notify(log, "READY=1", "STATUS=waiting for a leader")
+	status := "STATUS=waiting for a leader"
+	if len(servers) == 0 {
+		status = "STATUS=ready"
+	}
+	cli.Notify(log, "READY=1", status)
 	err := announceReady(ctx, s, gateway, clusters)
 	if err == nil {
 		cli.Notify(log, "STATUS=ready")

@@ -1625,6 +1625,7 @@ type Absence struct {
 	Silent        []*Row                 `protobuf:"bytes,4,rep,name=silent,proto3" json:"silent,omitempty"`
 	Present       []string               `protobuf:"bytes,5,rep,name=present,proto3" json:"present,omitempty"`
 	CountedS      int64                  `protobuf:"varint,6,opt,name=counted_s,json=countedS,proto3" json:"counted_s,omitempty"`
+	Ended         []string               `protobuf:"bytes,7,rep,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1699,6 +1700,13 @@ func (x *Absence) GetCountedS() int64 {
 		return x.CountedS
 	}
 	return 0
+}
+
+func (x *Absence) GetEnded() []string {
+	if x != nil {
+		return x.Ended
+	}
+	return nil
 }
 
 type NameNotes struct {
@@ -1933,14 +1941,15 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\vrows_merged\x18\x02 \x01(\x04R\n" +
 	"rowsMerged\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12)\n" +
-	"\aabsence\x18\x04 \x01(\v2\x0f.dmt.v1.AbsenceR\aabsence\"\xc7\x01\n" +
+	"\aabsence\x18\x04 \x01(\v2\x0f.dmt.v1.AbsenceR\aabsence\"\xdd\x01\n" +
 	"\aAbsence\x12(\n" +
 	"\x06before\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x06before\x12\x1a\n" +
 	"\breported\x18\x02 \x01(\rR\breported\x12\x1a\n" +
 	"\bexpected\x18\x03 \x01(\rR\bexpected\x12#\n" +
 	"\x06silent\x18\x04 \x03(\v2\v.dmt.v1.RowR\x06silent\x12\x18\n" +
 	"\apresent\x18\x05 \x03(\tR\apresent\x12\x1b\n" +
-	"\tcounted_s\x18\x06 \x01(\x03R\bcountedS\"\x81\x01\n" +
+	"\tcounted_s\x18\x06 \x01(\x03R\bcountedS\x12\x14\n" +
+	"\x05ended\x18\a \x03(\tR\x05ended\"\x81\x01\n" +
 	"\tNameNotes\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12 \n" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\x126\n" +

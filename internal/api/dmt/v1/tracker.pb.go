@@ -5636,7 +5636,7 @@ func (x *Interval) GetOpenAbove() bool {
 
 type StatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The clusters that a gateway contacts: "all" (default), "writes" for the one that receives its
+	// The clusters that a gateway contacts and lists: "all" (default), "writes" for the one that receives its
 	// writes, or "none". A member ignores it.
 	Clusters      *string `protobuf:"bytes,1,opt,name=clusters,proto3,oneof" json:"clusters,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6028,9 +6028,9 @@ type ClusterStatus struct {
 	// Whether the cluster receives the gateway's writes.
 	Writes bool `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
 	// "ok", "unavailable", "outdated", "denied" (it rejects the caller's token), "duplicate" (another
-	// entry is the same cluster or a restored copy), "incompatible" or "not_contacted".
+	// entry is the same cluster or a restored copy) or "incompatible".
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	// Explains any state but "ok" and "not_contacted".
+	// Explains any state but "ok".
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// Absent if no member responded.
 	Status        *StatusResponse `protobuf:"bytes,6,opt,name=status,proto3" json:"status,omitempty"`
