@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -273,8 +274,8 @@ func TestStats_CountsBytesOnTheWire(t *testing.T) {
 		if s.Values != 10_000 || s.AckedValues != 10_000 || s.RawBytes != 80_000 || s.Sketches != 1 || s.Batches != 1 {
 			t.Errorf("Stats = %+v", s)
 		}
-		// The other request, Status, has an empty body.
-		if s.BytesSent != w.sent || s.BytesSent < s.SketchBytes || s.BytesSent > s.SketchBytes+100 {
+		status := uint64(proto.Size(&dmtv1.StatusRequest{Clusters: new(api.ContactWrites)})) // the only other request
+		if s.BytesSent+status != w.sent || s.BytesSent < s.SketchBytes || s.BytesSent > s.SketchBytes+100 {
 			t.Errorf("%d bytes sent, the wire carried %d, the sketch has %d", s.BytesSent, w.sent, s.SketchBytes)
 		}
 	})
