@@ -20,6 +20,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/certs"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
@@ -149,7 +150,10 @@ func (g *Clusters) Open(ctx context.Context, r query.Request) query.Source {
 func (g *Clusters) Now() time.Time { return time.Now() }
 
 func (g *Clusters) newSession(ctx context.Context, r query.Request) *session {
-	return &session{gateway: g, request: r, credentials: auth.CredentialsOf(ctx)}
+	return &session{
+		gateway: g, request: r, credentials: auth.CredentialsOf(ctx),
+		names: make(map[string]namesResult), notes: make(map[string]*dmtv1.NameNotes), liveUntil: make(map[string]map[string]int64),
+	}
 }
 
 // timeoutWithin returns the given timeout, or less if the caller would give up before it learns the cause.

@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -78,9 +79,6 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (_ map[string][]s
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.names == nil {
-		s.names, s.notes = make(map[string]namesResult), make(map[string]*dmtv1.NameNotes)
-	}
 	for _, name := range f.Names {
 		s.notes[name] = read.notesOn(name)
 	}
@@ -234,12 +232,30 @@ func (s *session) LiveGroups(ctx context.Context, f storage.Filter, groupBy []st
 	return groups, err
 }
 
+// LiveUntil reuses its results, because PromQL compares a selector with the upstream a second time before it
+// forwards any step.
 func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error) {
-	until := make(map[string]int64)
-	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Time: since}, func(_ *stream, r *dmtv1.Row) {
-		until[r.GetNode()] = max(r.GetTo(), cmp.Or(until[r.GetNode()], window.MinTime))
-	})
-	return until, err
+	filter, err := parts.FilterToProto(f)
+	if err != nil {
+		return nil, err
+	}
+	key := fmt.Sprint(filter, since)
+	s.mu.Lock()
+	until, isKnown := s.liveUntil[key]
+	s.mu.Unlock()
+	if !isKnown {
+		until = make(map[string]int64)
+		err = s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Time: since}, func(_ *stream, r *dmtv1.Row) {
+			until[r.GetNode()] = max(r.GetTo(), cmp.Or(until[r.GetNode()], window.MinTime))
+		})
+		if err != nil {
+			return nil, err
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.liveUntil[key] = until
+	}
+	return maps.Clone(until), nil
 }
 
 // FindLag implements promql.Remote. A sender is not behind if it has continued in another cluster.

@@ -36,9 +36,10 @@ type session struct {
 	retained     federation.Grid
 	notices      query.Notices
 
-	mu    sync.Mutex // guards the fields below
-	names map[string]namesResult
-	notes map[string]*dmtv1.NameNotes // by metric name
+	mu        sync.Mutex // guards the fields below
+	names     map[string]namesResult
+	notes     map[string]*dmtv1.NameNotes // by metric name
+	liveUntil map[string]map[string]int64 // by request
 }
 
 // participant is a cluster that has begun a read.
