@@ -137,6 +137,11 @@ type Options struct {
 	// This applies to queries, including those of a MedianTracker, and to lists. Watch and Sketches are
 	// never partial. By default, an unavailable cluster causes ErrUnavailable.
 	OnPartial func(missingClusters []string)
+
+	// OnWatchOutage, if not nil, is called once when a gateway stops the updates of a Watch because a cluster
+	// is unavailable. The error names the cluster. It is called with nil when the watch has resumed. Each watch
+	// calls it from its own goroutine, so it should return quickly.
+	OnWatchOutage func(error)
 }
 
 // Client is a client of one cluster. It sends recorded values in the background, exactly once, and

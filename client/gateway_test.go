@@ -184,17 +184,16 @@ func TestGateway_WritersNameTheUnavailableCluster(t *testing.T) {
 
 func TestGateway_WatchReportsAnOutageOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := newGatewayClient(t, Options{})
 		var events []error
-		o := WatchOptions{OnOutage: func(err error) { events = append(events, err) }}
-		for _, err := range c.Watch(t.Context(), window.Query{Metric: "m"}, o) {
+		c, _ := newGatewayClient(t, Options{OnWatchOutage: func(err error) { events = append(events, err) }})
+		for _, err := range c.Watch(t.Context(), window.Query{Metric: "m"}, WatchOptions{}) {
 			if err != nil {
 				t.Fatal(err)
 			}
 			break
 		}
 		if len(events) != 2 || events[0] == nil || !strings.Contains(events[0].Error(), "cluster us") || events[1] != nil {
-			t.Errorf("OnOutage received %v, want the cluster's error and then nil", events)
+			t.Errorf("OnWatchOutage received %v, want the cluster's error and then nil", events)
 		}
 	})
 }

@@ -29,11 +29,6 @@ type WatchOptions struct {
 	// no older result is returned. A resumed watch of a fixed span yields nothing until the result
 	// changes or the member restarts.
 	After uint64
-
-	// OnOutage, if not nil, is called once when a gateway stops the updates because a cluster is
-	// unavailable. The error names the cluster. It is called with nil when the watch has resumed. Calls
-	// are made one at a time from a background goroutine, and should return quickly.
-	OnOutage func(error)
 }
 
 // Update is one result of a watched query.
@@ -70,7 +65,7 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 		defer cancel(nil)
 		defer c.sender.onShutdown(func() { cancel(ErrClosed) })()
 		box := latestUpdateBuffer{ready: make(chan struct{}, 1)}
-		w := watchState{request: request, publish: box.put, onOutage: o.OnOutage}
+		w := watchState{request: request, publish: box.put, onOutage: c.options.OnWatchOutage}
 		following.Go(func() { box.close(c.conn.runWatch(ctx, &w)) })
 		for {
 			u, err := box.receive()

@@ -57,6 +57,13 @@ func runWatch(ctx context.Context, s cli.Streams, a *watchArgs, picture bool) er
 	if picture && view.plotFits() {
 		view.drawsPlot, q.Quantiles = true, plot.Quantiles()
 	}
+	a.OnWatchOutage = func(err error) {
+		if err != nil {
+			cli.Notef(view.notesOut, "warning: updates have stopped, retrying: %v", err)
+		} else {
+			cli.Notef(view.notesOut, "updates have resumed")
+		}
+	}
 	c, err := a.Open()
 	if err != nil {
 		return err
@@ -89,14 +96,7 @@ func (a *watchArgs) checkQuery(ctx context.Context, s cli.Streams, c *client.Cli
 // stop a watch, so it is not an error.
 func (a *watchArgs) printUpdates(ctx context.Context, c *client.Client, q window.Query, view *watchView) error {
 	shown := 0
-	options := client.WatchOptions{Every: a.interval, OnOutage: func(err error) {
-		if err != nil {
-			cli.Notef(view.notesOut, "warning: updates have stopped, retrying: %v", err)
-		} else {
-			cli.Notef(view.notesOut, "updates have resumed")
-		}
-	}}
-	for u, err := range c.Watch(ctx, q, options) {
+	for u, err := range c.Watch(ctx, q, client.WatchOptions{Every: a.interval}) {
 		switch {
 		case ctx.Err() != nil:
 			return nil

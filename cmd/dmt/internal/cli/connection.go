@@ -22,8 +22,9 @@ type Connection struct {
 	Timeout        time.Duration
 	Certificates   Certificates
 	Token          Token
-	Partial        bool // value of --partial
-	AcceptsGateway bool // the command is of the kind Changes, but has a use on a gateway
+	Partial        bool        // value of --partial
+	AcceptsGateway bool        // the command is of the kind Changes, but has a use on a gateway
+	OnWatchOutage  func(error) // as in client.Options
 
 	cmd             *cobra.Command
 	output          *Output // receives the missing clusters of a partial result
@@ -68,7 +69,7 @@ func (c *Connection) OpenSender() (*Sender, error) {
 
 // Options returns client options with the command's certificate and token.
 func (c *Connection) Options() (client.Options, error) {
-	o := client.Options{Logger: Discard, MaxMetrics: -1}
+	o := client.Options{Logger: Discard, MaxMetrics: -1, OnWatchOutage: c.OnWatchOutage}
 	if c.Partial {
 		o.OnPartial = c.output.addMissingClusters
 	}
