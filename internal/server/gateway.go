@@ -149,7 +149,7 @@ func (g *Gateway) routes(o Options) []route.Route {
 			rt.Permission, rt.Handler = route.AnyRole, http.HandlerFunc(g.RefuseAdministration)
 		}
 	}
-	// auth.Relay tells another gateway what this is. Without a route, it would seem to be an outdated member.
+	// auth.Relay rejects the calls of another gateway. Without these routes, this one would pass for an outdated member.
 	for _, procedure := range []string{dmtv1connect.FederationIdentifyProcedure, dmtv1connect.FederationBeginProcedure} {
 		tracker = append(tracker, route.Route{Pattern: procedure, Permission: route.AnyRole, Handler: http.NotFoundHandler()})
 	}

@@ -115,7 +115,7 @@ func TestGateway_EachClusterEnforcesItsTokens(t *testing.T) {
 			t.Errorf("write with a read token: %v, want a denial", err)
 		}
 
-		// An outage of all clusters must show in the gateway's metrics, and open them to nobody.
+		// An outage of all clusters must show in the gateway's metrics, which must stay protected.
 		for range 2 {
 			if denial := g.withToken(scraper).requestDenial(t, "/metrics"); denial != "" {
 				t.Errorf("/metrics is denied to the scraper: %s", denial)

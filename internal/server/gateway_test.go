@@ -323,7 +323,7 @@ func TestGateway_WatchSeesEveryCluster(t *testing.T) {
 	})
 }
 
-// distantConn delays what it reads. Each byte arrives a fixed time after it was sent, as on a long line.
+// distantConn delays its reads. Each byte arrives a fixed time after it was sent, as on a long line.
 type distantConn struct {
 	net.Conn
 	arrived *io.PipeReader

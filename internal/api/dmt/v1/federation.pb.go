@@ -89,7 +89,7 @@ const (
 	ReadRequest_METRICS ReadRequest_Kind = 5
 	// The nodes of query's metric.
 	ReadRequest_NODES ReadRequest_Kind = 6
-	// The other kinds list what filter selects, as the method of storage.DB with that name does.
+	// The other kinds list the series of filter, as the method of storage.DB with that name does.
 	ReadRequest_NAMES         ReadRequest_Kind = 7
 	ReadRequest_LABEL_NAMES   ReadRequest_Kind = 8
 	ReadRequest_LABEL_VALUES  ReadRequest_Kind = 9
