@@ -200,7 +200,7 @@ func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.
 	}
 	for i, node := range silent {
 		// The catalogue also has nodes of metrics that the caller may not see, so name only those with values.
-		if lastSeen[node] > a.Before.From {
+		if lastSeen[node] > a.Before.From || counts[i] > 0 {
 			seen := window.MissingNode{Node: f.nodes.ID(node), LastSeen: lastSeen[node]}
 			a.Silent = append(a.Silent, federation.SilentNode{MissingNode: seen, Count: counts[i]})
 		}

@@ -222,7 +222,11 @@ func (m *partitionModel) randomQuery() *dmtv1.QueryRequest {
 // sameOutcome compares two errors, and reports whether there are responses to compare.
 func (m *partitionModel) sameOutcome(req proto.Message, got, want error) bool {
 	m.t.Helper()
-	if rejectionOf(got) != rejectionOf(want) {
+	a, b := rejectionOf(got), rejectionOf(want)
+	if a.reason == window.ReasonNotAligned { // each end may lie inside a bucket of another cluster
+		a.field = b.field
+	}
+	if a != b {
 		m.t.Errorf("%v: the gateway returns %v, one cluster %v", req, got, want)
 	}
 	return got == nil && want == nil
