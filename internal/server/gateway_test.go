@@ -85,6 +85,13 @@ func serveInBubble(t *testing.T, h http.HandlerFunc) string {
 	return l.Addr().String()
 }
 
+func proxyTo(t *testing.T, address string) http.HandlerFunc {
+	return (&httputil.ReverseProxy{
+		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: address}) },
+		Transport: dial(t, address).httpClient.Transport,
+	}).ServeHTTP
+}
+
 func countOf(t *testing.T, address string, q *dmtv1.QueryRequest) (uint64, error) {
 	res, err := newAuthClient(t, address, nil).tracker().Query(t.Context(), connect.NewRequest(q))
 	if err != nil {
@@ -222,10 +229,7 @@ func TestGateway_RejectsClustersThatCannotBeMerged(t *testing.T) {
 				t.Errorf("alarms = %q, want %s", status.GetAlarms(), reason)
 			}
 		}
-		f(api.ReasonClusterDuplicate, "it is the cluster c0", serveInBubble(t, (&httputil.ReverseProxy{
-			Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: a.Addr(0)}) },
-			Transport: dial(t, a.Addr(0)).httpClient.Transport,
-		}).ServeHTTP))
+		f(api.ReasonClusterDuplicate, "it is the cluster c0", serveInBubble(t, proxyTo(t, a.Addr(0))))
 		f(api.ReasonClusterIncompatible, "its addresses lead to different clusters", b.Addr(0), startCluster(t, 1).Addr(0))
 		f(api.ReasonClusterIncompatible, "this is a gateway", startGateway(t, nil, b).Addr())
 		hours := raftfsm.Options{Tiers: window.Tiers{{Width: window.Hour}}}
@@ -258,6 +262,24 @@ func TestGateway_ReadsWhatWasAcknowledgedWhileMembersFail(t *testing.T) {
 			}
 			wantCount(t, g.Addr(), "lat", total)
 			c.WaitEqual()
+		}
+	})
+}
+
+func TestGateway_RepeatsAReadOnAClosedConnection(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		a, b := startTwoClusters(t)
+		var used sync.Map
+		proxy := proxyTo(t, b.Addr(0))
+		g := startGateway(t, withCluster("c1", serveInBubble(t, func(w http.ResponseWriter, r *http.Request) {
+			if _, isReused := used.LoadOrStore(r.RemoteAddr, true); isReused {
+				panic(http.ErrAbortHandler)
+			}
+			proxy(w, r)
+		})), a)
+		for range 3 {
+			wantCount(t, g.Addr(), "lat", 3)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"strconv"
 	"strings"
@@ -68,6 +69,25 @@ type credentialTransport struct{ base http.RoundTripper }
 func (t credentialTransport) Do(r *http.Request) (*http.Response, error) {
 	auth.CredentialsOf(r.Context()).AddTo(r.Header)
 	return t.base.RoundTrip(r)
+}
+
+// readTransport repeats a request that fails on a connection from the pool, which the member may just have closed.
+// Each failure removes one such connection.
+type readTransport struct{ credentialTransport }
+
+// Do implements connect.HTTPClient.
+func (t readTransport) Do(r *http.Request) (*http.Response, error) {
+	for {
+		var wasPooled atomic.Bool
+		trace := &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { wasPooled.Store(c.Reused) }}
+		res, err := t.credentialTransport.Do(r.Clone(httptrace.WithClientTrace(r.Context(), trace)))
+		if err == nil || !wasPooled.Load() || r.GetBody == nil || r.Context().Err() != nil {
+			return res, err
+		}
+		if r.Body, err = r.GetBody(); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // rotation returns the members in the order in which to call them.

@@ -123,8 +123,8 @@ func New(cfg Config) (*Clusters, error) {
 			u, _ := parseAddress(address, cfg.CA != nil) // Check has validated it
 			c.members = append(c.members, &member{
 				address: address, url: u,
-				federation: dmtv1connect.NewFederationClient(client, u.String(), limit),
-				tracker:    dmtv1connect.NewTrackerClient(client, u.String(), limit),
+				federation: dmtv1connect.NewFederationClient(readTransport{client}, u.String(), limit),
+				tracker:    dmtv1connect.NewTrackerClient(readTransport{client}, u.String(), limit),
 			})
 		}
 		c.preferred.Store(rand.Int64N(int64(len(c.members)))) // several gateways spread over the members
