@@ -416,13 +416,17 @@ func (m *partitionModel) checkRandomPromQL() {
 
 func TestGateway_EqualsOneCluster(t *testing.T) {
 	t.Parallel()
-	for round := range uint64(testenv.Rounds(2, 6)) {
+	rounds, queries := testenv.Rounds(2, 6), 150
+	if testing.Short() {
+		rounds, queries = 1, 30
+	}
+	for round := range uint64(rounds) {
 		t.Run(fmt.Sprint("round=", round), func(t *testing.T) {
 			t.Parallel()
 			seed := testenv.Seed(t) + round
 			inBubble(t, func(t *testing.T) {
 				m := startPartitionModel(t, seed, round%2 == 1)
-				for i := 0; i < 150 && !t.Failed(); i++ {
+				for i := 0; i < queries && !t.Failed(); i++ {
 					q := m.randomQuery()
 					if m.checkQuery(q); i%3 == 0 {
 						m.checkOutliers(q)
