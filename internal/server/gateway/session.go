@@ -177,14 +177,10 @@ func (c *cluster) begin(ctx context.Context, timeout time.Duration, req *dmtv1.B
 	return p, nil
 }
 
-// originDigits is the length of the end of a cluster ID that "dmt restore --new-cluster" keeps.
-const originDigits = 16
-
 // duplicateError returns an error if two cluster IDs stand for the same values.
 func duplicateError(name, id, otherName, otherID string) error {
-	origin := func(id string) string { return id[max(0, len(id)-originDigits):] }
 	switch {
-	case id == "" || origin(id) != origin(otherID):
+	case id == "" || federation.Origin(id) != federation.Origin(otherID):
 		return nil
 	case id == otherID:
 		return &clusterError{name: name, state: api.ClusterDuplicate, text: fmt.Sprintf(

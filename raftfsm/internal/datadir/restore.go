@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -277,7 +278,7 @@ func (r *restoreJob) writeRaftFiles(path string) error {
 		return err
 	}
 	if r.o.NewCluster {
-		r.State.Cluster.ID = newClusterID(r.State.Cluster.ID)
+		r.State.Cluster.ID = roster.RandomHex(8) + federation.Origin(r.State.Cluster.ID)
 	}
 	ident := Identity{ID: r.ID, UUID: roster.RandomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
 	if err := storage.SetClusterID(path, ident.ClusterID); err != nil {
@@ -399,11 +400,4 @@ func writeFile(path string, in io.Reader) error {
 	}
 	_, err = io.Copy(out, in)
 	return errors.Join(err, out.Sync(), out.Close())
-}
-
-// newClusterID returns the ID for a copy of the cluster old. An ID has 32 hex digits. The last 16 are its
-// origin, which all copies keep, so that a gateway can refuse to count the same values twice.
-func newClusterID(old string) string {
-	const originDigits = 16
-	return roster.RandomHex(8) + old[max(0, len(old)-originDigits):]
 }
