@@ -1,8 +1,10 @@
 package main
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -36,32 +38,128 @@ func anchorsOf(t *testing.T, path string) (anchors []string) {
 	return anchors
 }
 
-// TestDocs_LinksResolve checks that the file and heading of every relative link exist, in all Markdown
-// files of the repository.
-func TestDocs_LinksResolve(t *testing.T) {
-	links := 0
-	err := filepath.WalkDir("../..", func(page string, d fs.DirEntry, err error) error {
+// linkResolver resolves links to the files below root. It parses each file once.
+type linkResolver struct {
+	t             *testing.T
+	root          string
+	anchorsByPath map[string][]string
+}
+
+func newLinkResolver(t *testing.T, root string) linkResolver {
+	return linkResolver{t, root, make(map[string][]string)}
+}
+
+// resolve returns an error unless the file target exists and has the anchor, if any.
+func (r linkResolver) resolve(target, anchor string) error {
+	r.t.Helper()
+	if !filepath.IsLocal(target) {
+		return fmt.Errorf("%s is outside the manual", target)
+	}
+	path := filepath.Join(r.root, target)
+	if _, err := os.Stat(path); err != nil || anchor == "" {
+		return err
+	}
+	if r.anchorsByPath[path] == nil {
+		r.anchorsByPath[path] = anchorsOf(r.t, path)
+	}
+	if !slices.Contains(r.anchorsByPath[path], anchor) {
+		return fmt.Errorf("%s has no heading #%s", target, anchor)
+	}
+	return nil
+}
+
+// listFiles returns the paths, relative to root, of the files with one of the extensions.
+func listFiles(t *testing.T, root string, extensions ...string) (paths []string) {
+	t.Helper()
+	err := fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && (d.Name() == ".git" || d.Name() == ".ci") && d.IsDir() {
 			return fs.SkipDir
 		}
-		if err != nil || filepath.Ext(page) != ".md" {
-			return err
+		if slices.Contains(extensions, filepath.Ext(path)) {
+			paths = append(paths, path)
 		}
-		for _, match := range relativeLink.FindAllStringSubmatch(readProse(t, page), -1) {
+		return err
+	})
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("found %d files in %s: %v", len(paths), root, err)
+	}
+	return paths
+}
+
+// checkLinks checks the file and heading of every relative link, in all Markdown files below root.
+func checkLinks(t *testing.T, root string) {
+	t.Helper()
+	resolver, links := newLinkResolver(t, root), 0
+	for _, page := range listFiles(t, root, ".md") {
+		for _, match := range relativeLink.FindAllStringSubmatch(readProse(t, filepath.Join(root, page)), -1) {
 			links++
-			target, anchor := page, match[2]
+			target := page
 			if match[1] != "" {
 				target = filepath.Join(filepath.Dir(page), match[1])
 			}
-			if _, err := os.Stat(target); err != nil {
+			if err := resolver.resolve(target, match[2]); err != nil {
 				t.Errorf("%s: broken link: %v", page, err)
-			} else if anchor != "" && !slices.Contains(anchorsOf(t, target), anchor) {
-				t.Errorf("%s: broken link: %s has no heading #%s", page, target, anchor)
 			}
 		}
-		return nil
-	})
-	if err != nil || links == 0 {
-		t.Fatalf("found %d links: %v", links, err)
+	}
+	if links == 0 {
+		t.Errorf("found no links in %s", root)
+	}
+}
+
+func TestDocs_LinksResolve(t *testing.T) {
+	t.Parallel()
+	checkLinks(t, "../..")
+}
+
+// If this test fails alone, add the link's target to the script, or name the file without a link.
+func TestDocs_PackagedLinksResolve(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if out, err := exec.Command("../../.ci/package/manual.sh", dir).CombinedOutput(); err != nil {
+		t.Fatalf("copy the manual: %v\n%s", err, out)
+	}
+	checkLinks(t, dir)
+}
+
+// releasedReferences lists the pages that the help, messages and sample files of each release name.
+// Those releases remain in use, so never remove an entry. Release 0.1.0 names no page.
+var releasedReferences = map[string]string{
+	"0.2.0": `agent.md asking.md deleting.md grafana.md limits.md load.md operating.md performance.md security.md settings.md`,
+	"0.3.0": `agent.md benchmarks.md containers.md deleting.md grafana.md histograms.md#narrowing-an-interval limits.md load.md
+		operating.md performance.md proxies.md querying.md security.md settings.md`,
+}
+
+func TestDocs_ReleasedReferencesResolve(t *testing.T) {
+	resolver := newLinkResolver(t, "../../docs")
+	for release, references := range releasedReferences {
+		for reference := range strings.FieldsSeq(references) {
+			page, anchor, _ := strings.Cut(reference, "#")
+			if err := resolver.resolve(page, anchor); err != nil {
+				t.Errorf("release %s names docs/%s: %v", release, reference, err)
+			}
+		}
+	}
+}
+
+// TestDocs_ReferencesResolve checks the pages that the code, the web UI and the sample files name.
+func TestDocs_ReferencesResolve(t *testing.T) {
+	t.Parallel()
+	reference := regexp.MustCompile(`docs/([\w-]+\.md)(?:#([\w-]+))?`)
+	resolver, references := newLinkResolver(t, "../../docs"), 0
+	for _, path := range listFiles(t, "../..", ".go", ".proto", ".html", ".js", ".json", ".yaml", ".service", ".conf") {
+		text, err := os.ReadFile(filepath.Join("../..", path))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, match := range reference.FindAllStringSubmatch(string(text), -1) {
+			references++
+			if err := resolver.resolve(match[1], match[2]); err != nil {
+				t.Errorf("%s names %s: %v", path, match[0], err)
+			}
+		}
+	}
+	if references == 0 {
+		t.Error("found no references")
 	}
 }
