@@ -54,7 +54,7 @@ func renderManPage(cmd *cobra.Command) []byte {
 	section := func(title string) { fmt.Fprintf(&b, ".SH %s\n", title) }
 	asIs := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }
 
-	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manPageName(cmd)), "dmt "+cli.Version())
+	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manPageName(cmd)), "dmt "+cli.Release)
 	section("NAME")
 	fmt.Fprintf(&b, "%s \\- %s\n", escapeRoff(manPageName(cmd)), escapeRoff(cmd.Short))
 	section("SYNOPSIS")

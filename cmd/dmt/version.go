@@ -20,7 +20,7 @@ func newVersionCmd(s cli.Streams) *cobra.Command {
 			if c := cli.Commit(); c != "" {
 				commit = " commit " + c
 			}
-			_, err := fmt.Fprintf(s.Out, "dmt %s %s %s/%s%s\n", cli.Version(), runtime.Version(), runtime.GOOS, runtime.GOARCH, commit)
+			_, err := fmt.Fprintf(s.Out, "dmt %s %s %s/%s%s\n", cli.Release, runtime.Version(), runtime.GOOS, runtime.GOARCH, commit)
 			return err
 		},
 	}

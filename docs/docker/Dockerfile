@@ -5,7 +5,7 @@ FROM golang:1.26.8 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
-# Includes .git, from which the build derives the version.
+# Includes .git, from which the build takes the commit.
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -o /out/dmt ./cmd/dmt && mkdir /out/data
 

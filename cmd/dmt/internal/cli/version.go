@@ -5,29 +5,24 @@ import (
 	"runtime/debug"
 )
 
-// Version returns the module version of an installed binary, or else the revision that it was built
-// from.
+// Release is the version of this source tree. It equals the first heading of the changelog, and
+// names the packages.
+const Release = "0.4.0"
+
+// Version returns Release, followed by "+" and the commit if that is known. The commit tells apart
+// the builds that the members of a cluster run.
 func Version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "unknown"
+	if commit := Commit(); commit != "" {
+		return Release + "+" + commit
 	}
-	if v := info.Main.Version; v != "" && v != "(devel)" {
-		return v
-	}
-	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" {
-			return "devel-" + s.Value[:min(len(s.Value), 12)]
-		}
-	}
-	return "devel"
+	return Release
 }
 
 // pseudoVersion matches the end of a Go pseudo-version and captures its commit hash.
 var pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
 
 // Commit returns the abbreviated hash of the commit that the binary was built from. It is empty for
-// a binary installed from a tagged version.
+// a binary installed from a tagged version, or built without git.
 func Commit() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

@@ -1,0 +1,25 @@
+package main
+
+import (
+	"os"
+	"regexp"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+)
+
+func TestRelease_MatchesTheDocuments(t *testing.T) {
+	for path, pattern := range map[string]string{
+		"CHANGELOG.md":                               `(?m)^## (\S+)`,
+		"docs/kubernetes/kustomization.yaml":         `newTag: (\S+)`,
+		"docs/kubernetes/gateway/kustomization.yaml": `newTag: (\S+)`,
+	} {
+		text, err := os.ReadFile("../../" + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if match := regexp.MustCompile(pattern).FindStringSubmatch(string(text)); match == nil || match[1] != cli.Release {
+			t.Errorf("%s has %q, want version %s", path, match, cli.Release)
+		}
+	}
+}
