@@ -124,6 +124,7 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 		l.printNote("--check: nothing was ingested")
 		return errors.Join(l.printSummary(), l.exitError())
 	}
+	a.OnPartial = func(names []string) { l.missingClusters = names }
 	var err error
 	if l.client, err = a.Open(); err != nil {
 		return err
@@ -170,6 +171,11 @@ type loader struct {
 	client  *client.Client
 
 	knownNodes knownNodes
+
+	// A gateway leaves its unavailable clusters out of the loader's reads, which would otherwise be
+	// retried until --timeout. Clear missingClusters before a read, and check it afterwards.
+	missingClusters []string
+	writeCluster    string // name of the cluster that receives a gateway's writes
 
 	rowsRead        uint64 // rows read, including invalid ones
 	invalidRowCount uint64
@@ -275,7 +281,7 @@ func (l *loader) loadAll(ctx context.Context) error {
 	return nil
 }
 
-// fetchTiers returns the cluster's retention tiers.
+// fetchTiers returns the cluster's retention tiers, and sets writeCluster.
 func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
@@ -285,6 +291,9 @@ func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 	st, err := l.client.WriteStatus(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if len(st.Clusters) > 0 {
+		l.writeCluster = st.Clusters[0].Name
 	}
 	var text strings.Builder
 	for _, t := range st.Tiers {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -23,10 +24,17 @@ func (l *loader) fetchKnownNodes(ctx context.Context, r datafile.Row) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
+	l.missingClusters = nil
 	nodes, err := l.client.Nodes(ctx, cmp.Or(r.Metric, l.metric), window.Linearizable)
 	// A token for loading may lack read permission.
 	if err != nil && !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) && !cli.IsDenied(err) {
 		return fmt.Errorf("list the nodes of the metric: %w", err)
+	}
+	// A partial list could choose other nodes than an earlier load of the same file did.
+	if len(l.missingClusters) > 0 {
+		return cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf(
+			"list the nodes of the metric: the gateway cannot use %s; try again later, or give --addr a cluster's address",
+			strings.Join(l.missingClusters, ", "))}
 	}
 	l.knownNodes[r.Metric] = make(map[string]bool)
 	for _, n := range nodes {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -60,10 +61,15 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p duplicat
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
 	metric := window.Metric(cmp.Or(p.metric, l.metric))
+	l.missingClusters = nil
 	answer, err := l.client.Query(ctx, window.Query{Metric: metric, Span: span, Nodes: []string{p.node}, NodeSyntax: window.LiteralNodes})
+	noOverlap := ""
+	if len(l.missingClusters) > 0 {
+		noOverlap = "could not check unavailable clusters for values in this time range: " + strings.Join(l.missingClusters, ", ")
+	}
 	switch {
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
-		return ""
+		return noOverlap
 	// skip the check silently; a token for loading may lack read permission
 	case cli.IsDenied(err), errors.Is(err, context.Canceled):
 		return ""
@@ -72,7 +78,7 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p duplicat
 	}
 	r := answer.Results[0]
 	if short && (p.firstValue.Cmp(r.Min) < 0 || p.firstValue.Cmp(r.Max) > 0) {
-		return ""
+		return noOverlap
 	}
 	return fmt.Sprintf("the cluster already has %s of %s on node %s from %s to %s. If this file repeats those "+
 		"rows, they are now counted twice; see docs/load.md",
@@ -80,7 +86,8 @@ func (l *loader) checkForDuplicates(ctx context.Context, f *loadFile, p duplicat
 }
 
 // clusterHasNoValuesInRange reports whether the metric is certainly empty in the file's time range.
-// If so, the whole file can be loaded again without counting any value twice.
+// If so, the whole file can be loaded again without counting any value twice. Behind a gateway,
+// only the cluster that receives the writes must respond, because it has the earlier loads.
 func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) bool {
 	if f.HasSketches() {
 		return false
@@ -91,12 +98,14 @@ func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) boo
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
+	l.missingClusters = nil
 	_, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.earliestTime, To: f.latestTime + 1}})
-	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) {
+	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) || slices.Contains(l.missingClusters, l.writeCluster) {
 		return false
 	}
 	// The query above does not see quarantined values, so also check that the metric has no
 	// quarantine.
 	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)
-	return err == nil && !slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return q.Metric.Name() == metric.Name() })
+	return err == nil && !slices.Contains(l.missingClusters, l.writeCluster) &&
+		!slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return q.Metric.Name() == metric.Name() })
 }

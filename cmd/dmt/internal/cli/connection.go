@@ -26,6 +26,9 @@ type Connection struct {
 	AcceptsGateway bool        // the command is of the kind Changes, but has a use on a gateway
 	OnWatchOutage  func(error) // as in client.Options
 
+	// OnPartial is as in client.Options, for a command that has no --partial.
+	OnPartial func(missingClusters []string)
+
 	cmd             *cobra.Command
 	output          *Output // receives the missing clusters of a partial result
 	memberResponded bool    // a member responded to the last WaitForMember
@@ -69,7 +72,7 @@ func (c *Connection) OpenSender() (*Sender, error) {
 
 // Options returns client options with the command's certificate and token.
 func (c *Connection) Options() (client.Options, error) {
-	o := client.Options{Logger: Discard, MaxMetrics: -1, OnWatchOutage: c.OnWatchOutage}
+	o := client.Options{Logger: Discard, MaxMetrics: -1, OnWatchOutage: c.OnWatchOutage, OnPartial: c.OnPartial}
 	if c.Partial {
 		o.OnPartial = c.output.addMissingClusters
 	}
