@@ -88,7 +88,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 
 // verifyGateway lists the series that are live in several clusters of a gateway.
 func verifyGateway(ctx context.Context, s cli.Streams, a *verifyArgs, c *client.Client) error {
-	commands, err := cli.CommandPerCluster(ctx, c, "dmt verify")
+	commands, err := cli.CommandPerCluster(ctx, c, func(string) string { return "dmt verify" })
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -99,18 +100,25 @@ func (c *Connection) refuseChange(ctx context.Context, cl *client.Client) error 
 	if !c.IsGateway() || c.AcceptsGateway || commandKind(c.cmd, c.cmd.Flags().Args()) != Changes {
 		return nil
 	}
-	commands, err := CommandPerCluster(ctx, cl, commandWithoutAddr(c.cmd))
+	commands, err := CommandPerCluster(ctx, cl, func(cluster string) string {
+		args := c.cmd.Flags().Args()
+		if c.cmd.Name() == "backup" && len(args) == 1 { // with one name, each backup would replace the previous one
+			ext := filepath.Ext(args[0])
+			args = []string{strings.TrimSuffix(args[0], ext) + "-" + cluster + ext}
+		}
+		return commandWithoutAddr(c.cmd, args)
+	})
 	if err != nil {
 		return err
 	}
 	return &client.RefusedError{Message: "a gateway does not administer its clusters; run the command on each cluster concerned:" + commands}
 }
 
-// commandWithoutAddr returns the command line of cmd for a shell, without --addr. It must keep all other flags:
-// without --node or --dry-run, a pasted command would delete more than was meant.
-func commandWithoutAddr(cmd *cobra.Command) string {
+// commandWithoutAddr returns the command line of cmd with args for a shell, without --addr. It must keep all other
+// flags: without --node or --dry-run, a pasted command would delete more than was meant.
+func commandWithoutAddr(cmd *cobra.Command, args []string) string {
 	words := strings.Fields(cmd.CommandPath())
-	words = append(words, cmd.Flags().Args()...)
+	words = append(words, args...)
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if kind, _ := flagSource(f); kind != "flag" || f.Name == "addr" || f.Name == "json" { // --json has set --output
 			return
@@ -130,16 +138,16 @@ func commandWithoutAddr(cmd *cobra.Command) string {
 	return shell.Join(words...)
 }
 
-// CommandPerCluster returns one line for each cluster of the gateway, with command and its --addr. Each
+// CommandPerCluster returns one line for each cluster of the gateway, with its command and --addr. Each
 // line starts with a line break.
-func CommandPerCluster(ctx context.Context, gateway *client.Client, command string) (string, error) {
+func CommandPerCluster(ctx context.Context, gateway *client.Client, command func(cluster string) string) (string, error) {
 	status, err := gateway.Status(ctx)
 	if err != nil {
 		return "", err
 	}
 	var b strings.Builder
 	for _, cluster := range status.Clusters {
-		fmt.Fprintf(&b, "\n  %s --addr %s  # %s", command, shell.Quote(strings.Join(cluster.Addresses, ",")), cluster.Name)
+		fmt.Fprintf(&b, "\n  %s --addr %s  # %s", command(cluster.Name), shell.Quote(strings.Join(cluster.Addresses, ",")), cluster.Name)
 	}
 	return b.String(), nil
 }
