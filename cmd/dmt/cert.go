@@ -25,6 +25,7 @@ type certArgs struct {
 type serverCertKind struct {
 	holder        string
 	command, port string // for the suggested next step
+	suffix        string // follows that step's common flags
 	create        func(dir, name string, hosts []string, validity time.Duration) error
 }
 
@@ -68,8 +69,11 @@ unit "` + certs.Member + `".`,
 			Use: "authority", Short: "Create the CA that signs all other certificates", Args: cobra.NoArgs,
 			RunE: func(*cobra.Command, []string) error { return a.createCA(s) },
 		},
-		serverCmd(serverCertKind{"member", "serve", "7171", certs.MakeMember}),
-		serverCmd(serverCertKind{"gateway", "gateway --cluster NAME=ADDRESSES", "7170", certs.MakeGateway}),
+		serverCmd(serverCertKind{"member", "serve", "7171", "", certs.MakeMember}),
+		serverCmd(serverCertKind{
+			"gateway", "gateway --cluster NAME=ADDRESSES", "7170",
+			" --cluster-ca FILE\nFILE must contain the CA certificates of all clusters", certs.MakeGateway,
+		}),
 		withDaysFlag(&cobra.Command{
 			Use: "client NAME", Short: "Create a client certificate", Args: cli.ExactArgs("NAME"),
 			RunE: func(_ *cobra.Command, args []string) error { return a.createClientCert(s, args[0]) },
@@ -97,9 +101,9 @@ func (a *certArgs) createServerCert(s cli.Streams, kind serverCertKind, hosts []
 		return err
 	}
 	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, copy these files and ca.crt to the %s, and run: "+
-		"dmt %s --addr %s --cert %s --key %s --ca ca.crt\n",
+		"dmt %s --addr %s --cert %s --key %s --ca ca.crt%s\n",
 		a.path(name, ".crt"), a.path(name, ".key"), kind.holder, kind.command,
-		shell.Quote(net.JoinHostPort(hosts[0], kind.port)), shell.Quote(name+".crt"), shell.Quote(name+".key"))
+		shell.Quote(net.JoinHostPort(hosts[0], kind.port)), shell.Quote(name+".crt"), shell.Quote(name+".key"), kind.suffix)
 	return err
 }
 
