@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/gateway"
 	"github.com/distributed-median-tracker/dmt/internal/server/listener"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
@@ -93,7 +94,7 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 	o.Listen, o.Certificates, o.MemberSecret, o.PlainText = cmp.Or(o.Listen, DefaultGatewayListen), nil, nil, PlainRefused
 	o.setDefaults()
 	o.Certificates = certificates
-	front, port, err := newFrontend(o.Options)
+	front, port, err := newFrontend(o.Options, metrics.NewGateway())
 	if err != nil {
 		return nil, err
 	}

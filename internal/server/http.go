@@ -67,8 +67,8 @@ type frontend struct {
 
 // newFrontend creates the parts that need neither the port nor data, and hold no resources yet. It also returns
 // the settings of the port.
-func newFrontend(o Options) (_ *frontend, port listener.Config, err error) {
-	f := &frontend{log: o.Logger, metrics: metrics.New(), admission: admission.New(o.MemoryScale)}
+func newFrontend(o Options, m *metrics.Metrics) (_ *frontend, port listener.Config, err error) {
+	f := &frontend{log: o.Logger, metrics: m, admission: admission.New(o.MemoryScale)}
 	f.rejectionReporter = rejection.NewReporter(o.Logger, f.metrics.ObserveRejectedRequest)
 	f.upstream, err = newUpstreamClient(o, f.metrics)
 	return f, listener.Config{

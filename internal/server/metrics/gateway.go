@@ -10,6 +10,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/listener"
 )
 
+// NewGateway returns the metrics of a gateway in a registry of their own. It exports none of ingestion, Raft or
+// storage, because their constant 0 could raise or silence an alert that is meant for members.
+func NewGateway() *Metrics {
+	m := New()
+	m.registry = prometheus.NewRegistry()
+	m.registry.MustRegister(m.requests, m.rejectedRequests, m.rejectedPoints, m.writeLatency)
+	m.registry.MustRegister(m.queryDuration, m.rowsMerged, m.upstreamCalls, m.upstreamDuration)
+	m.registerRuntime()
+	return m
+}
+
 // RegisterClusterCalls exports a gateway's calls to its clusters, and returns the function that records one.
 func (m *Metrics) RegisterClusterCalls() func(cluster, result string, took time.Duration, receivedBytes int) {
 	calls := prometheus.NewCounterVec(prometheus.CounterOpts{

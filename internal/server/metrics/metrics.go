@@ -127,8 +127,12 @@ func New() *Metrics {
 	m.logEntryCommitDuration = histogram("dmt_entry_commit_seconds", "Time from the proposal of a log entry until the leader has applied it.", durationBuckets)
 	m.flushDuration = histogram("dmt_store_flush_seconds", "Duration of a flush, which writes the in-memory head to the state file in one transaction.", durationBuckets)
 	m.initLabelValues()
-	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	m.registerRuntime()
 	return m
+}
+
+func (m *Metrics) registerRuntime() {
+	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 }
 
 // initLabelValues creates the series of the known label values, so that they start at 0.
