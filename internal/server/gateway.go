@@ -156,6 +156,7 @@ func (g *Gateway) routes(o Options) []route.Route {
 	}
 	ui := &webui.UI{
 		Sources: g.Clusters, Auth: g.Clusters, Errors: g.errMapper, Senders: g.ListSenders, Version: g.version, IsGateway: true,
+		ClusterNames: g.Clusters.Names(),
 		Status: func(ctx context.Context) *dmtv1.StatusResponse {
 			res, _ := g.status(ctx, api.ContactAll) // after a denial, the page's own read fails too
 			return res

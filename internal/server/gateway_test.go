@@ -305,6 +305,8 @@ func TestGateway_ClusterLabel(t *testing.T) {
 			`"result":[{"metric":{"dmt_cluster":"c1"},"value":`)
 		wantPage(t, c, "/api/v1/label/dmt_cluster/values?match[]="+url.QueryEscape(`lat{dmt_cluster!="far"}`), http.StatusOK, `["c0","c1"]`)
 		wantPage(t, c, "/api/v1/series?match[]="+url.QueryEscape(`lat{dmt_cluster!="far"}`), http.StatusOK, `"dmt_cluster":"c1"`)
+		wantPage(t, c, "/metric?metric="+url.QueryEscape(`lat{dmt_cluster="c1",*}`), http.StatusOK,
+			`">c0</a>`, `aria-current="true">c1</a>`, `">far</a>`)
 		const count = `increase(lat_count{dmt_cluster="c1"}[5m])`
 		wantPage(t, c, instantQuery("sum by (instance) ("+count+") * on (instance) group_left (dmt_cluster) "+count), http.StatusOK, `"dmt_cluster":"c1"`)
 		addAt(t, b, `lat{dmt_cluster="z"}`, "web-2", time.Now().Unix()-60, 1)

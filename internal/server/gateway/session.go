@@ -55,6 +55,15 @@ func (c *cluster) isSelected(conditions []storage.LabelCondition) bool {
 	return !slices.ContainsFunc(conditions, func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel && !l.Match(c.name) })
 }
 
+// Names returns the names of all clusters, in the order of the settings.
+func (g *Clusters) Names() []string {
+	names := make([]string, len(g.all))
+	for i, c := range g.all {
+		names[i] = c.name
+	}
+	return names
+}
+
 // selectClusters returns the clusters that any selector accepts.
 func (g *Clusters) selectClusters(selectors ...[]storage.LabelCondition) []*cluster {
 	return slices.DeleteFunc(slices.Clone(g.all), func(c *cluster) bool { return selectors != nil && !slices.ContainsFunc(selectors, c.isSelected) })
@@ -99,11 +108,7 @@ func (s *session) beginOnce(ctx context.Context, conditions []storage.LabelCondi
 }
 
 func (s *session) noClusterError() error {
-	names := make([]string, len(s.gateway.all))
-	for i, c := range s.gateway.all {
-		names[i] = c.name
-	}
-	list := strings.Join(names, ", ")
+	list := strings.Join(s.gateway.Names(), ", ")
 	return &window.InputError{
 		Field: "metric", Reason: window.ReasonUnknown, Limit: list, Message: api.ClusterLabel + " selects none of the clusters " + list,
 	}

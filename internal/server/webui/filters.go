@@ -140,6 +140,10 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 		if err != nil {
 			return nil
 		}
+		if ui.IsGateway && label == api.ClusterLabel && len(own) > 0 {
+			// The page must not contact the clusters that it excludes, so it offers them whether or not they have data.
+			values = slices.Sorted(slices.Values(ui.ClusterNames))
+		}
 		if find.Name == label {
 			menu.Find = find.Value
 		}

@@ -79,7 +79,8 @@ type UI struct {
 
 	MemberID, Version string
 	ClusterID         func() string
-	IsGateway         bool // MemberID and ClusterID are then unused
+	IsGateway         bool     // MemberID and ClusterID are then unused
+	ClusterNames      []string // of a gateway's clusters
 }
 
 // Routes returns the routes of the web UI.
