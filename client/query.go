@@ -246,3 +246,26 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 	}
 	return o, nil
 }
+
+// Explain names the labels that account for the change of a quantile between a base and a window.
+// Retries and errors are as for Query. If either side has no data, it returns ErrNoData with an
+// explanation that describes the other.
+func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Explanation, error) {
+	if _, err := q.Check(time.Now(), 1); err != nil {
+		return window.Explanation{}, newRefusedError(err, "")
+	}
+	request := api.ExplainToProto(q, time.Now())
+	request.Partial = c.allowPartial()
+	res, err := callUnary(ctx, c, (*member).Explain, request)
+	if err != nil {
+		return window.Explanation{}, err
+	}
+	e, err := api.ExplanationFromProto(res)
+	if err != nil {
+		return window.Explanation{}, fmt.Errorf("decode response: %w", err)
+	}
+	if e.All.Base.Count == 0 || e.All.Current.Count == 0 {
+		return e, ErrNoData
+	}
+	return e, nil
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/match"
 	"github.com/distributed-median-tracker/dmt/internal/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -137,11 +138,7 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 		}
 	}
 
-	metrics, err := p.chooseMetrics(read, p.query.GroupBy, plan.rowKind, p.nodeFilter.listedSet)
-	if err != nil {
-		return nil, err
-	}
-	if plan.groups, err = p.groupByLabels(metrics); err != nil {
+	if plan.groups, err = p.chooseGroups(read, plan.rowKind); err != nil {
 		return nil, err
 	}
 	for i := range plan.groups {
@@ -150,6 +147,9 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 			if err := p.selectGroupNodes(g, plan.grid, merged); err != nil {
 				return nil, err
 			}
+		}
+		if p.groupsByMetric() {
+			continue // the text of a metric has its unit
 		}
 		units, err := p.findUnits(plan, g)
 		if err != nil {
@@ -364,6 +364,24 @@ func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) (passes []scanP
 		passes = append(passes, scanPass{pass, grid.cover(pass.Spans()...)})
 	}
 	return passes, nil
+}
+
+func (r *queryRequest) groupsByMetric() bool { return r.partial != nil && r.partial.ByMetric }
+
+// chooseGroups returns the sorted groups of the metrics or totals that serve the query in a span.
+func (p *planner) chooseGroups(span window.Span, kind rowKind) ([]metricGroup, error) {
+	if !p.groupsByMetric() {
+		metrics, err := p.chooseMetrics(span, p.query.GroupBy, kind, p.nodeFilter.listedSet)
+		if err != nil {
+			return nil, err
+		}
+		return p.groupByLabels(metrics)
+	}
+	metrics, err := p.readMatchingMetrics(span, p.nodeFilter.listedSet)
+	slices.SortFunc(metrics, func(a, b *metricSnapshot) int { return compareMetricTexts(a.metric, b.metric) })
+	return lists.Map(metrics, func(t *metricSnapshot) metricGroup {
+		return metricGroup{labels: []window.Label{{Value: string(t.metric.nameWithLabels())}}, metrics: []*metricSnapshot{t}}
+	}), err
 }
 
 // groupByLabels groups metrics or totals by their values of the GroupBy labels, and sorts

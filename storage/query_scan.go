@@ -148,6 +148,11 @@ func (s *scanner) chooseMetrics(span window.Span, groupBy []string, kind rowKind
 	if totals, ok, err := s.totalsForSpan(span, groupBy, kind); ok || err != nil {
 		return totals, cmp.Or(err, s.memory.Need(querymem.LabelSets, len(totals), labelSetBytes))
 	}
+	return s.readMatchingMetrics(span, nodes)
+}
+
+// readMatchingMetrics is chooseMetrics without totals.
+func (s *scanner) readMatchingMetrics(span window.Span, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
 	metrics := s.matchingMetricsIn(span, nodes)
 	if most := s.limits.maxLabelSets; len(metrics) > most {
 		return nil, &window.InputError{

@@ -22,8 +22,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// diffArgs holds the flags of "dmt diff". The current query and the base query are stored as API
-// requests.
+// diffArgs holds the flags of "dmt diff" and "dmt explain". The current query and the base query are
+// stored as API requests.
 type diffArgs struct {
 	cli.RequestFlags
 	current, base                   dmtv1.QueryRequest
@@ -50,17 +50,24 @@ docs/querying.md describes the JSON output.`,
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99
   dmt diff latency_us rtt_ms -o json`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) < 2 {
-				return cli.ExactArgs("METRIC")(nil, args)
-			}
-			return cli.ExactArgs("METRIC", "BASE-METRIC")(nil, args)
-		},
+		Args: oneOrTwoMetrics,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.current.Metric, a.base.Metric = args[0], args[len(args)-1]
 			return runDiff(cmd.Context(), s, a)
 		},
 	}
+	a.flags(cmd)
+	return cmd
+}
+
+func oneOrTwoMetrics(cmd *cobra.Command, args []string) error {
+	if len(args) < 2 {
+		return cli.ExactArgs("METRIC")(cmd, args)
+	}
+	return cli.ExactArgs("METRIC", "BASE-METRIC")(cmd, args)
+}
+
+func (a *diffArgs) flags(cmd *cobra.Command) {
 	r, f := &a.current, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
@@ -75,7 +82,6 @@ docs/querying.md describes the JSON output.`,
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
 	a.PartialFlag(cmd, &a.Output)
-	return cmd
 }
 
 func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {

@@ -70,6 +70,14 @@ func (visit openEndVisitor) visitMessage(m proto.Message) {
 			visit.visitEstimates(o.GetMedian(), o.GetWithout())
 			visit.visitIntervals(o.GetShift())
 		}
+	case *dmtv1.ExplainResponse:
+		list := []*dmtv1.Comparison{m.GetAll(), m.GetRemainder()}
+		for _, c := range m.GetCauses() {
+			list = append(list, c.GetSelected(), c.GetOthers())
+		}
+		for _, c := range list {
+			visit.visitEstimates(c.GetBase().GetQuantile(), c.GetCurrent().GetQuantile())
+		}
 	case *dmtv1.StoredSketch:
 		visit.visitExtremes(&m.Min, &m.Max, m.GetExtremes())
 		for _, b := range m.GetBins() {

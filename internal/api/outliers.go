@@ -123,7 +123,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o.Span, errs[1] = SpanFromProto(r.GetFrom(), r.GetTo())
 	o.Asked, errs[2] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
 	errs[2] = prefixField("asked_", errs[2])
-	o.Median, errs[3] = medianFromProto("median.", r.GetMedian())
+	o.Median, errs[3] = optionalEstimateFromProto("median.", r.GetMedian())
 	o.NodeMedian, errs[4] = intervalFromProto("node_median.", r.GetNodeMedian())
 	o.MAD, errs[5] = intervalFromProto("mad.", r.GetMad())
 	o.Resolutions, errs[6] = resolutionsFromProto(r.GetResolutions())
@@ -134,16 +134,16 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 func outlierFromProto(m *dmtv1.Outlier) (window.Outlier, error) {
 	n := window.Outlier{Node: m.GetNode(), Count: m.GetCount(), Share: m.GetShare()}
 	var errs [4]error
-	n.Median, errs[0] = medianFromProto("median.", m.GetMedian())
-	n.Without, errs[1] = medianFromProto("without.", m.GetWithout())
+	n.Median, errs[0] = optionalEstimateFromProto("median.", m.GetMedian())
+	n.Without, errs[1] = optionalEstimateFromProto("without.", m.GetWithout())
 	n.Shift, errs[2] = intervalFromProto("shift.", m.GetShift())
 	n.Distance, errs[3] = floatFromProto("mads", m.GetMads(), math.Inf(1))
 	return n, cmp.Or(errs[:]...)
 }
 
-// medianFromProto converts the estimate of a median. If m is nil, the result has Empty set. Errors
+// optionalEstimateFromProto converts an estimate. If m is nil, the result has Empty set. Errors
 // have prefix added to their field path.
-func medianFromProto(prefix string, m *dmtv1.QuantileEstimate) (sketch.Estimate, error) {
+func optionalEstimateFromProto(prefix string, m *dmtv1.QuantileEstimate) (sketch.Estimate, error) {
 	if m == nil {
 		return sketch.Estimate{Empty: true}, nil
 	}

@@ -15,6 +15,9 @@ type Options struct {
 	// evaluate.Numbers.
 	Numbers, InnerWindows bool
 	Gaps                  bool // see storage.WindowsQuery.OnGap
+	// ByMetric makes each metric a group, without a limit on their number. The only label of a group then
+	// has the text of the metric as its value.
+	ByMetric bool
 
 	// AllTime, unless empty, replaces the span of the cluster's own values in a query of all time.
 	AllTime window.Span

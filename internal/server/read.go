@@ -85,6 +85,25 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 	})
 }
 
+// Explain names the labels that account for the change of a quantile.
+func (s *readService) Explain(
+	ctx context.Context, req *connect.Request[dmtv1.ExplainRequest],
+) (*connect.Response[dmtv1.ExplainResponse], error) {
+	now := s.sources.Now()
+	q, err := api.ExplainFromProto(req.Msg, now)
+	if err != nil {
+		return nil, s.errors.Map(err)
+	}
+	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.ExplainResponse, error) {
+		res, err := query.Explain(ctx, source, q, now)
+		if err != nil {
+			return nil, err
+		}
+		res.Warnings = append(res.Warnings, source.Notices().Settings...)
+		return api.ExplanationToProto(res), nil
+	})
+}
+
 // QueryStream evaluates a query, and streams the result while it is computed. A final message marks
 // success, so the client can detect an incomplete result.
 func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {

@@ -4,10 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/explain"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -85,4 +89,43 @@ func mergeRows(rows []*dmtv1.Row, precision int) (storage.Row, error) {
 	}
 	row.Sketch, _ = all.AppendBinary(nil) // encoding never fails
 	return row, nil
+}
+
+// EachSeries implements query.Source. It does not merge the series of different clusters.
+func (s *session) EachSeries(ctx context.Context, q window.Query, now time.Time, visit func(explain.Series) error) (window.Answer, error) {
+	began := time.Now()
+	q.ByNode = true
+	t, err := s.resolve(ctx, q, now)
+	if err != nil {
+		return window.Answer{}, err
+	}
+	req := t.request(dmtv1.ReadRequest_PARTIALS)
+	req.Partials = &dmtv1.PartialsOptions{ByMetric: true}
+	f, err := s.readAligned(ctx, t.clusters, req)
+	if err != nil {
+		return window.Answer{}, err
+	}
+	defer f.close()
+	if err := s.unknownMetricError(f, t.sent.Metric); err != nil {
+		return window.Answer{}, err
+	}
+	merged := 0
+	for _, st := range f.streams {
+		cluster := window.Label{Name: api.ClusterLabel, Value: st.name}
+		row, err := st.next()
+		for ; row != nil && err == nil; row, err = st.next() {
+			metric := window.Metric(strings.Join(row.GetLabels(), ""))
+			if err := visit(explain.Series{Metric: metric, Node: row.GetNode(), Cluster: cluster, Sketch: row.GetSketch()}); err != nil {
+				return window.Answer{}, err
+			}
+		}
+		if merged += int(st.head.GetRowsMerged()); err != nil {
+			return window.Answer{}, err
+		}
+	}
+	s.gateway.cfg.ObserveQuery(q.Read, merged, time.Since(began))
+	return window.Answer{
+		Metric: t.query.Metric, Asked: t.query.Span, Span: parts.SpanFromProto(f.plan().GetResultSpan()), Unmatched: f.unmatched(),
+		Warnings: append(t.warnings, f.notesOn(t.sent.Metric.Name()).GetWarnings()...), MissingClusters: s.notices.MissingClusters,
+	}, nil
 }

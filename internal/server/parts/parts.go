@@ -253,7 +253,7 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 	listed := storage.WindowsQuery{Name: q.Metric.Name(), Labels: f.Labels, Windows: lists.Map(m.GetWindows(), SpanFromProto), Query: q}
 	o := federation.Options{
 		Precision: int(req.GetPrecision()), CountsOnly: m.GetCountsOnly(), Numbers: m.GetNumbers(), InnerWindows: m.GetInnerWindows(),
-		Gaps: m.GetGaps(), AllTime: SpanFromProto(m.GetAllTime()), Suspects: m.GetSuspects(),
+		Gaps: m.GetGaps(), AllTime: SpanFromProto(m.GetAllTime()), Suspects: m.GetSuspects(), ByMetric: m.GetByMetric(),
 	}
 	merged := 0
 	err = s.Node.Store().QueryPartials(ctx, listed, o, func(p federation.Part) error {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/explain"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -73,6 +74,7 @@ type Source interface {
 	Outliers(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
 	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
 	Sketches(context.Context, window.Query, time.Time, func([]storage.Row) error) (uint64, error)
+	EachSeries(context.Context, window.Query, time.Time, func(explain.Series) error) (window.Answer, error)
 	Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error)
 
 	Metrics(context.Context, Freshness, *window.Selector) ([]MetricInfo, uint64, error)

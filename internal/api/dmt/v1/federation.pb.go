@@ -1034,6 +1034,7 @@ type PartialsOptions struct {
 	Gaps          bool                   `protobuf:"varint,5,opt,name=gaps,proto3" json:"gaps,omitempty"`
 	AllTime       *TimeSpan              `protobuf:"bytes,6,opt,name=all_time,json=allTime,proto3" json:"all_time,omitempty"`
 	Suspects      []string               `protobuf:"bytes,7,rep,name=suspects,proto3" json:"suspects,omitempty"`
+	ByMetric      bool                   `protobuf:"varint,8,opt,name=by_metric,json=byMetric,proto3" json:"by_metric,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1115,6 +1116,13 @@ func (x *PartialsOptions) GetSuspects() []string {
 		return x.Suspects
 	}
 	return nil
+}
+
+func (x *PartialsOptions) GetByMetric() bool {
+	if x != nil {
+		return x.ByMetric
+	}
+	return false
 }
 
 type ReadResponse struct {
@@ -1878,7 +1886,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\fMetricSearch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bselector\x18\x02 \x01(\tR\bselector\x12\x14\n" +
-	"\x05words\x18\x03 \x03(\tR\x05words\"\xfa\x01\n" +
+	"\x05words\x18\x03 \x03(\tR\x05words\"\x97\x02\n" +
 	"\x0fPartialsOptions\x12*\n" +
 	"\awindows\x18\x01 \x03(\v2\x10.dmt.v1.TimeSpanR\awindows\x12\x1f\n" +
 	"\vcounts_only\x18\x02 \x01(\bR\n" +
@@ -1887,7 +1895,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rinner_windows\x18\x04 \x01(\bR\finnerWindows\x12\x12\n" +
 	"\x04gaps\x18\x05 \x01(\bR\x04gaps\x12+\n" +
 	"\ball_time\x18\x06 \x01(\v2\x10.dmt.v1.TimeSpanR\aallTime\x12\x1a\n" +
-	"\bsuspects\x18\a \x03(\tR\bsuspects\"\x99\x01\n" +
+	"\bsuspects\x18\a \x03(\tR\bsuspects\x12\x1b\n" +
+	"\tby_metric\x18\b \x01(\bR\bbyMetric\"\x99\x01\n" +
 	"\fReadResponse\x12$\n" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +

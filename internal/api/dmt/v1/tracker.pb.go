@@ -5634,6 +5634,663 @@ func (x *Interval) GetOpenAbove() bool {
 	return false
 }
 
+// ExplainRequest's fields have the same meaning as in QueryRequest. Without any field of the base, the
+// base is the preceding window of the same length.
+type ExplainRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	Last   string                 `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	From   string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To     string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// In [0, 1]. The default is the median.
+	Quantile     *float64 `protobuf:"fixed64,5,opt,name=quantile,proto3,oneof" json:"quantile,omitempty"`
+	Nodes        []string `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Exclude      []string `protobuf:"bytes,7,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	NodeSyntax   *string  `protobuf:"bytes,8,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	Vote         string   `protobuf:"bytes,9,opt,name=vote,proto3" json:"vote,omitempty"`
+	MaxShare     string   `protobuf:"bytes,10,opt,name=max_share,json=maxShare,proto3" json:"max_share,omitempty"`
+	Read         string   `protobuf:"bytes,11,opt,name=read,proto3" json:"read,omitempty"`
+	MaxStaleness string   `protobuf:"bytes,12,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	// A duration: the base is the window this much earlier. Cannot be combined with base_from or base_to.
+	BaseOffset string `protobuf:"bytes,13,opt,name=base_offset,json=baseOffset,proto3" json:"base_offset,omitempty"`
+	BaseFrom   string `protobuf:"bytes,14,opt,name=base_from,json=baseFrom,proto3" json:"base_from,omitempty"`
+	BaseTo     string `protobuf:"bytes,15,opt,name=base_to,json=baseTo,proto3" json:"base_to,omitempty"`
+	// These replace metric and nodes in the base.
+	BaseMetric    string   `protobuf:"bytes,16,opt,name=base_metric,json=baseMetric,proto3" json:"base_metric,omitempty"`
+	BaseNodes     []string `protobuf:"bytes,17,rep,name=base_nodes,json=baseNodes,proto3" json:"base_nodes,omitempty"`
+	Partial       *bool    `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExplainRequest) Reset() {
+	*x = ExplainRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainRequest) ProtoMessage() {}
+
+func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
+func (*ExplainRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *ExplainRequest) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetQuantile() float64 {
+	if x != nil && x.Quantile != nil {
+		return *x.Quantile
+	}
+	return 0
+}
+
+func (x *ExplainRequest) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ExplainRequest) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+func (x *ExplainRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetVote() string {
+	if x != nil {
+		return x.Vote
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetMaxShare() string {
+	if x != nil {
+		return x.MaxShare
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetRead() string {
+	if x != nil {
+		return x.Read
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetMaxStaleness() string {
+	if x != nil {
+		return x.MaxStaleness
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetBaseOffset() string {
+	if x != nil {
+		return x.BaseOffset
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetBaseFrom() string {
+	if x != nil {
+		return x.BaseFrom
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetBaseTo() string {
+	if x != nil {
+		return x.BaseTo
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetBaseMetric() string {
+	if x != nil {
+		return x.BaseMetric
+	}
+	return ""
+}
+
+func (x *ExplainRequest) GetBaseNodes() []string {
+	if x != nil {
+		return x.BaseNodes
+	}
+	return nil
+}
+
+func (x *ExplainRequest) GetPartial() bool {
+	if x != nil && x.Partial != nil {
+		return *x.Partial
+	}
+	return false
+}
+
+// The counts of an ExplainResponse are exact and its intervals certified. The verdict and the choice and
+// order of the causes are statistical evidence.
+type ExplainResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "localised", "everywhere", "unchanged" or "undecided".
+	Verdict string `protobuf:"bytes,1,opt,name=verdict,proto3" json:"verdict,omitempty"`
+	// With "undecided": "few_values", "wide_buckets" or "noisy_series".
+	Doubt *string `protobuf:"bytes,2,opt,name=doubt,proto3,oneof" json:"doubt,omitempty"`
+	// Strongest evidence first. Empty unless the verdict is "localised".
+	Causes  []*Cause        `protobuf:"bytes,3,rep,name=causes,proto3" json:"causes,omitempty"`
+	Q       float64         `protobuf:"fixed64,4,opt,name=q,proto3" json:"q,omitempty"`
+	Base    *ComparedWindow `protobuf:"bytes,5,opt,name=base,proto3" json:"base,omitempty"`
+	Current *ComparedWindow `protobuf:"bytes,6,opt,name=current,proto3" json:"current,omitempty"`
+	All     *Comparison     `protobuf:"bytes,7,opt,name=all,proto3" json:"all,omitempty"`
+	// The series that no cause selects, and the verdict on them: "localised" if they have further causes.
+	Remainder        *Comparison `protobuf:"bytes,8,opt,name=remainder,proto3" json:"remainder,omitempty"`
+	RemainderVerdict string      `protobuf:"bytes,9,opt,name=remainder_verdict,json=remainderVerdict,proto3" json:"remainder_verdict,omitempty"`
+	// The number of series with values in either window, and of the selectors that were examined.
+	Series     uint32 `protobuf:"varint,10,opt,name=series,proto3" json:"series,omitempty"`
+	Candidates uint32 `protobuf:"varint,11,opt,name=candidates,proto3" json:"candidates,omitempty"`
+	// A limit kept further selectors from being examined.
+	Narrowed bool `protobuf:"varint,12,opt,name=narrowed,proto3" json:"narrowed,omitempty"`
+	// As in QueryResponse, for both windows together.
+	Warnings        *structpb.ListValue `protobuf:"bytes,13,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	Units           *structpb.ListValue `protobuf:"bytes,14,opt,name=units,proto3" json:"units,omitempty"`
+	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ExplainResponse) Reset() {
+	*x = ExplainResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExplainResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExplainResponse) ProtoMessage() {}
+
+func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
+func (*ExplainResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *ExplainResponse) GetVerdict() string {
+	if x != nil {
+		return x.Verdict
+	}
+	return ""
+}
+
+func (x *ExplainResponse) GetDoubt() string {
+	if x != nil && x.Doubt != nil {
+		return *x.Doubt
+	}
+	return ""
+}
+
+func (x *ExplainResponse) GetCauses() []*Cause {
+	if x != nil {
+		return x.Causes
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetQ() float64 {
+	if x != nil {
+		return x.Q
+	}
+	return 0
+}
+
+func (x *ExplainResponse) GetBase() *ComparedWindow {
+	if x != nil {
+		return x.Base
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetCurrent() *ComparedWindow {
+	if x != nil {
+		return x.Current
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetAll() *Comparison {
+	if x != nil {
+		return x.All
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetRemainder() *Comparison {
+	if x != nil {
+		return x.Remainder
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetRemainderVerdict() string {
+	if x != nil {
+		return x.RemainderVerdict
+	}
+	return ""
+}
+
+func (x *ExplainResponse) GetSeries() uint32 {
+	if x != nil {
+		return x.Series
+	}
+	return 0
+}
+
+func (x *ExplainResponse) GetCandidates() uint32 {
+	if x != nil {
+		return x.Candidates
+	}
+	return 0
+}
+
+func (x *ExplainResponse) GetNarrowed() bool {
+	if x != nil {
+		return x.Narrowed
+	}
+	return false
+}
+
+func (x *ExplainResponse) GetWarnings() *structpb.ListValue {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetUnits() *structpb.ListValue {
+	if x != nil {
+		return x.Units
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetMissingClusters() *structpb.ListValue {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
+}
+
+// ComparedWindow's fields are as in QueryResponse.
+type ComparedWindow struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Metric        string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	From          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To            *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	AskedFrom     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=asked_from,json=askedFrom,proto3" json:"asked_from,omitempty"`
+	AskedTo       *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=asked_to,json=askedTo,proto3" json:"asked_to,omitempty"`
+	Unmatched     *NodeMatches           `protobuf:"bytes,6,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ComparedWindow) Reset() {
+	*x = ComparedWindow{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ComparedWindow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ComparedWindow) ProtoMessage() {}
+
+func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
+func (*ComparedWindow) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *ComparedWindow) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *ComparedWindow) GetFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *ComparedWindow) GetTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *ComparedWindow) GetAskedFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AskedFrom
+	}
+	return nil
+}
+
+func (x *ComparedWindow) GetAskedTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AskedTo
+	}
+	return nil
+}
+
+func (x *ComparedWindow) GetUnmatched() *NodeMatches {
+	if x != nil {
+		return x.Unmatched
+	}
+	return nil
+}
+
+// Cause is a selector that accounts for a change.
+type Cause struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The conditions, at most three together. An empty value requires that the label is absent.
+	Labels map[string]string `protobuf:"bytes,1,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Node   *string           `protobuf:"bytes,2,opt,name=node,proto3,oneof" json:"node,omitempty"`
+	// Other labels that each select the same series as all the conditions together.
+	Aliases map[string]string `protobuf:"bytes,3,rep,name=aliases,proto3" json:"aliases,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The selectors of the request, narrowed by labels.
+	Metric     string `protobuf:"bytes,4,opt,name=metric,proto3" json:"metric,omitempty"`
+	BaseMetric string `protobuf:"bytes,5,opt,name=base_metric,json=baseMetric,proto3" json:"base_metric,omitempty"`
+	// "slower" or "faster" if the values of the series have changed, and "busier" or "quieter" if only
+	// their share has.
+	Change string `protobuf:"bytes,6,opt,name=change,proto3" json:"change,omitempty"`
+	// The series that meet the conditions, and all other series.
+	Selected      *Comparison `protobuf:"bytes,7,opt,name=selected,proto3" json:"selected,omitempty"`
+	Others        *Comparison `protobuf:"bytes,8,opt,name=others,proto3" json:"others,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cause) Reset() {
+	*x = Cause{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cause) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cause) ProtoMessage() {}
+
+func (x *Cause) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cause.ProtoReflect.Descriptor instead.
+func (*Cause) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *Cause) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *Cause) GetNode() string {
+	if x != nil && x.Node != nil {
+		return *x.Node
+	}
+	return ""
+}
+
+func (x *Cause) GetAliases() map[string]string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *Cause) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *Cause) GetBaseMetric() string {
+	if x != nil {
+		return x.BaseMetric
+	}
+	return ""
+}
+
+func (x *Cause) GetChange() string {
+	if x != nil {
+		return x.Change
+	}
+	return ""
+}
+
+func (x *Cause) GetSelected() *Comparison {
+	if x != nil {
+		return x.Selected
+	}
+	return nil
+}
+
+func (x *Cause) GetOthers() *Comparison {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
+// Comparison describes some series in both windows.
+type Comparison struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Base          *Portion               `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
+	Current       *Portion               `protobuf:"bytes,2,opt,name=current,proto3" json:"current,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Comparison) Reset() {
+	*x = Comparison{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Comparison) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Comparison) ProtoMessage() {}
+
+func (x *Comparison) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
+func (*Comparison) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *Comparison) GetBase() *Portion {
+	if x != nil {
+		return x.Base
+	}
+	return nil
+}
+
+func (x *Comparison) GetCurrent() *Portion {
+	if x != nil {
+		return x.Current
+	}
+	return nil
+}
+
+type Portion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Count uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// The count as a fraction of all values in the window.
+	Share float64 `protobuf:"fixed64,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Absent without values.
+	Quantile      *QuantileEstimate `protobuf:"bytes,3,opt,name=quantile,proto3" json:"quantile,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Portion) Reset() {
+	*x = Portion{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Portion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Portion) ProtoMessage() {}
+
+func (x *Portion) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Portion.ProtoReflect.Descriptor instead.
+func (*Portion) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+}
+
+func (x *Portion) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Portion) GetShare() float64 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
+func (x *Portion) GetQuantile() *QuantileEstimate {
+	if x != nil {
+		return x.Quantile
+	}
+	return nil
+}
+
 type StatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The clusters that a gateway contacts and lists: "all" (default), "writes" for the one that receives its
@@ -5645,7 +6302,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +6314,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +6327,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -5744,7 +6401,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5756,7 +6413,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5769,7 +6426,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -5985,7 +6642,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5997,7 +6654,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6010,7 +6667,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -6040,7 +6697,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6052,7 +6709,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6065,7 +6722,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -6118,7 +6775,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6130,7 +6787,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6143,7 +6800,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 type SharedSeriesResponse struct {
@@ -6160,7 +6817,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6172,7 +6829,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6185,7 +6842,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -6221,7 +6878,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6233,7 +6890,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6246,7 +6903,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -6283,7 +6940,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6952,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6965,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LogHold) GetMember() string {
@@ -6343,7 +7000,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6355,7 +7012,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6368,7 +7025,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -6397,7 +7054,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6409,7 +7066,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6422,7 +7079,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -6452,7 +7109,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6464,7 +7121,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6477,7 +7134,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Limit) GetName() string {
@@ -6513,7 +7170,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6525,7 +7182,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6538,7 +7195,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Tier) GetWidth() string {
@@ -6583,7 +7240,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6595,7 +7252,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6608,7 +7265,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Member) GetId() string {
@@ -6703,7 +7360,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6715,7 +7372,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6728,7 +7385,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -6800,7 +7457,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6812,7 +7469,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6825,7 +7482,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -6865,7 +7522,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6877,7 +7534,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6890,7 +7547,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -6908,7 +7565,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6920,7 +7577,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6933,7 +7590,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 type TransferRequest struct {
@@ -6946,7 +7603,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6958,7 +7615,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6971,7 +7628,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -6990,7 +7647,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7002,7 +7659,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7015,7 +7672,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -7033,7 +7690,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7045,7 +7702,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7058,7 +7715,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 type TokensResponse struct {
@@ -7071,7 +7728,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7083,7 +7740,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7096,7 +7753,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -7129,7 +7786,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7141,7 +7798,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7154,7 +7811,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Token) GetName() string {
@@ -7222,7 +7879,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7234,7 +7891,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7247,7 +7904,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -7289,7 +7946,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7301,7 +7958,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7314,7 +7971,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -7339,7 +7996,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7351,7 +8008,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7364,7 +8021,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 type PeerExportRequest struct {
@@ -7384,7 +8041,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7396,7 +8053,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7409,7 +8066,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -7460,7 +8117,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7472,7 +8129,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7485,7 +8142,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -7516,7 +8173,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7528,7 +8185,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7541,7 +8198,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -7582,7 +8239,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7594,7 +8251,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7607,7 +8264,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -7632,7 +8289,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7644,7 +8301,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7657,7 +8314,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 type RetentionRequest struct {
@@ -7671,7 +8328,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7683,7 +8340,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7696,7 +8353,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -7716,7 +8373,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7728,7 +8385,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7741,7 +8398,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -7761,7 +8418,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7773,7 +8430,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7786,7 +8443,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -7817,7 +8474,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7829,7 +8486,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7842,7 +8499,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -7916,7 +8573,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7928,7 +8585,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7941,7 +8598,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 type ClockResponse struct {
@@ -7963,7 +8620,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7975,7 +8632,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7988,7 +8645,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -8034,7 +8691,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8046,7 +8703,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8059,7 +8716,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 type SetClockRequest struct {
@@ -8072,7 +8729,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8741,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8754,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -8115,7 +8772,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8127,7 +8784,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8140,7 +8797,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 type VerifyResponse struct {
@@ -8155,7 +8812,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8167,7 +8824,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8180,7 +8837,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -8206,7 +8863,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8218,7 +8875,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8231,7 +8888,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -8256,7 +8913,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8268,7 +8925,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8281,7 +8938,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -8341,7 +8998,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8353,7 +9010,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8366,7 +9023,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -8472,7 +9129,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8484,7 +9141,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8497,7 +9154,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -8532,7 +9189,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8544,7 +9201,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8557,7 +9214,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -8588,7 +9245,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8600,7 +9257,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8613,7 +9270,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -8675,7 +9332,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8687,7 +9344,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8700,7 +9357,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -8723,7 +9380,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8735,7 +9392,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8748,7 +9405,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -8789,7 +9446,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8801,7 +9458,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8814,7 +9471,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *BackupHead) GetId() string {
@@ -8862,7 +9519,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8874,7 +9531,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8887,7 +9544,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -8919,7 +9576,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8931,7 +9588,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8944,7 +9601,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -9050,7 +9707,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9062,7 +9719,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9075,7 +9732,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -9198,7 +9855,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9210,7 +9867,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9223,7 +9880,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -9271,7 +9928,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9283,7 +9940,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9296,7 +9953,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -9340,7 +9997,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9352,7 +10009,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9365,7 +10022,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -9488,7 +10145,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9500,7 +10157,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9513,7 +10170,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -9627,7 +10284,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9639,7 +10296,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9652,7 +10309,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -9691,7 +10348,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9703,7 +10360,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9716,7 +10373,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -9777,7 +10434,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9789,7 +10446,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9802,7 +10459,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -9912,7 +10569,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9924,7 +10581,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9937,7 +10594,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -9961,7 +10618,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9973,7 +10630,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9986,7 +10643,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -10043,7 +10700,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10055,7 +10712,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10068,7 +10725,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -10118,7 +10775,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10130,7 +10787,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10143,7 +10800,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -10174,7 +10831,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10186,7 +10843,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10199,7 +10856,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -10255,7 +10912,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10267,7 +10924,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10280,7 +10937,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -10388,7 +11045,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10400,7 +11057,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10413,7 +11070,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SendersMember) GetId() string {
@@ -10450,7 +11107,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10462,7 +11119,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10475,7 +11132,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -10509,7 +11166,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10521,7 +11178,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10534,7 +11191,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -11077,7 +11734,88 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"=\n" +
+	"\v_open_above\"\xa0\x04\n" +
+	"\x0eExplainRequest\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x04 \x01(\tR\x02to\x12\x1f\n" +
+	"\bquantile\x18\x05 \x01(\x01H\x00R\bquantile\x88\x01\x01\x12\x14\n" +
+	"\x05nodes\x18\x06 \x03(\tR\x05nodes\x12\x18\n" +
+	"\aexclude\x18\a \x03(\tR\aexclude\x12$\n" +
+	"\vnode_syntax\x18\b \x01(\tH\x01R\n" +
+	"nodeSyntax\x88\x01\x01\x12\x12\n" +
+	"\x04vote\x18\t \x01(\tR\x04vote\x12\x1b\n" +
+	"\tmax_share\x18\n" +
+	" \x01(\tR\bmaxShare\x12\x12\n" +
+	"\x04read\x18\v \x01(\tR\x04read\x12#\n" +
+	"\rmax_staleness\x18\f \x01(\tR\fmaxStaleness\x12\x1f\n" +
+	"\vbase_offset\x18\r \x01(\tR\n" +
+	"baseOffset\x12\x1b\n" +
+	"\tbase_from\x18\x0e \x01(\tR\bbaseFrom\x12\x17\n" +
+	"\abase_to\x18\x0f \x01(\tR\x06baseTo\x12\x1f\n" +
+	"\vbase_metric\x18\x10 \x01(\tR\n" +
+	"baseMetric\x12\x1d\n" +
+	"\n" +
+	"base_nodes\x18\x11 \x03(\tR\tbaseNodes\x12\x1d\n" +
+	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01B\v\n" +
+	"\t_quantileB\x0e\n" +
+	"\f_node_syntaxB\n" +
+	"\n" +
+	"\b_partial\"\xed\x04\n" +
+	"\x0fExplainResponse\x12\x18\n" +
+	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
+	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
+	"\x06causes\x18\x03 \x03(\v2\r.dmt.v1.CauseR\x06causes\x12\f\n" +
+	"\x01q\x18\x04 \x01(\x01R\x01q\x12*\n" +
+	"\x04base\x18\x05 \x01(\v2\x16.dmt.v1.ComparedWindowR\x04base\x120\n" +
+	"\acurrent\x18\x06 \x01(\v2\x16.dmt.v1.ComparedWindowR\acurrent\x12$\n" +
+	"\x03all\x18\a \x01(\v2\x12.dmt.v1.ComparisonR\x03all\x120\n" +
+	"\tremainder\x18\b \x01(\v2\x12.dmt.v1.ComparisonR\tremainder\x12+\n" +
+	"\x11remainder_verdict\x18\t \x01(\tR\x10remainderVerdict\x12\x16\n" +
+	"\x06series\x18\n" +
+	" \x01(\rR\x06series\x12\x1e\n" +
+	"\n" +
+	"candidates\x18\v \x01(\rR\n" +
+	"candidates\x12\x1a\n" +
+	"\bnarrowed\x18\f \x01(\bR\bnarrowed\x126\n" +
+	"\bwarnings\x18\r \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
+	"\x05units\x18\x0e \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClustersB\b\n" +
+	"\x06_doubt\"\xa9\x02\n" +
+	"\x0eComparedWindow\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
+	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
+	"\x02to\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x129\n" +
+	"\n" +
+	"asked_from\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\taskedFrom\x125\n" +
+	"\basked_to\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\aaskedTo\x121\n" +
+	"\tunmatched\x18\x06 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\"\xb6\x03\n" +
+	"\x05Cause\x121\n" +
+	"\x06labels\x18\x01 \x03(\v2\x19.dmt.v1.Cause.LabelsEntryR\x06labels\x12\x17\n" +
+	"\x04node\x18\x02 \x01(\tH\x00R\x04node\x88\x01\x01\x124\n" +
+	"\aaliases\x18\x03 \x03(\v2\x1a.dmt.v1.Cause.AliasesEntryR\aaliases\x12\x16\n" +
+	"\x06metric\x18\x04 \x01(\tR\x06metric\x12\x1f\n" +
+	"\vbase_metric\x18\x05 \x01(\tR\n" +
+	"baseMetric\x12\x16\n" +
+	"\x06change\x18\x06 \x01(\tR\x06change\x12.\n" +
+	"\bselected\x18\a \x01(\v2\x12.dmt.v1.ComparisonR\bselected\x12*\n" +
+	"\x06others\x18\b \x01(\v2\x12.dmt.v1.ComparisonR\x06others\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
+	"\fAliasesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
+	"\x05_node\"\\\n" +
+	"\n" +
+	"Comparison\x12#\n" +
+	"\x04base\x18\x01 \x01(\v2\x0f.dmt.v1.PortionR\x04base\x12)\n" +
+	"\acurrent\x18\x02 \x01(\v2\x0f.dmt.v1.PortionR\acurrent\"k\n" +
+	"\aPortion\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\x01R\x05share\x124\n" +
+	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
 	"\t_clusters\"\xc4\b\n" +
@@ -11482,7 +12220,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xb3\x11\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xf4\x11\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -11502,7 +12240,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aSenders\x12\x16.dmt.v1.SendersRequest\x1a\x17.dmt.v1.SendersResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
 	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12B\n" +
-	"\bOutliers\x12\x17.dmt.v1.OutliersRequest\x1a\x18.dmt.v1.OutliersResponse\"\x03\x90\x02\x01\x12<\n" +
+	"\bOutliers\x12\x17.dmt.v1.OutliersRequest\x1a\x18.dmt.v1.OutliersResponse\"\x03\x90\x02\x01\x12?\n" +
+	"\aExplain\x12\x16.dmt.v1.ExplainRequest\x1a\x17.dmt.v1.ExplainResponse\"\x03\x90\x02\x01\x12<\n" +
 	"\x06Status\x12\x15.dmt.v1.StatusRequest\x1a\x16.dmt.v1.StatusResponse\"\x03\x90\x02\x01\x121\n" +
 	"\x04Join\x12\x13.dmt.v1.JoinRequest\x1a\x14.dmt.v1.JoinResponse\x127\n" +
 	"\x06Remove\x12\x15.dmt.v1.RemoveRequest\x1a\x16.dmt.v1.RemoveResponse\x12=\n" +
@@ -11544,7 +12283,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 134)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -11611,86 +12350,94 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*OutliersResponse)(nil),        // 62: dmt.v1.OutliersResponse
 	(*Outlier)(nil),                 // 63: dmt.v1.Outlier
 	(*Interval)(nil),                // 64: dmt.v1.Interval
-	(*StatusRequest)(nil),           // 65: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 66: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 67: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 68: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 69: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 70: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 71: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 72: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 73: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 74: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 75: dmt.v1.Limit
-	(*Tier)(nil),                    // 76: dmt.v1.Tier
-	(*Member)(nil),                  // 77: dmt.v1.Member
-	(*JoinRequest)(nil),             // 78: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 79: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 80: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 81: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 82: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 83: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 84: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 85: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 86: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 87: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 88: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 89: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 90: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 91: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 92: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 93: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 94: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 95: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 96: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 97: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 98: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 99: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 100: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 101: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 102: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 103: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 104: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 105: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 106: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 107: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 108: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 109: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 110: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 111: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 112: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 113: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 114: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 115: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 116: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 117: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 118: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 119: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 120: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 121: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 122: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 123: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 124: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 125: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 126: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 127: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 128: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 129: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 130: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 131: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 132: dmt.v1.PeerSendersResponse
-	nil,                             // 133: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 134: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 135: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 136: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 137: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 138: google.protobuf.Struct
+	(*ExplainRequest)(nil),          // 65: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 66: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 67: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 68: dmt.v1.Cause
+	(*Comparison)(nil),              // 69: dmt.v1.Comparison
+	(*Portion)(nil),                 // 70: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 71: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 72: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 73: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 74: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 75: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 76: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 77: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 78: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 79: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 80: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 81: dmt.v1.Limit
+	(*Tier)(nil),                    // 82: dmt.v1.Tier
+	(*Member)(nil),                  // 83: dmt.v1.Member
+	(*JoinRequest)(nil),             // 84: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 85: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 86: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 87: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 88: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 89: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 90: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 91: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 92: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 93: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 94: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 95: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 96: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 97: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 98: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 99: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 100: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 101: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 102: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 103: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 104: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 105: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 106: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 107: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 108: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 109: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 110: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 111: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 112: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 113: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 114: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 115: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 116: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 117: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 118: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 119: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 120: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 121: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 122: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 123: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 124: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 125: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 126: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 127: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 128: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 129: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 130: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 131: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 132: dmt.v1.ErrorDetail
+	(*SendersRequest)(nil),          // 133: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 134: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 135: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 136: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 137: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 138: dmt.v1.PeerSendersResponse
+	nil,                             // 139: dmt.v1.Cause.LabelsEntry
+	nil,                             // 140: dmt.v1.Cause.AliasesEntry
+	nil,                             // 141: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 142: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 143: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 144: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 145: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 146: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	126, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	132, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -11703,35 +12450,35 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	135, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	135, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	135, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	143, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	143, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	143, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	143, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	135, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	136, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	143, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	144, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	136, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	136, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	144, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	144, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	135, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	135, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	143, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	143, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	137, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	137, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	137, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	135, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	135, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	135, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	137, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	137, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	145, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	145, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	145, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	143, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	143, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	143, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	145, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	145, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	138, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	146, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -11743,215 +12490,237 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	137, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	137, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	137, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	137, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	137, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	145, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	145, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	145, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	145, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	145, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	137, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	137, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	137, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	137, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	145, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	145, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	145, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	145, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	136, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	135, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	135, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	144, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	143, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	143, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	136, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	135, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	135, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	144, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	143, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	143, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	136, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	135, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	144, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	143, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	143, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	135, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	135, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	135, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	143, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	143, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	143, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	143, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	136, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	135, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	135, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	135, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	135, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	135, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	135, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	135, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	135, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	144, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	143, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	143, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	143, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	143, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	143, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	143, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	143, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	143, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	136, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	136, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	136, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	144, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	144, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	144, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	137, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	137, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	137, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	137, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	135, // 116: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	76,  // 117: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	77,  // 118: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	74,  // 119: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	75,  // 120: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	73,  // 121: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	135, // 122: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	72,  // 123: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	67,  // 124: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	68,  // 125: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	66,  // 126: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	71,  // 127: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	135, // 128: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	133, // 129: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	77,  // 130: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	86,  // 131: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	135, // 132: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	135, // 133: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	135, // 134: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	86,  // 135: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	92,  // 136: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	98,  // 137: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	135, // 138: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	135, // 139: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	135, // 140: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	135, // 141: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	135, // 142: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	135, // 143: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	135, // 144: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	77,  // 145: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	107, // 146: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	108, // 147: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	113, // 148: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	114, // 149: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	135, // 150: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	135, // 151: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	76,  // 152: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 153: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	135, // 154: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	135, // 155: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	137, // 156: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	137, // 157: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	117, // 158: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 159: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 160: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	137, // 161: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	137, // 162: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	121, // 163: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	121, // 164: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	134, // 165: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	121, // 166: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	73,  // 167: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	121, // 168: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	129, // 169: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	130, // 170: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	136, // 171: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	135, // 172: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	135, // 173: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	129, // 174: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	135, // 175: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 176: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 177: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 178: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 179: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 180: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 181: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 182: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 183: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 184: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 185: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 186: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 187: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 188: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	127, // 189: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 190: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 191: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 192: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 193: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	78,  // 194: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	80,  // 195: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	82,  // 196: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	95,  // 197: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	96,  // 198: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	99,  // 199: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	101, // 200: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	102, // 201: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	84,  // 202: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	87,  // 203: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	88,  // 204: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	103, // 205: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	105, // 206: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	69,  // 207: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	109, // 208: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	111, // 209: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	119, // 210: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	122, // 211: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	124, // 212: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 213: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	118, // 214: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	90,  // 215: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	93,  // 216: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	131, // 217: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 218: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 219: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 220: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 221: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 222: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 223: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 224: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 225: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 226: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 227: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 228: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 229: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 230: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	128, // 231: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 232: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 233: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 234: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 235: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	79,  // 236: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	81,  // 237: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	83,  // 238: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	97,  // 239: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	97,  // 240: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	100, // 241: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	100, // 242: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	100, // 243: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	85,  // 244: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	86,  // 245: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	89,  // 246: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	104, // 247: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	106, // 248: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	70,  // 249: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	110, // 250: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	112, // 251: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	120, // 252: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	123, // 253: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	125, // 254: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 255: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	107, // 256: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	91,  // 257: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	94,  // 258: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	132, // 259: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	218, // [218:260] is the sub-list for method output_type
-	176, // [176:218] is the sub-list for method input_type
-	176, // [176:176] is the sub-list for extension type_name
-	176, // [176:176] is the sub-list for extension extendee
-	0,   // [0:176] is the sub-list for field type_name
+	145, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	145, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	145, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	145, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	68,  // 116: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	67,  // 117: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	67,  // 118: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	69,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	69,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	144, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	144, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	144, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	143, // 124: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	143, // 125: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	143, // 126: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	143, // 127: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	23,  // 128: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	139, // 129: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	140, // 130: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	69,  // 131: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	69,  // 132: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	70,  // 133: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	70,  // 134: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	41,  // 135: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	143, // 136: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	82,  // 137: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	83,  // 138: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	80,  // 139: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	81,  // 140: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	79,  // 141: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	143, // 142: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	78,  // 143: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	73,  // 144: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	74,  // 145: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	72,  // 146: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	77,  // 147: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	143, // 148: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	141, // 149: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	83,  // 150: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	92,  // 151: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	143, // 152: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	143, // 153: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	143, // 154: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	92,  // 155: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	98,  // 156: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	104, // 157: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	143, // 158: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	143, // 159: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	143, // 160: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	143, // 161: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	143, // 162: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	143, // 163: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	143, // 164: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	83,  // 165: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	113, // 166: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	114, // 167: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	119, // 168: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	120, // 169: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	143, // 170: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	143, // 171: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	82,  // 172: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 173: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	143, // 174: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	143, // 175: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	145, // 176: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	145, // 177: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	123, // 178: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 179: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 180: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	145, // 181: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	145, // 182: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	127, // 183: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	127, // 184: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	142, // 185: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	127, // 186: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	79,  // 187: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	127, // 188: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	135, // 189: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	136, // 190: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	144, // 191: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	143, // 192: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	143, // 193: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	135, // 194: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	143, // 195: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 196: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 197: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 198: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 199: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 200: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 201: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 202: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 203: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 204: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 205: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 206: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 207: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 208: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	133, // 209: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 210: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 211: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 212: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 213: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	71,  // 214: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	84,  // 215: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	86,  // 216: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	88,  // 217: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	101, // 218: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	102, // 219: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	105, // 220: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	107, // 221: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	108, // 222: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	90,  // 223: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	93,  // 224: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	94,  // 225: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	109, // 226: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	111, // 227: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	75,  // 228: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	115, // 229: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	117, // 230: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	125, // 231: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	128, // 232: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	130, // 233: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 234: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	124, // 235: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	96,  // 236: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	99,  // 237: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	137, // 238: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 239: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 240: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 241: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 242: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 243: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 244: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 245: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 246: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 247: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 248: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 249: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 250: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 251: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	134, // 252: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 253: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 254: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 255: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 256: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	72,  // 257: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	85,  // 258: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	87,  // 259: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	89,  // 260: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	103, // 261: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	103, // 262: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	106, // 263: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	106, // 264: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	106, // 265: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	91,  // 266: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	92,  // 267: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	95,  // 268: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	110, // 269: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	112, // 270: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	76,  // 271: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	116, // 272: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	118, // 273: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	126, // 274: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	129, // 275: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	131, // 276: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 277: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	113, // 278: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	97,  // 279: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	100, // 280: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	138, // 281: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	239, // [239:282] is the sub-list for method output_type
+	196, // [196:239] is the sub-list for method input_type
+	196, // [196:196] is the sub-list for extension type_name
+	196, // [196:196] is the sub-list for extension extendee
+	0,   // [0:196] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -11982,18 +12751,21 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[115].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[116].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[121].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[126].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[128].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[127].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[134].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   134,
+			NumMessages:   142,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

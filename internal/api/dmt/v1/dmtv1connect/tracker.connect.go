@@ -77,6 +77,8 @@ const (
 	TrackerHandInStreamsProcedure = "/dmt.v1.Tracker/HandInStreams"
 	// TrackerOutliersProcedure is the fully-qualified name of the Tracker's Outliers RPC.
 	TrackerOutliersProcedure = "/dmt.v1.Tracker/Outliers"
+	// TrackerExplainProcedure is the fully-qualified name of the Tracker's Explain RPC.
+	TrackerExplainProcedure = "/dmt.v1.Tracker/Explain"
 	// TrackerStatusProcedure is the fully-qualified name of the Tracker's Status RPC.
 	TrackerStatusProcedure = "/dmt.v1.Tracker/Status"
 	// TrackerJoinProcedure is the fully-qualified name of the Tracker's Join RPC.
@@ -173,6 +175,8 @@ type TrackerClient interface {
 	HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error)
 	// Outliers ranks nodes by how much they shift the overall median.
 	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
+	// Explain names the labels that account for the change of a quantile between two windows.
+	Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error)
 	// Status returns the responding member's view of the cluster.
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
 	// Join adds a server to the cluster.
@@ -339,6 +343,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		explain: connect.NewClient[v1.ExplainRequest, v1.ExplainResponse](
+			httpClient,
+			baseURL+TrackerExplainProcedure,
+			connect.WithSchema(trackerMethods.ByName("Explain")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		status: connect.NewClient[v1.StatusRequest, v1.StatusResponse](
 			httpClient,
 			baseURL+TrackerStatusProcedure,
@@ -470,6 +481,7 @@ type trackerClient struct {
 	settled       *connect.Client[v1.SettledRequest, v1.SettledResponse]
 	handInStreams *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
 	outliers      *connect.Client[v1.OutliersRequest, v1.OutliersResponse]
+	explain       *connect.Client[v1.ExplainRequest, v1.ExplainResponse]
 	status        *connect.Client[v1.StatusRequest, v1.StatusResponse]
 	join          *connect.Client[v1.JoinRequest, v1.JoinResponse]
 	remove        *connect.Client[v1.RemoveRequest, v1.RemoveResponse]
@@ -572,6 +584,11 @@ func (c *trackerClient) HandInStreams(ctx context.Context, req *connect.Request[
 // Outliers calls dmt.v1.Tracker.Outliers.
 func (c *trackerClient) Outliers(ctx context.Context, req *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error) {
 	return c.outliers.CallUnary(ctx, req)
+}
+
+// Explain calls dmt.v1.Tracker.Explain.
+func (c *trackerClient) Explain(ctx context.Context, req *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error) {
+	return c.explain.CallUnary(ctx, req)
 }
 
 // Status calls dmt.v1.Tracker.Status.
@@ -703,6 +720,8 @@ type TrackerHandler interface {
 	HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error)
 	// Outliers ranks nodes by how much they shift the overall median.
 	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
+	// Explain names the labels that account for the change of a quantile between two windows.
+	Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error)
 	// Status returns the responding member's view of the cluster.
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
 	// Join adds a server to the cluster.
@@ -865,6 +884,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	trackerExplainHandler := connect.NewUnaryHandler(
+		TrackerExplainProcedure,
+		svc.Explain,
+		connect.WithSchema(trackerMethods.ByName("Explain")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	trackerStatusHandler := connect.NewUnaryHandler(
 		TrackerStatusProcedure,
 		svc.Status,
@@ -1010,6 +1036,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerHandInStreamsHandler.ServeHTTP(w, r)
 		case TrackerOutliersProcedure:
 			trackerOutliersHandler.ServeHTTP(w, r)
+		case TrackerExplainProcedure:
+			trackerExplainHandler.ServeHTTP(w, r)
 		case TrackerStatusProcedure:
 			trackerStatusHandler.ServeHTTP(w, r)
 		case TrackerJoinProcedure:
@@ -1119,6 +1147,10 @@ func (UnimplementedTrackerHandler) HandInStreams(context.Context, *connect.Reque
 
 func (UnimplementedTrackerHandler) Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Outliers is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) Explain(context.Context, *connect.Request[v1.ExplainRequest]) (*connect.Response[v1.ExplainResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Explain is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error) {

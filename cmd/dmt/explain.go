@@ -1,0 +1,178 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func newExplainCmd(s cli.Streams) *cobra.Command {
+	a := &diffArgs{}
+	cmd := &cobra.Command{
+		Use:   "explain METRIC [BASE-METRIC]",
+		Short: "Name the labels that moved a quantile",
+		Long: `Explain compares a quantile with a base, and names the selectors that account for its
+change. Each has up to three conditions on labels or the node. The flags are those of
+"dmt diff", and the default base is the preceding window. Write METRIC as 'name{*}' to
+search all its label sets.
+
+For each selector it prints the share of the values and the quantile before and after,
+the quantile of everything else, whether the series became slower or only busier, and the
+query that shows it. The intervals are certified. The choice and order of the selectors
+are statistical evidence.
+
+The verdict is "localised", "everywhere", "unchanged" or "undecided", and the exit code is
+0 for each. It is 3 if either side has no data. docs/explain.md describes the output.`,
+		Example: `  dmt explain 'latency{*}' -q p99 --last 10m
+  dmt explain 'latency{*}' -q p99 --last 10m --base-offset 1h
+  dmt explain 'latency{job="cart",*}' --from 2026-11-23T10:00Z --to 2026-11-23T10:30Z --json`,
+		Args: oneOrTwoMetrics,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r := &dmtv1.ExplainRequest{
+				Metric: args[0], BaseMetric: strings.Join(args[1:], ""), Quantile: &a.quantile, Read: a.readLevel, MaxStaleness: a.maxStaleness,
+				Last: a.current.Last, From: a.current.From, To: a.current.To, BaseOffset: a.offset, BaseFrom: a.base.From, BaseTo: a.base.To,
+				Nodes: a.current.Nodes, BaseNodes: a.base.Nodes, NodeSyntax: a.current.NodeSyntax,
+				Vote: a.current.Vote, MaxShare: a.current.MaxShare,
+			}
+			return runExplain(cmd.Context(), s, &a.RequestFlags, r)
+		},
+	}
+	a.flags(cmd)
+	return cmd
+}
+
+func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv1.ExplainRequest) error {
+	q, err := api.ExplainFromProto(r, time.Now())
+	if err != nil {
+		return err
+	}
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		e, err := c.Explain(ctx, q)
+		if err != nil && !errors.Is(err, client.ErrNoData) {
+			return err
+		}
+		var werr error
+		if a.Format != "table" {
+			werr = a.Write(s.Out, explanationTable(&a.Output, e), api.ExplanationToProto(e))
+		} else if err == nil {
+			werr = writeExplanation(s.Out, &a.Output, q, e)
+		}
+		querycmd.WarnUnmatched(s.Err, e.Current.Unmatched)
+		if len(q.BaseNodes) > 0 {
+			querycmd.NoteMatches(s.Err, "--base-node", e.Base.Unmatched)
+		}
+		querycmd.WarnSenders(s.Err, e.Warnings)
+		querycmd.WarnUnits(s.Err, window.Answer{Units: e.Units})
+		switch {
+		case werr != nil:
+			return werr
+		case e.All.Current.Count == 0:
+			return querycmd.NoData(window.Answer{Metric: e.Current.Metric, Asked: e.Current.Asked})
+		case e.All.Base.Count == 0:
+			return fmt.Errorf("base: %w", querycmd.NoData(window.Answer{Metric: e.Base.Metric, Asked: e.Base.Asked}))
+		}
+		return nil
+	})
+}
+
+// explanationTable has a row for all series, and for each cause one for its series and one for all others.
+func explanationTable(o *cli.Output, e window.Explanation) cli.Table {
+	t := cli.Table{Header: []string{
+		"cause", "series", "verdict", "base_share", "share", "base_value", "base_lower", "base_upper", "value", "lower", "upper",
+	}}
+	add := func(cause, series, verdict string, c window.Comparison) {
+		row := []string{cause, series, verdict, o.Share(c.Base.Share), o.Share(c.Current.Share)}
+		for _, p := range []window.Portion{c.Base, c.Current} {
+			if p.Count > 0 {
+				row = append(row, o.Estimate(p.Quantile)...)
+			} else {
+				row = append(row, "", "", "")
+			}
+		}
+		t.Add(row...)
+	}
+	add("", "all", string(e.Verdict), e.All)
+	for i, c := range e.Causes {
+		add(strconv.Itoa(i+1), display.Conditions(c), string(c.Change), c.Selected)
+		add(strconv.Itoa(i+1), "everything else", "", c.Others)
+	}
+	return t
+}
+
+// writeExplanation writes the verdict, the windows, the table, and a sentence and a query for each cause.
+func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e window.Explanation) error {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s\n\n", display.Verdict(e))
+	fmt.Fprintf(&b, "base:    %s to %s, %s\n", o.Time(e.Base.Span.From), o.Time(e.Base.Span.To), cli.Count(e.All.Base.Count, "value"))
+	fmt.Fprintf(&b, "current: %s to %s, %s\n\n", o.Time(e.Current.Span.From), o.Time(e.Current.Span.To), cli.Count(e.All.Current.Count, "value"))
+	t := explanationTable(o, e)
+	if err := t.WriteText(&b); err != nil {
+		return err
+	}
+	for i, c := range e.Causes {
+		fmt.Fprintf(&b, "\n%d. %s\n   %s\n", i+1, cli.Printable(display.Conditions(c)+": "+display.Change(c)), causeCommand(q, e, c))
+	}
+	if notes := display.ExplanationNotes(e); len(notes) > 0 {
+		fmt.Fprintf(&b, "\n%s\n", strings.Join(notes, "\n"))
+	}
+	_, err := io.WriteString(to, b.String())
+	return err
+}
+
+// causeCommand returns the command that shows the series of a cause. It is "dmt diff", or "dmt query" if they
+// have values in only one window.
+func causeCommand(q window.ExplainQuery, e window.Explanation, c window.Cause) string {
+	side := func(prefix string, w window.ComparedWindow, nodes []string) []string {
+		words := []string{prefix + "from", window.FormatTime(w.Span.From), prefix + "to", window.FormatTime(w.Span.To)}
+		for _, node := range nodes {
+			words = append(words, prefix+"node", node)
+		}
+		return words
+	}
+	nodes, baseNodes, syntax := q.Nodes, q.Base(e.Current.Span).Nodes, q.NodeSyntax
+	if c.Node != "" {
+		nodes, baseNodes, syntax = []string{c.Node}, []string{c.Node}, window.AutoNodes
+		if strings.ContainsAny(c.Node, "*?") {
+			syntax = window.LiteralNodes
+		}
+	}
+	var words []string
+	switch {
+	case c.Selected.Base.Count == 0:
+		words = append([]string{"dmt", "query", string(c.Metric)}, side("--", e.Current, nodes)...)
+	case c.Selected.Current.Count == 0:
+		words = append([]string{"dmt", "query", string(c.BaseMetric)}, side("--", e.Base, baseNodes)...)
+	default:
+		if slices.Equal(nodes, baseNodes) {
+			baseNodes = nil
+		}
+		words = slices.Concat([]string{"dmt", "diff"}, slices.Compact([]string{string(c.Metric), string(c.BaseMetric)}),
+			side("--", e.Current, nodes), side("--base-", e.Base, baseNodes))
+	}
+	words = append(words, "-q", strconv.FormatFloat(e.Q, 'g', -1, 64))
+	if syntax != window.AutoNodes {
+		words = append(words, "--node-syntax", syntax.String())
+	}
+	if q.Vote != window.PerValue {
+		words = append(words, "--vote", q.Vote.String())
+	} else if q.MaxShare != 0 {
+		words = append(words, "--max-share", q.MaxShare.String())
+	}
+	return shell.Join(words...)
+}

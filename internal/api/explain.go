@@ -1,0 +1,162 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// ExplainFromProto converts an explain request to a query, and performs all validation that needs no
+// cluster state. Errors are *window.InputErrors.
+func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQuery, error) {
+	current := &dmtv1.QueryRequest{
+		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(), Exclude: r.GetExclude(),
+		NodeSyntax: r.NodeSyntax, Vote: r.GetVote(), MaxShare: r.GetMaxShare(), Read: r.GetRead(), MaxStaleness: r.GetMaxStaleness(),
+	}
+	if r.Quantile != nil {
+		current.Quantiles = []float64{r.GetQuantile()}
+	}
+	q := window.ExplainQuery{BaseMetric: window.Metric(r.GetBaseMetric()), BaseNodes: r.GetBaseNodes()}
+	var errs [4]error
+	if q.Query, errs[0] = QueryFromProto(current, now); errs[0] != nil {
+		if in, ok := errors.AsType[*window.InputError](errs[0]); ok && in.Field == "quantiles[0]" {
+			return q, window.InField(in, "quantile")
+		}
+	}
+	q.BaseOffset, errs[1] = parsePositiveDuration("base_offset", r.GetBaseOffset())
+	if r.GetBaseFrom() != "" || r.GetBaseTo() != "" {
+		q.BaseSpan, errs[2] = parseSpan("", r.GetBaseFrom(), r.GetBaseTo(), now, time.UTC)
+	}
+	_, errs[3] = q.Check(now, 1)
+	return q, cmp.Or(errs[0], errs[1], prefixField("base_", errs[2]), errs[3])
+}
+
+// ExplainToProto converts a query that passes Check to its request. now resolves the spans that the
+// request cannot leave to the member.
+func ExplainToProto(e window.ExplainQuery, now time.Time) *dmtv1.ExplainRequest {
+	if e.Offset != 0 {
+		e, _ = e.Check(now, 1)
+	}
+	q := QueryToProto(e.Query)
+	r := &dmtv1.ExplainRequest{
+		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Exclude: q.GetExclude(),
+		NodeSyntax: q.NodeSyntax, Vote: q.GetVote(), MaxShare: q.GetMaxShare(), Read: q.GetRead(), MaxStaleness: q.GetMaxStaleness(),
+		BaseMetric: string(e.BaseMetric),
+	}
+	r.BaseNodes, _ = NodesToProto(e.NodeSyntax, e.BaseNodes)
+	if len(e.Quantiles) > 0 {
+		r.Quantile = &e.Quantiles[0]
+	}
+	if e.BaseOffset != 0 {
+		r.BaseOffset = window.FormatDuration(e.BaseOffset)
+	}
+	if span, err := e.BaseSpan.At(now); err == nil && e.BaseSpan != (window.Span{}) {
+		r.BaseFrom, r.BaseTo = window.FormatTime(span.From), window.FormatTime(min(span.To, window.MaxTime-1))
+	}
+	return r
+}
+
+// ExplanationToProto converts an explanation to its response.
+func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
+	portion := func(p window.Portion) *dmtv1.Portion {
+		m := &dmtv1.Portion{Count: p.Count, Share: p.Share}
+		if p.Count > 0 {
+			m.Quantile = estimateToProto(window.QuantileEstimate{Q: e.Q, Estimate: p.Quantile})
+		}
+		return m
+	}
+	comparison := func(c window.Comparison) *dmtv1.Comparison {
+		return &dmtv1.Comparison{Base: portion(c.Base), Current: portion(c.Current)}
+	}
+	return &dmtv1.ExplainResponse{
+		Verdict: string(e.Verdict), Doubt: textOrNil(string(e.Doubt)), Q: e.Q,
+		Base: comparedWindowToProto(e.Base), Current: comparedWindowToProto(e.Current),
+		All: comparison(e.All), Remainder: comparison(e.Remainder), RemainderVerdict: string(e.RemainderVerdict),
+		Series: uint32(e.Series), Candidates: uint32(e.Candidates), Narrowed: e.Narrowed,
+		Warnings: StringsToProto(e.Warnings), Units: StringsToProto(e.Units), MissingClusters: StringsToProto(e.MissingClusters),
+		Causes: lists.Map(e.Causes, func(c window.Cause) *dmtv1.Cause {
+			return &dmtv1.Cause{
+				Labels: labelsToMap(c.Labels), Node: textOrNil(c.Node), Aliases: labelsToMap(c.Aliases), Change: string(c.Change),
+				Metric: string(c.Metric), BaseMetric: string(c.BaseMetric), Selected: comparison(c.Selected), Others: comparison(c.Others),
+			}
+		}),
+	}
+}
+
+// textOrNil returns nil for an empty text, so that the field is absent in JSON.
+func textOrNil(text string) *string {
+	if text == "" {
+		return nil
+	}
+	return &text
+}
+
+func comparedWindowToProto(w window.ComparedWindow) *dmtv1.ComparedWindow {
+	m := &dmtv1.ComparedWindow{Metric: string(w.Metric), Unmatched: NodeMatchesToProto(w.Unmatched)}
+	m.From, m.To = SpanToProto(w.Span)
+	m.AskedFrom, m.AskedTo = SpanToProto(w.Asked)
+	return m
+}
+
+func labelsToMap(labels []window.Label) map[string]string {
+	values := make(map[string]string, len(labels))
+	for _, l := range labels {
+		values[l.Name] = l.Value
+	}
+	return values
+}
+
+func labelsFromMap(values map[string]string) (labels []window.Label) {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		labels = append(labels, window.Label{Name: name, Value: values[name]})
+	}
+	return labels
+}
+
+// ExplanationFromProto is the inverse of ExplanationToProto. Errors are *window.InputErrors.
+func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) {
+	e := window.Explanation{
+		Verdict: window.Verdict(r.GetVerdict()), Doubt: window.Doubt(r.GetDoubt()), RemainderVerdict: window.Verdict(r.GetRemainderVerdict()),
+		Q: r.GetQ(), Series: int(r.GetSeries()), Candidates: int(r.GetCandidates()), Narrowed: r.GetNarrowed(),
+		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
+		MissingClusters: StringsFromProto(r.GetMissingClusters()),
+	}
+	var errs [5]error
+	e.Base, errs[0] = comparedWindowFromProto("base.", r.GetBase())
+	e.Current, errs[1] = comparedWindowFromProto("current.", r.GetCurrent())
+	e.All, errs[2] = comparisonFromProto("all.", r.GetAll())
+	e.Remainder, errs[3] = comparisonFromProto("remainder.", r.GetRemainder())
+	e.Causes, errs[4] = listFromProto("causes", r.GetCauses(), causeFromProto)
+	return e, cmp.Or(errs[:]...)
+}
+
+func comparedWindowFromProto(prefix string, m *dmtv1.ComparedWindow) (window.ComparedWindow, error) {
+	span, err := SpanFromProto(m.GetFrom(), m.GetTo())
+	asked, askedErr := SpanFromProto(m.GetAskedFrom(), m.GetAskedTo())
+	w := window.ComparedWindow{Metric: window.Metric(m.GetMetric()), Asked: asked, Span: span, Unmatched: NodeMatchesFromProto(m.GetUnmatched())}
+	return w, prefixField(prefix, cmp.Or(err, prefixField("asked_", askedErr)))
+}
+
+func causeFromProto(m *dmtv1.Cause) (window.Cause, error) {
+	selected, err := comparisonFromProto("selected.", m.GetSelected())
+	others, othersErr := comparisonFromProto("others.", m.GetOthers())
+	return window.Cause{
+		Labels: labelsFromMap(m.GetLabels()), Node: m.GetNode(), Aliases: labelsFromMap(m.GetAliases()), Change: window.Change(m.GetChange()),
+		Metric: window.Metric(m.GetMetric()), BaseMetric: window.Metric(m.GetBaseMetric()), Selected: selected, Others: others,
+	}, cmp.Or(err, othersErr)
+}
+
+func comparisonFromProto(prefix string, m *dmtv1.Comparison) (window.Comparison, error) {
+	base, err := optionalEstimateFromProto("base.quantile.", m.GetBase().GetQuantile())
+	current, currentErr := optionalEstimateFromProto("current.quantile.", m.GetCurrent().GetQuantile())
+	return window.Comparison{
+		Base:    window.Portion{Count: m.GetBase().GetCount(), Share: m.GetBase().GetShare(), Quantile: base},
+		Current: window.Portion{Count: m.GetCurrent().GetCount(), Share: m.GetCurrent().GetShare(), Quantile: current},
+	}, prefixField(prefix, cmp.Or(err, currentErr))
+}

@@ -1,0 +1,92 @@
+package display
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// QuantileName returns "median", or a name such as "p99.9".
+func QuantileName(q float64) string {
+	if q == 0.5 {
+		return "median"
+	}
+	return "p" + strconv.FormatFloat(100*q, 'g', 12, 64)
+}
+
+// Conditions formats the conditions of a cause, such as: route="/pay", node web-1.
+func Conditions(c window.Cause) string {
+	var parts []string
+	for _, l := range c.Labels {
+		parts = append(parts, Labels([]window.Label{l}))
+	}
+	if c.Node != "" {
+		parts = append(parts, "node "+c.Node)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// movement describes how a quantile has moved, such as "went from 5 to 10".
+func movement(c window.Comparison) string {
+	return fmt.Sprintf("went from %s to %s", Value(c.Base.Quantile), Value(c.Current.Quantile))
+}
+
+var verdictTexts = map[string]string{
+	string(window.Everywhere):  "The change is spread over the series, and no selector stands out.",
+	string(window.Unchanged):   "That is too little to explain.",
+	string(window.FewValues):   "There are too few values to tell that from chance: compare longer windows, or a less extreme quantile.",
+	string(window.WideBuckets): "The buckets of the histograms are too wide to tell whether it has changed; see " + Manual + ".",
+	string(window.NoisySeries): "Series have moved so much in both directions that none stands out: compare longer windows.",
+}
+
+// Verdict states the verdict of an explanation in two sentences.
+func Verdict(e window.Explanation) string {
+	if e.All.Base.Count == 0 || e.All.Current.Count == 0 {
+		return "One of the windows has no values, so there is nothing to compare."
+	}
+	text := verdictTexts[string(e.Verdict)] + verdictTexts[string(e.Doubt)]
+	if n := len(e.Causes); n == 1 {
+		text = "The evidence points to one selector."
+	} else if n > 1 {
+		text = fmt.Sprintf("The evidence points to %d selectors, the strongest first.", n)
+	}
+	return fmt.Sprintf("The %s %s. %s", QuantileName(e.Q), movement(e.All), text)
+}
+
+// Change states in a sentence what has happened to the series of a cause.
+func Change(c window.Cause) string {
+	before, after := c.Selected.Base, c.Selected.Current
+	text := "These series became " + string(c.Change) + "."
+	switch isTraffic := c.Change == window.Busier || c.Change == window.Quieter; {
+	case isTraffic:
+		text = fmt.Sprintf("These series became %s, from %.3g%% to %.3g%% of the values.", c.Change, 100*before.Share, 100*after.Share)
+	case before.Count == 0:
+		text = "These series are new, and " + string(c.Change) + " than those whose traffic they took."
+	case after.Count == 0:
+		text = "These series have ended, and those that took their traffic are " + string(c.Change) + "."
+	}
+	if len(c.Aliases) > 0 {
+		text += " The same series have " + Conditions(window.Cause{Labels: c.Aliases}) + "."
+	}
+	return text
+}
+
+// ExplanationNotes returns sentences on the series that no cause selects, and on the limits of the search.
+func ExplanationNotes(e window.Explanation) (notes []string) {
+	if rest := e.Remainder; len(e.Causes) > 0 && rest.Base.Count > 0 && rest.Current.Count > 0 {
+		ending := map[window.Verdict]string{
+			window.Everywhere: ", a change in which no selector stands out", window.Localised: ", and there are further causes",
+		}[e.RemainderVerdict]
+		notes = append(notes, fmt.Sprintf("Without the named series, the %s %s%s.", QuantileName(e.Q), movement(rest), ending))
+	}
+	if e.Narrowed {
+		notes = append(notes, "There were too many candidates, so only the strongest got a further condition: "+
+			"narrow the selector to search all of them.")
+	}
+	if len(e.Causes) > 0 {
+		notes = append(notes, "The intervals are certified. The choice and order of the selectors are statistical evidence.")
+	}
+	return notes
+}

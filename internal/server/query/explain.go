@@ -1,0 +1,105 @@
+package query
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/explain"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// maxExplainedBytes bounds the memory for the series of both windows of an explanation.
+const maxExplainedBytes = 256 << 20
+
+// Explain reads both windows of q by series, and explains the change between them.
+func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time.Time) (window.Explanation, error) {
+	q, err := q.Check(now, 1) // the source checks what depends on its tiers
+	if err != nil {
+		return window.Explanation{}, err
+	}
+	memory, sizeBytes := querymem.From(ctx), 0
+	read := func(q window.Query) (w explain.Window, a window.Answer, err error) {
+		q.Vote, q.MaxShare = window.PerValue, 0
+		a, err = source.EachSeries(ctx, q, now, func(s explain.Series) error {
+			if sizeBytes += explain.SeriesBytes + len(s.Sketch); sizeBytes > maxExplainedBytes {
+				return &window.InputError{
+					Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(maxExplainedBytes),
+					Message: fmt.Sprintf("the series of both windows take more than %d MiB: narrow the selector or the nodes", maxExplainedBytes>>20),
+				}
+			}
+			w.Series = append(w.Series, s)
+			return memory.Need(querymem.Points, 1, sizeBytes)
+		})
+		w.ComparedWindow = window.ComparedWindow{Metric: a.Metric, Asked: a.Asked, Span: a.Span, Unmatched: a.Unmatched}
+		return w, a, err
+	}
+	current, currentAnswer, err := read(q.Query)
+	if err != nil {
+		return window.Explanation{}, err
+	}
+	covered := current.Span
+	if covered.Empty() { // it has expired
+		covered = q.Span
+	}
+	base, baseAnswer, err := read(q.Base(covered))
+	if in, ok := errors.AsType[*window.InputError](err); ok && in.Reason == window.ReasonBadGlob {
+		err = window.InField(err, "base_"+in.Field)
+	}
+	if err != nil {
+		return window.Explanation{}, err
+	}
+	e, err := explain.Explain(ctx, q.Query, base, current)
+	e.MissingClusters = source.Notices().MissingClusters
+	for _, text := range slices.Concat(currentAnswer.Warnings, baseAnswer.Warnings) {
+		if !slices.Contains(e.Warnings, text) {
+			e.Warnings = append(e.Warnings, text)
+		}
+	}
+	if shared := base.Span.Intersect(current.Span); !shared.Empty() && q.BaseMetric == "" && len(q.BaseNodes) == 0 {
+		e.Warnings = append(e.Warnings, fmt.Sprintf("both windows contain %v, which makes any change look smaller", shared))
+	}
+	return e, err
+}
+
+// EachSeries passes the values of each series that q selects to visit, merged into one sketch. It returns
+// the metric, the spans, the warnings and the unmatched nodes of the result. q must not weight nodes.
+func (r *Reader) EachSeries(ctx context.Context, q window.Query, now time.Time, visit func(explain.Series) error) (window.Answer, error) {
+	began, a := time.Now(), window.Answer{}
+	a.Warnings = r.resolveOldSpellings(ctx, &q, now)
+	q.ByNode = true
+	read := func(ctx context.Context, q window.Query, send func(federation.Part) error) error {
+		if err := cmp.Or(r.raftNode.CheckAge(q.MaxStaleness), r.raftNode.CatchUp(ctx, q.Read)); err != nil {
+			return err
+		}
+		o := federation.Options{Precision: sketch.MaxPrecision, ByMetric: true}
+		return r.raftNode.Store().QueryPartials(ctx, storage.WindowsQuery{Query: q}, o, send)
+	}
+	err := runStreamingQuery(ctx, r, q, now, read, func(q window.Query, part federation.Part) error {
+		if h := part.Head; h != nil {
+			if a.Metric, a.Asked, a.Span, a.BucketsMerged = q.Metric, q.Span, h.ResultSpan, h.RowsMerged; h.Unknown != nil {
+				return h.Unknown
+			}
+		}
+		for _, p := range part.Partials {
+			if err := visit(explain.Series{Metric: window.Metric(p.Labels[0].Value), Node: p.Node, Sketch: p.Sketch}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return a, err
+	}
+	a.Warnings = append(a.Warnings, r.Warnings(ctx, q.Metric.Name())...)
+	a.Unmatched, err = r.Unmatched(ctx, q, false)
+	r.observeQuery(q.Read, a.BucketsMerged, time.Since(began))
+	return a, err
+}
