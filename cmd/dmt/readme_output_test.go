@@ -2,6 +2,7 @@ package main
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -32,6 +33,11 @@ var variableOutput = []struct{ command, pattern string }{
 	// The wall clock: a bucket may end between two lines of input.
 	{`dmt agent`, `^sketches ([12])$`},
 	{`/api/v1/query`, `"value":\[([\d.]+),`},
+
+	// The tutorial: its data ends at the wall clock, and its Prometheus measures its own responses.
+	{`dmt plot 'checkout_ms`, `: (18[012]) points`},
+	{`dmt explain 'checkout_ms`, `went from ([\d.]+) to ([\d.]+)\.`},
+	{`dmt query 'prometheus_`, `\* 1 (\d+ .*)$`},
 }
 
 const (
@@ -43,8 +49,13 @@ var timestampPattern = regexp.MustCompile(`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d
 
 // sameOutput reports whether got, which command printed at the time now, agrees with want
 // from the manual. It ignores the width of columns, variableOutput, and timestamps in got
-// that are within two hours of now, as those come from the wall clock.
+// that are within two hours of now, as those come from the wall clock. If want has a line "…", it is an
+// excerpt: its other lines must occur in got.
 func sameOutput(command, got, want string, now time.Time) bool {
+	if excerpt := strings.Split(maskOutput(command, want), "\n"); slices.Contains(excerpt, "…") {
+		lines := strings.Split(maskOutput(command, got), "\n")
+		return !slices.ContainsFunc(excerpt, func(line string) bool { return line != "…" && !slices.Contains(lines, line) })
+	}
 	gotTimes, wantTimes := timestampPattern.FindAllString(got, -1), timestampPattern.FindAllString(want, -1)
 	if len(gotTimes) != len(wantTimes) {
 		return false
@@ -92,6 +103,8 @@ func TestSameOutput_ComparesFixedNumbers(t *testing.T) {
 	f("dmt query m", "0.5 319 318", "0.5 -319 318", false)
 	f("dmt query m", "2030-01-01 11:00:00 +0000 5", "2026-12-20 15:02:30 +0000 5", true)
 	f("dmt query m", "2026-11-23 11:00:00 +0000 5", "2026-11-23 10:00:00 +0000 5", false)
+	f("dmt query m", "a 1\nb 2\nc 3", "a 1\n…\nc 3", true)
+	f("dmt query m", "a 1\nb 2\nc 3", "a 1\n…\nc 4", false)
 	f("dmt load f", "rows 2\nbytes_sent 154 B", "rows 2\nbytes_sent 1.1 KiB", true)
 	f("dmt load f", "rows 2\nbytes_sent 154 B", "rows 3\nbytes_sent 154 B", false)
 	f("dmt verify", "verified 13 c9f7482b0fe8f959 2 10 0 2ms", "verified 9 0123456789abcdef 3 11 0 1.5s", true)

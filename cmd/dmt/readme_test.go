@@ -184,6 +184,9 @@ func TestDocs_FromSource(t *testing.T) {
 	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 2s --nodes 50", "go test", "go list",
 		"go install", "go install -ldflags=-w") // debug information is slow to link
 	for _, page := range pages(t) {
+		if page == tutorial { // it has its own test
+			continue
+		}
 		for _, b := range blocksOf(t, page) {
 			switch b.language {
 			case "console":
