@@ -25,7 +25,7 @@ func (h Histogram) SVG(o SVGOptions) []byte {
 	d.writeHeader(h.description(o))
 	d.drawValueGrid()
 	d.drawBars(h)
-	d.drawEdgeLabels(h)
+	d.drawEdgeLabels(h.edgeLabels())
 	d.drawTitle()
 	d.drawLegend(legendEntry{"values, for certain", legendBoxSymbol + solidBarAttrs}, legendEntry{"and perhaps", legendBoxSymbol + uncertainBarAttrs})
 	d.drawText(12, float64(o.Height)-10, mutedTextAttrs, truncateRunes(h.caption(o.Zone), int(float64(o.Width-24)/textCharWidthPixels)))
@@ -71,20 +71,23 @@ func (d *svgBuilder) drawBars(h Histogram) {
 	}
 }
 
-// drawEdgeLabels labels as many of the bin edges as fit.
-func (d *svgBuilder) drawEdgeLabels(h Histogram) {
-	d.printf(`<path d="M%s %sH%s" %s/>`+"\n", formatPixels(d.left), formatPixels(d.bottom), formatPixels(d.right), axisLineAttrs)
-	labels := make([]string, 0, len(h.Bars)+1)
-	longest := 0
+func (h Histogram) edgeLabels() (labels []string) {
 	for i, b := range h.Bars {
 		if labels = append(labels, formatEdge(b.From)); i == len(h.Bars)-1 {
 			labels = append(labels, formatEdge(b.To))
 		}
 	}
+	return labels
+}
+
+// drawEdgeLabels labels as many of the evenly spaced bin edges as fit.
+func (d *svgBuilder) drawEdgeLabels(labels []string) {
+	d.printf(`<path d="M%s %sH%s" %s/>`+"\n", formatPixels(d.left), formatPixels(d.bottom), formatPixels(d.right), axisLineAttrs)
+	longest := 0
 	for _, l := range labels {
 		longest = max(longest, utf8.RuneCountInString(l))
 	}
-	width := (d.right - d.left) / float64(max(1, len(h.Bars)))
+	width := (d.right - d.left) / float64(max(1, len(labels)-1))
 	every := 1
 	for float64(every)*width < digitWidthPixels*float64(longest)+8 {
 		every++
