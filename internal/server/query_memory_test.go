@@ -42,6 +42,7 @@ func TestQueryMemory_EveryReadRouteWaitsAndWritesDoNot(t *testing.T) {
 			{"/", "", "metric=m"},
 			{"/metric?metric=m", "", "web-7"},
 			{"/plot.svg?metric=m", "", "<svg"},
+			{"/explain?metric=m", "", `id="verdict"`},
 		} {
 			_, other := budget.Open(t.Context())
 			if err := other.Need(querymem.Results, 1, 100); err != nil {

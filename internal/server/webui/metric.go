@@ -66,6 +66,9 @@ type metricView struct {
 	// before this time, the chart's days begin at midnight UTC, not at local midnight; may be empty
 	UTCUntil    string
 	PictureLink string
+
+	Explain     *pageLink        // link that explains the marked span or else the window; nil if that has no start
+	Explanation *explanationView // set only on the page of that link
 }
 
 type quantileRow struct{ Name, Value, Lower, Upper string }
@@ -88,20 +91,25 @@ func pageTitleOf(selector string) string {
 	return selector
 }
 
-// metricPage shows one metric over a window.
-func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, error) {
+// normaliseWindow leaves form with either "last", or "from" and "to", and without a step.
+func normaliseWindow(form url.Values) {
+	form.Del("step")
 	switch {
 	case form.Get("from") != "" || form.Get("to") != "":
 		form.Del("last")
 	case form.Get("last") == "":
 		form.Set("last", defaultWindow)
 	}
+}
+
+// metricPage shows one metric over a window.
+func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, error) {
+	normaliseWindow(form)
 	v := &metricView{
 		layoutView: ui.newLayout(pageTitleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
 		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
 		Partial: form.Get("partial"),
 	}
-	form.Del("step")
 	compare := form.Has(compareAllParam)
 	form.Del(compareAllParam)
 	v.filterMenuSearch = formField{form.Get(searchLabelParam), form.Get(searchTextParam)}
@@ -122,10 +130,15 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	if v.StaleNotice != "" {
 		v.PictureLink += "&read=stale"
 	}
+	return ui.renderMetricView(ctx, "metric", v, form, err)
+}
+
+// renderMetricView renders the page "metric" or "explain". err is the error of its queries, if any.
+func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, form url.Values, err error) (*renderedPage, error) {
 	status := http.StatusOK
 	detail, _ := api.FromError(err) // nil for other errors
 	if reason := detail.GetReason(); reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated {
-		v.PartialLink = metricLink(form, "partial", "true")
+		v.PartialLink = "./" + page + "?" + withParams(form, "partial", "true").Encode()
 	} else {
 		v.Notices = ui.Reader.Notices()
 	}
@@ -149,22 +162,27 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 	if !ui.IsGateway { // its status would contact the clusters that the selector excludes
 		v.Alarms = ui.Status(ctx).GetAlarms() // fetch the status last, because the queries may have waited for an election
 	}
-	p, err := renderTemplate("metric.html", v)
+	p, err := renderTemplate(page+".html", v)
 	if err == nil {
 		p.status = status
 	}
 	return p, err
 }
 
-// fillMetricView runs the queries of the metric page. The charts cover the whole window. The tables
-// cover only the part of the window that the user has selected, if any.
-func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values, compare bool) error {
-	var err error
+// catchUp sets the page's time zone, and waits until the source is as recent as the read level requires.
+func (ui *UI) catchUp(ctx context.Context, v *metricView, form url.Values) (err error) {
 	if v.zone, err = api.LoadZone(v.TZ); err != nil {
 		return err
 	}
 	v.Zone = v.zone.String()
-	if v.StaleNotice, err = ui.Reader.CatchUp(ctx, form.Get("read"), v.zone); err != nil {
+	v.StaleNotice, err = ui.Reader.CatchUp(ctx, form.Get("read"), v.zone)
+	return err
+}
+
+// fillMetricView runs the queries of the metric page. The charts cover the whole window. The tables
+// cover only the part of the window that the user has selected, if any.
+func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values, compare bool) error {
+	if err := ui.catchUp(ctx, v, form); err != nil {
 		return err
 	}
 	began, now := time.Now(), ui.Reader.Now()
@@ -198,6 +216,7 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		v.PanAndZoom = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
 	}
 	v.drawGraphs(g, marked)
+	v.Explain = offerExplanation(form, span, marked)
 	tableQuery := queryFromForm(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}

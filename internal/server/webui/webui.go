@@ -1,5 +1,5 @@
-// Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, the table of
-// senders, and the login page.
+// Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, the explanation
+// of a change, the table of senders, and the login page.
 //
 // Pages load nothing from other sites, and escape every name. They work without JavaScript, which
 // only makes them update faster. All links are relative, so that a proxy can serve the pages under
@@ -92,6 +92,7 @@ func (ui *UI) Routes() []route.Route {
 	return []route.Route{
 		view("/{$}", (*UI).overviewPage),
 		view("/metric", (*UI).metricPage),
+		view("/explain", (*UI).explainPage),
 		view("/senders", (*UI).sendersPage),
 		view("/plot.svg", (*UI).plotPage),
 		// the script is public because the login page loads it too

@@ -1,0 +1,216 @@
+package webui
+
+import (
+	"context"
+	"fmt"
+	"html/template"
+	"net/url"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/display"
+	"github.com/distributed-median-tracker/dmt/internal/explain"
+	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// explanationView is the template data for the causes of a change.
+type explanationView struct {
+	Bases, Quantiles    []pageLink
+	Verdict, ChartsLink string
+	Rows                []comparisonRow
+	Causes              []causeView
+	Notes               []string
+}
+
+type causeView struct {
+	pageLink // the metric page, filtered by the cause
+	Change   string
+	Rows     []comparisonRow
+	Plot     template.HTML
+}
+
+// comparisonRow is a table row with a cell for the base and one for the selected span.
+type comparisonRow struct {
+	Name  string
+	Cells [2]struct{ Text, Detail string }
+}
+
+// explainLink is like metricLink, for the page that explains a change.
+func explainLink(form url.Values, changes ...string) string {
+	return "./explain?" + withParams(form, changes...).Encode()
+}
+
+// offerExplanation returns the link that explains the marked span, or else the window. Its times are absolute, so that
+// it can be shared.
+func offerExplanation(form url.Values, span, marked window.Span) *pageLink {
+	text := "Explain this window"
+	if !marked.Empty() {
+		text, span = "Explain the marked span", marked
+	}
+	if span.From == window.MinTime {
+		return nil
+	}
+	link := explainLink(form, "last", "", "at", "", "from", formatURLTime(span.From), "to", formatURLTime(span.To))
+	return &pageLink{Text: text, Link: link}
+}
+
+// explainPage compares a window with a base. It takes the URL parameters of the metric page, "quantile" and "base_offset".
+func (ui *UI) explainPage(ctx context.Context, form url.Values) (*renderedPage, error) {
+	normaliseWindow(form)
+	if form.Get("quantile") == "" {
+		form.Set("quantile", map[bool]string{false: "0.5", true: "0.99"}[form.Get("p99") != ""])
+	}
+	x := &explanationView{ChartsLink: metricLink(form, "quantile", "", "base_offset", "")}
+	bases := [][2]string{{"", "the preceding span"}, {"1h", "an hour earlier"}, {"1d", "a day earlier"}, {"7d", "a week earlier"}}
+	for _, base := range bases {
+		x.Bases = append(x.Bases, pageLink{base[1], explainLink(form, "base_offset", base[0]), base[0] == form.Get("base_offset")})
+	}
+	for _, q := range []float64{0.5, 0.75, 0.9, 0.95, 0.99, 0.999} {
+		link := explainLink(form, "quantile", fmt.Sprint(q))
+		x.Quantiles = append(x.Quantiles, pageLink{display.QuantileName(q), link, fmt.Sprint(q) == form.Get("quantile")})
+	}
+	v := &metricView{layoutView: ui.newLayout("Changes of " + pageTitleOf(form.Get("metric"))), TZ: form.Get("tz"), Explanation: x}
+	v.Nodes, v.Refresh = strings.Join(form["node"], ", "), 0 // reading both windows by series is too expensive to repeat
+	return ui.renderMetricView(ctx, "explain", v, form, ui.fillExplanation(ctx, v, form))
+}
+
+// parseExplainQuery builds the query of the page from its URL parameters.
+func (ui *UI) parseExplainQuery(form url.Values) (q window.ExplainQuery, err error) {
+	request := queryFromForm(form)
+	quantile, err := strconv.ParseFloat(form.Get("quantile"), 64)
+	if err != nil {
+		return q, &window.InputError{Field: "quantile", Reason: window.ReasonRange, Message: "must be a number from 0 to 1, such as 0.99"}
+	}
+	if text := form.Get("base_offset"); text != "" {
+		if q.BaseOffset, err = window.ParseDuration(text); err != nil {
+			return q, window.InField(err, "base_offset")
+		}
+	}
+	request.Quantiles = []float64{quantile}
+	q.Query, err = api.QueryFromProto(request, ui.Reader.Now())
+	return q, err
+}
+
+// fillExplanation runs the queries of the page.
+func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Values) error {
+	if err := ui.catchUp(ctx, v, form); err != nil {
+		return err
+	}
+	q, err := ui.parseExplainQuery(form)
+	if err != nil {
+		return err
+	}
+	if v.Name = q.Metric.Name(); string(q.Metric) != v.Name+"{*}" {
+		v.AllLabelSets = &pageLink{Text: v.Name + "{*}", Link: explainLink(form, "metric", v.Name+"{*}")}
+	}
+	e, err := query.Explain(ctx, ui.Reader, q, ui.Reader.Now())
+	if err != nil {
+		return err
+	}
+	v.Warnings, v.Unmatched = e.Warnings, e.Current.Unmatched
+	v.Unit = ui.unitOf(ctx, window.Answer{Metric: q.Metric, Span: e.Current.Span, Units: e.Units})
+	if len(e.Units) > 0 {
+		v.Units = &pageLink{Text: strings.Join(e.Units, ", "), Link: metricLink(form, "quantile", "", "base_offset", "", "by", "unit")}
+	}
+	x, name := v.Explanation, display.QuantileName(e.Q)
+	x.Verdict = addUnit(display.Verdict(e), e.All, v.Unit)
+	for _, note := range display.ExplanationNotes(e) {
+		x.Notes = append(x.Notes, addUnit(note, e.Remainder, v.Unit))
+	}
+	spans := comparisonRow{Name: "Span"}
+	for i, s := range []window.Span{e.Base.Span, e.Current.Span} {
+		if spans.Cells[i].Text = "expired"; !s.Empty() {
+			spans.Cells[i].Text, spans.Cells[i].Detail = formatPageTime(s.From, v.zone), "to "+formatPageTime(s.To, v.zone)
+		}
+	}
+	x.Rows = []comparisonRow{spans, newCountRow(e.All), newQuantileRow(name, e.All, v.Unit)}
+	for i, c := range e.Causes {
+		chart := &plot.Comparison{Name: display.Conditions(c), Unit: v.Unit, Totals: [2]uint64{e.All.Base.Count, e.All.Current.Count}}
+		if err := ui.readCause(ctx, q.Query, e, c, &chart.Sketches); err != nil {
+			return err
+		}
+		x.Causes = append(x.Causes, causeView{
+			pageLink: pageLink{Text: chart.Name, Link: causeLink(form, e, c, ui.Reader.Now().Unix())},
+			Change:   display.Change(c),
+			Rows: []comparisonRow{
+				newCountRow(c.Selected), newQuantileRow(name, c.Selected, v.Unit),
+				newQuantileRow(name+" of everything else", c.Others, v.Unit),
+			},
+			Plot: template.HTML(chart.SVG(fmt.Sprint("cause-", i))), // safe: package plot escapes all names
+		})
+	}
+	return nil
+}
+
+// addUnit adds the unit to the quantiles of c in a sentence, and leaves its other numbers alone.
+func addUnit(sentence string, c window.Comparison, unit plot.Unit) string {
+	movement := "from " + display.Value(c.Base.Quantile) + " to " + display.Value(c.Current.Quantile)
+	return strings.Replace(sentence, movement, unit.Format(movement), 1)
+}
+
+func newCountRow(c window.Comparison) comparisonRow {
+	row := comparisonRow{Name: "Values"}
+	for i, p := range []window.Portion{c.Base, c.Current} {
+		if row.Cells[i].Text = strconv.FormatUint(p.Count, 10); p.Count > 0 && p.Share < 1 {
+			row.Cells[i].Detail = fmt.Sprintf("%.3g %% of all", 100*p.Share)
+		}
+	}
+	return row
+}
+
+// unitGap matches the space between a number and its unit, at which a line must not break.
+var unitGap = regexp.MustCompile(`(\d) ([^t])`)
+
+func newQuantileRow(name string, c window.Comparison, unit plot.Unit) comparisonRow {
+	row := comparisonRow{Name: name}
+	for i, p := range []window.Portion{c.Base, c.Current} {
+		if row.Cells[i].Text = "-"; p.Count > 0 {
+			row.Cells[i].Text = unit.Format(display.Value(p.Quantile))
+			row.Cells[i].Detail = "certainly " + unitGap.ReplaceAllString(unit.Format(display.Range(p.Quantile)), "$1\u00a0$2")
+		}
+	}
+	return row
+}
+
+// readCause merges the values of a cause of the query q into a sketch for each window.
+func (ui *UI) readCause(ctx context.Context, q window.Query, e window.Explanation, c window.Cause, into *[2]sketch.Sketch) error {
+	if c.Node != "" {
+		q.Nodes, q.NodeSyntax = []string{c.Node}, window.LiteralNodes
+	}
+	for i, span := range []window.Span{e.Base.Span, e.Current.Span} {
+		q.Metric, q.Span = c.Metric, span // the page uses one selector for both windows
+		_, err := ui.Reader.EachSeries(ctx, q, ui.Reader.Now(), func(series explain.Series) error {
+			var s sketch.Sketch
+			err := s.UnmarshalBinary(series.Sketch)
+			into[i].Merge(&s)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// causeLink returns the URL of the metric page for the series of a cause. It marks the latest window in which they have
+// values, and adds as much time before and after it.
+func causeLink(form url.Values, e window.Explanation, c window.Cause, now int64) string {
+	span := e.Current.Span
+	if c.Selected.Current.Count == 0 {
+		span = e.Base.Span
+	}
+	form = withParams(form, "metric", string(c.Metric), "quantile", "", "base_offset", "", "last", "")
+	if c.Node != "" {
+		form.Set("node", nodeParameter(c.Node))
+	}
+	if e.Q > 0.75 { // the chart shows the quartiles anyway
+		form.Set("p99", "on")
+	}
+	from, to := max(span.From-span.Seconds(), window.MinTime), max(span.To, min(span.To+span.Seconds(), now))
+	return metricLink(form, "from", formatURLTime(from), "to", formatURLTime(to), "at", formatURLTime(span.From)+"/"+formatURLTime(span.To))
+}
