@@ -1,5 +1,5 @@
 // Package demo implements "dmt demo". It runs a cluster with simulated nodes, kills the leader, and
-// compares each result with the exact median.
+// compares each result with the exact median. It also plants an incident, and finds its cause.
 package demo
 
 import (
@@ -51,8 +51,12 @@ rates and distributions stream values through the real client. Each output line 
 the certified interval with the exact median of the same values. Halfway through, the
 demo kills the leader while batches are in flight, and later restarts it.
 
-The verdict is ok, with exit code 0, if every member counted every value once and every
-exact median was inside its interval. Otherwise the exit code is 1.`,
+The demo also plants an incident in the metric latency_us: one route in one zone becomes
+slower. At the end, it searches for the cause as "dmt explain" does.
+
+The verdict is ok, with exit code 0, if every member counted every value once, every
+exact median was inside its interval, and the incident was found. Otherwise the exit
+code is 1.`,
 		Example: `  dmt demo
   dmt demo --nodes 200 --duration 5s --seed 7`,
 		Args: cobra.NoArgs,
@@ -101,6 +105,7 @@ type demo struct {
 	screen *screen
 	fleet  *fleet
 
+	incident  incident
 	servers   []*server.Server
 	addrs     []string
 	client    *client.Client
@@ -112,7 +117,7 @@ type demo struct {
 	failoverDuration     time.Duration
 }
 
-// start brings up the members and the client, with one recorder per node.
+// start brings up the members and the client, with one recorder per node, and plants the incident.
 func (d *demo) start(ctx context.Context) error {
 	listeners, err := member.Listen(ctx, slices.Repeat([]string{"127.0.0.1:0"}, clusterSize), member.Name)
 	if err != nil {
@@ -136,6 +141,10 @@ func (d *demo) start(ctx context.Context) error {
 	}
 	if d.client, err = client.New(d.addrs, client.Options{Logger: cli.Discard}); err != nil {
 		return err
+	}
+	d.incident = newIncident(d.args.seed, time.Now())
+	if err := d.incident.plant(wait, d.addrs); err != nil {
+		return fmt.Errorf("plant the incident: %w", err)
 	}
 	d.fleet.createRecorders(d.client)
 	d.screen.printf("%d members on %s; %s nodes; seed %d\nOpen page: http://%s/metric?metric=%s\n\n", len(d.servers), d.addrs[0],
@@ -293,8 +302,8 @@ func (d *demo) restartMember(ctx context.Context, i int) error {
 	return nil
 }
 
-// checkFinalState checks that every member has the full count in a linearizable read and that all
-// intervals were correct, and prints the outcome.
+// checkFinalState checks that every member has the full count in a linearizable read, that all
+// intervals were correct and that the incident is found, and prints the outcome.
 func (d *demo) checkFinalState(ctx context.Context) error {
 	var wrong []error
 	for i, srv := range d.servers {
@@ -313,6 +322,7 @@ func (d *demo) checkFinalState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	wrong = append(wrong, d.incident.find(ctx, d.client, d.screen))
 	d.printSummary(buckets)
 	if err := errors.Join(wrong...); err != nil {
 		d.screen.printf("verdict: failed\n")

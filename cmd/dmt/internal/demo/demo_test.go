@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -34,6 +35,26 @@ func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
 	}
 	if err := d.checkFinalState(t.Context()); err != nil || d.failoverDuration == 0 {
 		t.Errorf("verdict: %v, failover in %v; want success after a failover", err, d.failoverDuration)
+	}
+}
+
+func TestIncident_IsFoundForEverySeed(t *testing.T) {
+	t.Parallel()
+	d := startDemo(t, time.Second)
+	began := time.Now()
+	for seed := range uint64(len(routes) * len(zones)) { // further seeds repeat these incidents
+		in := newIncident(seed, began.Add(-time.Duration(seed+1)*time.Hour))
+		if err := errors.Join(in.plant(t.Context(), d.addrs), in.find(t.Context(), d.client, d.screen)); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+	}
+	d.incident = newIncident(d.args.seed+1, d.incident.start.Add(incidentLength))
+	d.fleet.advance(time.Second)
+	if err := d.compareWithExactMedian(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.checkFinalState(t.Context()); err == nil || !strings.Contains(err.Error(), "did not find") {
+		t.Errorf("verdict when another incident is expected = %v, want a failure", err)
 	}
 }
 
