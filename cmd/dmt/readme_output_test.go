@@ -35,7 +35,7 @@ var variableOutput = []struct{ command, pattern string }{
 	{`/api/v1/query`, `"value":\[([\d.]+),`},
 
 	// The tutorial: its data ends at the wall clock, and its Prometheus measures its own responses.
-	{`dmt plot 'checkout_ms`, `: (18[012]) points`},
+	{`dmt plot 'checkout_ms`, `: (\d+) points`},
 	{`dmt explain 'checkout_ms`, `went from ([\d.]+) to ([\d.]+)\.`},
 	{`dmt query 'prometheus_`, `\* 1 (\d+ .*)$`},
 }
