@@ -30,13 +30,17 @@ func Conditions(c window.Cause) string {
 
 // movement describes how a quantile has moved, such as "went from 5 to 10".
 func movement(c window.Comparison) string {
-	return fmt.Sprintf("went from %s to %s", Value(c.Base.Quantile), Value(c.Current.Quantile))
+	from, to := Value(c.Base.Quantile), Value(c.Current.Quantile)
+	if from == to {
+		return "was " + from + " in both windows"
+	}
+	return "went from " + from + " to " + to
 }
 
 var verdictTexts = map[string]string{
 	string(window.Everywhere):  "The change is spread over the series, and no selector stands out.",
-	string(window.Unchanged):   "That is too little to explain.",
-	string(window.FewValues):   "There are too few values to tell that from chance: compare longer windows, or a less extreme quantile.",
+	string(window.Unchanged):   "Any change is too small to explain.",
+	string(window.FewValues):   "There are too few values to tell a change from chance: compare longer windows, or a less extreme quantile.",
 	string(window.WideBuckets): "The buckets of the histograms are too wide to tell whether it has changed; see " + Manual + ".",
 	string(window.NoisySeries): "Series have moved so much in both directions that none stands out: compare longer windows.",
 }
@@ -63,9 +67,9 @@ func Change(c window.Cause) string {
 	case isTraffic:
 		text = fmt.Sprintf("These series became %s, from %.3g%% to %.3g%% of the values.", c.Change, 100*before.Share, 100*after.Share)
 	case before.Count == 0:
-		text = "These series are new, and " + string(c.Change) + " than those whose traffic they took."
+		text = "These series are new, and " + string(c.Change) + " than comparable series were before."
 	case after.Count == 0:
-		text = "These series have ended, and those that took their traffic are " + string(c.Change) + "."
+		text = "These series have ended, and comparable series are now " + string(c.Change) + "."
 	}
 	if len(c.Aliases) > 0 {
 		text += " The same series have " + Conditions(window.Cause{Labels: c.Aliases}) + "."

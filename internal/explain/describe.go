@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -94,7 +95,7 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 	}
 	e.Remainder, _ = p.describe(func(causes uint) bool { return causes == 0 })
 	for i, c := range causes {
-		cause := window.Cause{Change: c.change(), Aliases: t.aliasesOf(c)}
+		cause := window.Cause{Change: c.change, Aliases: t.aliasesOf(c)}
 		for _, condition := range c.conditions {
 			if l := t.labelOf(condition); condition.column == nodeColumn {
 				cause.Node = l.Value
@@ -103,24 +104,12 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 			}
 		}
 		slices.SortFunc(cause.Labels, func(a, b window.Label) int { return strings.Compare(a.Name, b.Name) })
-		cause.BaseMetric, cause.Metric = t.narrow(e.Base.Metric, cause.Labels), t.narrow(e.Current.Metric, cause.Labels)
+		cause.BaseMetric, cause.Metric = narrow(e.Base.Metric, cause.Labels), narrow(e.Current.Metric, cause.Labels)
 		cause.Selected, _ = p.describe(func(causes uint) bool { return causes&(1<<i) != 0 })
 		cause.Others, _ = p.describe(func(causes uint) bool { return causes&(1<<i) == 0 })
 		e.Causes = append(e.Causes, cause)
 	}
 	return nil
-}
-
-func (c *candidate) change() window.Change {
-	switch {
-	case c.byTraffic && c.isBusier:
-		return window.Busier
-	case c.byTraffic:
-		return window.Quieter
-	case c.direction > 0:
-		return window.Slower
-	}
-	return window.Faster
 }
 
 func (t *table) labelOf(c condition) window.Label {
@@ -141,16 +130,18 @@ func (t *table) aliasesOf(c candidate) (aliases []window.Label) {
 }
 
 // narrow adds conditions to a selector.
-func (t *table) narrow(selector window.Metric, labels []window.Label) window.Metric {
+func narrow(selector window.Metric, labels []window.Label) window.Metric {
 	sel, err := window.ParseSelector(string(selector))
 	if err != nil || len(labels) == 0 {
 		return selector
 	}
-	var conditions []string
-	for _, c := range sel.Conditions() {
-		conditions = append(conditions, c.String())
+	conditions := lists.Map(sel.Conditions(), window.Condition.String)
+	metric, isExact := sel.Metric()
+	if isExact {
+		for _, l := range metric.Labels() {
+			conditions = append(conditions, fmt.Sprintf("%s=%q", l.Name, l.Value))
+		}
 	}
-	_, isExact := sel.Metric()
 	for _, l := range labels {
 		// The metrics of an exact selector differ only in resource labels. It needs their prefix to require absence.
 		if isExact && l.Value == "" && !l.IsResource() {

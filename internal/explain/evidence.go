@@ -9,28 +9,29 @@ import (
 // These are the standard deviations by which a series is assumed to drift between any two windows, however
 // many values it has. Larger ones would miss more causes, and smaller ones would let one busy series outvote
 // many others.
-var (
-	tailDrift    = 0.2  // in the log odds of lying beyond the quantile
-	levelDrift   = 0.02 // in the mean logarithm
-	trafficDrift = 0.15 // in the logarithm of the number of values
-	tailFloor    = 0.25
+const (
+	tailDrift    = 0.2  // of the log odds of the rate
+	levelDrift   = 0.02 // of the level
+	trafficDrift = 0.15 // of the number of values, relative to its mean
 )
 
 // ramp gives each value a score that rises from 0 at the lower to 1 at the higher of the two quantiles.
 // The mean score of a series is its rate. The quantile has moved because the rate of all series has.
 type ramp struct {
-	scores     []float64 // by cell
-	direction  float64   // 1 for a rise of the quantile, and -1 for a fall
-	isRelevant bool
+	scores     []float64  // by cell
+	direction  float64    // 1 for a rise of the quantile, and -1 for a fall
+	quantiles  [2]float64 // estimated from the cells
 	leastCount float64    // number of values in the window with fewer
-	weights    [2]float64 // of all series
+	weights    [2]float64
 	rates      [2]float64
 }
 
-func (t *table) newRamp(list []*series) (r ramp) {
+// newRamp returns the ramp of the series that are not explained yet.
+func (t *table) newRamp() (r ramp) {
+	list := slices.DeleteFunc(slices.Clone(t.series), func(s *series) bool { return s.isExplained })
 	var cells [2][]float64
 	var at [2]int
-	var counts, quantiles [2]float64
+	var counts [2]float64
 	for w := range cells {
 		cells[w] = make([]float64, len(t.edges)-1)
 		for _, s := range list {
@@ -39,15 +40,17 @@ func (t *table) newRamp(list []*series) (r ramp) {
 				cells[w][i] += float64(share) * s.in[w].weight
 			}
 		}
-		rank := t.q * r.weights[w]
-		for ; at[w] < len(cells[w])-1 && rank > cells[w][at[w]]; at[w]++ {
-			rank -= cells[w][at[w]]
+		below := 0.0
+		for ; at[w] < len(cells[w])-1 && below+cells[w][at[w]] < t.q*r.weights[w]; at[w]++ {
+			below += cells[w][at[w]]
 		}
-		lower, upper := t.edges[at[w]], t.edges[at[w]+1]
-		quantiles[w] = lower + (upper-lower)*min(1, rank/cells[w][at[w]])
+		// In a tail, the log odds of the rank are far closer to linear in the value than the rank is.
+		logOdds := func(weight float64) float64 { return math.Log((weight + 1) / (max(0, r.weights[w]-weight) + 1)) }
+		within := (logOdds(t.q*r.weights[w]) - logOdds(below)) / (logOdds(below+cells[w][at[w]]) - logOdds(below))
+		r.quantiles[w] = t.edges[at[w]] + within*(t.edges[at[w]+1]-t.edges[at[w]])
 	}
-	r.leastCount, r.isRelevant = min(counts[base], counts[current]), isRelevant(quantiles[base], quantiles[current])
-	r.direction = math.Copysign(1, quantiles[current]-quantiles[base])
+	r.leastCount = min(counts[base], counts[current])
+	r.direction = math.Copysign(1, r.quantiles[current]-r.quantiles[base])
 	from, to := min(at[base], at[current]), max(at[base], at[current])
 	if from == to { // values may have entered or left the cell at either edge
 		from, to = from-1, to+1
@@ -59,6 +62,12 @@ func (t *table) newRamp(list []*series) (r ramp) {
 		}
 	}
 	return r
+}
+
+// chance returns the standard error of the change of the overall rate, as a fraction of that change.
+func (r *ramp) chance() float64 {
+	rate := r.rates[base]/2 + r.rates[current]/2
+	return math.Sqrt(2*rate*(1-rate)/r.leastCount) / math.Abs(r.rates[current]-r.rates[base])
 }
 
 func (r *ramp) rateOf(s *summary) (rate float64) {
@@ -75,6 +84,8 @@ func newEffect(value, variance float64) effect { return effect{value / variance,
 
 func (e *effect) add(o effect) { e.sum, e.weight = e.sum+o.sum, e.weight+o.weight }
 
+func (e effect) without(o effect) effect { return effect{e.sum - o.sum, e.weight - o.weight} }
+
 func (e effect) mean() float64 { return e.sum / cmp.Or(e.weight, 1) }
 
 // z returns the mean in standard errors.
@@ -82,7 +93,7 @@ func (e effect) z() float64 { return e.mean() * math.Sqrt(e.weight) }
 
 // against returns by how many standard errors the mean exceeds that of the rest of a whole.
 func (e effect) against(whole effect) float64 {
-	rest := effect{whole.sum - e.sum, whole.weight - e.weight}
+	rest := whole.without(e)
 	if e.weight == 0 || rest.weight <= 1e-9*whole.weight {
 		return 0
 	}
@@ -107,7 +118,7 @@ func (e *evidence) add(o *evidence) {
 }
 
 // profile is what the comparison uses of a summary.
-type profile struct{ count, weight, rate, level, variance float64 }
+type profile struct{ count, weight, rate, level, variance, blur float64 }
 
 // pair holds a series in the window that is searched, and what the other window lets one expect of it.
 type pair struct {
@@ -116,33 +127,40 @@ type pair struct {
 	evidence
 }
 
-// compare returns the evidence of each series in one window. A positive sign means that the quantile of
-// that window is the higher one.
-func compare(list []*series, r ramp, w int, sign float64) (pairs []pair, hasReplacements bool) {
-	pairs, strata := make([]pair, len(list)), make(map[int32][]*pair)
-	for i, s := range list {
+// compare returns the evidence of each series in the window w, except for those of earlier causes. A positive
+// sign means that the quantile of that window is the higher one.
+func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacements bool) {
+	all, strata := make([]pair, len(t.series)), make(map[int32][]*pair)
+	for i, s := range t.series {
 		got, want := &s.in[w], &s.in[1-w]
-		pairs[i] = pair{
-			series: s, got: profile{got.count, got.weight, r.rateOf(got), got.level, got.variance},
-			want: profile{want.count, want.weight * r.weights[w] / r.weights[1-w], r.rateOf(want), want.level, want.variance},
+		all[i] = pair{
+			series: s, got: profile{got.count, got.weight, r.rateOf(got), got.level, got.variance, got.blur},
+			want: profile{want.count, want.weight * t.counts[w] / t.counts[1-w], r.rateOf(want), want.level, want.variance, want.blur},
 		}
-		strata[s.stratum] = append(strata[s.stratum], &pairs[i])
+		if strata[s.stratum] = append(strata[s.stratum], &all[i]); !s.isExplained {
+			pairs = append(pairs, &all[i])
+		}
 	}
+	// A series of an earlier cause keeps its predecessor, which would otherwise seem to have ended.
 	for _, stratum := range strata {
 		hasReplacements = findPredecessors(stratum) || hasReplacements
 	}
-	overall, change := r.rates[1-w], r.weights[w]*(r.rates[w]-r.rates[1-w])
-	floor := tailFloor * max(r.rates[w]*(1-r.rates[w]), overall*(1-overall))
-	for i := range pairs {
-		p := &pairs[i]
+	var got, want profile
+	for _, p := range pairs {
+		got.weight, want.weight = got.weight+p.got.weight, want.weight+p.want.weight
+	}
+	growth, overall, change := got.weight/want.weight, r.rates[base]/2+r.rates[current]/2, got.weight*(r.rates[w]-r.rates[1-w])
+	// With this floor, a series that has no values near the quantile still counts as evidence against a selector.
+	floor := overall * (1 - overall) / 4
+	for _, p := range pairs {
 		got, want, e := p.got, p.want, &p.evidence
-		if got.count > 0 && want.count > 0 {
+		if want.weight *= growth; got.count > 0 && want.count > 0 {
 			sampling, rate := 1/got.count+1/want.count, (got.count*got.rate+want.count*want.rate)/(got.count+want.count)
 			spread := rate*(1-rate) + floor
 			e.tail = newEffect(sign*(got.rate-want.rate)/spread, sampling/spread+tailDrift*tailDrift)
 			// A few values may happen to be alike, so they count with a variance of 1.
 			variance := (got.count*got.variance + want.count*want.variance + 2) / (got.count + want.count)
-			e.level = newEffect(sign*(got.level-want.level), sampling*variance+levelDrift*levelDrift)
+			e.level = newEffect(sign*(got.level-want.level), sampling*variance+levelDrift*levelDrift+got.blur*want.blur)
 			e.slower = got.weight * (got.rate - want.rate) / change
 		} else if want.count == 0 {
 			want.rate = got.rate
@@ -161,35 +179,51 @@ func compare(list []*series, r ramp, w int, sign float64) (pairs []pair, hasRepl
 // others have lost. Both are paired in the order of their values, so that the slowest new pod is compared with
 // the slowest old one. It reports whether some series has ended and has a successor.
 func findPredecessors(stratum []*pair) (hasReplacements bool) {
-	var arrivals []*pair
-	var arrived, lost, known profile
+	var arrivals, known []*pair
+	var arrived, ended, knownCount float64 // the former two as fractions of the stratum in their window
+	var got, want profile
 	for _, p := range stratum {
+		got.weight, want.weight = got.weight+p.got.weight, want.weight+p.want.weight
 		if p.want.count == 0 {
-			arrivals, arrived.count, arrived.weight = append(arrivals, p), arrived.count+p.got.count, arrived.weight+p.got.weight
+			arrivals, arrived = append(arrivals, p), arrived+p.got.weight
+		} else if known, knownCount = append(known, p), knownCount+p.want.count; p.got.count == 0 {
+			ended += p.want.weight
 		}
-		lost.weight += max(0, p.want.weight-p.got.weight)
-		known.count, known.weight = known.count+p.want.count, known.weight+p.want.weight
 	}
-	if len(arrivals) == 0 || known.count == 0 {
+	if len(arrivals) == 0 || len(known) == 0 {
 		return false
 	}
-	taken := min(arrived.weight, lost.weight)
-	var sources []profile // their weights add up to that of the arrivals
-	for _, p := range stratum {
-		if source := p.want; source.count > 0 {
-			given := max(0, p.want.weight-p.got.weight) * taken / cmp.Or(lost.weight, 1)
-			source.weight = given + (arrived.weight-taken)*p.want.weight/known.weight
-			sources, p.want.weight = append(sources, source), max(0, p.want.weight-given)
-			hasReplacements = hasReplacements || p.got.count == 0
+	arrived, ended = arrived/got.weight, ended/want.weight
+	// If about as much traffic has ended as has arrived, the other series have no part in it.
+	isSwap, lost, total := ended > arrived/2 && ended < 2*arrived, make([]float64, len(known)), 0.0
+	for i, p := range known {
+		if !isSwap || p.got.count == 0 {
+			lost[i] = max(0, p.want.weight/want.weight-p.got.weight/got.weight)
 		}
+		total += lost[i]
+	}
+	taken := arrived
+	if isSwap {
+		taken = ended
+	}
+	var sources []profile // their weights add up to that of the arrivals
+	for i, p := range known {
+		if source := p.want; lost[i] > 0 {
+			source.weight = lost[i] / total * arrived * got.weight
+			sources, p.want.weight = append(sources, source), max(0, p.want.weight-lost[i]/total*taken*want.weight)
+		}
+	}
+	if len(sources) == 0 { // the arrivals are too small to show in the fractions
+		return false
 	}
 	pairInOrder(arrivals, sources, func(p *profile) *float64 { return &p.rate })
 	pairInOrder(arrivals, sources, func(p *profile) *float64 { return &p.level })
 	for _, p := range arrivals {
-		p.want.count = p.got.count * min(1, known.count/known.weight, known.count/arrived.count)
-		p.want.weight, p.want.variance = p.got.weight*taken/arrived.weight, p.got.variance
+		share := p.got.weight / (arrived * got.weight)
+		p.want.count, p.want.weight = min(p.got.count, share*taken*knownCount), share*taken*want.weight
+		p.want.variance, p.want.blur = p.got.variance, p.got.blur
 	}
-	return hasReplacements
+	return ended > 0
 }
 
 // pairInOrder sorts both lists by a field, and gives each arrival the mean of that field over the same stretch

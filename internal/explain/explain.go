@@ -3,6 +3,7 @@
 package explain
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -14,19 +15,23 @@ import (
 // SeriesBytes estimates the memory that Explain needs for one Series, without its sketch.
 const SeriesBytes = 700
 
-var (
-	// minChange is the relative change of the quantile below which nothing is explained. A lower limit
-	// would name more of the drift of real latencies, and a higher one would miss changes of 10 %.
-	minChange = 0.07
+const (
+	// minChange is the relative change of the quantile below which nothing is explained, and minEffect the
+	// part of it that the causes must make together. Lower limits would name more of the drift of real
+	// latencies, and higher ones would miss changes of 10 %.
+	minChange, minEffect = 0.07, 0.06
 	// minBeyond is the number of values that each window needs on both sides of the quantile.
-	minBeyond = 3.0
-	// minZ is the number of standard errors by which a change everywhere must exceed chance.
-	minZ = 3.0
+	minBeyond = 3
+	// minZ is the number of standard errors that rules out chance in a single test.
+	minZ = 3
 	// maxCauses bounds the rounds of the search, each of which costs as much as the first.
 	maxCauses = 5
 	// minContrast is how many times further the values of a cause must have moved than those that no cause
 	// selects. With a lower factor, a change everywhere would be blamed on the slowest series.
 	minContrast = 2.5
+	// maxLeft is the fraction of the change that may remain without the causes. With the score strongScore
+	// it is maxLeftIfStrong, so that an incident is also found on top of a change everywhere.
+	maxLeft, maxLeftIfStrong, strongScore = 0.5, 0.8, 300
 )
 
 // Series holds the values of one metric and node in one window.
@@ -93,13 +98,18 @@ func (t *table) checkCertifiedChange(all window.Comparison, pooled [2]*sketch.Sk
 	case before.OpenAbove && after.OpenAbove || before.OpenBelow && after.OpenBelow:
 		return window.Undecided, window.WideBuckets
 	}
-	// The intervals overlap. Values must certainly have crossed one of their ends, or else other bucket edges
-	// could be all that has changed.
+	// The intervals overlap. The certain counts must show that values have crossed one of their ends, or
+	// else other bucket edges could be all that has changed.
+	m, n := float64(all.Base.Count), float64(all.Current.Count)
 	for _, end := range []sketch.Number{before.Lower, before.Upper, after.Lower, after.Upper} {
-		a, b, ratio := pooled[base].Rank(end), pooled[current].Rank(end), float64(all.Current.Count)/float64(all.Base.Count)
-		if float64(a.Upper)*ratio < float64(b.Lower) || float64(b.Upper) < float64(a.Lower)*ratio {
+		a, b := pooled[base].Rank(end), pooled[current].Rank(end)
+		gap, share := max(float64(b.Lower)/n-float64(a.Upper)/m, float64(a.Lower)/m-float64(b.Upper)/n), float64(a.Value+b.Value)/(m+n)
+		if gap > minZ*math.Sqrt(share*(1-share)*(1/m+1/n)) {
 			return "", ""
 		}
+	}
+	if !isWide(all) { // the quantile lies in a gap between values
+		return window.Undecided, window.FewValues
 	}
 	return window.Undecided, window.WideBuckets
 }
@@ -107,9 +117,11 @@ func (t *table) checkCertifiedChange(all window.Comparison, pooled [2]*sketch.Sk
 // isTooFew reports whether a window has too few values to locate the quantile. The extremes never have enough.
 func (t *table) isTooFew(count float64) bool { return count*min(t.q, 1-t.q) < minBeyond }
 
-func isRelevant(a, b float64) bool {
-	return math.Abs(a/2-b/2) > minChange*max(math.Abs(a), math.Abs(b))/2
+func relativeChange(a, b float64) float64 {
+	return math.Abs(a/2-b/2) / cmp.Or(max(math.Abs(a), math.Abs(b))/2, 1)
 }
+
+func isRelevant(a, b float64) bool { return relativeChange(a, b) > minChange }
 
 // isWide reports whether an interval could hide a relevant change.
 func isWide(c window.Comparison) bool {
@@ -118,78 +130,99 @@ func isWide(c window.Comparison) bool {
 	})
 }
 
-// findCauses removes one cause after another, and sets the verdicts of e and its description of the search.
+// findCauses sets aside one cause after another. It sets the verdicts of e, and its description of the search.
 func (t *table) findCauses(ctx context.Context, e *window.Explanation) (causes []candidate, _ error) {
-	rest := slices.Clone(t.series)
-	var first, last outcome
-	for {
+	first := t.examine(e, current, base)
+	last := first
+	for last.cause != nil && len(causes) < maxCauses {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		if last = t.examine(rest); len(causes) == 0 {
-			first = last
+		for _, s := range t.series {
+			s.isExplained = s.isExplained || last.cause.selects(s)
 		}
-		e.Candidates, e.Narrowed = e.Candidates+last.candidates, e.Narrowed || last.narrowed
-		if last.verdict != window.Localised || len(causes) == maxCauses {
-			break
-		}
-		causes, rest = append(causes, last.cause), slices.DeleteFunc(rest, last.cause.selects)
+		causes, last = append(causes, *last.cause), t.examine(e, last.window)
 	}
+	causes = withoutOverlaps(causes)
+
 	// The slowest series own the tail, so they lead the search even if all series have changed alike.
 	found := len(causes)
 	causes = slices.DeleteFunc(causes, func(c candidate) bool {
-		return !c.byTraffic && last.shift*c.direction > 0 && c.shift*c.direction < minContrast*math.Abs(last.shift)
+		return c.isShift() && c.shift*last.shift > 0 && math.Abs(c.shift) < minContrast*math.Abs(last.shift)
 	})
+	// Real series have bursts that are significant, but have little part in the change.
+	left, mostLeft := (last.to-last.from)/(first.to-first.from), maxLeft
+	if slices.ContainsFunc(causes, func(c candidate) bool { return c.score > strongScore }) {
+		if mostLeft = maxLeftIfStrong; last.cause != nil {
+			left = 0 // it has further causes
+		}
+	}
 	switch e.Verdict, e.RemainderVerdict = window.Localised, last.verdict; {
-	case len(causes) == 0:
-		e.Verdict, e.Doubt, e.RemainderVerdict = first.otherwise, first.doubt, first.otherwise
+	case len(causes) == 0 || left > mostLeft || (1-left)*relativeChange(first.from, first.to) < minEffect:
+		e.Verdict, e.Doubt, e.RemainderVerdict = first.verdict, first.doubt, first.verdict
+		return nil, nil
 	case len(causes) < found:
 		e.RemainderVerdict = window.Everywhere
+	case last.cause != nil:
+		e.RemainderVerdict = window.Localised
 	}
 	return causes, nil
 }
 
-// outcome is the result of one round of the search.
-type outcome struct {
-	verdict   window.Verdict
-	cause     candidate      // if the verdict is Localised
-	otherwise window.Verdict // the verdict without the cause
-	doubt     window.Doubt   // of otherwise
-	shift     float64        // mean change of the level of the series
-
-	candidates int
-	narrowed   bool
+// withoutOverlaps removes each cause that wider ones account for. Where two causes overlap their effects
+// add up, so the overlap may have been found first.
+func withoutOverlaps(causes []candidate) []candidate {
+	return slices.DeleteFunc(slices.Clone(causes), func(c candidate) bool {
+		sum := 0.0
+		for _, wider := range causes {
+			if c.isShift() && wider.change == c.change && c.refines(&wider) {
+				sum += math.Abs(wider.shift)
+			}
+		}
+		return math.Abs(c.shift) < 1.5*sum
+	})
 }
 
-// examine looks for the strongest cause among some series.
-func (t *table) examine(list []*series) (o outcome) {
-	r := t.newRamp(list)
-	forward := t.newSearch(list, r, current)
-	o.shift = forward.total.level.mean() * forward.sign
+// outcome is the result of one round of the search.
+type outcome struct {
+	cause  *candidate // nil if there is none
+	window int        // whose labels were searched
+
+	verdict  window.Verdict // without the cause
+	doubt    window.Doubt
+	from, to float64 // the quantile of the examined series
+	shift    float64 // the change of their level
+}
+
+// examine looks for the strongest cause among the series that are not explained yet, and adds its work to e.
+// It searches the labels of the first of the windows, and those of the other if series were replaced.
+func (t *table) examine(e *window.Explanation, windows ...int) outcome {
+	r := t.newRamp()
+	s := t.newSearch(r, windows[0])
+	o := outcome{window: windows[0], verdict: window.Unchanged, from: r.quantiles[base], shift: s.total.level.mean() * r.direction}
+	// Without the series of an earlier cause, their predecessors distort the quantile. The evidence leaves them out.
+	o.to = o.from + (r.quantiles[current]-o.from)*min(1, max(0, s.total.slower+s.total.busier))
+	change, isFirst := relativeChange(o.from, o.to), len(windows) > 1
 	switch {
 	case t.isTooFew(r.leastCount):
-		o.otherwise, o.doubt = window.Undecided, window.FewValues
-	case !r.isRelevant:
-		o.otherwise = window.Unchanged
+		o.verdict, o.doubt = window.Undecided, window.FewValues
+		return o
+	case change > minChange:
+		o.verdict, o.doubt = s.judgeWhole()
+	case !isFirst && change > minChange/2: // a further cause may be small, if it is beyond doubt
+		if c := s.run(e); c != nil && c.score > strongScore {
+			o.cause = c
+		}
+		return o
 	default:
-		o.otherwise, o.doubt = forward.judgeWhole()
-		searches := []*search{forward}
-		if forward.hasReplacements {
-			// A series that has ended can be a cause too. Its successor then has the same evidence, and the
-			// one with the higher values is named.
-			if searches = append(searches, t.newSearch(list, r, base)); r.direction < 0 {
-				slices.Reverse(searches)
-			}
-		}
-		for _, s := range searches {
-			if c := s.run(); c.score > 1.25*o.cause.score {
-				o.cause = c
-			}
-			o.candidates, o.narrowed = o.candidates+s.candidates, o.narrowed || s.narrowed
-		}
+		return o
 	}
-	if o.verdict = o.otherwise; o.cause.score > 0 {
-		o.verdict = window.Localised
+	if o.cause = s.run(e); isFirst && s.hasReplacements {
+		// A series that has ended can be a cause too. Its successor then has about the same evidence, and the
+		// one with the higher values is preferred.
+		if c := t.newSearch(r, windows[1]).run(e); c != nil && (o.cause == nil || c.score > o.cause.score*math.Pow(1.6, r.direction)) {
+			o.cause, o.window = c, windows[1]
+		}
 	}
 	return o
 }

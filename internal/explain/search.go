@@ -5,23 +5,25 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-const maxConditions = 3
-
-var (
+const (
+	maxConditions = 3
 	// maxExtended is the number of selectors of one length that get a further condition. The time of a
 	// search grows in proportion to it.
 	maxExtended = 256
-	// minShare is the fraction of the change that a cause must account for. A lower one would name single
-	// bursts, and a higher one would miss an incident on several unrelated nodes.
-	minShare = 0.15
+	// minShare is the fraction of the change that a cause must account for. A lower one would prune less of
+	// the search, and a higher one would miss an incident on a dozen unrelated nodes.
+	minShare = 0.06
 	// minScore is the evidence that a cause needs beyond the price of its conditions, in squared standard errors.
-	minScore = 20.0
-	// conditionFactor discounts the evidence for each condition, so that of two similar selectors the shorter wins.
+	minScore = 25
+	// conditionFactor discounts the evidence for each further condition, so that of two similar selectors the
+	// shorter wins.
 	conditionFactor = 0.9
-	minGroups       = 5
+	// minGroups is the number of values that a label needs to show how noisy it is.
+	minGroups = 5
 )
 
 // condition requires a value in a column.
@@ -37,13 +39,33 @@ type candidate struct {
 	score      float64     // positive if it qualifies as a cause
 	promise    float64     // the score without the tests of relevance
 
-	byTraffic        bool
-	direction, shift float64 // of the quantile, and of the level of the series
-	isBusier         bool
+	change window.Change
+	shift  float64 // the change of the level of its series
 }
+
+func (c *candidate) isShift() bool { return c.change == window.Slower || c.change == window.Faster }
 
 func (c *candidate) selects(s *series) bool {
 	return !slices.ContainsFunc(c.conditions, func(c condition) bool { return s.values[c.column] != c.value })
+}
+
+// refines reports whether c has the conditions of another candidate, and more.
+func (c *candidate) refines(o *candidate) bool {
+	isMissing := func(condition condition) bool { return !slices.Contains(c.conditions, condition) }
+	return len(c.conditions) > len(o.conditions) && !slices.ContainsFunc(o.conditions, isMissing)
+}
+
+func (c *candidate) selected() (members []*pair) {
+	if len(c.conditions) == 0 {
+		return c.members
+	}
+	last := c.conditions[len(c.conditions)-1]
+	for _, p := range c.members {
+		if p.values[last.column] == last.value {
+			members = append(members, p)
+		}
+	}
+	return members
 }
 
 // search looks for the strongest cause among the labels that series have in one window.
@@ -53,26 +75,24 @@ type search struct {
 	total           evidence
 	direction, sign float64 // of the quantile: over time, and towards the searched window
 	hasReplacements bool
+	chance          float64 // see ramp.chance
 
 	// These are the factors by which the variance of each effect exceeds its model.
 	tailNoise, levelNoise, trafficNoise float64
 
-	sums       []evidence // by value, for eachGroup
-	candidates int
-	narrowed   bool
+	sums []evidence // by value, for eachGroup
 }
 
-func (t *table) newSearch(list []*series, r ramp, w int) *search {
-	s := &search{table: t, direction: r.direction, sign: r.direction * float64(2*w-1)}
-	var pairs []pair
-	pairs, s.hasReplacements = compare(list, r, w, s.sign)
-	for i := range pairs {
-		s.pairs = append(s.pairs, &pairs[i])
-		s.total.add(&pairs[i].evidence)
+func (t *table) newSearch(r ramp, w int) *search {
+	s := &search{table: t, direction: r.direction, sign: r.direction * float64(2*w-1), chance: r.chance()}
+	s.pairs, s.hasReplacements = t.compare(r, w, s.sign)
+	for _, p := range s.pairs {
+		s.total.add(&p.evidence)
 	}
 	for _, c := range t.columns {
 		s.sums = append(s.sums, make([]evidence, max(0, len(c.values)-len(s.sums)))...)
 	}
+	s.measureNoise()
 	return s
 }
 
@@ -93,54 +113,54 @@ func (s *search) eachGroup(members []*pair, column int, visit func(value int32, 
 }
 
 // measureNoise estimates how far series move without an incident. Real series drift and have bursts, often
-// all those of one node or label value together, so it takes the worst of all divisions.
+// all those of one node or label value together, so it takes the worst of all ways to group them.
 func (s *search) measureNoise() {
 	s.tailNoise, s.levelNoise, s.trafficNoise = 1, 1, 1
-	for column := -1; column < len(s.columns); column++ {
-		// Those that have moved against the quantile are no part of the incident, and stand for half of the noise.
-		var tails, levels, compared float64
-		var traffic []float64
-		visit := func(_ int32, e *evidence) {
-			tail, level := min(0, e.tail.z()), min(0, e.level.z())
-			if tails, levels = tails+tail*tail, levels+level*level; e.tail.weight > 0 {
-				compared++
-			}
-			if e.traffic.weight > 0.01 {
-				traffic = append(traffic, e.traffic.mean(), e.traffic.weight)
-			}
+	groups := lists.Map(s.pairs, func(p *pair) evidence { return p.evidence })
+	s.addNoiseOf(groups)
+	for column := range s.columns {
+		groups = groups[:0]
+		s.eachGroup(s.pairs, column, func(_ int32, e *evidence) { groups = append(groups, *e) })
+		s.addNoiseOf(groups)
+	}
+}
+
+func (s *search) addNoiseOf(groups []evidence) {
+	// The groups that have moved against the quantile are no part of the incident. They have half of the noise.
+	var tails, levels, compared float64
+	var traffic []effect
+	for i := range groups {
+		e := &groups[i]
+		tail, level := min(0, e.tail.z()), min(0, e.level.z())
+		if tails, levels = tails+tail*tail, levels+level*level; e.tail.weight > 0 {
+			compared++
 		}
-		if column >= 0 {
-			s.eachGroup(s.pairs, column, visit)
-		} else {
-			for _, p := range s.pairs {
-				visit(0, &p.evidence)
-			}
-		}
-		if compared >= float64(minGroups) {
-			s.tailNoise, s.levelNoise = max(s.tailNoise, 2*tails/compared), max(s.levelNoise, 2*levels/compared)
-		}
-		if n := len(traffic) / 2; n >= minGroups {
-			means, deviations := make([]float64, n), make([]float64, n)
-			for i := range means {
-				means[i] = traffic[2*i]
-			}
-			slices.Sort(means)
-			for i := range deviations {
-				d := traffic[2*i] - means[n/2]
-				deviations[i] = d * d * traffic[2*i+1]
-			}
-			slices.Sort(deviations)
-			s.trafficNoise = max(s.trafficNoise, deviations[n/2]/0.455)
+		if e.traffic.weight > 0.01 { // a series whose traffic has passed to successors has next to none
+			traffic = append(traffic, e.traffic)
 		}
 	}
+	if compared >= minGroups {
+		s.tailNoise, s.levelNoise = max(s.tailNoise, 2*tails/compared), max(s.levelNoise, 2*levels/compared)
+	}
+	// Traffic can move the quantile by rising or by falling, so the median deviation has to serve.
+	if len(traffic) >= minGroups {
+		const medianOfNormalSquare = 0.455
+		usual := median(lists.Map(traffic, effect.mean))
+		squares := lists.Map(traffic, func(e effect) float64 { return (e.mean() - usual) * (e.mean() - usual) * e.weight })
+		s.trafficNoise = max(s.trafficNoise, median(squares)/medianOfNormalSquare)
+	}
+}
+
+func median(values []float64) float64 {
+	slices.Sort(values)
+	return values[len(values)/2]
 }
 
 // judgeWhole returns the verdict on a relevant change that has no cause.
 func (s *search) judgeWhole() (window.Verdict, window.Doubt) {
-	s.measureNoise()
 	tail, level := s.total.tail.z(), s.total.level.z()
 	switch {
-	case max(tail/math.Sqrt(s.tailNoise), level/math.Sqrt(s.levelNoise)) >= minZ:
+	case max(tail/math.Sqrt(s.tailNoise), level/math.Sqrt(s.levelNoise)) >= minZ, s.total.busier >= max(0.5, minZ*s.chance):
 		return window.Everywhere, ""
 	case max(tail, level) >= minZ:
 		return window.Undecided, window.NoisySeries
@@ -148,34 +168,30 @@ func (s *search) judgeWhole() (window.Verdict, window.Doubt) {
 	return window.Undecided, window.FewValues
 }
 
-// run returns the strongest cause, or a candidate with the score 0. It adds one condition after another, but
+// run returns the strongest cause or nil, and adds its work to result. It adds one condition after another, but
 // only to selectors within which some series could account for enough of the change.
-func (s *search) run() (best candidate) {
-	if s.tailNoise == 0 {
-		s.measureNoise()
-	}
+func (s *search) run(result *window.Explanation) *candidate {
+	var qualified []candidate
 	parents := []candidate{{members: s.pairs}}
 	for range maxConditions {
 		if len(parents) > maxExtended {
 			slices.SortStableFunc(parents, func(a, b candidate) int { return cmp.Compare(b.promise, a.promise) })
-			parents, s.narrowed = parents[:maxExtended], true
+			parents, result.Narrowed = parents[:maxExtended], true
 		}
 		var children []candidate
 		for _, parent := range parents {
-			members, first := parent.members, 0
+			members, first := parent.selected(), 0
 			if n := len(parent.conditions); n > 0 {
-				last := parent.conditions[n-1]
-				members = slices.DeleteFunc(slices.Clone(members), func(p *pair) bool { return p.values[last.column] != last.value })
-				first = last.column + 1
+				first = parent.conditions[n-1].column + 1
 			}
 			for column := first; column < len(s.columns); column++ {
 				s.eachGroup(members, column, func(value int32, e *evidence) {
-					if s.candidates++; e.bound < minShare || e.series == len(members) {
+					if result.Candidates++; e.bound < minShare || e.series == len(members) {
 						return
 					}
 					c := candidate{conditions: append(slices.Clip(parent.conditions), condition{column, value}), members: members}
-					if s.assess(&c, e); c.score > best.score {
-						best = c
+					if s.assess(&c, e); c.score > 0 {
+						qualified = append(qualified, c)
 					}
 					children = append(children, c)
 				})
@@ -183,28 +199,55 @@ func (s *search) run() (best candidate) {
 		}
 		parents = children
 	}
-	return best
+	slices.SortStableFunc(qualified, func(a, b candidate) int { return cmp.Compare(b.score, a.score) })
+	for _, c := range qualified[:min(len(qualified), maxExtended)] {
+		if s.holdsAcrossNodes(&c) {
+			return &c
+		}
+	}
+	return nil
+}
+
+// holdsAcrossNodes reports whether an effect of the candidate is significant if each of its nodes counts as one
+// observation. A zone that happens to have a few slow nodes fails this test.
+func (s *search) holdsAcrossNodes(c *candidate) bool {
+	var nodes []evidence
+	var all evidence
+	s.eachGroup(c.selected(), nodeColumn, func(_ int32, e *evidence) {
+		nodes = append(nodes, *e)
+		all.add(e)
+	})
+	holds := func(of func(*evidence) effect) bool {
+		own, whole, squares := of(&all), of(&s.total), 0.0
+		for i := range nodes {
+			deviation := of(&nodes[i]).sum - own.mean()*of(&nodes[i]).weight
+			squares += deviation * deviation
+		}
+		return math.Abs(own.against(whole)) >= minZ && math.Abs(own.mean()-whole.without(own).mean())*own.weight >= minZ*math.Sqrt(squares)
+	}
+	if !c.isShift() {
+		return holds(func(e *evidence) effect { return e.traffic })
+	}
+	return holds(func(e *evidence) effect { return e.tail }) || holds(func(e *evidence) effect { return e.level })
 }
 
 // assess scores a candidate by how far its series stand out from all others.
 func (s *search) assess(c *candidate, e *evidence) {
 	tail, level, traffic := max(0, e.tail.against(s.total.tail)), max(0, e.level.against(s.total.level)), e.traffic.against(s.total.traffic)
 	slower, busier := tail*tail/s.tailNoise+level*level/s.levelNoise, traffic*traffic/s.trafficNoise
-	c.promise = max(slower, busier)
-	if e.slower < minShare {
-		slower = 0
-	}
-	if e.busier < minShare {
-		busier = 0
-	}
-	// The share decides between a label value that became busier and the other value that became quieter.
-	c.byTraffic, c.score = busier > slower, max(slower, busier+min(busier, e.busier))
-	price := minScore
-	for i, condition := range c.conditions {
-		if price += 2 * math.Log(float64(len(s.columns)*len(s.columns[condition.column].values))); i > 0 {
-			c.score *= conditionFactor
+	if c.promise, c.shift = max(slower, busier), e.level.mean()*s.direction; e.slower >= minShare {
+		if c.score, c.change = slower, window.Slower; s.direction < 0 {
+			c.change = window.Faster
 		}
 	}
-	// sign times direction is 1 for the current window, and -1 for the base.
-	c.score, c.direction, c.shift, c.isBusier = c.score-price, s.direction, e.level.mean()*s.direction, traffic*s.sign*s.direction > 0
+	if e.busier >= minShare && busier > c.score {
+		// The share breaks the tie between one value of a label that became busier, and the other that became quieter.
+		if c.score, c.change = busier+min(e.busier, 1), window.Busier; traffic*s.sign*s.direction < 0 {
+			c.change = window.Quieter
+		}
+	}
+	c.score = c.score*math.Pow(conditionFactor, float64(len(c.conditions)-1)) - minScore
+	for _, condition := range c.conditions {
+		c.score -= 2 * math.Log(float64(len(s.columns)*len(s.columns[condition.column].values))) // the price of the choice
+	}
 }

@@ -20,7 +20,8 @@ type table struct {
 	series  []*series
 	units   []string // sorted; nil unless they conflict
 
-	edges []float64 // divide the values into cells; a cell includes its upper edge
+	counts [2]float64 // of all values
+	edges  []float64  // divide the values into cells; a cell includes its upper edge
 }
 
 const nodeColumn = 0
@@ -43,9 +44,10 @@ func (c *column) idOf(value string) int32 {
 }
 
 type series struct {
-	values  []int32 // by column
-	stratum int32   // the same for series that agree in all columns that do not change
-	in      [2]summary
+	values      []int32 // by column
+	stratum     int32   // the same for series that agree in all columns that do not change
+	in          [2]summary
+	isExplained bool // an earlier cause selects it
 }
 
 // summary describes the values of a series in one window. It is zero if there are none.
@@ -53,6 +55,7 @@ type summary struct {
 	sketch          []byte
 	count, weight   float64   // they differ if the query weights nodes
 	level, variance float64   // of the logarithms of the values
+	blur            float64   // how far the level could move unseen, if most values share a wide bin
 	cells           []float32 // the fraction of the values in each cell
 }
 
@@ -124,6 +127,7 @@ func (t *table) assignStrata() {
 // summarise completes the summaries of all series. pooled has the merged values of each window.
 func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 	scale := t.chooseEdges(pooled)
+	t.counts = [2]float64{float64(pooled[base].Count()), float64(pooled[current].Count())}
 	cells := make([]float32, 2*len(t.series)*(len(t.edges)-1))
 	var decoded sketch.Sketch
 	for i, s := range t.series {
@@ -138,6 +142,7 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 			if err := decoded.UnmarshalBinary(in.sketch); err != nil {
 				return fmt.Errorf("decode a sketch of node %s: %w", t.columns[nodeColumn].values[s.values[nodeColumn]], err)
 			}
+			decoded.Coarsen(sketch.MinPrecision) // a quarter of the bins, still narrower than most cells
 			in.fill(&decoded, t.edges, scale)
 		}
 	}
@@ -173,7 +178,10 @@ func (t *table) chooseEdges(pooled [2]*sketch.Sketch) (scale float64) {
 // finiteRange returns the bounds of a bin, with a guess for an open end.
 func finiteRange(b sketch.Bin) (lower, upper float64) {
 	const limit = math.MaxFloat64 / 4 // leaves room for sums and differences
-	lower, upper = min(max(b.Lower.Float64(), -limit), limit), min(max(b.Upper.Float64(), -limit), limit)
+	if lower, upper = b.Lower.Float64(), b.Upper.Float64(); lower > -limit && upper < limit {
+		return lower, upper
+	}
+	lower, upper = min(max(lower, -limit), limit), min(max(upper, -limit), limit)
 	switch {
 	case b.OpenBelow && b.OpenAbove:
 		return 0, 0
@@ -193,6 +201,9 @@ func (s *summary) fill(values *sketch.Sketch, edges []float64, scale float64) {
 		lower, upper := finiteRange(b)
 		share, level := float64(b.Count)/s.count, logarithm(lower/2+upper/2, scale)
 		s.level, squares = s.level+share*level, squares+share*level*level
+		if share > 0.5 {
+			s.blur = share * share * share * (logarithm(upper, scale) - logarithm(lower, scale))
+		}
 		for cell < len(s.cells)-1 && (edges[cell+1] < lower || edges[cell+1] == lower && lower < upper) {
 			cell++
 		}

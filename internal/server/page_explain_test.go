@@ -73,13 +73,13 @@ func TestExplainPage_ShowsVerdictsAndErrors(t *testing.T) {
 		wantPage(t, c, path, 200, "The p99 went from 1.99 ms to", "one selector", "became slower", "8.33 % of all", "p99 of everything else",
 			"certainly 1.9", "<svg", "statistical evidence", `data-refresh="0"`)
 		wantPage(t, c, linkAfter(t, c, path, `class="cause"`), 200, "200 values of 1 node", "between 5 ms and", "Hide p99")
-		wantPage(t, c, path+"&node=web-1", 200, "on web-1", "too little to explain")
+		wantPage(t, c, path+"&node=web-1", 200, "on web-1", "too small to explain")
 		wantPage(t, c, path+"&node=db*", 200, "No node of this metric matches", "nothing to compare")
 		wantPage(t, c, path+"&quantile=0.5", 200, "The median went")
 		wantPage(t, c, path+"&base_offset=5m", 200, "both windows contain")
 		wantPage(t, c, path+"&base_offset=1d", 200, "nothing to compare", `aria-current="true">a day earlier`)
 		wantPage(t, c, explainPath("all{*}"), 200, "no selector stands out")
-		wantPage(t, c, explainPath("none{*}"), 200, "too little to explain")
+		wantPage(t, c, explainPath("none{*}"), 200, "too small to explain")
 		wantPage(t, c, explainPath("few"), 200, "too few values")
 		wantPage(t, c, explainPath("never"), 200, "No values have been recorded")
 		for _, narrow := range []string{"lat_us", `lat_us{route="/a"}`} {
