@@ -35,6 +35,9 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 	case q.BaseOffset != 0 && q.BaseSpan != Span{}:
 		return q, inputErrorf("base_offset", ReasonConflict, "cannot be combined with a start or an end of the base")
 	}
+	if q.BaseMetric == q.Metric {
+		q.BaseMetric = ""
+	}
 	if q.Query, err = q.Query.Check(now, base); err != nil {
 		return q, err
 	}

@@ -241,6 +241,7 @@ func TestToken_ScopeLimitsReadsAndWrites(t *testing.T) {
 			{"Senders", `{}`}, {"Senders", `{"name":"salary"}`},
 			{"Metrics", `{}`}, {"Query", `{"metric":"salary"}`}, {"Query", `{"metric":"salary{*}"}`}, {"Nodes", `{"metric":"salary"}`},
 			{"Quarantines", `{}`}, {"Status", `{}`}, {"Outliers", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary{*}"}`},
+			{"Explain", `{"metric":"salary{*}","last":"1h"}`}, {"Explain", `{"metric":"latency{*}","base_metric":"salary{*}"}`},
 		} {
 			got := call(reader, request[0], request[1])
 			same := strings.ReplaceAll(call(reader, request[0], strings.Replace(request[1], "salary", "absent", 1)), "absent", "salary")

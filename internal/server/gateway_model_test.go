@@ -302,6 +302,21 @@ func (m *partitionModel) checkOutliers(q *dmtv1.QueryRequest) {
 	}
 }
 
+// checkExplain compares what is certified. The causes may differ, because a gateway can also name a cluster.
+func (m *partitionModel) checkExplain(q *dmtv1.QueryRequest) {
+	req := &dmtv1.ExplainRequest{
+		Metric: q.Metric, From: q.From, To: q.To, Quantile: &q.Quantiles[1], Nodes: q.Nodes, Exclude: q.Exclude, Vote: q.Vote, MaxShare: q.MaxShare,
+	}
+	got, gotErr := m.gateway.tracker().Explain(m.t.Context(), connect.NewRequest(req))
+	want, wantErr := m.one.tracker().Explain(m.t.Context(), connect.NewRequest(req))
+	if m.sameOutcome(req, gotErr, wantErr) {
+		certified := func(r *dmtv1.ExplainResponse) proto.Message {
+			return &dmtv1.ExplainResponse{Base: r.Base, Current: r.Current, All: r.All, Units: r.Units}
+		}
+		m.wantEqual(req, certified(got.Msg), certified(want.Msg))
+	}
+}
+
 // checkExport compares the sketches byte for byte. A row may be narrower than with one cluster, where the coarse
 // values of any node widen the rows of all.
 func (m *partitionModel) checkExport(metric string) {
@@ -430,6 +445,7 @@ func TestGateway_EqualsOneCluster(t *testing.T) {
 					q := m.randomQuery()
 					if m.checkQuery(q); i%3 == 0 {
 						m.checkOutliers(q)
+						m.checkExplain(q)
 						m.checkRandomPromQL()
 					}
 				}

@@ -157,6 +157,10 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 				wantMissing(res.Msg)
 				wantMissing(messageOf(c.tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "only_far", Partial: partial}))))
 				wantMissing(messageOf(c.tracker().Outliers(ctx, connect.NewRequest(&dmtv1.OutliersRequest{Metric: "lat", Partial: partial}))))
+				for _, metric := range []string{"lat", "only_far"} {
+					explain := &dmtv1.ExplainRequest{Metric: metric, Last: "1h", Partial: partial}
+					wantMissing(messageOf(c.tracker().Explain(ctx, connect.NewRequest(explain))))
+				}
 				wantMissing(messageOf(c.tracker().Metrics(ctx, connect.NewRequest(&dmtv1.MetricsRequest{Partial: partial}))))
 				wantMissing(messageOf(c.tracker().Nodes(ctx, connect.NewRequest(&dmtv1.NodesRequest{Metric: "lat", Partial: partial}))))
 				nodes, err := c.tracker().NodesStream(ctx, connect.NewRequest(&dmtv1.NodesRequest{Metric: "only_far", Partial: partial}))

@@ -77,6 +77,7 @@ func TestOpenEnds_InEveryAPI(t *testing.T) {
 			`"resolutions":{"parts":[{"explicit":true,"count":"100","share":1}]}`)
 		post("Query", `{"metric":"lat","last":"1h","quantiles":[0.99],"vote":"node"}`, above)
 		post("QueryStream", `{"metric":"lat","last":"1h","by":"node"}`, above)
+		post("Explain", `{"metric":"lat","last":"1h","quantile":0.99}`, above)
 		post("Outliers", `{"metric":"lat","last":"1h"}`, above, `"lower":"-inf"`, `"resolutions"`)
 
 		g := grafanaClient{t, "http://" + cluster.Addr(0), httpClient(t)}

@@ -31,6 +31,7 @@ func TestQueryMemory_EveryReadRouteWaitsAndWritesDoNot(t *testing.T) {
 			{rpc + "Watch", `{"query":` + metric + `}`, `"count":"1"`},
 			{rpc + "Sketches", metric, "web-7"},
 			{rpc + "Outliers", metric, `"nodes":1`},
+			{rpc + "Explain", `{"metric":"m{*}","last":"1h"}`, `"series":1`},
 			{rpc + "Nodes", metric, "web-7"},
 			{rpc + "NodesStream", metric, "web-7"},
 			{rpc + "Metrics", "{}", `"m"`},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/lists"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -38,12 +39,16 @@ type readService struct {
 	watchLimiter, resultStreamLimiter streamingRPCLimiter
 }
 
+func requestOf(m interface{ GetPartial() bool }) query.Request {
+	return query.Request{Partial: m.GetPartial()}
+}
+
 // runRead runs one attempt after another of a read with a source of its own; see querymem.Run.
 func runRead[R any](
-	ctx context.Context, s *readService, partial bool, read func(context.Context, query.Source) (*R, error),
+	ctx context.Context, s *readService, r query.Request, read func(context.Context, query.Source) (*R, error),
 ) (*connect.Response[R], error) {
 	res, err := querymem.Run(ctx, func(ctx context.Context) (*R, error) {
-		return read(ctx, s.sources.Open(ctx, query.Request{Partial: partial}))
+		return read(ctx, s.sources.Open(ctx, r))
 	})
 	if err != nil {
 		return nil, s.errors.Map(err)
@@ -58,7 +63,7 @@ func (s *readService) Query(ctx context.Context, req *connect.Request[dmtv1.Quer
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, error) {
+	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.QueryResponse, error) {
 		res, err := source.Query(ctx, q, now)
 		if err != nil {
 			return nil, err
@@ -75,7 +80,7 @@ func (s *readService) Outliers(ctx context.Context, req *connect.Request[dmtv1.O
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
+	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.OutliersResponse, error) {
 		res, err := source.Outliers(ctx, q, now)
 		if err != nil {
 			return nil, err
@@ -94,7 +99,11 @@ func (s *readService) Explain(
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.ExplainResponse, error) {
+	r := requestOf(req.Msg)
+	if base, err := window.ParseSelector(string(q.BaseMetric)); err == nil { // it may select other clusters
+		r.Selectors = append(r.Selectors, lists.Map(base.Conditions(), func(c window.Condition) storage.LabelCondition { return c }))
+	}
+	return runRead(ctx, s, r, func(ctx context.Context, source query.Source) (*dmtv1.ExplainResponse, error) {
 		res, err := query.Explain(ctx, source, q, now)
 		if err != nil {
 			return nil, err
@@ -113,7 +122,7 @@ func (s *readService) QueryStream(ctx context.Context, req *connect.Request[dmtv
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.QueryStreamResponse) error) error {
-		source, results := s.sources.Open(ctx, query.Request{Partial: req.Msg.GetPartial()}), 0
+		source, results := s.sources.Open(ctx, requestOf(req.Msg)), 0
 		err := source.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
 			results += len(part.Results)
 			part.Warnings = slices.Concat(part.Warnings, source.Notices().Settings)
@@ -242,7 +251,7 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		}
 		selector = &sel
 	}
-	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
 		infos, index, err := source.Metrics(ctx, fresh, selector)
 		res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos)), MissingClusters: missingClusters(source)}
 		for i, m := range infos {
@@ -265,7 +274,7 @@ func (s *readService) Nodes(ctx context.Context, req *connect.Request[dmtv1.Node
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
-	return runRead(ctx, s, req.Msg.GetPartial(), func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, error) {
+	return runRead(ctx, s, requestOf(req.Msg), func(ctx context.Context, source query.Source) (*dmtv1.NodesResponse, error) {
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		return &dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes), MissingClusters: missingClusters(source)}, err
 	})
@@ -279,7 +288,7 @@ func (s *readService) NodesStream(ctx context.Context, req *connect.Request[dmtv
 		return s.errors.Map(err)
 	}
 	return streamResult(ctx, s, senderOf(ctx, stream), func(ctx context.Context, send func(*dmtv1.NodesResponse) error) error {
-		source := s.sources.Open(ctx, query.Request{Partial: req.Msg.GetPartial()})
+		source := s.sources.Open(ctx, requestOf(req.Msg))
 		nodes, index, err := source.Nodes(ctx, fresh, metric)
 		if err != nil {
 			return err

@@ -94,7 +94,7 @@ func (s *session) beginOnce(ctx context.Context, conditions []storage.LabelCondi
 	if s.hasBegun {
 		return nil
 	}
-	clusters := s.gateway.selectClusters(conditions)
+	clusters := s.gateway.selectClusters(append(slices.Clip(s.request.Selectors), conditions)...)
 	if len(clusters) == 0 {
 		return s.noClusterError()
 	}

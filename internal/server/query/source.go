@@ -25,8 +25,8 @@ type Opener interface {
 type Request struct {
 	// Partial permits results without the unavailable clusters.
 	Partial bool
-	// Selectors holds the conditions of each selector that will be read after CatchUp. A cluster that
-	// all of them exclude is not contacted. Nil excludes none.
+	// Selectors holds the conditions of each selector that will be read after the first call. A cluster
+	// that all of them and that call exclude is not contacted. With CatchUp, nil excludes none.
 	Selectors [][]storage.LabelCondition
 	// HidesClusterLabel omits api.ClusterLabel from LabelNames.
 	HidesClusterLabel bool
