@@ -60,7 +60,7 @@ func (a *serverFlags) addFlags(cmd *cobra.Command, defaultAddr string) {
 		"external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
 	f.StringSliceVar(&a.mergeLabels, "merge-labels", nil, "`rules` of the form NAME:LABEL, such as http_*:path, that merge a label away "+
 		"in OTLP and remote write")
-	f.BoolVar(&a.preferNodeLabel, "promql-node-label", false, "give PromQL results the label node instead of instance, as 0.2.0 did")
+	f.BoolVar(&a.preferNodeLabel, "promql-node-label", false, "give PromQL results the label node instead of instance")
 	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 }
