@@ -50,14 +50,18 @@ The verdict is "localised", "everywhere", "unchanged" or "undecided", and the ex
 				Nodes: a.current.Nodes, BaseNodes: a.base.Nodes, NodeSyntax: a.current.NodeSyntax,
 				Vote: a.current.Vote, MaxShare: a.current.MaxShare,
 			}
-			return runExplain(cmd.Context(), s, &a.RequestFlags, r)
+			shared := cli.GivenFlags(cmd, func(name string) bool {
+				return slices.Contains([]string{"addr", "ca", "cert", "key", "token-file", "partial", "read", "vote", "max-share"}, name)
+			})
+			return runExplain(cmd.Context(), s, &a.RequestFlags, r, shared)
 		},
 	}
 	a.flags(cmd)
 	return cmd
 }
 
-func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv1.ExplainRequest) error {
+// runExplain prints an explanation. sharedFlags are added to the queries that it suggests.
+func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv1.ExplainRequest, sharedFlags []string) error {
 	q, err := api.ExplainFromProto(r, time.Now())
 	if err != nil {
 		return err
@@ -71,7 +75,7 @@ func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv
 		if a.Format != "table" {
 			werr = a.Write(s.Out, explanationTable(&a.Output, e), api.ExplanationToProto(e))
 		} else if err == nil {
-			werr = writeExplanation(s.Out, &a.Output, q, e)
+			werr = writeExplanation(s.Out, &a.Output, q, e, sharedFlags)
 		}
 		querycmd.WarnUnmatched(s.Err, e.Current.Unmatched)
 		if len(q.BaseNodes) > 0 {
@@ -116,7 +120,7 @@ func explanationTable(o *cli.Output, e window.Explanation) cli.Table {
 }
 
 // writeExplanation writes the verdict, the windows, the table, and a sentence and a query for each cause.
-func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e window.Explanation) error {
+func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e window.Explanation, sharedFlags []string) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n\n", display.Verdict(e))
 	fmt.Fprintf(&b, "base:    %s to %s, %s\n", o.Time(e.Base.Span.From), o.Time(e.Base.Span.To), cli.Count(e.All.Base.Count, "value"))
@@ -126,7 +130,8 @@ func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e wind
 		return err
 	}
 	for i, c := range e.Causes {
-		fmt.Fprintf(&b, "\n%d. %s\n   %s\n", i+1, cli.Printable(display.Conditions(c)+": "+display.Change(c)), causeCommand(q, e, c))
+		command := shell.Join(append(causeCommand(q, e, c), sharedFlags...)...)
+		fmt.Fprintf(&b, "\n%d. %s\n   %s\n", i+1, cli.Printable(display.Conditions(c)+": "+display.Change(c)), command)
 	}
 	if notes := display.ExplanationNotes(e); len(notes) > 0 {
 		fmt.Fprintf(&b, "\n%s\n", strings.Join(notes, "\n"))
@@ -137,7 +142,7 @@ func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e wind
 
 // causeCommand returns the command that shows the series of a cause. It is "dmt diff", or "dmt query" if they
 // have values in only one window.
-func causeCommand(q window.ExplainQuery, e window.Explanation, c window.Cause) string {
+func causeCommand(q window.ExplainQuery, e window.Explanation, c window.Cause) []string {
 	side := func(prefix string, w window.ComparedWindow, nodes []string) []string {
 		words := []string{prefix + "from", window.FormatTime(w.Span.From), prefix + "to", window.FormatTime(w.Span.To)}
 		for _, node := range nodes {
@@ -169,10 +174,5 @@ func causeCommand(q window.ExplainQuery, e window.Explanation, c window.Cause) s
 	if syntax != window.AutoNodes {
 		words = append(words, "--node-syntax", syntax.String())
 	}
-	if q.Vote != window.PerValue {
-		words = append(words, "--vote", q.Vote.String())
-	} else if q.MaxShare != 0 {
-		words = append(words, "--max-share", q.MaxShare.String())
-	}
-	return shell.Join(words...)
+	return words
 }

@@ -86,8 +86,8 @@ func ExplanationNotes(e window.Explanation) (notes []string) {
 		notes = append(notes, fmt.Sprintf("Without the named series, the %s %s%s.", QuantileName(e.Q), movement(rest), ending))
 	}
 	if e.Narrowed {
-		notes = append(notes, "There were too many candidates, so only the strongest got a further condition: "+
-			"narrow the selector to search all of them.")
+		notes = append(notes, "There were too many candidates, so the search was narrowed to the most promising: "+
+			"select fewer series to search all of them.")
 	}
 	if len(e.Causes) > 0 {
 		notes = append(notes, "The intervals are certified. The choice and order of the selectors are statistical evidence.")

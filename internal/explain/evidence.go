@@ -50,7 +50,7 @@ func (t *table) newRamp() (r ramp) {
 		r.quantiles[w] = t.edges[at[w]] + within*(t.edges[at[w]+1]-t.edges[at[w]])
 	}
 	r.leastCount = min(counts[base], counts[current])
-	r.direction = math.Copysign(1, r.quantiles[current]-r.quantiles[base])
+	r.setQuantiles(r.quantiles[base], r.quantiles[current])
 	from, to := min(at[base], at[current]), max(at[base], at[current])
 	if from == to { // values may have entered or left the cell at either edge
 		from, to = from-1, to+1
@@ -62,6 +62,10 @@ func (t *table) newRamp() (r ramp) {
 		}
 	}
 	return r
+}
+
+func (r *ramp) setQuantiles(before, after float64) {
+	r.quantiles, r.direction = [2]float64{before, after}, math.Copysign(1, after-before)
 }
 
 // chance returns the standard error of the change of the overall rate, as a fraction of that change.

@@ -13,7 +13,7 @@ import (
 )
 
 // SeriesBytes estimates the memory that Explain needs for one Series, without its sketch.
-const SeriesBytes = 700
+const SeriesBytes = 900
 
 const (
 	// minChange is the relative change of the quantile below which nothing is explained, and minEffect the
@@ -75,6 +75,7 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 	if err := t.summarise(ctx, pooled); err != nil {
 		return e, err
 	}
+	e.Narrowed = t.lacksLabels
 	causes, err := t.findCauses(ctx, &e)
 	if err != nil || len(causes) == 0 {
 		if e.Verdict == window.Unchanged && isWide(e.All) {
@@ -197,16 +198,20 @@ type outcome struct {
 // examine looks for the strongest cause among the series that are not explained yet, and adds its work to e.
 // It searches the labels of the first of the windows, and those of the other if series were replaced.
 func (t *table) examine(e *window.Explanation, windows ...int) outcome {
-	r := t.newRamp()
+	r, isFirst := t.newRamp(), len(windows) > 1
+	if t.isTooFew(r.leastCount) {
+		return outcome{verdict: window.Undecided, doubt: window.FewValues, shift: t.newSearch(r, windows[0]).total.level.mean() * r.direction}
+	}
+	if isFirst && !isWide(e.All) { // the sketches are more precise than the cells
+		r.setQuantiles(e.All.Base.Quantile.Float64(), e.All.Current.Quantile.Float64())
+	}
 	s := t.newSearch(r, windows[0])
 	o := outcome{window: windows[0], verdict: window.Unchanged, from: r.quantiles[base], shift: s.total.level.mean() * r.direction}
 	// Without the series of an earlier cause, their predecessors distort the quantile. The evidence leaves them out.
-	o.to = o.from + (r.quantiles[current]-o.from)*min(1, max(0, s.total.slower+s.total.busier))
-	change, isFirst := relativeChange(o.from, o.to), len(windows) > 1
-	switch {
-	case t.isTooFew(r.leastCount):
-		o.verdict, o.doubt = window.Undecided, window.FewValues
-		return o
+	if o.to = r.quantiles[current]; !isFirst && r.rates[base] != r.rates[current] {
+		o.to = o.from + (o.to-o.from)*min(1, max(0, s.total.slower+s.total.busier))
+	}
+	switch change := relativeChange(o.from, o.to); {
 	case change > minChange:
 		o.verdict, o.doubt = s.judgeWhole()
 	case !isFirst && change > minChange/2: // a further cause may be small, if it is beyond doubt

@@ -254,6 +254,45 @@ func TestExplain_NarrowsTheSearchAmongManyLabels(t *testing.T) {
 	}
 }
 
+func TestExplain_SearchesOnlyTheMostCommonLabels(t *testing.T) {
+	ownLabels := func(s *source) {
+		for i := range 10 {
+			s.labels[fmt.Sprint(s.labels["node"], "_", i)] = "x"
+		}
+	}
+	e := explainRaw(t, 0.99, service(1, all(ownLabels, in(labels{"zone": "b"}, times(2)))), nil)
+	if got, want := summaryOf(e), "localised [zone:b] slower"; got != want || !e.Narrowed {
+		t.Errorf("Explain = %s, narrowed: %v, want %s, narrowed", got, e.Narrowed, want)
+	}
+}
+
+// Few series with few distinct values reach the divisions by zero and the empty lists.
+func TestExplain_SmallRandomInputs(t *testing.T) {
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for range testenv.Rounds(300, 1500) {
+		in := incident{q: []float64{0.5, 0.9, 0.1, rng.Float64()}[rng.IntN(4)]}
+		for w := range in.raw {
+			for i := range 8 {
+				s := rawSeries{labels: labels{"node": fmt.Sprint(i / 2), "route": fmt.Sprint(i % 2)}}
+				for range rng.IntN(3) {
+					value := []float64{0, 1, 2, 2.5, -1, 1e3, 1e-300, 1e300}[rng.IntN(8)]
+					s.values = append(s.values, slices.Repeat([]float64{value}, 1+rng.IntN(1+rng.IntN(100)))...)
+				}
+				in.raw[w] = append(in.raw[w], s)
+			}
+		}
+		edges := [][]float64{nil, nil, {1}, {-1, 0, 2, 100}}[rng.IntN(4)]
+		e := explainRaw(t, in.q, in.raw, edges)
+		in.checkFigures(t, e)
+		isProven := e.All.Base.Count > 0 && e.All.Current.Count > 0 && hasMoved(e.All) &&
+			isRelevant(e.All.Base.Quantile.Float64(), e.All.Current.Quantile.Float64())
+		if (e.Verdict == window.Localised) != (len(e.Causes) > 0) || (e.Verdict == window.Undecided) != (e.Doubt != "") ||
+			e.Verdict == "" || e.Verdict == window.Unchanged && isProven {
+			t.Fatalf("Explain = %+v, which contradicts itself", e)
+		}
+	}
+}
+
 func TestExplain_WeightsNodes(t *testing.T) {
 	// The busy node n0 hides the slow zone, unless its weight is limited.
 	raw := service(1, all(always(labels{"node": "n0"}, traffic(200)), in(labels{"zone": "b"}, times(3))))

@@ -364,7 +364,7 @@ func TestExplain_RealLatenciesWithoutAnIncident(t *testing.T) {
 		}
 		const perRound, rounds = 99 * 98, 43 // every node measures every other
 		rng, named := rand.New(rand.NewPCG(3, 4)), tally{}
-		for range 5 * *incidents {
+		for range 10 * *incidents {
 			length := 1 + rng.IntN(6)
 			rows := set.Rows[min(perRound*rng.IntN(rounds+1-2*length), len(set.Rows)-2*length*perRound):]
 			var raw [2][]rawSeries
@@ -388,7 +388,7 @@ func TestExplain_RealLatenciesWithoutAnIncident(t *testing.T) {
 			}
 			named.add(len(explainRaw(t, []float64{0.99, 0.99, 0.95, 0.9, 0.5}[rng.IntN(5)], raw, nil).Causes) > 0)
 		}
-		if t.Logf("named %v", named); 50*named.hits > named.tries {
+		if t.Logf("named %v", named); named.hits > max(1, named.tries/50) {
 			t.Errorf("%v comparisons name a cause, want at most 2 %%", named)
 		}
 	})

@@ -11,9 +11,9 @@ import (
 
 const (
 	maxConditions = 3
-	// maxExtended is the number of selectors of one length that get a further condition. The time of a
-	// search grows in proportion to it.
-	maxExtended = 256
+	// maxExtensions, divided by the number of columns, is the number of selectors of one length that get a further
+	// condition. The time of a search grows in proportion to it.
+	maxExtensions = 3000
 	// minShare is the fraction of the change that a cause must account for. A lower one would prune less of
 	// the search, and a higher one would miss an incident on a dozen unrelated nodes.
 	minShare = 0.06
@@ -172,11 +172,11 @@ func (s *search) judgeWhole() (window.Verdict, window.Doubt) {
 // only to selectors within which some series could account for enough of the change.
 func (s *search) run(result *window.Explanation) *candidate {
 	var qualified []candidate
-	parents := []candidate{{members: s.pairs}}
+	parents, most := []candidate{{members: s.pairs}}, maxExtensions/len(s.columns)
 	for range maxConditions {
-		if len(parents) > maxExtended {
+		if len(parents) > most {
 			slices.SortStableFunc(parents, func(a, b candidate) int { return cmp.Compare(b.promise, a.promise) })
-			parents, result.Narrowed = parents[:maxExtended], true
+			parents, result.Narrowed = parents[:most], true
 		}
 		var children []candidate
 		for _, parent := range parents {
@@ -200,7 +200,7 @@ func (s *search) run(result *window.Explanation) *candidate {
 		parents = children
 	}
 	slices.SortStableFunc(qualified, func(a, b candidate) int { return cmp.Compare(b.score, a.score) })
-	for _, c := range qualified[:min(len(qualified), maxExtended)] {
+	for _, c := range qualified[:min(len(qualified), most)] {
 		if s.holdsAcrossNodes(&c) {
 			return &c
 		}

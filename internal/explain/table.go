@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -14,17 +15,23 @@ import (
 
 // table has a row for each series, and a column for the node and for each label.
 type table struct {
-	query   window.Query
-	q       float64
-	columns []column // in the order of preference: the node, the labels by name, the cluster
-	series  []*series
-	units   []string // sorted; nil unless they conflict
+	query       window.Query
+	q           float64
+	columns     []column // in the order of preference: the node, the labels by name, the cluster
+	series      []*series
+	units       []string // sorted; nil unless they conflict
+	lacksLabels bool     // see maxLabels
 
 	counts [2]float64 // of all values
 	edges  []float64  // divide the values into cells; a cell includes its upper edge
 }
 
-const nodeColumn = 0
+const (
+	nodeColumn = 0
+	// maxLabels is the number of label names, the most common first, that get a column. Each costs memory for every
+	// series, and the label sets of a name need not have any name in common.
+	maxLabels = 64
+)
 
 type column struct {
 	name   string
@@ -61,12 +68,12 @@ type summary struct {
 
 func newTable(q window.Query, before, after []Series) *table {
 	t := &table{query: q, q: q.Quantiles[0]}
-	labelsOf, names, units, cluster := make(map[window.Metric][]window.Label), make(map[string]bool), make(map[string]bool), ""
+	labelsOf, names, units, cluster := make(map[window.Metric][]window.Label), make(map[string]int), make(map[string]bool), ""
 	for _, s := range slices.Concat(before, after) {
 		if _, known := labelsOf[s.Metric]; !known {
 			labelsOf[s.Metric], units[s.Metric.Unit()], cluster = s.Metric.Short().Labels(), true, s.Cluster.Name
 			for _, l := range labelsOf[s.Metric] {
-				names[l.Name] = true
+				names[l.Name]++
 			}
 		}
 	}
@@ -74,7 +81,10 @@ func newTable(q window.Query, before, after []Series) *table {
 		t.units = slices.Sorted(maps.Keys(units))
 	}
 	delete(names, cluster)
-	order := slices.Concat([]string{""}, slices.Sorted(maps.Keys(names)), []string{cluster})
+	common := slices.SortedFunc(maps.Keys(names), func(a, b string) int { return cmp.Or(names[b]-names[a], cmp.Compare(a, b)) })
+	common, t.lacksLabels = common[:min(len(common), maxLabels)], len(common) > maxLabels
+	slices.Sort(common)
+	order := slices.Concat([]string{""}, common, []string{cluster})
 	t.columns = lists.Map(order, func(name string) column { return column{name: name, ids: make(map[string]int32)} })
 
 	rows, valuesOf := make(map[string]*series), make(map[window.Metric][]int32)
@@ -156,22 +166,24 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 func (t *table) chooseEdges(pooled [2]*sketch.Sketch) (scale float64) {
 	odds := math.Log(t.q / (1 - t.q))
 	for _, values := range pooled {
-		levels := []float64{0, 1}
+		levels, first := []float64{0, 1}, len(t.edges)
 		for k := -6.0; k <= 6; k++ {
 			levels = append(levels, 1/(1+math.Exp(-k)), 1/(1+math.Exp(-odds-k/4)))
 		}
 		for _, level := range levels {
 			e := values.NearestRank(level)
 			lower, upper := finiteRange(sketch.Bin{Lower: e.Lower, Upper: e.Upper, OpenBelow: e.OpenBelow, OpenAbove: e.OpenAbove})
-			if t.edges = append(t.edges, upper); level == 0 || isRelevant(lower, upper) {
-				t.edges = append(t.edges, lower)
+			// A bin that is wide or has many values, such as those of a timeout, gets a cell of its own.
+			if level == 0 || isRelevant(lower, upper) || slices.Contains(t.edges[first:], upper) {
+				t.edges = append(t.edges, min(lower, math.Nextafter(upper, math.Inf(-1))))
 			}
+			t.edges = append(t.edges, upper)
 		}
 	}
 	slices.Sort(t.edges)
 	t.edges = slices.Compact(t.edges)
 	t.edges = slices.Insert(t.edges, 0, t.edges[0]) // the first cell has only the minimum
-	magnitudes := slices.DeleteFunc(lists.Map(t.edges, math.Abs), func(m float64) bool { return m == 0 })
+	magnitudes := slices.DeleteFunc(lists.Map(t.edges, math.Abs), func(m float64) bool { return m <= math.SmallestNonzeroFloat64 })
 	return slices.Min(append(magnitudes, math.MaxFloat64))
 }
 

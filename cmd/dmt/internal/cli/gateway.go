@@ -117,10 +117,14 @@ func (c *Connection) refuseChange(ctx context.Context, cl *client.Client) error 
 // commandWithoutAddr returns the command line of cmd with args for a shell, without --addr. It must keep all other
 // flags: without --node or --dry-run, a pasted command would delete more than was meant.
 func commandWithoutAddr(cmd *cobra.Command, args []string) string {
-	words := strings.Fields(cmd.CommandPath())
-	words = append(words, args...)
+	flags := GivenFlags(cmd, func(name string) bool { return name != "addr" && name != "json" }) // --json has set --output
+	return shell.Join(slices.Concat(strings.Fields(cmd.CommandPath()), args, flags)...)
+}
+
+// GivenFlags returns the flags on the command line of cmd whose names meet a condition, as arguments.
+func GivenFlags(cmd *cobra.Command, includes func(name string) bool) (words []string) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if kind, _ := flagSource(f); kind != "flag" || f.Name == "addr" || f.Name == "json" { // --json has set --output
+		if kind, _ := flagSource(f); kind != "flag" || !includes(f.Name) {
 			return
 		}
 		values := []string{f.Value.String()}
@@ -135,7 +139,7 @@ func commandWithoutAddr(cmd *cobra.Command, args []string) string {
 			}
 		}
 	})
-	return shell.Join(words...)
+	return words
 }
 
 // CommandPerCluster returns one line for each cluster of the gateway, with its command and --addr. Each
