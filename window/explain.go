@@ -1,6 +1,7 @@
 package window
 
 import (
+	"slices"
 	"errors"
 	"time"
 
@@ -30,6 +31,8 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 		return q, inputErrorf("by", ReasonConflict, "an explanation compares one quantile of two windows, without groups, steps or statistics")
 	case len(q.Quantiles) > 1:
 		return q, limitExceededError("quantiles", ReasonTooMany, len(q.Quantiles), 1, "quantiles")
+	case slices.Contains(q.Quantiles, 0) || slices.Contains(q.Quantiles, 1):
+		return q, inputErrorf("quantile", ReasonRange, "the minimum and the maximum are single values, and so no evidence: use p99.9, for example")
 	case q.BaseOffset < 0 || q.BaseOffset%time.Second != 0:
 		return q, inputErrorf("base_offset", ReasonRange, "%s is not a positive number of whole seconds", FormatDuration(q.BaseOffset))
 	case q.BaseOffset != 0 && q.BaseSpan != Span{}:
@@ -42,7 +45,7 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 		return q, err
 	}
 	if (q.BaseOffset != 0 || q.comparesPreceding()) && q.Span.From == MinTime {
-		return q, inputErrorf("last", ReasonEmpty, `the window has no start, so nothing lies before it: give "last" or "from"`)
+		return q, inputErrorf("last", ReasonEmpty, "the window has no start, so nothing lies before it: give its length, such as 10m, or its start")
 	}
 	_, err = q.Base(q.Span).Check(now, base)
 	if in, ok := errors.AsType[*InputError](err); ok {

@@ -77,6 +77,9 @@ func runExplain(ctx context.Context, s cli.Streams, a *cli.RequestFlags, r *dmtv
 		} else if err == nil {
 			werr = writeExplanation(s.Out, &a.Output, q, e, sharedFlags)
 		}
+		if a.Format == "csv" && (e.Doubt != "" || e.Narrowed) { // CSV has no fields for them
+			cli.Notef(s.Err, "%s", strings.Join(append([]string{display.Verdict(e)}, display.ExplanationNotes(e)...), " "))
+		}
 		querycmd.WarnUnmatched(s.Err, e.Current.Unmatched)
 		if len(q.BaseNodes) > 0 {
 			querycmd.NoteMatches(s.Err, "--base-node", e.Base.Unmatched)

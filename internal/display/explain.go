@@ -28,8 +28,8 @@ func Conditions(c window.Cause) string {
 	return strings.Join(parts, ", ")
 }
 
-// movement describes how a quantile has moved, such as "went from 5 to 10".
-func movement(c window.Comparison) string {
+// Movement describes how a quantile has moved, such as "went from 5 to 10".
+func Movement(c window.Comparison) string {
 	from, to := Value(c.Base.Quantile), Value(c.Current.Quantile)
 	if from == to {
 		return "was " + from + " in both windows"
@@ -51,12 +51,14 @@ func Verdict(e window.Explanation) string {
 		return "One of the windows has no values, so there is nothing to compare."
 	}
 	text := verdictTexts[string(e.Verdict)] + verdictTexts[string(e.Doubt)]
-	if n := len(e.Causes); n == 1 {
+	if n := len(e.Causes); e.Verdict == window.Everywhere && e.Series == 1 {
+		text = "Only one series is selected; " + e.Current.Metric.Name() + "{*} selects all label sets."
+	} else if n == 1 {
 		text = "The evidence points to one selector."
 	} else if n > 1 {
 		text = fmt.Sprintf("The evidence points to %d selectors, the strongest first.", n)
 	}
-	return fmt.Sprintf("The %s %s. %s", QuantileName(e.Q), movement(e.All), text)
+	return fmt.Sprintf("The %s %s. %s", QuantileName(e.Q), Movement(e.All), text)
 }
 
 // Change states in a sentence what has happened to the series of a cause.
@@ -64,6 +66,10 @@ func Change(c window.Cause) string {
 	before, after := c.Selected.Base, c.Selected.Current
 	text := "These series became " + string(c.Change) + "."
 	switch isTraffic := c.Change == window.Busier || c.Change == window.Quieter; {
+	case isTraffic && before.Count == 0:
+		text = fmt.Sprintf("These series are new, and have %.3g%% of the values.", 100*after.Share)
+	case isTraffic && after.Count == 0:
+		text = fmt.Sprintf("These series have ended, and had %.3g%% of the values.", 100*before.Share)
 	case isTraffic:
 		text = fmt.Sprintf("These series became %s, from %.3g%% to %.3g%% of the values.", c.Change, 100*before.Share, 100*after.Share)
 	case before.Count == 0:
@@ -83,7 +89,7 @@ func ExplanationNotes(e window.Explanation) (notes []string) {
 		ending := map[window.Verdict]string{
 			window.Everywhere: ", a change in which no selector stands out", window.Localised: ", and there are further causes",
 		}[e.RemainderVerdict]
-		notes = append(notes, fmt.Sprintf("Without the named series, the %s %s%s.", QuantileName(e.Q), movement(rest), ending))
+		notes = append(notes, fmt.Sprintf("Without the named series, the %s %s%s.", QuantileName(e.Q), Movement(rest), ending))
 	}
 	if e.Narrowed {
 		notes = append(notes, "There were too many candidates, so the search was narrowed to the most promising: "+

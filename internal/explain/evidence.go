@@ -112,6 +112,15 @@ type evidence struct {
 	// slower and busier are the fractions of the change of the overall rate that are due to the series' own
 	// rates, and to their numbers of values. No subset has more of either than bound.
 	slower, busier, bound float64
+	// weight is the mean of both windows, and rated that times the expected rate. gain is the weight that the
+	// series have gained, in units of the change.
+	weight, rated, gain float64
+}
+
+// shareOfTraffic returns the fraction of the change that is due to the series' common share of a whole. Unlike
+// busier, it leaves out the traffic that has moved among them.
+func (e *evidence) shareOfTraffic(whole *evidence) float64 {
+	return e.gain * (e.rated/e.weight - (whole.rated-e.rated)/(whole.weight-e.weight))
 }
 
 func (e *evidence) add(o *evidence) {
@@ -119,6 +128,7 @@ func (e *evidence) add(o *evidence) {
 	e.level.add(o.level)
 	e.traffic.add(o.traffic)
 	e.series, e.slower, e.busier, e.bound = e.series+o.series, e.slower+o.slower, e.busier+o.busier, e.bound+o.bound
+	e.weight, e.rated, e.gain = e.weight+o.weight, e.rated+o.rated, e.gain+o.gain
 }
 
 // profile is what the comparison uses of a summary.
@@ -173,7 +183,8 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 		if mean > 0 {
 			e.traffic = newEffect((got.weight-want.weight)/mean, 2/mean+trafficDrift*trafficDrift)
 		}
-		e.series, e.busier = 1, (got.weight-want.weight)*(want.rate-overall)/change
+		e.series, e.weight, e.rated, e.gain = 1, mean, mean*want.rate, (got.weight-want.weight)/change
+		e.busier = e.gain * (want.rate - overall)
 		e.bound = max(e.slower, e.busier, 0)
 	}
 	return pairs, hasReplacements

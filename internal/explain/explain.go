@@ -115,7 +115,7 @@ func (t *table) checkCertifiedChange(all window.Comparison, pooled [2]*sketch.Sk
 	return window.Undecided, window.WideBuckets
 }
 
-// isTooFew reports whether a window has too few values to locate the quantile. The extremes never have enough.
+// isTooFew reports whether a window has too few values to locate the quantile.
 func (t *table) isTooFew(count float64) bool { return count*min(t.q, 1-t.q) < minBeyond }
 
 func relativeChange(a, b float64) float64 {
@@ -135,7 +135,7 @@ func isWide(c window.Comparison) bool {
 func (t *table) findCauses(ctx context.Context, e *window.Explanation) (causes []candidate, _ error) {
 	first := t.examine(e, current, base)
 	last := first
-	for last.cause != nil && len(causes) < maxCauses {
+	for last.cause != nil && len(causes) < maxCauses && (last.to > last.from) == (first.to > first.from) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
@@ -148,9 +148,11 @@ func (t *table) findCauses(ctx context.Context, e *window.Explanation) (causes [
 
 	// The slowest series own the tail, so they lead the search even if all series have changed alike.
 	found := len(causes)
-	causes = slices.DeleteFunc(causes, func(c candidate) bool {
-		return c.isShift() && c.shift*last.shift > 0 && math.Abs(c.shift) < minContrast*math.Abs(last.shift)
-	})
+	if minContrast*max(relativeChange(last.from, last.to), math.Abs(last.shift)) > relativeChange(first.from, first.to) {
+		causes = slices.DeleteFunc(causes, func(c candidate) bool {
+			return c.isShift() && c.shift*last.shift > 0 && math.Abs(c.shift) < minContrast*math.Abs(last.shift)
+		})
+	}
 	// Real series have bursts that are significant, but have little part in the change.
 	left, mostLeft := (last.to-last.from)/(first.to-first.from), maxLeft
 	if slices.ContainsFunc(causes, func(c candidate) bool { return c.score > strongScore }) {
@@ -215,7 +217,7 @@ func (t *table) examine(e *window.Explanation, windows ...int) outcome {
 	case change > minChange:
 		o.verdict, o.doubt = s.judgeWhole()
 	case !isFirst && change > minChange/2: // a further cause may be small, if it is beyond doubt
-		if c := s.run(e); c != nil && c.score > strongScore {
+		if c := s.run(e); c != nil && c.isShift() && c.score > strongScore {
 			o.cause = c
 		}
 		return o
@@ -225,7 +227,11 @@ func (t *table) examine(e *window.Explanation, windows ...int) outcome {
 	if o.cause = s.run(e); isFirst && s.hasReplacements {
 		// A series that has ended can be a cause too. Its successor then has about the same evidence, and the
 		// one with the higher values is preferred.
-		if c := t.newSearch(r, windows[1]).run(e); c != nil && (o.cause == nil || c.score > o.cause.score*math.Pow(1.6, r.direction)) {
+		handicap := 3.0
+		if r.direction < 0 {
+			handicap = 0.6
+		}
+		if c := t.newSearch(r, windows[1]).run(e); c != nil && (o.cause == nil || c.score > handicap*o.cause.score) {
 			o.cause, o.window = c, windows[1]
 		}
 	}

@@ -112,6 +112,12 @@ func TestExplain_Scenarios(t *testing.T) {
 	newVersion := func(s *source) {
 		s.labels["version"] = map[bool]string{false: "v1", true: "v2"}[s.labels["node"] < "n2"]
 	}
+	rareRoute := before(in(labels{"node": "n2", "route": "/"}, func(s *source) { s.labels["route"], s.count = "/favicon.ico", 2 }))
+	twoRoutes := func(s *source) {
+		if s.labels["route"] != "/pay" {
+			s.labels["route"], s.median = "/", 20
+		}
+	}
 	for _, c := range []struct {
 		name   string
 		change func(*source)
@@ -138,6 +144,8 @@ func TestExplain_Scenarios(t *testing.T) {
 		{"a route in a zone", in(labels{"route": "/pay", "zone": "b"}, times(2)), "localised [route:/pay zone:b] slower"},
 		{"a route on a node", in(labels{"route": "/list", "node": "n5"}, times(9)), "localised [node:n5 route:/list] slower"},
 		{"timeouts of a route", in(labels{"route": "/list"}, func(s *source) { s.timeout = 900 }), "localised [route:/list] slower"},
+		{"timeouts of a zone beside drift", all(in(nil, times(1.05)), in(zoneB, func(s *source) { s.timeout = 300 })), "localised [zone:b] slower"},
+		{"a slower route beside a faster one", all(in(labels{"route": "/"}, times(9)), in(pay, times(0.3))), "localised [route:/] slower"},
 		{"nodes without labels", all(without("zone", "route"), in(n5, times(3))), "localised [node:n5] slower"},
 		{"routes of one node", all(without("zone", "node"), in(pay, times(2))), "localised [route:/pay] slower"},
 		{"a series without the label", all(always(zoneB, without("zone")), in(labels{"zone": ""}, times(2))), "localised [zone:] slower"},
@@ -162,6 +170,15 @@ func TestExplain_Scenarios(t *testing.T) {
 		{"a roll-back", before(all(someRollOut, in(v2, times(2)))), "localised [version:v2] faster"},
 		{"a slow new pod", all(someRollOut, in(labels{"node": "n5-new"}, times(3))), "localised [node:n5-new] slower"},
 		{"a route during a roll-out", all(always(n5, times(2)), someRollOut, in(pay, times(2))), "localised [route:/pay] slower"},
+		{"a route beside a roll-out and a rare route", all(rollOut(), in(labels{"route": "/cart"}, times(3)), rareRoute),
+			"localised [route:/cart] slower"},
+		{"a busier route beside both", all(someRollOut, in(pay, traffic(6)), rareRoute), "localised [route:/pay] busier"},
+		{"a zone beside a version that spreads", all(in(zoneB, times(1.5)), newVersion, before(in(v2, traffic(0.05)))),
+			"localised [zone:b] slower"},
+		{"a quieter route beside a roll-out", all(someRollOut, in(nil, traffic(0.3)), in(pay, traffic(0.05))), "localised [route:/pay] quieter"},
+		{"a route both slower and busier", in(pay, all(times(2), traffic(3))), "localised [route:/pay] slower"},
+		{"one of two routes busier", all(twoRoutes, in(pay, traffic(8))), "localised [route:/pay] busier"},
+		{"more timeouts", all(twoRoutes, always(pay, all(times(50), traffic(0.015))), in(pay, traffic(10))), "localised [route:/pay] busier"},
 		{"a slow version that spreads", all(newVersion, always(v2, times(2)), before(in(v2, traffic(0.05)))), "localised [version:v2] busier"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

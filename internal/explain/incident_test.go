@@ -160,9 +160,10 @@ func newIncident(rng *rand.Rand, m measurements, how sampling, kind string) inci
 		pods, perPod = min(len(m.byNode), 99), between(200, 1000)
 	}
 	replaced, spread := []int{0, pods / 3, pods / 3, pods}[rng.IntN(4)], []float64{1.01, 2, 4}[rng.IntN(3)]
-	if kind == "version" {
+	switch kind {
+	case "version":
 		replaced = pods / 3
-	} else if kind == "busier" || kind == "quieter" {
+	case "busier", "quieter":
 		spread = 6
 	}
 	scales, shares := make([]float64, routes), make([]float64, routes)

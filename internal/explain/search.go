@@ -17,6 +17,8 @@ const (
 	// minShare is the fraction of the change that a cause must account for. A lower one would prune less of
 	// the search, and a higher one would miss an incident on a dozen unrelated nodes.
 	minShare = 0.06
+	// minTrafficShare replaces it for a change of traffic, whose evidence does not show that it matters.
+	minTrafficShare = 0.3
 	// minScore is the evidence that a cause needs beyond the price of its conditions, in squared standard errors.
 	minScore = 25
 	// conditionFactor discounts the evidence for each further condition, so that of two similar selectors the
@@ -36,8 +38,8 @@ type condition struct {
 type candidate struct {
 	conditions []condition // ascending by column
 	members    []*pair     // the series of all conditions but the last
-	score      float64     // positive if it qualifies as a cause
-	promise    float64     // the score without the tests of relevance
+	score      float64     // the evidence less the price of the conditions
+	share      float64     // of the change
 
 	change window.Change
 	shift  float64 // the change of the level of its series
@@ -142,18 +144,22 @@ func (s *search) addNoiseOf(groups []evidence) {
 	if compared >= minGroups {
 		s.tailNoise, s.levelNoise = max(s.tailNoise, 2*tails/compared), max(s.levelNoise, 2*levels/compared)
 	}
-	// Traffic can move the quantile by rising or by falling, so the median deviation has to serve.
 	if len(traffic) >= minGroups {
-		const medianOfNormalSquare = 0.455
-		usual := median(lists.Map(traffic, effect.mean))
-		squares := lists.Map(traffic, func(e effect) float64 { return (e.mean() - usual) * (e.mean() - usual) * e.weight })
-		s.trafficNoise = max(s.trafficNoise, median(squares)/medianOfNormalSquare)
+		s.trafficNoise = max(s.trafficNoise, noiseOf(traffic))
 	}
 }
 
-func median(values []float64) float64 {
-	slices.Sort(values)
-	return values[len(values)/2]
+// noiseOf estimates the factor by which effects vary more than their weights predict. Traffic can move the quantile by
+// rising or by falling, and an incident may have half of the series. So it uses only the densest quarter of the effects.
+func noiseOf(effects []effect) float64 {
+	n, least := len(effects), math.Inf(1)
+	means, k := slices.Sorted(slices.Values(lists.Map(effects, effect.mean))), max(n/4, min(n/2, 3))
+	for _, usual := range []float64{means[n/4], means[n/2], means[3*n/4]} {
+		squares := lists.Map(effects, func(e effect) float64 { return (e.mean() - usual) * (e.mean() - usual) * e.weight })
+		slices.Sort(squares)
+		least = min(least, squares[k])
+	}
+	return least / (2 * math.Pow(math.Erfinv(float64(k)/float64(n)), 2)) // the same quantile of a squared normal variable
 }
 
 // judgeWhole returns the verdict on a relevant change that has no cause.
@@ -171,11 +177,11 @@ func (s *search) judgeWhole() (window.Verdict, window.Doubt) {
 // run returns the strongest cause or nil, and adds its work to result. It adds one condition after another, but
 // only to selectors within which some series could account for enough of the change.
 func (s *search) run(result *window.Explanation) *candidate {
-	var qualified []candidate
+	var byShift, byTraffic []candidate
 	parents, most := []candidate{{members: s.pairs}}, maxExtensions/len(s.columns)
 	for range maxConditions {
 		if len(parents) > most {
-			slices.SortStableFunc(parents, func(a, b candidate) int { return cmp.Compare(b.promise, a.promise) })
+			slices.SortStableFunc(parents, byDescendingScore)
 			parents, result.Narrowed = parents[:most], true
 		}
 		var children []candidate
@@ -190,8 +196,12 @@ func (s *search) run(result *window.Explanation) *candidate {
 						return
 					}
 					c := candidate{conditions: append(slices.Clip(parent.conditions), condition{column, value}), members: members}
-					if s.assess(&c, e); c.score > 0 {
-						qualified = append(qualified, c)
+					shift, traffic := s.assess(c, e)
+					if c.score = max(shift.score, traffic.score); shift.score > 0 && shift.share >= minShare {
+						byShift = append(byShift, shift)
+					}
+					if traffic.score > 0 && traffic.share >= minTrafficShare {
+						byTraffic = append(byTraffic, traffic)
 					}
 					children = append(children, c)
 				})
@@ -199,14 +209,26 @@ func (s *search) run(result *window.Explanation) *candidate {
 		}
 		parents = children
 	}
-	slices.SortStableFunc(qualified, func(a, b candidate) int { return cmp.Compare(b.score, a.score) })
-	for _, c := range qualified[:min(len(qualified), most)] {
-		if s.holdsAcrossNodes(&c) {
+	// Counts are far more precise than values, so the scores of the two kinds cannot be compared.
+	shift, traffic := s.strongest(byShift, most), s.strongest(byTraffic, most)
+	if shift == nil || traffic != nil && traffic.share > 1.5*shift.share {
+		return traffic
+	}
+	return shift
+}
+
+// strongest returns the candidate with the highest score that passes the tests, or nil. It tries at most limit.
+func (s *search) strongest(list []candidate, limit int) *candidate {
+	slices.SortStableFunc(list, byDescendingScore)
+	for _, c := range list[:min(len(list), limit)] {
+		if s.holdsAcrossNodes(&c) && (c.isShift() || s.needsEachCondition(&c)) {
 			return &c
 		}
 	}
 	return nil
 }
+
+func byDescendingScore(a, b candidate) int { return cmp.Compare(b.score, a.score) }
 
 // holdsAcrossNodes reports whether an effect of the candidate is significant if each of its nodes counts as one
 // observation. A zone that happens to have a few slow nodes fails this test.
@@ -231,23 +253,43 @@ func (s *search) holdsAcrossNodes(c *candidate) bool {
 	return holds(func(e *evidence) effect { return e.tail }) || holds(func(e *evidence) effect { return e.level })
 }
 
-// assess scores a candidate by how far its series stand out from all others.
-func (s *search) assess(c *candidate, e *evidence) {
-	tail, level, traffic := max(0, e.tail.against(s.total.tail)), max(0, e.level.against(s.total.level)), e.traffic.against(s.total.traffic)
-	slower, busier := tail*tail/s.tailNoise+level*level/s.levelNoise, traffic*traffic/s.trafficNoise
-	if c.promise, c.shift = max(slower, busier), e.level.mean()*s.direction; e.slower >= minShare {
-		if c.score, c.change = slower, window.Slower; s.direction < 0 {
-			c.change = window.Faster
+// needsEachCondition reports whether the traffic of a candidate stands out within each wider selector. The slow route
+// of a spreading version fails this test: it has gained values, but so have the version's other routes.
+func (s *search) needsEachCondition(c *candidate) bool {
+	trafficOf := func(c candidate) (sum effect) {
+		for _, p := range s.pairs {
+			if c.selects(p.series) {
+				sum.add(p.traffic)
+			}
+		}
+		return sum
+	}
+	own := trafficOf(*c)
+	for i := range c.conditions {
+		wider := trafficOf(candidate{conditions: slices.Delete(slices.Clone(c.conditions), i, i+1)})
+		if (own.mean()-wider.without(own).mean())/(own.mean()-s.total.traffic.without(own).mean()) < 0.5 {
+			return false
 		}
 	}
-	if e.busier >= minShare && busier > c.score {
-		// The share breaks the tie between one value of a label that became busier, and the other that became quieter.
-		if c.score, c.change = busier+min(e.busier, 1), window.Busier; traffic*s.sign*s.direction < 0 {
-			c.change = window.Quieter
-		}
-	}
-	c.score = c.score*math.Pow(conditionFactor, float64(len(c.conditions)-1)) - minScore
+	return true
+}
+
+// assess scores a selector by how far its series stand out from all others: in their values, and in their traffic.
+func (s *search) assess(c candidate, e *evidence) (shift, traffic candidate) {
+	factor, price := math.Pow(conditionFactor, float64(len(c.conditions)-1)), float64(minScore)
 	for _, condition := range c.conditions {
-		c.score -= 2 * math.Log(float64(len(s.columns)*len(s.columns[condition.column].values))) // the price of the choice
+		price += 2 * math.Log(float64(len(s.columns)*len(s.columns[condition.column].values)))
 	}
+	tail, level, gain := max(0, e.tail.against(s.total.tail)), max(0, e.level.against(s.total.level)), e.traffic.against(s.total.traffic)
+	shift, traffic = c, c
+	shift.score, shift.share = factor*(tail*tail/s.tailNoise+level*level/s.levelNoise)-price, e.slower
+	if shift.shift, shift.change = e.level.mean()*s.direction, window.Slower; s.direction < 0 {
+		shift.change = window.Faster
+	}
+	// busier breaks the tie between one value of a label that gained traffic, and the other that lost it.
+	traffic.score, traffic.share = factor*gain*gain/s.trafficNoise-price+min(e.busier, 1), e.shareOfTraffic(&s.total)
+	if traffic.change = window.Busier; gain*s.sign*s.direction < 0 {
+		traffic.change = window.Quieter
+	}
+	return shift, traffic
 }

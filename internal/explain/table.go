@@ -37,8 +37,6 @@ type column struct {
 	name   string
 	values []string // by ID
 	ids    map[string]int32
-	// changes is true if some value is in only one window. The node and the cluster count as changing.
-	changes bool
 }
 
 func (c *column) idOf(value string) int32 {
@@ -52,7 +50,7 @@ func (c *column) idOf(value string) int32 {
 
 type series struct {
 	values      []int32 // by column
-	stratum     int32   // the same for series that agree in all columns that do not change
+	stratum     int32   // the same for series that agree in all columns that are not replaced
 	in          [2]summary
 	isExplained bool // an earlier cause selects it
 }
@@ -110,17 +108,34 @@ func newTable(q window.Query, before, after []Series) *table {
 	return t
 }
 
-// assignStrata groups the series that may replace each other.
-func (t *table) assignStrata() {
-	for i := range t.columns {
-		c, seen := &t.columns[i], make([][2]bool, len(t.columns[i].values))
-		for _, s := range t.series {
-			for w := range s.in {
-				seen[s.values[i]][w] = seen[s.values[i]][w] || s.in[w].count > 0
+// isReplaced reports whether the values of a column change along with the series, as those of a pod or a version
+// do. That is so if much of the traffic of the series that are in only one window has values that are too. A rare
+// route beside a roll-out has little of it.
+func (t *table) isReplaced(column int) bool {
+	seen := make([][2]bool, len(t.columns[column].values))
+	for _, s := range t.series {
+		for w := range s.in {
+			seen[s.values[column]][w] = seen[s.values[column]][w] || s.in[w].count > 0
+		}
+	}
+	var ofSeries, ofValues [2]float64
+	for _, s := range t.series {
+		for w := range s.in {
+			if s.in[1-w].count == 0 {
+				ofSeries[w] += s.in[w].count / t.counts[w]
+			}
+			if !seen[s.values[column]][1-w] {
+				ofValues[w] += s.in[w].count / t.counts[w]
 			}
 		}
-		c.changes = i == nodeColumn || i == len(t.columns)-1 || slices.ContainsFunc(seen, func(in [2]bool) bool { return in[0] != in[1] })
-		if c.changes {
+	}
+	return max(ofValues[base], ofValues[current]) > max(ofSeries[base], ofSeries[current])/3
+}
+
+// assignStrata groups the series that may replace each other. They may differ in the node and the cluster.
+func (t *table) assignStrata() {
+	for i := nodeColumn + 1; i < len(t.columns)-1; i++ {
+		if t.isReplaced(i) {
 			continue
 		}
 		refined := make(map[[2]int32]int32)

@@ -149,7 +149,7 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 
 // addUnit adds the unit to the quantiles of c in a sentence, and leaves its other numbers alone.
 func addUnit(sentence string, c window.Comparison, unit plot.Unit) string {
-	movement := "from " + display.Value(c.Base.Quantile) + " to " + display.Value(c.Current.Quantile)
+	movement := display.Movement(c)
 	return strings.Replace(sentence, movement, unit.Format(movement), 1)
 }
 
