@@ -1,8 +1,8 @@
 package window
 
 import (
-	"slices"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -32,7 +32,7 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 	case len(q.Quantiles) > 1:
 		return q, limitExceededError("quantiles", ReasonTooMany, len(q.Quantiles), 1, "quantiles")
 	case slices.Contains(q.Quantiles, 0) || slices.Contains(q.Quantiles, 1):
-		return q, inputErrorf("quantile", ReasonRange, "the minimum and the maximum are single values, and so no evidence: use p99.9, for example")
+		return q, inputErrorf("quantile", ReasonRange, "the minimum and the maximum rest on one value each: use a quantile such as p99.9")
 	case q.BaseOffset < 0 || q.BaseOffset%time.Second != 0:
 		return q, inputErrorf("base_offset", ReasonRange, "%s is not a positive number of whole seconds", FormatDuration(q.BaseOffset))
 	case q.BaseOffset != 0 && q.BaseSpan != Span{}:
@@ -45,7 +45,7 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 		return q, err
 	}
 	if (q.BaseOffset != 0 || q.comparesPreceding()) && q.Span.From == MinTime {
-		return q, inputErrorf("last", ReasonEmpty, "the window has no start, so nothing lies before it: give its length, such as 10m, or its start")
+		return q, inputErrorf("last", ReasonEmpty, "the window has no start, so nothing precedes it: give its length or its start")
 	}
 	_, err = q.Base(q.Span).Check(now, base)
 	if in, ok := errors.AsType[*InputError](err); ok {
@@ -100,7 +100,7 @@ const (
 	NoisySeries Doubt = "noisy_series" // other series have moved as far in the opposite direction
 )
 
-// Change is what has happened to the series of a Cause.
+// Change is the kind of change in the series of a Cause.
 type Change string
 
 // These are the values of Change.

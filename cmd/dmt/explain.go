@@ -125,9 +125,11 @@ func explanationTable(o *cli.Output, e window.Explanation) cli.Table {
 // writeExplanation writes the verdict, the windows, the table, and a sentence and a query for each cause.
 func writeExplanation(to io.Writer, o *cli.Output, q window.ExplainQuery, e window.Explanation, sharedFlags []string) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s\n\n", display.Verdict(e))
-	fmt.Fprintf(&b, "base:    %s to %s, %s\n", o.Time(e.Base.Span.From), o.Time(e.Base.Span.To), cli.Count(e.All.Base.Count, "value"))
-	fmt.Fprintf(&b, "current: %s to %s, %s\n\n", o.Time(e.Current.Span.From), o.Time(e.Current.Span.To), cli.Count(e.All.Current.Count, "value"))
+	describe := func(span window.Span, p window.Portion) string {
+		return fmt.Sprintf("%s to %s, %s", o.Time(span.From), o.Time(span.To), cli.Count(p.Count, "value"))
+	}
+	fmt.Fprintf(&b, "%s\n\nbase:    %s\ncurrent: %s\n\n",
+		display.Verdict(e), describe(e.Base.Span, e.All.Base), describe(e.Current.Span, e.All.Current))
 	t := explanationTable(o, e)
 	if err := t.WriteText(&b); err != nil {
 		return err

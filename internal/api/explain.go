@@ -139,8 +139,9 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 func comparedWindowFromProto(prefix string, m *dmtv1.ComparedWindow) (window.ComparedWindow, error) {
 	span, err := SpanFromProto(m.GetFrom(), m.GetTo())
 	asked, askedErr := SpanFromProto(m.GetAskedFrom(), m.GetAskedTo())
-	w := window.ComparedWindow{Metric: window.Metric(m.GetMetric()), Asked: asked, Span: span, Unmatched: NodeMatchesFromProto(m.GetUnmatched())}
-	return w, prefixField(prefix, cmp.Or(err, prefixField("asked_", askedErr)))
+	return window.ComparedWindow{
+		Metric: window.Metric(m.GetMetric()), Asked: asked, Span: span, Unmatched: NodeMatchesFromProto(m.GetUnmatched()),
+	}, prefixField(prefix, cmp.Or(err, prefixField("asked_", askedErr)))
 }
 
 func causeFromProto(m *dmtv1.Cause) (window.Cause, error) {

@@ -19,7 +19,8 @@ func sampleExplanation() window.Explanation {
 		return window.Portion{Count: count, Share: float64(count) / 100, Quantile: sketch.Estimate{Value: n, Lower: n, Upper: n, Exact: true}}
 	}
 	side := func(from int64) window.ComparedWindow {
-		return window.ComparedWindow{Metric: "m{*}", Asked: window.Span{From: from + 1, To: from + 60}, Span: window.Span{From: from, To: from + 60}}
+		asked, span := window.Span{From: from + 1, To: from + 60}, window.Span{From: from, To: from + 60}
+		return window.ComparedWindow{Metric: "m{*}", Asked: asked, Span: span}
 	}
 	rest := window.Comparison{Base: portion(100, 10), Current: portion(75, 11)}
 	return window.Explanation{

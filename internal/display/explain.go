@@ -61,7 +61,7 @@ func Verdict(e window.Explanation) string {
 	return fmt.Sprintf("The %s %s. %s", QuantileName(e.Q), Movement(e.All), text)
 }
 
-// Change states in a sentence what has happened to the series of a cause.
+// Change describes the change of a cause in a sentence.
 func Change(c window.Cause) string {
 	before, after := c.Selected.Base, c.Selected.Current
 	text := "These series became " + string(c.Change) + "."

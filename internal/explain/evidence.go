@@ -131,10 +131,10 @@ func (e *evidence) add(o *evidence) {
 	e.weight, e.rated, e.gain = e.weight+o.weight, e.rated+o.rated, e.gain+o.gain
 }
 
-// profile is what the comparison uses of a summary.
+// profile is a summary without its cells, and with its rate.
 type profile struct{ count, weight, rate, level, variance, blur float64 }
 
-// pair holds a series in the window that is searched, and what the other window lets one expect of it.
+// pair holds a series in the window that is searched, and its expectation from the other window.
 type pair struct {
 	*series
 	got, want profile // the weight of want is scaled to the traffic of the searched window
@@ -192,7 +192,7 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 
 // findPredecessors sets the expectations of the new series of a stratum. They take over the traffic that
 // others have lost. Both are paired in the order of their values, so that the slowest new pod is compared with
-// the slowest old one. It reports whether some series has ended and has a successor.
+// the slowest old one. It reports whether the stratum also has series that ended.
 func findPredecessors(stratum []*pair) (hasReplacements bool) {
 	var arrivals, known []*pair
 	var arrived, ended, knownCount float64 // the former two as fractions of the stratum in their window

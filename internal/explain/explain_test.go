@@ -144,7 +144,8 @@ func TestExplain_Scenarios(t *testing.T) {
 		{"a route in a zone", in(labels{"route": "/pay", "zone": "b"}, times(2)), "localised [route:/pay zone:b] slower"},
 		{"a route on a node", in(labels{"route": "/list", "node": "n5"}, times(9)), "localised [node:n5 route:/list] slower"},
 		{"timeouts of a route", in(labels{"route": "/list"}, func(s *source) { s.timeout = 900 }), "localised [route:/list] slower"},
-		{"timeouts of a zone beside drift", all(in(nil, times(1.05)), in(zoneB, func(s *source) { s.timeout = 300 })), "localised [zone:b] slower"},
+		{"timeouts of a zone beside drift", all(in(nil, times(1.05)), in(zoneB, func(s *source) { s.timeout = 300 })),
+			"localised [zone:b] slower"},
 		{"a slower route beside a faster one", all(in(labels{"route": "/"}, times(9)), in(pay, times(0.3))), "localised [route:/] slower"},
 		{"nodes without labels", all(without("zone", "route"), in(n5, times(3))), "localised [node:n5] slower"},
 		{"routes of one node", all(without("zone", "node"), in(pay, times(2))), "localised [route:/pay] slower"},
@@ -212,8 +213,8 @@ func TestExplain_ClassicBuckets(t *testing.T) {
 		{"other edges", all(), usual, []float64{4, 40, 400, 4000}, "undecidedwide_buckets"},
 		{"from buckets to sketches", all(), usual, nil, "undecidedwide_buckets"},
 	} {
-		raw := service(1, c.change)
-		e, err := Explain(t.Context(), window.Query{Quantiles: []float64{0.99}}, windowOf(t, raw[base], c.edges), windowOf(t, raw[current], c.others))
+		raw, q := service(1, c.change), window.Query{Quantiles: []float64{0.99}}
+		e, err := Explain(t.Context(), q, windowOf(t, raw[base], c.edges), windowOf(t, raw[current], c.others))
 		if got := summaryOf(e); err != nil || got != c.want {
 			t.Errorf("%s: Explain = %s, %v, want %s", c.name, got, err, c.want)
 		}

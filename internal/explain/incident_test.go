@@ -263,7 +263,7 @@ func hasMoved(c window.Comparison) bool {
 	return exceeds(c.Base.Quantile, c.Current.Quantile) || exceeds(c.Current.Quantile, c.Base.Quantile)
 }
 
-// checkFigures compares what an explanation certifies with the raw values.
+// checkFigures compares the counts and intervals of an explanation with the raw values.
 func (in incident) checkFigures(t *testing.T, e window.Explanation) {
 	t.Helper()
 	check := func(name string, c window.Comparison, selects func(labels) bool) {
@@ -313,7 +313,8 @@ func TestExplain_PlantedIncidents(t *testing.T) {
 	var mu sync.Mutex
 	var right, named tally
 	t.Cleanup(func() {
-		if t.Logf("without drift: right %v, named without an incident %v", right, named); 10*right.hits < 9*right.tries || 50*named.hits > named.tries {
+		t.Logf("without drift: right %v, named without an incident %v", right, named)
+		if 10*right.hits < 9*right.tries || 50*named.hits > named.tries {
 			t.Error("want at least 90 % right, and at most 2 % named without an incident")
 		}
 	})

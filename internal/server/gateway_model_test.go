@@ -302,7 +302,7 @@ func (m *partitionModel) checkOutliers(q *dmtv1.QueryRequest) {
 	}
 }
 
-// checkExplain compares what is certified. The causes may differ, because a gateway can also name a cluster.
+// checkExplain compares the certified figures. The causes may differ, because a gateway can also name a cluster.
 func (m *partitionModel) checkExplain(q *dmtv1.QueryRequest) {
 	req := &dmtv1.ExplainRequest{
 		Metric: q.Metric, From: q.From, To: q.To, Quantile: &q.Quantiles[1], Nodes: q.Nodes, Exclude: q.Exclude, Vote: q.Vote, MaxShare: q.MaxShare,
