@@ -39,9 +39,9 @@ are statistical evidence.
 
 The verdict is "localised", "everywhere", "unchanged" or "undecided", and the exit code is
 0 for each. It is 3 if either side has no data. docs/explain.md describes the output.`,
-		Example: `  dmt explain 'latency{*}' -q p99 --last 10m
-  dmt explain 'latency{*}' -q p99 --last 10m --base-offset 1h
-  dmt explain 'latency{job="cart",*}' --from 2026-11-23T10:00Z --to 2026-11-23T10:30Z --json`,
+		Example: `  dmt explain 'latency_us{*}' -q p99 --last 10m
+  dmt explain 'latency_us{*}' -q p99 --last 10m --base-offset 1h
+  dmt explain 'latency_us{route=~"/cart.*"}' --last 10m --node 'web-*' --json`,
 		Args: oneOrTwoMetrics,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := &dmtv1.ExplainRequest{

@@ -248,6 +248,7 @@ func TestExamples_Work(t *testing.T) {
 	run("dmt add latency_us 1 --node web-2 --at 1d")
 	run("dmt add rtt_ms 1 --node web-1")
 	run(`dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1`)
+	run(`for age in 15m 65m; do dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1 --at $age || exit; done`)
 	// Long-running commands are covered by scripts; here they are only parsed.
 	longRunning := map[string]bool{"serve": true, "gateway": true, "local": true, "agent": true, "watch": true}
 	// These commands need a cluster in a particular state, so they too are only parsed.
