@@ -20,6 +20,11 @@ type binDistribution struct {
 	logOfLowerEnd, logOfEndRatio, densitySlope float64
 }
 
+// pointDistribution assumes that all values are equal.
+func pointDistribution(value float64, count uint64) binDistribution {
+	return binDistribution{from: value, to: value, count: count}
+}
+
 // assumedFiniteEnds replaces the infinite edges of an explicit bucket, as Prometheus does. A bucket
 // without a lower edge begins at 0. In a bucket without an upper edge, all values lie at the lower
 // edge.
@@ -131,13 +136,8 @@ func (s *distributionModel) add(x binDistribution) {
 	s.bins = append(s.bins, x)
 }
 
-// countUpTo estimates how many values are at most v. If strict is set, it counts only values below
-// v.
-func (s *distributionModel) countUpTo(v float64, strict bool) float64 {
-	whole, part := estimateCountUpTo(s.bins, v, strict)
-	return float64(whole) + part
-}
-
+// estimateCountUpTo estimates how many values are at most v, as those of whole bins and those of the
+// bins that v cuts. If strict is set, it counts only values below v.
 func estimateCountUpTo(list []binDistribution, v float64, strict bool) (whole uint64, part float64) {
 	logV := math.NaN()
 	for i := range list {

@@ -20,6 +20,10 @@ type overlappingBins struct {
 	lowerEnds, upperEnds []binEnd // the lower and the upper ends of all bins and ranges, each ascending
 	model                distributionModel
 
+	// Estimates of counts use the first numLayerBins of model.bins, and countedRanges in place of the rest.
+	numLayerBins  int
+	countedRanges []binDistribution
+
 	currentLayerEnds [2][]binEnd // lower and upper ends of the layer that is being added
 }
 
@@ -136,12 +140,27 @@ func (o *overlappingBins) addBins(part *Sketch, wanted signedBinRange) {
 func (o *overlappingBins) addRanges(e *layerSet, wanted signedBinRange, negative bool) {
 	r := &e.ranges
 	negative = negative || slices.ContainsFunc(r.ranges, func(x valueRange) bool { return x.high < 0 })
+	o.numLayerBins = len(o.model.bins)
+	o.countedRanges = o.countedRanges[:0]
+
 	for _, x := range r.ranges {
-		if wanted == allSignedBins || o.overlapsWantedRange(r.signedBinRangeOf(x), wanted, x.count) {
-			o.appendBinEnds(r.clippedEnds(x))
-			o.model.add(e.distributionOfRange(x, negative))
+		if wanted != allSignedBins && !o.overlapsWantedRange(r.signedBinRangeOf(x), wanted, x.count) {
+			continue
 		}
+		o.appendBinEnds(r.clippedEnds(x))
+
+		assumed := e.distributionOfRange(x, negative)
+		if x.hasNoEdges() && x.count < o.metadata.count {
+			assumed = pointDistribution(o.sourceSketch.aboveOtherValues(x), x.count)
+		}
+		o.model.add(assumed)
+
+		if at, isOpen := r.countedAt(x); isOpen {
+			assumed = pointDistribution(at, x.count)
+		}
+		o.countedRanges = append(o.countedRanges, assumed)
 	}
+
 	slices.SortFunc(o.currentLayerEnds[0], compareBinEnds)
 	slices.SortFunc(o.currentLayerEnds[1], compareBinEnds)
 	o.mergeCurrentLayerEnds()
@@ -286,9 +305,17 @@ func (o *overlappingBins) countValuesUpTo(l valueUpperBound) Ranks {
 	}
 	r.Value = r.Lower
 	if !r.Exact() {
-		r.Value = min(max(uint64(math.Round(o.model.countUpTo(l.threshold.Float64(), l.isExclusive))), r.Lower), r.Upper)
+		r.Value = min(max(uint64(math.Round(o.estimateCount(l))), r.Lower), r.Upper)
 	}
 	return r
+}
+
+// estimateCount estimates the number of values that meet the condition l.
+func (o *overlappingBins) estimateCount(l valueUpperBound) float64 {
+	threshold := l.threshold.Float64()
+	wholeBins, partOfBins := estimateCountUpTo(o.model.bins[:o.numLayerBins], threshold, l.isExclusive)
+	wholeRanges, partOfRanges := estimateCountUpTo(o.countedRanges, threshold, l.isExclusive)
+	return float64(wholeBins+wholeRanges) + (partOfBins + partOfRanges)
 }
 
 // appendCountedIntervals appends the certified intervals of all values in ascending order.

@@ -172,6 +172,10 @@ type Ranks struct {
 
 	// Value is the best estimate. If the threshold cuts a bin, it assumes that the bin's values are
 	// spread evenly. It never decreases as the threshold rises.
+	//
+	// As in Prometheus, the values of an explicit bucket without an upper edge count as above every
+	// threshold that cuts it. Those of a first bucket with a negative edge and no known minimum count
+	// as below.
 	Value uint64
 }
 

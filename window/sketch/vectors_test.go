@@ -164,7 +164,11 @@ func TestValueAtRank_FindsTheSmallestFloat(t *testing.T) {
 		}
 		model, rank := &a.overlappingBins().model, float64(a.Count())*float64(1+random.IntN(20))/20
 		v := model.valueAtRank(rank, -100, 100)
-		if model.countUpTo(v, false) < rank || model.countUpTo(math.Nextafter(v, -100), false) >= rank {
+		countUpTo := func(v float64) float64 {
+			whole, part := estimateCountUpTo(model.bins, v, false)
+			return float64(whole) + part
+		}
+		if countUpTo(v) < rank || countUpTo(math.Nextafter(v, -100)) >= rank {
 			t.Fatalf("valueAtRank(%v) = %v in %+v", rank, v, model.bins)
 		}
 	}
