@@ -15,6 +15,9 @@ import (
 // Manual is the section of the manual on wide intervals.
 const Manual = "docs/histograms.md#narrowing-an-interval"
 
+// OpenBucketsManual is the section of the manual on values in a bucket that lacks an edge.
+const OpenBucketsManual = "docs/histograms.md#values-outside-the-buckets"
+
 // explicitScale stands in for the scale of histograms with explicit buckets, which have none. It
 // sorts before every real scale.
 const explicitScale = math.MinInt
@@ -25,6 +28,21 @@ type Widths struct {
 	numResults, numWideResults int
 	// the counts are floats, because overlapping windows could overflow an integer
 	valueCountByScale map[int]float64
+
+	numWithoutBuckets int // wide results that have only histograms without buckets
+}
+
+// LacksBuckets reports whether nothing bounds any value of r, because all came in histograms without
+// buckets and extremes.
+func LacksBuckets(r *window.Result) bool {
+	return r.Extremes != nil && r.Extremes.Min.OpenAbove && r.Extremes.Max.OpenBelow
+}
+
+func (w *Widths) addResult(r *window.Result) {
+	w.Add(r.Resolutions)
+	if len(r.Resolutions) > 0 && LacksBuckets(r) {
+		w.numWithoutBuckets++
+	}
 }
 
 // Add records one result. resolutions is nil unless the result has a wide interval.
@@ -46,7 +64,7 @@ func (w *Widths) Add(resolutions []sketch.Resolution) {
 // AddResults records each of the results.
 func (w *Widths) AddResults(results []window.Result) {
 	for i := range results {
-		w.Add(results[i].Resolutions)
+		w.addResult(&results[i])
 	}
 }
 
@@ -57,7 +75,7 @@ func (w *Widths) AddCounts(results []window.Result) {
 		r := &results[i]
 		if slices.ContainsFunc(r.Counts, func(c window.RangeCount) bool { return !c.Exact() }) ||
 			r.Histogram != nil && slices.ContainsFunc(r.Histogram.Counts, func(c sketch.Ranks) bool { return !c.Exact() }) {
-			w.Add(r.Resolutions)
+			w.addResult(r)
 		} else {
 			w.Add(nil)
 		}
@@ -69,6 +87,19 @@ func (w *Widths) Wide() bool { return w.numWideResults > 0 }
 
 // Line explains the wide intervals in one line. It is empty if there are none.
 func (w *Widths) Line() string {
+	if w.numWithoutBuckets == 0 {
+		return w.resolutionsLine()
+	}
+
+	const advice = "came in histograms without buckets, so their distribution is unknown: " +
+		"enable buckets in the senders, see " + OpenBucketsManual
+	if w.numWithoutBuckets == w.numResults {
+		return "the values " + advice
+	}
+	return fmt.Sprintf("%s; in %d of them, the values %s", w.resolutionsLine(), w.numWithoutBuckets, advice)
+}
+
+func (w *Widths) resolutionsLine() string {
 	switch w.numWideResults {
 	case 0:
 		return ""
