@@ -92,7 +92,8 @@ type Evaluator struct {
 	inParts bool
 	merger  *merger
 
-	partials *partialCollector // nil unless ExportPartials was called
+	partials    *partialCollector // nil unless ExportPartials was called
+	openBuckets openBucketsByNode // of Results, if they are for a Table
 }
 
 // New returns an Evaluator, which the caller must close.

@@ -39,6 +39,8 @@ func (b Bound) of(e *sketch.Estimate) float64 {
 // Numbers asks for results as plain numbers. Each window of a series then has these columns:
 //
 //	count | each quantile | each count | each statistic | each bin of Query.Edges | minimum, maximum
+//
+// The estimate of a quantile is NaN if it would rest only on histograms without bucket edges.
 type Numbers struct {
 	Bound    Bound
 	Extremes bool // adds a lower bound of the minimum and an upper bound of the maximum
@@ -58,6 +60,8 @@ type Series struct {
 	Spans   []window.Span // the distinct windows of the query; the same for all series
 	Windows []int32       // indexes of the Spans that have values
 	Values  []float64     // the columns of each of these windows
+
+	OpenBuckets OpenBuckets
 }
 
 // DistinctWindows returns the windows of a Table, given the outer and inner form of each of count listed ones.
@@ -128,5 +132,9 @@ func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator
 		r.Stats = nil // the senders' sum is a good estimate, however wide its interval
 		r.Explain(acc, e.merger.precision)
 		r.Stats = stats
+	}
+
+	if e.numbers.Bound == Estimate {
+		dropUnfoundedQuantiles(r, acc, e.merger.precision)
 	}
 }

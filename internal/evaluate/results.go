@@ -213,6 +213,9 @@ func (r *windowResults) fillResult(result *window.Result, key resultKey, acc *sk
 		result.Nodes = 1
 	}
 	r.describe(result, acc)
+	if r.numbers != nil && r.partials == nil && !r.merger.countsOnly {
+		r.openBuckets.add(result.Node, acc)
+	}
 	if r.missing != nil {
 		r.missing.Bound(acc)
 	}

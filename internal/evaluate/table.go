@@ -173,9 +173,12 @@ func (t *Table) Finish(send func(Series) error) error {
 	for i, s := range t.series {
 		b := &t.buffer
 		b.Labels, b.Node = s.Labels, s.Node
+		b.OpenBuckets = t.openBuckets.take(s.Node)
 		if err := t.computeWindows(b, &t.vectors[i]); err != nil {
 			return err
 		}
+
+		s.OpenBuckets = b.OpenBuckets
 		if s.Windows, s.Values = append(s.Windows, b.Windows...), append(s.Values, b.Values...); len(s.Windows) > 0 {
 			if err := send(s); err != nil {
 				return err
@@ -206,7 +209,8 @@ func (t *Table) computeWindows(s *Series, v *sketch.Vectors) error {
 		case totals == previous:
 			s.Values = append(s.Values, s.Values[len(s.Values)-len(s.Values)/len(s.Windows):]...)
 		default:
-			s.Values, previous = t.appendSelected(s.Values, v, v.Select(slots[0], slots[1])), totals
+			s.Values = t.appendSelected(s.Values, &s.OpenBuckets, v, v.Select(slots[0], slots[1]))
+			previous = totals
 		}
 		t.observe(t.resolutions)
 		if s.Windows = append(s.Windows, int32(k)); len(s.Windows)%abortCheckInterval == 0 {
@@ -218,8 +222,8 @@ func (t *Table) computeWindows(s *Series, v *sketch.Vectors) error {
 	return nil
 }
 
-// appendSelected appends the columns of the values that v has selected.
-func (t *Table) appendSelected(values []float64, v *sketch.Vectors, count uint64) []float64 {
+// appendSelected appends the columns of the values that v has selected, and records their open buckets.
+func (t *Table) appendSelected(values []float64, open *OpenBuckets, v *sketch.Vectors, count uint64) []float64 {
 	plain, ok := append(values, float64(count)), t.isPlain
 	t.resolutions = t.resolutions[:0]
 	for i := 0; ok && i < len(t.query.Quantiles); i++ {
@@ -239,12 +243,15 @@ func (t *Table) appendSelected(values []float64, v *sketch.Vectors, count uint64
 		plain = append(plain, sum)
 	}
 	if ok {
+		// v gives no quantile of values without edges, and no count that cuts a bucket.
+		open.hasEdges = true
 		return plain
 	}
 	var r window.Result
 	acc := t.merger.workers[0].acc
 	v.MergeInto(acc)
 	t.describe(&r, acc)
+	open.add(acc)
 	acc.Reset(t.merger.precision)
 	t.resolutions = r.Resolutions
 	return t.numbers.Append(values, &r)

@@ -158,7 +158,17 @@ func (v *evaluation) planBucketSeries(r *sketchQuery, isRoot bool) (_ seriesFunc
 	f := newScanReader(v, r, calc)
 	return func() (series []prom.Series, _ error) {
 		err := f.eachSeries(func(s *scannedSeries) error {
-			for k, i := range edges.selectBuckets(s.labels, buckets) {
+			open := &s.numbers.OpenBuckets
+			indexes := edges.selectBuckets(s.labels, buckets)
+			if open.OnlyWithoutEdges() && !r.leFilter.hasListedEdges {
+				// Edges of dmt's choice would suggest a distribution. Prometheus has only +Inf.
+				indexes = slices.DeleteFunc(indexes, func(i int) bool { return buckets[i].leValue != infLabel })
+				v.warnWithoutEdges(r, open)
+			}
+
+			for k, i := range indexes {
+				v.warnCutOpenBuckets(r, open, buckets[i].edge.Float64())
+
 				column := 0 // the +Inf bucket has the total count
 				if buckets[i].edge.Infinite() <= 0 {
 					column = f.firstColumn() + offsets[i]

@@ -67,17 +67,28 @@ func (v *evaluation) evaluateHeatMap(r *sketchQuery) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	var rowEdges []sketch.Number // of the series that is being visited
 	f := newScanReader(v, r, windowResultCalculator[Histogram]{
 		scanNeeds: scanNeeds{
 			query: window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}}, extremes: true,
 			// Most bins are empty, so only a quarter of them count towards the limit maxPoints.
 			pointsChargedPerValue: 1 + len(edges)/4,
 		},
-		summarise:   func(count float64, columns []float64) Histogram { return histogramOf(count, columns, edges, closed) },
+		summarise:   func(count float64, columns []float64) Histogram { return histogramOf(count, columns, rowEdges, closed) },
 		addWeighted: addHistograms,
 	})
 	result := new(Result)
 	err = f.eachSeries(func(s *scannedSeries) error {
+		open := &s.numbers.OpenBuckets
+		v.warnOpenBuckets(r, open, &f.calculator.query)
+
+		rowEdges = edges
+		if open.OnlyWithoutEdges() {
+			rowEdges = nil
+			v.warnWithoutEdges(r, open)
+		}
+
 		samples, err := f.summariseSteps(s, f.firstColumn())
 		if err != nil || len(samples) == 0 {
 			return err
@@ -100,7 +111,7 @@ func histogramOf(count float64, columns []float64, edges []sketch.Number, closed
 	if !h.ClosedRight {
 		greatest = math.Nextafter(greatest, math.Inf(1))
 	}
-	// The query had no bin edges, because the metric was still empty when the edges were chosen.
+	// The senders have no bucket edges, or the metric was still empty when the edges were chosen.
 	// Put all values into one bin.
 	if len(edges) == 0 {
 		h.Bins = []Bin{{least, greatest, h.Count, 0}}

@@ -165,6 +165,8 @@ func planFloatSeries[R any](v *evaluation, r *sketchQuery, calc windowResultCalc
 	f := newScanReader(v, r, calc)
 	return func() (series []prom.Series, _ error) {
 		err := f.eachSeries(func(s *scannedSeries) error {
+			v.warnOpenBuckets(r, &s.numbers.OpenBuckets, &calc.query)
+
 			points, err := f.computePoints(s, f.firstColumn())
 			if len(points) > 0 {
 				series = append(series, prom.Series{Metric: s.labels, Floats: points})
