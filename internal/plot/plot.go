@@ -102,11 +102,24 @@ func (s Series) stepIndexOf(p Point) int {
 	return s.stepIndexAt(p.Span.From + min(int64(s.Step), p.Span.Seconds())/2)
 }
 
-// contiguousRuns splits the points into groups of consecutive steps without gaps.
-func (s Series) contiguousRuns() [][]Point {
+// splitPoints separates the points that are drawn from those whose median has neither bound, as in
+// histograms without buckets. A curve through the latter would look like a measurement.
+func (s Series) splitPoints() (drawn, unknown []Point) {
+	for _, p := range s.Points {
+		if p.Median.OpenBelow && p.Median.OpenAbove {
+			unknown = append(unknown, p)
+		} else {
+			drawn = append(drawn, p)
+		}
+	}
+	return drawn, unknown
+}
+
+// contiguousRuns splits points into groups of consecutive steps without gaps.
+func contiguousRuns(points []Point) [][]Point {
 	var runs [][]Point
-	for i, p := range s.Points {
-		if i == 0 || s.Points[i-1].Span.To != p.Span.From {
+	for i, p := range points {
+		if i == 0 || points[i-1].Span.To != p.Span.From {
 			runs = append(runs, nil)
 		}
 		last := len(runs) - 1
@@ -156,17 +169,31 @@ func (p Point) medianInterval() (lower, upper float64) {
 	return lower, upper
 }
 
+// notes returns the warnings about steps that are not drawn, or drawn too low.
+func (s Series) notes(withP99 bool) (notes []string) {
+	drawn, unknown := s.splitPoints()
+	if len(unknown) > 0 {
+		steps := formatCount(uint64(len(unknown)), "step")
+		notes = append(notes, fmt.Sprintf("the median is unknown in %s, and not drawn: the senders' histograms need buckets", steps))
+	}
+
+	if note := unboundedQuantileNote(drawn, withP99); note != "" {
+		notes = append(notes, note)
+	}
+	return notes
+}
+
 // unboundedQuantileNote returns a warning that a quantile may be higher than drawn, because it has
 // no upper bound. The warning names the lowest such quantile. It is "" if all quantiles are
 // bounded.
-func (s Series) unboundedQuantileNote(withP99 bool) string {
+func unboundedQuantileNote(points []Point, withP99 bool) string {
 	names := []string{"p25", "the median", "p75", "p99"}
 	if !withP99 {
 		names = names[:3]
 	}
 	for i, name := range names {
 		steps, least := uint64(0), sketch.Estimate{}
-		for _, p := range s.Points {
+		for _, p := range points {
 			if e := [...]sketch.Estimate{p.Lower, p.Median, p.Upper, p.Tail}[i]; e.OpenAbove {
 				if steps++; steps == 1 || e.Lower.Cmp(least.Lower) < 0 || e.Lower == least.Lower && !e.AboveLower {
 					least = e
@@ -228,7 +255,7 @@ func (s Series) description(o SVGOptions) string {
 	if !last.OpenBelow && !last.OpenAbove {
 		fmt.Fprintf(&b, ", and certainly in [%v, %v]", last.Lower, last.Upper)
 	}
-	if note := s.unboundedQuantileNote(!o.NoTail); note != "" {
+	for _, note := range s.notes(!o.NoTail) {
 		b.WriteString("; " + note)
 	}
 	b.WriteString(".")

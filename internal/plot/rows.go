@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -69,10 +70,13 @@ func (r Rows) Query(q window.Query) window.Query {
 }
 
 // RowsOf chooses the rows for the result of a SurveyQuery. It reports false if the result
-// has no histogram.
+// has no histogram, or if nothing is known about its values.
 func RowsOf(survey window.Result) (Rows, bool) {
 	h := survey.Histogram
 	if h == nil || len(h.Edges) == 0 {
+		return Rows{}, false
+	}
+	if display.LacksBuckets(&survey) {
 		return Rows{}, false
 	}
 	if hasSharedClassicBuckets(survey) {

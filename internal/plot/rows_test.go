@@ -233,3 +233,16 @@ func TestFluid_KeepsTextOutOfStretchedParts(t *testing.T) {
 		}
 	}
 }
+
+func TestRows_NoneForHistogramsWithoutBuckets(t *testing.T) {
+	values, err := sketch.Explicit{Counts: []uint64{10}, Sum: new(505.0)}.Sketch(sketch.DefaultPrecision)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	survey := window.Result{Resolutions: values.Resolutions()}
+	SurveyQuery(window.Query{}).Describe(&survey, values)
+	if rows, ok := RowsOf(survey); ok {
+		t.Errorf("RowsOf = %v, want no rows", rows.edges)
+	}
+}

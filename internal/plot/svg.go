@@ -247,14 +247,24 @@ func (d *svgBuilder) caption() string {
 	return truncateRunes(from.Format(layout)+" to "+to.Format(layout+" -0700"), fits)
 }
 
-// drawGaps hatches the spans without data, and labels each sufficiently wide span with "no data".
+// drawGaps marks the spans without data, and those whose median is unknown.
 func (d *svgBuilder) drawGaps() {
 	for _, gap := range d.Series.emptySpans() {
-		from, to := d.timeToX(gap.From), d.timeToX(gap.To)
-		d.printf(`<rect x="%s" y="%s" width="%s" height="%s" fill="url(#%s-gap)"/>`+"\n", d.formatX(from), formatPixels(d.top), d.formatX(to-from), formatPixels(d.bottom-d.top), d.opts.ID)
-		if to-from > 60 && (!d.opts.Fluid || to-from > fluidWidth/5) {
-			d.drawTextAt(d.formatX((from+to)/2), (d.top+d.bottom)/2, mutedTextAttrs+` text-anchor="middle"`, "no data")
-		}
+		d.drawGap(gap, "no data")
+	}
+
+	_, unknown := d.splitPoints()
+	for _, run := range contiguousRuns(unknown) {
+		d.drawGap(window.Span{From: run[0].Span.From, To: run[len(run)-1].Span.To}, "no buckets")
+	}
+}
+
+// drawGap hatches a span, and labels it if it is wide enough.
+func (d *svgBuilder) drawGap(gap window.Span, label string) {
+	from, to := d.timeToX(gap.From), d.timeToX(gap.To)
+	d.printf(`<rect x="%s" y="%s" width="%s" height="%s" fill="url(#%s-gap)"/>`+"\n", d.formatX(from), formatPixels(d.top), d.formatX(to-from), formatPixels(d.bottom-d.top), d.opts.ID)
+	if to-from > 60 && (!d.opts.Fluid || to-from > fluidWidth/5) {
+		d.drawTextAt(d.formatX((from+to)/2), (d.top+d.bottom)/2, mutedTextAttrs+` text-anchor="middle"`, label)
 	}
 }
 
@@ -296,7 +306,8 @@ func (d *svgBuilder) drawAxes() {
 // curve extends to the outer edges of its first and last step, so that an isolated point is
 // visible.
 func (d *svgBuilder) drawCurves() {
-	for _, run := range d.contiguousRuns() {
+	drawn, _ := d.splitPoints()
+	for _, run := range contiguousRuns(drawn) {
 		d.drawBand(run, quartileBandAttrs, func(p Point) (float64, float64) { return p.Lower.Float64(), p.Upper.Float64() })
 		d.drawBand(run, certifiedIntervalAttrs, Point.medianInterval)
 		if !d.opts.NoTail {
@@ -310,7 +321,8 @@ func (d *svgBuilder) drawCurves() {
 // reports whether it drew any.
 func (d *svgBuilder) drawUnboundedArrows() bool {
 	var path strings.Builder
-	for _, p := range d.Points {
+	drawn, _ := d.splitPoints()
+	for _, p := range drawn {
 		if top := p.highestDrawnQuantile(!d.opts.NoTail); top.OpenAbove {
 			x, y := (d.timeToX(p.Span.From)+d.timeToX(p.Span.To))/2, d.valueToY(top.Float64())
 			fmt.Fprintf(&path, "M%s %sH%sL%s %sZ", formatPixels(x-3), formatPixels(y-3), formatPixels(x+3), formatPixels(x), formatPixels(y-9))

@@ -212,3 +212,27 @@ func TestSeries_OpenEnds(t *testing.T) {
 		}
 	}
 }
+
+func TestSeries_DoesNotDrawAnUnknownMedian(t *testing.T) {
+	s := buildSeries(t, "m", "2026-11-23 10:00:00", window.Minute, 2, func(int) []sketch.Number { return []sketch.Number{float(3)} })
+	unknown := classicHistogram(t, nil, 10).Median()
+	for i := range s.Points {
+		p := &s.Points[i]
+		p.Lower, p.Median, p.Upper, p.Tail = unknown, unknown, unknown, unknown
+	}
+
+	svg := string(s.SVG(SVGOptions{}))
+	if strings.Count(svg, medianLineAttrs) != 1 || strings.Contains(svg, "no upper bound") || !strings.Contains(svg, ">no buckets<") {
+		t.Errorf("want a label, no arrows, and the median only in the legend:\n%s", svg)
+	}
+
+	text := s.Terminal(TerminalOptions{})
+	if strings.Count(text, "── median") != 1 || !strings.Contains(text, "the median is unknown in 2 steps") {
+		t.Errorf("want a legend and a note:\n%s", text)
+	}
+
+	heights := s.columnHeights(1, func(Point) float64 { return 1 })
+	if slices.Contains(heights, 1) {
+		t.Errorf("columnHeights = %v, want only NaN", heights)
+	}
+}

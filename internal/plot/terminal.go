@@ -98,7 +98,7 @@ func (s Series) Terminal(o TerminalOptions) string {
 	b.WriteString(body + "\n")
 	b.WriteString(s.terminalTimeAxis(left, width, o.Zone))
 	b.WriteString(s.caption(o.Zone) + "\n")
-	if note := s.unboundedQuantileNote(true); note != "" {
+	for _, note := range s.notes(true) {
 		b.WriteString(note + "\n")
 	}
 	return b.String()
@@ -128,7 +128,9 @@ func (s Series) columnHeights(width int, height func(Point) float64) []float64 {
 	for i := range list {
 		list[i] = math.NaN()
 	}
-	for _, p := range s.Points {
+
+	drawn, _ := s.splitPoints()
+	for _, p := range drawn {
 		at := s.stepIndexOf(p) * width
 		for i := range width {
 			list[at+i] = height(p)
