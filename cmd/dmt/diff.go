@@ -167,13 +167,16 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 		}
 		return current, base, err
 	}
-	if !ownWindow {
-		base.Span = current.Span
+
+	// With a BaseMetric, Base never defaults to the preceding window.
+	comparison := window.ExplainQuery{Query: current, BaseMetric: base.Metric, BaseNodes: base.Nodes}
+	switch {
+	case ownWindow:
+		comparison.BaseSpan = base.Span
+	case a.offset != "":
+		comparison.BaseOffset, err = parseBaseOffset(a.offset, current.Span)
 	}
-	if a.offset != "" {
-		base.Span, err = shiftSpanBack(current.Span, a.offset)
-	}
-	return current, base, err
+	return current, comparison.Base(current.Span), err
 }
 
 func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
@@ -185,23 +188,22 @@ func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (win
 	return q, err
 }
 
-// shiftSpanBack returns s moved into the past by the duration offset.
-func shiftSpanBack(s window.Span, offset string) (window.Span, error) {
+// parseBaseOffset parses --base-offset, and checks that it can move s into the past.
+func parseBaseOffset(offset string, s window.Span) (time.Duration, error) {
 	d, err := window.ParseDuration(offset)
 	if err != nil {
-		return s, window.InField(err, "base_offset")
+		return 0, window.InField(err, "base_offset")
 	}
+
 	switch {
 	case d == 0 || d%time.Second != 0:
-		return s, cli.Usagef("--base-offset: %s is not a positive number of whole seconds", offset)
+		return 0, cli.Usagef("--base-offset: %s is not a positive number of whole seconds", offset)
 	case s.IsAll() || s.From == window.MinTime:
-		return s, cli.Usagef("--base-offset: the window has no start to shift; pass --last or --from")
+		return 0, cli.Usagef("--base-offset: the window has no start to shift; pass --last or --from")
+	case s.From-window.MinTime < int64(d/time.Second):
+		return 0, cli.Usagef("--base-offset: %s before %v is before the year 1", offset, s)
 	}
-	seconds := int64(d / time.Second)
-	if s.From-window.MinTime < seconds {
-		return s, cli.Usagef("--base-offset: %s before %v is before the year 1", offset, s)
-	}
-	return window.Span{From: s.From - seconds, To: s.To - seconds}, nil
+	return d, nil
 }
 
 // comparedQueryResult is one of the two queries that "dmt diff" compares: the requested nodes and
