@@ -12,7 +12,8 @@ import (
 // Without any Base field, the base is the preceding window of the same length.
 type ExplainQuery struct {
 	// Query selects the metrics, the window, the nodes, their weighting and the consistency level. It
-	// has at most one quantile. Its other fields must be zero.
+	// has at most one quantile. Align, Method and Quarantined are ignored. Check rejects groups, steps,
+	// counts, statistics and histograms.
 	Query
 	// BaseOffset moves the window into the past to give the base. BaseSpan gives the base a window of
 	// its own instead.
