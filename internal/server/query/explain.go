@@ -68,7 +68,8 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 	}
 	for _, w := range []window.ComparedWindow{e.Base, e.Current} {
 		if w.Span.Seconds()/2 > max(w.Asked.Seconds(), int64(window.Minute)) {
-			e.Warnings = append(e.Warnings, fmt.Sprintf("%v was widened to %v, because its nodes are kept only in wider buckets", w.Asked, w.Span))
+			e.Warnings = append(e.Warnings, fmt.Sprintf("%v was widened to %v, because its nodes are kept only in wider buckets, "+
+				"or because a client sent values with coarse timestamps after an outage", w.Asked, w.Span))
 		}
 	}
 	return e, err
