@@ -1,11 +1,17 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -19,5 +25,28 @@ func TestExit_FullDiskIsARejection(t *testing.T) {
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != cli.ExitRefused || !strings.Contains(string(out), `"dmt members"`) || strings.Contains(string(out), "Is a cluster running") {
 		t.Errorf("%v, want exit code %d\n%s", err, cli.ExitRefused, out)
+	}
+}
+
+func TestExit_SlowRequestDoesNotBlameTheCluster(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1, clustertest.Options{})
+	connection := cli.Connection{Addrs: []string{cluster.Addr(0)}, Timeout: time.Hour}
+
+	for lastTry, want := range map[connect.Code][]string{
+		connect.CodeDeadlineExceeded: {"dmt: timed out after 1h: ", "Raise --timeout"},
+		connect.CodeUnavailable:      {"cluster unavailable", "Is a cluster running"},
+	} {
+		err := connection.WithClient(t.Context(), func(context.Context, *client.Client) error {
+			return fmt.Errorf("%w: %w; last try: %w", client.ErrUnavailable, context.DeadlineExceeded, connect.NewError(lastTry, nil))
+		})
+
+		var out strings.Builder
+		cli.ReportError(&out, nil, err)
+
+		code, text := cli.ExitCode(err), out.String()
+		if code != cli.ExitUnavailable || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) {
+			t.Errorf("after %v: exit code %d and %q, want %d and %q", lastTry, code, text, cli.ExitUnavailable, want)
+		}
 	}
 }

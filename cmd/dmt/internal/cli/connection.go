@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -95,7 +96,35 @@ func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *cl
 	if err = c.WaitForMember(ctx, cl); err == nil {
 		err = c.partialOutcome(c.suggestMetrics(ctx, cl, f(ctx, cl)))
 	}
-	return c.WithAddresses(errors.Join(err, cl.Close(ctx)))
+
+	err = errors.Join(err, cl.Close(ctx))
+	if c.memberResponded && isPlainTimeout(err) {
+		err = timeoutError{err, c.Timeout}
+	}
+	return c.WithAddresses(err)
+}
+
+// timeoutError is the error of a request that took too long, on a member that had just responded.
+type timeoutError struct {
+	error
+	timeout time.Duration
+}
+
+func (e timeoutError) Unwrap() error { return e.error }
+
+func (e timeoutError) Error() string {
+	cause := "timed out after " + window.FormatDuration(e.timeout)
+	return strings.Replace(e.error.Error(), client.ErrUnavailable.Error(), cause, 1)
+}
+
+// isPlainTimeout reports whether a request ran out of time while it waited for a response, rather than
+// while it retried after other errors.
+func isPlainTimeout(err error) bool {
+	last, ok := errors.AsType[*connect.Error](err)
+	if ok && last.Code() != connect.CodeDeadlineExceeded {
+		return false
+	}
+	return errors.Is(err, context.DeadlineExceeded)
 }
 
 // RequestTimeout is the default of --timeout. It also limits each short request within a long
