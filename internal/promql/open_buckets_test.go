@@ -21,8 +21,8 @@ const (
 	belowFirstEdge = "below the first bucket edge"
 )
 
-// addExplicit stores a histogram and its edges in the first time bucket.
-func (s *testStore) addExplicit(metric window.Metric, h sketch.Explicit) {
+// addExplicit stores a histogram and its edges.
+func (s *testStore) addExplicit(metric window.Metric, start int64, h sketch.Explicit) {
 	s.t.Helper()
 	k, err := h.Sketch(sketch.DefaultPrecision)
 	if err != nil {
@@ -30,12 +30,12 @@ func (s *testStore) addExplicit(metric window.Metric, h sketch.Explicit) {
 	}
 
 	encoded, _ := k.MarshalBinary() // encoding a sketch never fails
-	delta := storage.Delta{Metric: string(metric), Node: "a", Start: begin, Sketch: encoded, Count: k.Count()}
+	delta := storage.Delta{Metric: string(metric), Node: "a", Start: start, Sketch: encoded, Count: k.Count()}
 	s.pending.Deltas = append(s.pending.Deltas, delta)
 
 	if len(h.Edges) > 0 {
 		var record layout.Record
-		record.Add("a", begin, h.Edges)
+		record.Add("a", start, h.Edges)
 		s.pending.Marks = append(s.pending.Marks, storage.Mark{Key: layout.Key(metric), Value: record.Encode()})
 	}
 }
@@ -54,7 +54,7 @@ func newStoreWithOpenBuckets(t *testing.T) *testStore {
 		"cold":     {Edges: []float64{-5, 5}, Counts: []uint64{30, 60, 10}},
 		"split":    {Edges: []float64{1}, Counts: []uint64{1, 1}},
 	} {
-		s.addExplicit(window.Metric(fmt.Sprintf("lat{job=%q}", job)), h)
+		s.addExplicit(window.Metric(fmt.Sprintf("lat{job=%q}", job)), begin, h)
 	}
 	s.add(`lat{job="sketch"}`, "a", begin, repeat(3, 75)...)
 	return s
@@ -181,4 +181,20 @@ func TestOpenBuckets_InHeatMaps(t *testing.T) {
 			t.Errorf("%s has the bins %v, want %v at the top", expression, bins, c.topRow)
 		}
 	}
+}
+
+func TestOpenBuckets_OnlySeriesWithoutAnyEdgesLoseTheirFiniteBuckets(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	bare := sketch.Explicit{Counts: []uint64{2}}
+
+	// Team a has a sketch too, team b has nothing else, and team c enables buckets after a minute.
+	s.addExplicit(`lat{job="bare",team="a"}`, begin, bare)
+	s.add(`lat{job="sketch",team="a"}`, "a", begin, 3)
+	s.addExplicit(`lat{job="bare",team="b"}`, begin, bare)
+	s.addExplicit(`lat{job="bare",team="c"}`, begin, bare)
+	s.addExplicit(`lat{job="bare",team="c"}`, begin+60, sketch.Explicit{Edges: []float64{5}, Counts: []uint64{4, 0}})
+
+	s.want(`count by (team) (sum by (team, le) (increase(lat_bucket{team="b"}[1m])))`, instant(60), `{team="b"} 1`)
+	s.want(`count by (team) (sum by (team, le) (increase(lat_bucket{team=~"a|b"}[1m]))) == 1`, instant(60), `{team="b"} 1`)
+	s.want(`sum by (le) (increase(lat_bucket{team="c"}[1m]))`, graph(60, 120, 60), `{le="+Inf"} 2 4; {le="5"} 0 4`)
 }
