@@ -196,3 +196,16 @@ func TestCollisions_BoundsItsMemory(t *testing.T) {
 		}
 	}
 }
+
+func TestRepairLabelValue_KeepsItsStoredForms(t *testing.T) {
+	for value, want := range map[string]string{
+		"GET /cart":              "GET /cart",
+		strings.Repeat("x", 256): strings.Repeat("x", 256),
+		"a\nb":                   "a\ufffdb~7e18f737311b2dc3",
+		strings.Repeat("x", 257): strings.Repeat("x", 236) + "...~15eb95a462ee20bd",
+	} {
+		if got := RepairLabelValue(value); got != want {
+			t.Errorf("RepairLabelValue(%q) = %q, want %q", value, got, want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package intake
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -136,6 +137,32 @@ func Metric(name string, labels Labels) (window.Metric, error) {
 	return "", ErrTag // there are too many labels, or they are too long
 }
 
+// RepairedMetric is Metric, but passes label values through RepairLabelValue instead of rejecting
+// them. The several values of one label are repaired after they are joined. Input that Metric
+// accepts has the same result.
+func RepairedMetric(name string, labels Labels) (window.Metric, error) {
+	m, err := Metric(name, labels)
+	if !errors.Is(err, ErrTag) {
+		return m, err
+	}
+
+	labels.sort()
+	var repaired Labels
+	var values []string
+	for i, l := range labels {
+		values = append(values, l.Value)
+		if i+1 < len(labels) && labels[i+1].Name == l.Name {
+			continue
+		}
+
+		joined := strings.Join(slices.Compact(values), ",")
+		repaired = append(repaired, window.Label{Name: l.Name, Value: RepairLabelValue(joined)})
+		values = values[:0]
+	}
+
+	return Metric(name, repaired)
+}
+
 // appendName appends name, mapped to the character set of package window. It returns false if the
 // name is empty or has unprintable characters.
 func appendName(b []byte, name string, allowColon bool) ([]byte, bool) {
@@ -166,7 +193,8 @@ func isNameRune(r rune, allowColon bool) bool {
 
 // RepairLabelValue returns value unchanged if it is a valid label value. Otherwise it replaces
 // unprintable characters, truncates the text, and appends ~ and a hash of the original, so that
-// different values stay different.
+// different values stay different. It also repairs node names, which have the same limits. Its
+// results are stored, so they must never change.
 func RepairLabelValue(value string) string {
 	text := strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {

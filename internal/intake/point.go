@@ -11,6 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// UnknownNode is the node of a point whose sender has no name.
+const UnknownNode = "unknown"
+
 // Point is a point of a metric stream, with the metric and node that its values belong to. Package
 // stream computes which of its values are new.
 type Point struct {

@@ -23,10 +23,9 @@ var (
 	errNotFinite       = intake.NewRejection("not_finite", "the value is infinite or not a number")
 	errNoValue         = intake.NewRejection("no_value", "the point has no value")
 	errName            = intake.NewRejection("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel           = intake.NewRejection("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out "+byViewOrMerge)
+	errLabel           = intake.NewRejection("bad_label", "the name of an attribute is empty or unprintable, or the attributes exceed 4,096 bytes; leave some out "+byViewOrMerge)
 	errManyLabels      = intake.NewRejection("too_many_labels", "there are more than 64 attributes; leave some out "+byViewOrMerge)
 	errNestedAttribute = intake.NewRejection("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
-	errNoNode          = intake.NewRejection("no_node", "the resource has no attribute that identifies its node; set "+instanceSetting)
 	errSharedStream    = intake.NewRejection(intake.ReasonSharedStream, "the point conflicts with earlier points: several processes send under one identity; give each its own "+instanceSetting+
 		"; forked workers inherit it, so start the SDK in each worker, with its own service.instance.id; if a relay deletes attributes, use --merge-labels instead")
 

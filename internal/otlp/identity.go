@@ -30,7 +30,7 @@ var nodeAttributes = []string{"host.name", "k8s.pod.name", "service.instance.id"
 var processAttributes = []string{"service.namespace", "service.name", "service.instance.id", "host.name", "container.id", "process.pid"}
 
 // nodeNameOf returns the node name of a resource, and a warning if the name had to be taken from
-// the service. It returns a rejection if the resource has no valid node name. nodeAttribute is
+// the service. It returns a rejection if the name is reserved. nodeAttribute is
 // Options.NodeAttribute.
 func nodeNameOf(resource attributeList, nodeAttribute string) (node string, warning, rejection *intake.Rejection) {
 	for _, name := range append([]string{nodeAttribute}, nodeAttributes...) {
@@ -40,10 +40,12 @@ func nodeNameOf(resource attributeList, nodeAttribute string) (node string, warn
 	}
 	if node == "" {
 		if node = attributeText(resource, "service.name"); node == "" {
-			return "", nil, errNoNode
+			return intake.UnknownNode, nil, nil
 		}
 		warning = warnNodeFromService
 	}
+
+	node = intake.RepairLabelValue(node)
 	if err := window.CheckNode(node); err != nil {
 		return "", nil, intake.NewRejection("bad_node", "the resource has an invalid node name: "+err.Error())
 	}
@@ -96,8 +98,8 @@ func arrayElements(v *common.AnyValue) []*common.AnyValue {
 // metric of window.MaxMetricBytes cannot hold more distinct values.
 const maxLabelValues = window.MaxMetricBytes / 2
 
-// metricOf builds the metric for an instrument and a point's attributes. Names are mapped by
-// intake.Metric, and an array becomes a comma-separated value.
+// metricOf builds the metric for an instrument and a point's attributes. Names and values are mapped by
+// intake.RepairedMetric, and an array becomes a comma-separated value.
 func (d *decoder) metricOf(in *instrument, from attributeList) (window.Metric, *intake.Rejection) {
 	d.labelBuffer = d.labelBuffer[:0]
 	values := 0
@@ -124,7 +126,7 @@ func (d *decoder) metricOf(in *instrument, from attributeList) (window.Metric, *
 			d.labelBuffer.Set(l)
 		}
 	}
-	m, err := intake.Metric(in.name, d.labelBuffer)
+	m, err := intake.RepairedMetric(in.name, d.labelBuffer)
 	switch {
 	case err == nil:
 		return m, nil

@@ -238,8 +238,8 @@ func TestDecode_NamesTheNode(t *testing.T) {
 	f("rack", "7", "", "rack=7", "host.name=h")
 	f("rack", "h", "", "host.name=h")
 	f("", "s", "OTEL_RESOURCE_ATTRIBUTES=service.instance.id", "service.name=s")
-	f("", "", "OTEL_RESOURCE_ATTRIBUTES=service.instance.id", "other=s")
-	f("", "", "not printable", "host.name=a\x00")
+	f("", "unknown", "", "other=s")
+	f("", "", "stands for all nodes", "host.name=*")
 }
 
 func TestDecode_StreamIdentity(t *testing.T) {
@@ -308,7 +308,7 @@ func TestDecode_RejectsPointsWithAReason(t *testing.T) {
 	f("bad_time", func(p *point) { p.TimeUnixNano = math.MaxUint64 })
 	f("zero_threshold", func(p *point) { p.ZeroCount, p.Count, p.ZeroThreshold = 1, 3, math.NaN() })
 	f("bad_label", func(p *point) { p.Attributes = attrs("=x") })
-	f("bad_label", func(p *point) { p.Attributes = attrs("a=" + strings.Repeat("x", 257)) })
+	f("bad_label", func(p *point) { p.Attributes = attrs(strings.Repeat("a", window.MaxMetricBytes) + "=x") })
 	f("too_many_labels", func(p *point) {
 		for i := range window.MaxLabels + 1 {
 			p.Attributes = append(p.Attributes, attrs(strings.Repeat("a", i+1))...)

@@ -109,9 +109,7 @@ func (r *resourceInfo) allowsZeroDuration(count uint64) bool {
 	return r.hasMillisecondClock && count <= maxZeroDurationValues
 }
 
-// appendResourceLabel appends a label unless its value is empty. It repairs an invalid value
-// instead of rejecting it, because the user could not easily avoid the rejection: OpenTelemetry
-// views cannot drop resource attributes.
+// appendResourceLabel appends a label unless its value is empty. It repairs an invalid value.
 func appendResourceLabel(labels []window.Label, name, value string) []window.Label {
 	if value == "" {
 		return labels

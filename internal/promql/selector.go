@@ -211,9 +211,9 @@ func isInvalidNodeID(id string) bool { return window.CheckNode(id) != nil }
 func conditionOf(label string, m *labels.Matcher) (c match.Condition) {
 	label = cmp.Or(label, match.Node)
 	if m.GetRegexString() == "" {
-		c = match.In(label, m.Value)
+		c = match.In(label, withStoredForms(m.Value)...)
 	} else if values := m.SetMatches(); len(values) > 0 {
-		c = match.In(label, values...)
+		c = match.In(label, withStoredForms(values...)...)
 	} else {
 		positive := *m
 		positive.Type = labels.MatchRegexp

@@ -167,7 +167,7 @@ func (v *evaluation) compareSelector(r *sketchQuery, fresh bool) (missing spanse
 		Name: coverage.Name{Stored: r.name, Upstream: r.nameAsWritten}, Filter: r.storageFilter(r.dataSpan), Now: v.Now, Fresh: fresh,
 	}
 	for _, m := range r.seriesMatchers() {
-		req.Matchers = append(req.Matchers, renameMatcher(m, cmp.Or(r.storedName(m.Name), coverage.NodeLabel)))
+		req.Matchers = append(req.Matchers, conditionOf(cmp.Or(r.storedName(m.Name), coverage.NodeLabel), m))
 		// If another label names the node, instance may mean either the node or the upstream's label.
 		if m.Name == InstanceLabel && v.upstreamName(r, m.Name) != InstanceLabel && !matchesAnyValue(m) {
 			onNode := []storage.LabelCondition{conditionOf(nodePseudoLabel, m)}

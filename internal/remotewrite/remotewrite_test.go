@@ -195,7 +195,7 @@ func TestDecode_IgnoresAndRejects(t *testing.T) {
 	f(writetest.Histogram(labels(), noon, good, varintField(12, 7)...), Kinds, "the bucket counts")
 	f(writetest.Histogram(labels(), time.UnixMilli(-1), good), Kinds, "the time")
 	f(writetest.Histogram(writetest.Labels("__name__", "lat\nx"), noon, good), Kinds, "1 like lat x: the metric name")
-	f(writetest.Histogram(writetest.Labels("__name__", "lat", "instance", "a", "b", strings.Repeat("x", 257)), noon, good), Kinds, "a label has more")
+	f(writetest.Histogram(writetest.Labels("__name__", "lat", "instance", "a", "b\n", "x"), noon, good), Kinds, "the name of a label")
 	wide := nativeHistogramOf(t, 1.1, 0)
 	*wide.ZeroThreshold = -1e-3
 	f(writetest.Histogram(labels(), noon, wide), Kinds, "zero threshold")

@@ -43,7 +43,7 @@ var (
 	errThreshold     = intake.NewRejection("zero_threshold", "the zero threshold is negative or not finite")
 	errCustomBuckets = intake.NewRejection("bad_buckets", "custom buckets need finite, ascending edges and only positive spans")
 	errName          = intake.NewRejection("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel         = intake.NewRejection("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; remove it by --merge-labels of dmt serve")
+	errLabel         = intake.NewRejection("bad_label", "the name of a label is empty or unprintable, or the labels exceed 4,096 bytes; remove some by --merge-labels of dmt serve")
 	errManyLabels    = intake.NewRejection("too_many_labels", "there are more than 64 labels; remove some by --merge-labels of dmt serve")
 )
 

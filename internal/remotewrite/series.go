@@ -20,7 +20,7 @@ type label struct{ name, value string }
 const nameLabel = "__name__"
 
 // DefaultNode returns the node of a series with the given labels, either of which may be empty.
-func DefaultNode(instance, job string) string { return cmp.Or(instance, job, "unknown") }
+func DefaultNode(instance, job string) string { return cmp.Or(instance, job, intake.UnknownNode) }
 
 func metricNameOf(labels []label) string { return labelValueOf(labels, nameLabel) }
 
@@ -73,6 +73,7 @@ type seriesIdentifier struct {
 	targetHasher, processHasher, replicaHasher, nameHasher intake.Hasher
 
 	sender        *stream.Sender
+	nodeAsSent    string // points into the request
 	node          string
 	nodeRejection *intake.Rejection
 }
@@ -91,8 +92,10 @@ func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Ser
 	if id := si.targetHasher.Hash(si.targetIdentity); si.sender == nil || si.sender.ID != id {
 		si.sender = &stream.Sender{ID: id}
 	}
-	if node != si.node {
-		si.node, si.nodeRejection = strings.Clone(node), checkNode(node, o.NodeLabel)
+	if node != si.nodeAsSent {
+		si.nodeAsSent = node
+		si.node = strings.Clone(intake.RepairLabelValue(node))
+		si.nodeRejection = checkNode(si.node, o.NodeLabel)
 	}
 	key := intake.StreamKey(si.processHasher.Hash(si.processIdentity), si.streamIdentity)
 	s.Stream = stream.Identity{Key: key, LegacyKey: key, Sender: si.sender, Group: intake.GroupOfHash(si.nameHasher.Hash([]byte(name)))}
@@ -104,7 +107,7 @@ func (si *seriesIdentifier) identify(labels []label, o *Options) (s assembly.Ser
 		return s, errManyLabels
 	}
 	var err error
-	if s.Metric, err = intake.Metric(name, si.metricLabels); err != nil {
+	if s.Metric, err = intake.RepairedMetric(name, si.metricLabels); err != nil {
 		if errors.Is(err, intake.ErrTag) {
 			return s, errLabel
 		}

@@ -2,6 +2,7 @@ package remotewrite
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	dto "github.com/prometheus/client_model/go"
@@ -47,5 +48,27 @@ func TestDecode_IdentityDependsOnTheSeriesAlone(t *testing.T) {
 	// Stored checkpoints depend on these hashes, so they must not change.
 	if want := `m{job="j",route="/"} a 1f1fd49ddccbee9b481d831a23aa20d4 479fa0097634fb9d 62c66a7a e3b0c44298fc1c14`; together[0] != want {
 		t.Errorf("identity = %s, want %s", together[0], want)
+	}
+}
+
+func TestDecode_RepairsValuesAndKeepsThemDistinct(t *testing.T) {
+	long := strings.Repeat("column, ", 40)
+	seen := make(map[string]bool)
+
+	for _, value := range []string{"a b", "a\u00a0b", "a\nb", "a\xffb", "a\xfeb", long + "1", long + "2"} {
+		labels := []string{"instance", value, "span", value}
+		native := writetest.Histogram(writetest.Labels(append([]string{"__name__", "lat"}, labels...)...), noon, nativeHistogramOf(t, 1.1, 1))
+
+		r := decodeBoth(t, Options{}, append(writetest.Classic("lat", noon, classicHistogramOf(t, 1), labels...), native)...)
+		if len(r.Points) != 1 || len(r.Classic.Samples) != 5 {
+			t.Fatalf("Decode(%q) lacks a form of the histogram: %s", value, r.Report.Text())
+		}
+
+		p, classic := r.Points[0], r.Classic.Samples[0].Series
+		if seen[string(p.Metric)] || seen[p.Node] || classic.Metric != p.Metric || classic.Node != p.Node {
+			t.Errorf("Decode(%q) = %s of node %q and %+v, want one new series", value, p.Metric, p.Node, classic)
+		}
+		seen[string(p.Metric)] = true
+		seen[p.Node] = true
 	}
 }

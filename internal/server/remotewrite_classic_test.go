@@ -110,7 +110,7 @@ func TestRemoteWrite_Version2(t *testing.T) {
 		f(writetest.RequestV2(up), 204, "100", "")
 		f(writetest.RequestV2(custom("a", now.Add(-30*time.Second))), 204, "010", "")
 		p.Observe(4)
-		f(writetest.RequestV2(up, custom("a", now.Add(-15*time.Second)), custom("\n", now)), 400, "110", "1 histogram was refused")
+		f(writetest.RequestV2(up, custom("a", now.Add(-15*time.Second)), custom("*", now)), 400, "110", "1 histogram was refused")
 		f(writetest.Request(up), 400, "000", "read the write request")
 		f(nil, 204, "000", "")
 		p.Observe(4)

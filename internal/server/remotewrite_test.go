@@ -92,7 +92,7 @@ func TestRemoteWrite_Responses(t *testing.T) {
 		f(204, "", writetest.Compressed())
 		p.Observe(6)
 		f(400, "1 histogram was refused, and the others counted. 1 like lat: the node name",
-			writetest.Compressed(p.scrape("\n", "a", now), p.scrape("web-1", "a", now)))
+			writetest.Compressed(p.scrape("*", "a", now), p.scrape("web-1", "a", now)))
 
 		f(415, "io.prometheus.write.v2.Request", writetest.Compressed(next), "Content-Type", "application/x-protobuf;proto=io.prometheus.write.v3.Request")
 		f(204, "", writetest.Compressed(next), "Content-Type", "application/x-protobuf;proto=prometheus.WriteRequest")

@@ -48,7 +48,7 @@ type Name struct {
 // Request selects the series and the time to compare.
 type Request struct {
 	Name
-	Matchers []*labels.Matcher // on stored label names without the resource prefix, and NodeLabel
+	Matchers []match.Condition // on stored label names without the resource prefix, and NodeLabel
 	Filter   storage.Filter    // the same series in storage, and the time
 	Now      time.Time
 	// Fresh asks for a recent comparison, even if that means waiting for the upstream.
@@ -91,7 +91,7 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 	for _, s := range surveys { // the finest survey of a time applies
 		within := rest.Intersect(window.Span{From: s.from, To: window.MaxTime})
 		rest.To = min(rest.To, s.from)
-		matchers := slices.DeleteFunc(slices.Clone(req.Matchers), func(m *labels.Matcher) bool { return !s.keepsLabel(m.Name) })
+		matchers := slices.DeleteFunc(slices.Clone(req.Matchers), func(m match.Condition) bool { return !s.keepsLabel(m.Name) })
 		r.Missing = s.missing.addSelected(r.Missing, within, matchers, r.External)
 		r.Own = s.own.addSelected(r.Own, within, matchers, nil)
 		r.Excluded = s.excluded.addSelected(r.Excluded, within, matchers, r.External)
@@ -160,9 +160,9 @@ func (b seriesBySpan) add(series labels.Labels, set spanset.Set) {
 }
 
 // addSelected adds the spans of the selected series to set. defaults stand in for absent labels.
-func (b seriesBySpan) addSelected(set spanset.Set, within window.Span, matchers []*labels.Matcher, defaults map[string]string) spanset.Set {
+func (b seriesBySpan) addSelected(set spanset.Set, within window.Span, matchers []match.Condition, defaults map[string]string) spanset.Set {
 	isSelected := func(l labels.Labels) bool {
-		return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(cmp.Or(l.Get(m.Name), defaults[m.Name])) })
+		return !slices.ContainsFunc(matchers, func(m match.Condition) bool { return !m.Match(cmp.Or(l.Get(m.Name), defaults[m.Name])) })
 	}
 	for span, list := range b {
 		if span.Overlaps(within) && slices.ContainsFunc(list, isSelected) {

@@ -198,7 +198,7 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 			continue
 		}
 		if stored, _ := intake.LabelName(name); s.keepsLabel(stored) { // ingestion rejects a series with an invalid name
-			mapped[stored] = value
+			mapped[stored] = intake.RepairLabelValue(value)
 		} else {
 			s.dropped[name] = true
 		}
@@ -209,7 +209,7 @@ func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
 		}
 	}
 	if node := cmp.Or(metric[rules.NodeLabel], s.configured[rules.NodeLabel], metric[instanceLabel]); node != "" {
-		mapped[NodeLabel] = node
+		mapped[NodeLabel] = intake.RepairLabelValue(node)
 	}
 	delete(mapped, instanceLabel)
 	delete(mapped, rules.NodeLabel)
