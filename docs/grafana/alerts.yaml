@@ -190,7 +190,8 @@ groups:
             model:
               refId: A
               instant: true
-              expr: sum by (protocol, reason) (rate(dmt_refusals_total{kind="write"}[5m]))
+              # Healthy senders export summaries and counters, which hold no values that dmt could count.
+              expr: sum by (protocol, reason) (rate(dmt_refusals_total{kind="write",reason!="summary",reason!="running_total"}[5m]))
           - refId: B
             datasourceUid: __expr__
             model:

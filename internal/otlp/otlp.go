@@ -169,6 +169,10 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 	in.identity.appendString(m.Unit)
 	switch data := m.Data.(type) {
 	case *metrics.Metric_ExponentialHistogram:
+		if ignoreLongTaskTimer(d, &in, data.ExponentialHistogram.GetDataPoints()) {
+			return
+		}
+
 		temporality := data.ExponentialHistogram.GetAggregationTemporality()
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
@@ -177,6 +181,10 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 			d.addPoint(&in, p.Attributes, p.Flags, point, rejection)
 		}
 	case *metrics.Metric_Histogram:
+		if ignoreLongTaskTimer(d, &in, data.Histogram.GetDataPoints()) {
+			return
+		}
+
 		temporality := data.Histogram.GetAggregationTemporality()
 		in.identity.appendString(histogramTypeName(temporality))
 		for _, p := range data.Histogram.GetDataPoints() {

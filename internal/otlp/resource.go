@@ -51,6 +51,7 @@ type resourceInfo struct {
 	nodeRejection       *intake.Rejection // reason to reject all points of the resource, or nil
 	nodeWarning         *intake.Rejection // warning to report for each point of the resource, or nil
 	hasMillisecondClock bool              // the SDK's clock has only millisecond resolution; see stream.Point.CoarseClock
+	isMicrometer        bool              // the SDK is Micrometer's own OTLP registry
 	labels              []window.Label    // resource labels, without the unit
 
 	sender                  *stream.Sender
@@ -78,6 +79,8 @@ func newResourceInfo(from attributeList, o Options) resourceInfo {
 	scraped := attributeText(from, "url.scheme")+attributeText(from, "http.scheme") != ""
 	language := attributeText(from, "telemetry.sdk.language")
 	r.hasMillisecondClock = (language == "nodejs" || language == "webjs") && !scraped
+
+	r.isMicrometer = attributeText(from, "telemetry.sdk.name") == micrometerSDK
 
 	// Do not send a warning to the Go SDK. By default it sets no attribute that identifies the
 	// node, and it would turn the warning into an error on every export.

@@ -118,10 +118,14 @@ func (d *decoder) ignoreSamples(kind Kind) {
 // parseClassicSeriesName returns the name of the classic histogram that t may belong to, and a
 // sample with only Part and Edge set.
 func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, ok bool) {
+	full, le := t.labels.nameAndEdge()
+	if name, ok = cutGaugeMark(full); ok && le == "" { // whatever its type, because exporters declare these series as gauges
+		return name, assembly.Sample{Part: assembly.GaugeMark}, true
+	}
+
 	if t.metricType == gaugeType || t.metricType == summaryType {
 		return "", s, false
 	}
-	full, le := t.labels.nameAndEdge()
 	if name, ok = strings.CutSuffix(full, "_bucket"); ok {
 		s.Edge, ok = parseEdge(le)
 		return name, s, ok
@@ -130,8 +134,6 @@ func (t *timeSeries) parseClassicSeriesName() (name string, s assembly.Sample, o
 		s.Part = assembly.Sum
 	} else if name, ok = strings.CutSuffix(full, "_count"); ok {
 		s.Part = assembly.Count
-	} else if name, ok = strings.CutSuffix(full, "_gcount"); ok {
-		s.Part = assembly.GaugeMark
 	}
 	return name, s, ok && le == ""
 }

@@ -245,7 +245,7 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 			endedMs = max(endedMs, h.timestampMs)
 			continue
 		}
-		if kind, reason := d.ignoresHistogram(h); reason != nil {
+		if kind, reason := d.ignoresHistogram(name, h); reason != nil {
 			report.outcomes.Add(*reason, describe(&s, name, timestampToNanos(h.timestampMs)))
 			report.countIgnored(kind, 1)
 			continue
@@ -269,9 +269,9 @@ func (d *decoder) addNativeHistograms(endedMs int64) error {
 
 // ignoresHistogram returns the reason for ignoring h, a histogram of the current series, and the
 // Kind under which it is then counted. The reason is nil if h is ingested.
-func (d *decoder) ignoresHistogram(h *histogram) (Kind, *outcome.Reason) {
+func (d *decoder) ignoresHistogram(name string, h *histogram) (Kind, *outcome.Reason) {
 	switch {
-	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType:
+	case h.resetHint == gaugeHint || d.currentSeries.metricType == gaugeHistogramType || h.isConvertedActiveTimer(name):
 		return GaugeHistograms, &assembly.ReasonGauge
 	case h.hasInvalidFloatCount || h.hasFloatCounts && d.lacksNodeLabel():
 		return ComputedHistograms, &assembly.ReasonComputed
