@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -298,6 +299,10 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 		return // a scrape has one outcome, although it is committed in several steps
 	case o.isFromZero && o.verdict != stream.Implausible && c.ingester.activity.observeRestart(p):
 		o.reason = stream.ReasonKeepsRestarting
+	}
+
+	if o.reason.Kind == outcome.Counted && o.reason.Effect == outcome.Expected && intake.ContradictsItself(&p.Point) {
+		o.reason = intake.ReasonContradictory
 	}
 	c.report.Outcomes().Add(o.reason, p.Describe(o.values))
 }
