@@ -32,7 +32,8 @@ func newSendersCmd(s cli.Streams) *cobra.Command {
 		Short: "Show which points were counted, and why others were not",
 		Long: `Senders shows the outcome of every histogram point from OTLP and remote write, and the
 rejected writes of all protocols, by metric name and reason. Problems come first, and
-their remedies follow the table. Each member counts from its start.
+their remedies follow the table. Each member counts from its start. With NAME, it also
+lists the rejected requests that may have held that metric.
 
 Outcomes:
   counted    the point's new values are stored

@@ -20,6 +20,10 @@ const (
 	// AnonymousHeader marks a forwarded request that has no credentials. The follower admitted the
 	// request because it knew of no tokens. The leader rejects the request if tokens exist by now.
 	AnonymousHeader = "Dmt-Open"
+
+	// RejectedBodyHeader marks an empty request by which a gateway reports a write whose body it has
+	// rejected. Its value is the reason. It can only make a request fail, so any client may set it.
+	RejectedBodyHeader = "Dmt-Rejected-Body"
 )
 
 // IsForwarded reports whether a request carries ForwardedHeader.

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -25,5 +27,6 @@ func MergeOutcomes(a, b *dmtv1.SenderOutcome) *dmtv1.SenderOutcome {
 	sum.Requests += a.GetRequests()
 	sum.Values = outcome.AddValues(a.GetValues(), b.GetValues())
 	sum.Continuing = a.GetContinuing() || b.GetContinuing()
+	sum.AffectedNames = slices.Compact(slices.Sorted(slices.Values(append(sum.AffectedNames, a.GetAffectedNames()...))))
 	return sum
 }

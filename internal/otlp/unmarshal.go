@@ -90,3 +90,41 @@ func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect
 	}
 	return memory.Add(messageBytes + int64(elements)*intake.BucketBytes)
 }
+
+// BeginsAsExport reports whether body begins like an export request, up to the name of its first
+// metric. The rest may be invalid or missing.
+func BeginsAsExport(body []byte, f Format) bool {
+	if f == JSON {
+		return bytes.Contains(body, []byte(`"scopeMetrics"`)) || bytes.Contains(body, []byte(`"scope_metrics"`))
+	}
+
+	const resourceMetrics, scopeMetrics, metric, name = 1, 2, 2, 1
+	for _, number := range []protowire.Number{resourceMetrics, scopeMetrics, metric, name} {
+		body = firstBytesField(body, number)
+	}
+
+	return len(body) > 0
+}
+
+// firstBytesField returns the content of the first length-delimited field with a number, as far as
+// the message holds it. It returns nil if there is none.
+func firstBytesField(message []byte, want protowire.Number) []byte {
+	for {
+		number, wireType, tagSize := protowire.ConsumeTag(message)
+		if tagSize > 0 && number == want && wireType == protowire.BytesType {
+			length, lengthSize := protowire.ConsumeVarint(message[tagSize:])
+			if lengthSize < 0 {
+				return nil
+			}
+
+			content := message[tagSize+lengthSize:]
+			return content[:min(length, uint64(len(content)))]
+		}
+
+		_, _, size := protowire.ConsumeField(message)
+		if size < 0 {
+			return nil
+		}
+		message = message[size:]
+	}
+}

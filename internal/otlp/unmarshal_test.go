@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
@@ -78,5 +79,25 @@ func TestDecode_AcceptsAFullCollectorBatch(t *testing.T) {
 	}
 	if points, _, err := Decode(exportWithPoints("m", point, batch), Protobuf, Options{}); err != nil || len(points) != batch {
 		t.Errorf("Decode = %d points, %v, want %d", len(points), err, batch)
+	}
+}
+
+func TestBeginsAsExport_TellsDamagedExportsFromJunk(t *testing.T) {
+	export, err := proto.Marshal(request(attrs("host.name=a"), histogram("latency", delta, fortyTwo(1))))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	nameAt := bytes.Index(export, []byte("latency"))
+	for n := range len(export) + 1 {
+		if got := BeginsAsExport(export[:n], Protobuf); got != (n > nameAt) {
+			t.Errorf("BeginsAsExport(%d of %d bytes) = %v, with the name at %d", n, len(export), got, nameAt)
+		}
+	}
+
+	for text, want := range map[string]bool{`{"resourceMetrics":[{"scopeMetrics":[{`: true, `{"scope_metrics"`: true, `{"a":`: false} {
+		if got := BeginsAsExport([]byte(text), JSON); got != want {
+			t.Errorf("BeginsAsExport(%s) = %v, want %v", text, got, want)
+		}
 	}
 }

@@ -115,10 +115,13 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 	g.metrics.RegisterGatewayState(o.Version, g.listener.Stats, certificates)
 	g.prepareReads(g.shutdownCtx, o.Options, nil) // each request brings its own store
 	g.readService = &readService{sources: g.Clusters, errors: g.errMapper, streamsCtx: g.shutdownCtx}
-	g.httpServer = g.newHTTPServer(o.Options, g.routes(o.Options), auth.Relay(auth.RelayConfig{
+	relay := auth.Relay(auth.RelayConfig{
 		Errors: g.errMapper, Audit: o.Audit, Authorize: g.Authorize,
 		RequireTLS: certificates != nil, AnyHost: o.allowsRemoteConnections(), Hosts: g.acceptedHosts(o.Options),
-	}))
+	})
+	g.httpServer = g.newHTTPServer(o.Options, g.routes(o.Options), func(next http.Handler) http.Handler {
+		return relay(g.ReportRejectedBodies(next))
+	})
 	go func() {
 		defer close(g.served)
 		if err := g.httpServer.Serve(g.listener); !errors.Is(err, http.ErrServerClosed) {

@@ -131,7 +131,7 @@ func (f *frontend) handlerOptions(audit ...connect.Interceptor) connect.HandlerO
 // DESIGN.md explains the order of the middleware.
 func (f *frontend) newHTTPServer(o Options, routes []route.Route, authorize route.Middleware) *http.Server {
 	mux := route.NewMux(routes, httpjson.NotFound,
-		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, authorize, ignoreMemberRejections,
+		route.WithClientAddress(o.TrustedProxies.ClientAddress), withRejectionSource, authorize, ignoreMemberRejections, withWritableNames,
 		f.listener.Wrap, f.admission.Wrap, query.WithBudget(f.queryMemory), withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)

@@ -38,6 +38,34 @@ func ignoreMemberRejections(next http.Handler) http.Handler {
 	})
 }
 
+// withWritableNames records the metric names that a request of OTLP or remote write may hold. It must
+// run after authorisation, so that a caller without access cannot add a warning to queries.
+func withWritableNames(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if route.FromContext(r.Context()).IsForeign && r.Method == http.MethodPost {
+			rejection.SetWritableNames(r.Context(), auth.CallerOf(r.Context()).MetricPatterns)
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// rejectReportedBodies rejects the request by which a gateway reports a write that it has rejected.
+// The write then appears in the table of outcomes as if it had come directly.
+func rejectReportedBodies(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.Header.Get(api.RejectedBodyHeader) {
+		case "":
+			next.ServeHTTP(w, r)
+		case api.ReasonTooLarge:
+			route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", ""),
+				"a gateway has rejected a request of more than %d bytes; %s", api.MaxRequestBytes, route.FromContext(r.Context()).SizeAdvice))
+		default:
+			route.Reject(w, r, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""),
+				"a gateway could not read or decompress a request; its log names the sender"))
+		}
+	})
+}
+
 // maxSendersListings limits the concurrent listings of outcomes. Each holds the tables of all members.
 const maxSendersListings = 8
 

@@ -112,21 +112,32 @@ func (s *Server) ingestProtocolRoutes(o Options, options connect.HandlerOption) 
 	o.OTLP.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "otlp"))
 	o.RemoteWrite.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "remote_write"))
 	otlp := ingest.OTLP(o.OTLP, s.metrics)
+
 	return protocolRoutes(
-		s.ingester.GRPCHandler(otlp, otlpProcedure, options), s.ingester.HTTPHandler(otlp), s.ingester.RemoteWriteHandler(o.RemoteWrite))
+		rejectReportedBodies(s.ingester.GRPCHandler(otlp, otlpProcedure, options)),
+		rejectReportedBodies(s.ingester.HTTPHandler(otlp)),
+		rejectReportedBodies(s.ingester.RemoteWriteHandler(o.RemoteWrite)))
 }
 
 func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route {
-	post := func(pattern, name string, h http.Handler, writeError route.ErrorWriter, payload string) route.Route {
-		h = httpjson.RequirePost(payload, h)
-		return route.Route{Pattern: pattern, Permission: route.Write, Kind: route.Ingest, Protocol: name, Handler: h, WriteError: writeError}
+	otlpHTTP = httpjson.RequirePost("OTLP metrics, for example from an OpenTelemetry exporter", otlpHTTP)
+	remoteWrite = httpjson.RequirePost("remote write samples; in Prometheus, set this address as the url of a remote_write", remoteWrite)
+
+	routes := []route.Route{
+		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpGRPC},
+		{Pattern: "/v1/metrics", Protocol: "otlp", SizeAdvice: ingest.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: route.WriteTextError},
+		{
+			Pattern: "/api/v1/write", Protocol: "remote_write", SizeAdvice: ingest.RemoteWriteSizeAdvice,
+			Handler: remoteWrite, WriteError: ingest.WriteRemoteWriteError,
+		},
 	}
-	return []route.Route{
-		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Protocol: "otlp", Handler: otlpGRPC},
-		post("/v1/metrics", "otlp", otlpHTTP, route.WriteTextError, "OTLP metrics, for example from an OpenTelemetry exporter"),
-		post("/api/v1/write", "remote_write", remoteWrite, ingest.WriteRemoteWriteError,
-			"remote write samples; in Prometheus, set this address as the url of a remote_write"),
+	for i := range routes {
+		routes[i].Permission = route.Write
+		routes[i].Kind = route.Ingest
+		routes[i].IsForeign = true
 	}
+
+	return routes
 }
 
 // memberRoutes lists the endpoints for other members.

@@ -120,7 +120,7 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 			drainBody(r)
 		}
 		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
-			"request of %d bytes exceeds the limit of %d bytes; send it in parts", r.ContentLength, api.MaxRequestBytes))
+			"request of %d bytes exceeds the limit of %d bytes; %s", r.ContentLength, api.MaxRequestBytes, sizeAdviceOf(r)))
 		return
 	}
 	defer c.requestCount.Add(-1)
@@ -137,7 +137,7 @@ func (c *Controller) admitAndServe(next http.Handler, w http.ResponseWriter, r *
 				return
 			}
 			// Let the handler report the invalid body in the error format of its protocol.
-			err = bodyErrorToConnect(err)
+			err = bodyErrorToConnect(r, err)
 			rejection.RecordError(r.Context(), err)
 			r.Body = failedBody{err}
 		}

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -140,16 +142,21 @@ func (b *bodyBuffer) free() {
 }
 
 // bodyErrorToConnect converts an error from receiving or decompressing a body to a Connect error.
-func bodyErrorToConnect(err error) *connect.Error {
+func bodyErrorToConnect(r *http.Request, err error) *connect.Error {
 	switch {
 	case errors.Is(err, errTooLong):
 		return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
-			"request of more than %d bytes; send it in parts, or send smaller batches", api.MaxRequestBytes)
+			"request of more than %d bytes; %s", api.MaxRequestBytes, sizeAdviceOf(r))
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return api.Error(connect.CodeDeadlineExceeded, api.ErrorDetail{Reason: api.ReasonTimeout}, "the request did not arrive in time; send it in smaller parts")
 	}
 	// the body is malformed or truncated
 	return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err)
+}
+
+// sizeAdviceOf returns the remedy for a request that is too large.
+func sizeAdviceOf(r *http.Request) string {
+	return cmp.Or(route.FromContext(r.Context()).SizeAdvice, "send it in parts")
 }
 
 // failedBody is a request body whose Read always returns err.

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -16,12 +17,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 // writeTimeout ends a write to a member that hangs. A member responds within ten seconds even during an
 // election or an overload.
 const writeTimeout = 15 * time.Second
+
+// reportTimeout bounds the report of a rejected write. A longer time delays the sender's error while
+// the cluster hangs, and a shorter one loses the reports to a distant cluster.
+const reportTimeout = 2 * time.Second
 
 // writeError converts the error of a write. The cluster's own errors keep their code and reason, which tell
 // senders whether to retry.
@@ -115,6 +121,41 @@ func (g *Clusters) WriteHandler(log *slog.Logger, observe func(context.Context, 
 		}
 		proxy.ServeHTTP(w, r.WithContext(ctx))
 	})
+}
+
+// ReportRejectedBodies tells the cluster of each request of OTLP or remote write whose body next
+// rejects for good. Only the cluster can check the sender's token, and warn of the loss in queries.
+// The context must hold the caller's credentials.
+func (g *Clusters) ReportRejectedBodies(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		next.ServeHTTP(w, r)
+		if g.writeTo == nil || !route.FromContext(r.Context()).IsForeign || r.Method != http.MethodPost {
+			return
+		}
+
+		// WriteHandler records the cluster's own rejections without a detail.
+		err := rejection.RecordedError(r.Context())
+		if detail, _ := api.FromError(err); detail.GetReason() == api.ReasonTooLarge || detail.GetField() == "body" {
+			g.reportRejectedBody(r, cmp.Or(detail.GetReason(), connect.CodeOf(err).String()))
+		}
+	})
+}
+
+// reportRejectedBody ignores failures, because the gateway has counted and logged the rejection too.
+func (g *Clusters) reportRejectedBody(r *http.Request, reason string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), reportTimeout)
+	defer cancel()
+
+	report, err := http.NewRequestWithContext(ctx, http.MethodPost, r.URL.Path, http.NoBody)
+	if err != nil {
+		return
+	}
+	report.Header.Set("Content-Type", r.Header.Get("Content-Type"))
+	report.Header.Set(api.RejectedBodyHeader, reason)
+
+	if res, err := (writeTransport{g.writeTo, credentialTransport{g.transport}}).Do(report); err == nil {
+		_ = res.Body.Close()
+	}
 }
 
 // codeOfStatus is the inverse of api.HTTPStatus.

@@ -16,23 +16,24 @@ import (
 
 const otlpProtocolName = "otlp"
 
+// OTLPSizeAdvice is the remedy for an export that is too large.
+const OTLPSizeAdvice = "send smaller batches: in a Collector, set or lower send_batch_max_size of the batch processor"
+
 // OTLP returns the Protocol for OpenTelemetry metric exports.
 func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	return Protocol{
 		Name: otlpProtocolName, Method: "Export",
 		Read: readOTLP, Respond: writeOTLPResponse, WriteError: writeOTLPError,
+		IsGenuine: func(p Payload) bool { return otlp.BeginsAsExport(p.Body, otlpFormatOf(p)) },
 		Decode: func(p Payload) ([]intake.Point, Report, error) {
-			format := otlp.Protobuf
-			if p.JSON {
-				format = otlp.JSON
-			}
+			format := otlpFormatOf(p)
 			o := o
 			o.Buffers = p.Buffers
 			points, response, err := otlp.Decode(p.Body, format, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):
 				return nil, nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", ""),
-					"%v; send smaller batches, in a Collector with send_batch_max_size", err)
+					"%v; %s", err, OTLPSizeAdvice)
 			case err != nil:
 				return nil, nil, errInvalidBody("%v", err)
 			}
@@ -45,6 +46,13 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 			return points, report, nil
 		},
 	}
+}
+
+func otlpFormatOf(p Payload) otlp.Format {
+	if p.JSON {
+		return otlp.JSON
+	}
+	return otlp.Protobuf
 }
 
 // readOTLP reads the body of an OTLP/HTTP request. Admission control has already limited and

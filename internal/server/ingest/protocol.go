@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
+	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
@@ -37,6 +38,9 @@ type Protocol struct {
 	// Decode returns the points of a payload. It must allocate no more memory than
 	// intake.MaxEstimate returns for the payload's size. It runs on the leader.
 	Decode func(Payload) ([]intake.Point, Report, error)
+	// IsGenuine, if not nil, tells the payload of a real sender from junk, even if it cannot be decoded.
+	// It runs on the member that received the request, after a failure.
+	IsGenuine func(Payload) bool
 	// Respond writes the response after a commit. The argument body is the result of Report.Finish.
 	// If Respond returns an error, it must have written nothing; WriteError then writes that error.
 	Respond func(w http.ResponseWriter, r *http.Request, body []byte) error
@@ -85,7 +89,7 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 			defer payload.release()
 		}
 		admission.ShrinkToDecoded(r.Context(), len(payload.Body), 0)
-		body, err := in.submitPayload(r.Context(), p.Name, payload)
+		body, err := in.submitPayload(r.Context(), &p, payload)
 		if err != nil {
 			return err
 		}
@@ -108,7 +112,7 @@ func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect
 	in.protocolsByName[p.Name] = p
 	// Decoding into an empty message keeps the whole payload as unknown fields, byte for byte.
 	return connect.NewUnaryHandler(procedure, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
-		body, err := in.submitPayload(ctx, p.Name, Payload{Body: r.Msg.ProtoReflect().GetUnknown()})
+		body, err := in.submitPayload(ctx, &p, Payload{Body: r.Msg.ProtoReflect().GetUnknown()})
 		if err != nil {
 			return nil, in.errMapper.Map(err)
 		}
@@ -120,15 +124,20 @@ func (in *Ingester) GRPCHandler(p Protocol, procedure string, options ...connect
 
 // submitPayload stores a payload on the leader, and returns the response body. It retries during an
 // election.
-func (in *Ingester) submitPayload(ctx context.Context, protocol string, p Payload) ([]byte, error) {
-	req := &dmtv1.PeerExportRequest{Protocol: protocol, Body: p.Body, Json: p.JSON, Prometheus: protocol == remoteWriteV1ProtocolName}
+func (in *Ingester) submitPayload(ctx context.Context, protocol *Protocol, p Payload) ([]byte, error) {
+	req := &dmtv1.PeerExportRequest{Protocol: protocol.Name, Body: p.Body, Json: p.JSON, Prometheus: protocol.Name == remoteWriteV1ProtocolName}
 	if c := auth.CallerOf(ctx); c.Scoped {
 		req.Token = c.Name
 	}
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
 		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, sendPayloadToLeader)
 	})
+
 	recordRejectedPoints(ctx, res.GetRefusals())
+	if err != nil && protocol.IsGenuine != nil && protocol.IsGenuine(p) {
+		rejection.MarkGenuine(ctx)
+	}
+
 	return res.GetBody(), err
 }
 
@@ -190,7 +199,9 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: rejectionsToProto(report.Rejections())}, nil
 }
 
+const invalidBodyAdvice = "; check the sender's protocol and compression, and that its texts are valid UTF-8"
+
 // errInvalidBody returns the error for a payload that cannot be decoded.
 func errInvalidBody(format string, args ...any) error {
-	return api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), format, args...)
+	return api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), format+invalidBodyAdvice, args...)
 }

@@ -100,7 +100,7 @@ func TestProtocol_SharesDeduplicationLimitsAndMetrics(t *testing.T) {
 		f("a/1/9s a/1/8s", "counted counted")
 		f("a/1/8s", "repeated")
 		f("b/2/7s a/3/7s a/4/7s a/1/7s", "max_nodes counted max_streams counted")
-		f("a/1/x", "bad age\n")
+		f("a/1/x", "bad age"+invalidBodyAdvice+"\n")
 		wantMetrics(t, in,
 			"dmt_ingest_values_total 7", "dmt_ingest_sketches_total 5", "dmt_ingest_ack_seconds_count 3",
 			`dmt_ingest_batches_total{outcome="applied"} 4`, `dmt_ingest_batches_total{outcome="duplicate"} 1`,

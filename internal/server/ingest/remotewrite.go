@@ -36,6 +36,9 @@ const (
 	messageTypeV2 = "io.prometheus.write.v2.Request"
 )
 
+// RemoteWriteSizeAdvice is the remedy for a remote write request that is too large.
+const RemoteWriteSizeAdvice = "lower max_samples_per_send in the queue_config of this remote_write, or max_batch_size_bytes in a Collector"
+
 // writtenCountHeaders are the response headers of remote write 2.0 that report the number of stored
 // samples, histograms and exemplars.
 var writtenCountHeaders = [...]string{
@@ -67,11 +70,11 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 		}
 	}
 	v1 := in.HTTPHandler(Protocol{
-		Name: remoteWriteV1ProtocolName, Method: "RemoteWrite",
+		Name: remoteWriteV1ProtocolName, Method: "RemoteWrite", IsGenuine: hasSeriesName,
 		Read: readRemoteWrite, Decode: decoder(remotewrite.DecodeV1, false), Respond: writeRemoteWriteResponse, WriteError: WriteRemoteWriteError,
 	})
 	v2 := in.HTTPHandler(Protocol{
-		Name: remoteWriteV2ProtocolName, Method: "RemoteWrite",
+		Name: remoteWriteV2ProtocolName, Method: "RemoteWrite", IsGenuine: hasSeriesName,
 		Read: in.readRemoteWriteV2, Decode: decoder(remotewrite.DecodeV2, true), Respond: writeRemoteWriteV2Response, WriteError: WriteRemoteWriteError,
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -82,6 +85,9 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 		}
 	})
 }
+
+// hasSeriesName reports whether a payload holds the label that every series has, in either version.
+func hasSeriesName(p Payload) bool { return bytes.Contains(p.Body, []byte("__name__")) }
 
 // remoteWriteMessageType returns the protobuf message type that Content-Type names, or "" if the
 // content type is not protobuf.
@@ -217,7 +223,7 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 
 func errWriteTooLarge() error {
 	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", fmt.Sprint(api.MaxRequestBytes)),
-		"the request is too large; lower max_samples_per_send in the queue_config of this remote_write")
+		"the request is too large; %s", RemoteWriteSizeAdvice)
 }
 
 type remoteWriteReport struct {

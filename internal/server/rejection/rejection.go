@@ -56,6 +56,7 @@ type requestRejections struct {
 	rejectedPoints intake.RejectionSummaries
 	sketches       outcome.Tally // rejected sketches
 	onlyPoint      outcome.Point // the content of a request that writes one series
+	write          failedWrite
 }
 
 type rejectionsContextKey struct{}
@@ -103,6 +104,20 @@ func SetOnlyPoint(ctx context.Context, p outcome.Point) {
 	requestRejectionsFromContext(ctx).onlyPoint = p
 }
 
+// SetWritableNames records that an authorised sender may write the metric names with the given
+// patterns, or all names if there are none. If its request is lost, queries of these names may warn.
+func SetWritableNames(ctx context.Context, patterns []string) {
+	if len(patterns) == 0 {
+		patterns = allNames
+	}
+	requestRejectionsFromContext(ctx).write.writableNames = patterns
+}
+
+var allNames = []string{"*"}
+
+// MarkGenuine records that a failed request is no junk, so that queries warn of it at once.
+func MarkGenuine(ctx context.Context) { requestRejectionsFromContext(ctx).write.isGenuine = true }
+
 // Labels holds the metric labels of a rejection. Each label has a bounded number of values.
 type Labels struct {
 	Protocol, Reason string
@@ -144,7 +159,7 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 			for key, s := range rec.sketches.Summaries() {
 				bounded := *s
 				bounded.Reason.Code = p.reasonAsMetricLabel(key.Code)
-				p.Table.add(key.Name, &bounded, 0)
+				p.Table.add(key.Name, &bounded, nil)
 			}
 		}
 	})
@@ -153,19 +168,36 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 // addFailedWrite adds a write that was rejected whole to the table. It is no loss if the sender retries.
 func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.RejectionSummary, status int) {
 	s := &outcome.Summary{Reason: outcome.Rejection(p.reasonAsMetricLabel(rejected.Reason), rejected.Message)}
-	detail, _ := api.FromError(rec.err) // nil if the error has no api.ErrorDetail
-	code := connect.CodeOf(rec.err)
-	s.Reason.Remedy = strings.TrimPrefix(s.Reason.Remedy, code.String()+": ")
-	if status >= http.StatusInternalServerError || detail.GetRetryAfterMs() > 0 ||
-		code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
+	s.Reason.Remedy = strings.TrimPrefix(s.Reason.Remedy, connect.CodeOf(rec.err).String()+": ")
+
+	write := rec.write
+	write.isGenuine = write.isGenuine || rejected.Reason == api.ReasonTooLarge // junk is small
+	if rec.isRetried(status) {
 		s.Reason.Effect = outcome.Expected
+		write = failedWrite{}
 	} else if rec.onlyPoint.Metric != "" {
 		s.Points, s.Values, s.Example = 1, rec.onlyPoint.Values, rec.onlyPoint
-		p.Table.add(s.Example.Metric.Name(), s, 0)
+		p.Table.add(s.Example.Metric.Name(), s, nil)
 		return
 	}
+
 	s.Example.Node = rec.source.Protocol + " from " + rec.source.Client
-	p.Table.add("", s, 1)
+	p.Table.add("", s, &write)
+}
+
+// isRetried reports whether the protocol tells the sender to repeat a request that has failed with
+// the given HTTP status.
+func (r *requestRejections) isRetried(status int) bool {
+	detail, _ := api.FromError(r.err) // nil if the error has no api.ErrorDetail
+	code := connect.CodeOf(r.err)
+	if detail.GetRetryAfterMs() > 0 || code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
+		return true
+	}
+
+	if r.source.Protocol == "otlp" { // its exporters drop a request after status 500
+		return status >= http.StatusBadGateway
+	}
+	return status >= http.StatusInternalServerError
 }
 
 // ReportHandshake reports a connection that failed before it could carry a request.

@@ -49,3 +49,26 @@ func TestReporter_BoundsTheReasons(t *testing.T) {
 		t.Errorf("counts = %v, want %d reasons, r0 twice and 6 others", counts, maxReasons)
 	}
 }
+
+func TestReporter_ListsALossUnlessTheProtocolRetries(t *testing.T) {
+	f := func(protocol string, status int, wantLoss bool) {
+		t.Helper()
+		p := NewReporter(slog.New(slog.DiscardHandler), func(Labels, uint64) {})
+		p.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			SetSource(r.Context(), Source{Protocol: protocol, Write: true})
+			SetWritableNames(r.Context(), nil)
+			MarkGenuine(r.Context())
+			w.WriteHeader(status)
+		})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", nil))
+
+		all, ofName := p.Table.Rows("", false), p.Table.Rows("lat", false)
+		if len(all) != 1 || (all[0].GetEffect() == "loss") != wantLoss || (len(ofName) == 1) != wantLoss {
+			t.Errorf("%s with status %d: rows = %v, and %v for a name, want a loss to be %v", protocol, status, all, ofName, wantLoss)
+		}
+	}
+
+	f("otlp", http.StatusInternalServerError, true)
+	f("otlp", http.StatusServiceUnavailable, false)
+	f("remote_write", http.StatusInternalServerError, false)
+	f("remote_write", http.StatusBadRequest, true)
+}

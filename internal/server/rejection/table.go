@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/throttle"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
@@ -64,7 +65,24 @@ type row struct {
 	example                  outcome.Point
 	lastAt, loggedAt         time.Time
 	lossStreak               int
-	lossStreakAt             time.Time // time of the last increment of lossStreak
+	lossStreakAt             time.Time   // time of the last increment of lossStreak
+	write                    failedWrite // of the requests; isGenuine is true if any recent one was
+}
+
+// failedWrite describes a write that was rejected whole, so that its metric names are unknown.
+type failedWrite struct {
+	writableNames []string // patterns; nil if queries must not warn of the write
+	isGenuine     bool     // the write came from a real sender
+}
+
+// MayAffect reports whether r lists rejected requests that may have held values of a metric name.
+func MayAffect(r *dmtv1.SenderOutcome, name string) bool {
+	if len(r.GetAffectedNames()) == 0 {
+		return false
+	}
+
+	names, err := window.CompileNodes(r.GetAffectedNames())
+	return err == nil && names.Match(name)
 }
 
 // NewTable returns an empty table.
@@ -84,7 +102,7 @@ func RowName(name string) string { return intake.Shorten(name, maxTextBytes) }
 // Record adds the outcomes of a request, and logs its problems.
 func (t *Table) Record(tally *outcome.Tally) {
 	for key, s := range tally.Summaries() {
-		if r := t.add(key.Name, s, 0); s.Reason.Effect != outcome.Expected && t.allowLog(r) {
+		if r := t.add(key.Name, s, nil); s.Reason.Effect != outcome.Expected && t.allowLog(r) {
 			t.log.Warn("sender problem", "metric", RowName(key.Name), "outcome", key.Kind.String(), "reason", key.Code,
 				"effect", s.Reason.Effect.String(), "points", s.Points, "node", intake.Shorten(s.Example.Node, maxTextBytes),
 				"remedy", intake.Shorten(s.Reason.Remedy, maxRemedyBytes))
@@ -105,19 +123,26 @@ func (t *Table) allowLog(r *row) bool {
 	return ok
 }
 
-// add counts points or rejected requests, and returns their row. The caller bounds the number of
-// distinct reason codes.
-func (t *Table) add(name string, s *outcome.Summary, requests uint64) *row {
+// add counts points, or one rejected request if write is not nil, and returns their row. The caller
+// bounds the number of distinct reason codes.
+func (t *Table) add(name string, s *outcome.Summary, write *failedWrite) *row {
+	var requests uint64
+	var writableNames []string
+	if write != nil {
+		requests = 1
+		writableNames = write.writableNames
+	}
+
 	name, example := RowName(name), s.Example
 	example.Metric, example.Node = truncate(example.Metric, maxTextBytes), truncate(example.Node, maxTextBytes)
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	r := t.findOrCreateRow(name, s.Reason)
+	r := t.findOrCreateRow(name, s.Reason, writableNames)
 	if class := t.classOf(s.Reason); r == nil && now.Sub(class.evictedAt) >= time.Minute { // eviction visits every row
 		t.evictIdleRows(class, now)
-		r = t.findOrCreateRow(name, s.Reason)
+		r = t.findOrCreateRow(name, s.Reason, writableNames)
 	}
 	if r == nil {
 		r = t.overflowRow(s.Reason)
@@ -130,6 +155,13 @@ func (t *Table) add(name string, s *outcome.Summary, requests uint64) *row {
 	if s.Reason.Effect == outcome.Loss && now.Sub(r.lossStreakAt) >= minLossGap {
 		r.lossStreak, r.lossStreakAt = r.lossStreak+1, now
 	}
+
+	if write != nil {
+		// A real sender repeats its mistake at every interval, and a stray request does not.
+		wasGenuine := r.write.isGenuine && now.Sub(r.lastAt) < Recent
+		r.write.isGenuine = wasGenuine || write.isGenuine || r.lossStreak >= minLossStreak
+	}
+
 	r.merge(&row{points: s.Points, values: s.Values, requests: requests, example: example, lastAt: now})
 	return r
 }
@@ -157,10 +189,11 @@ func (t *Table) classOf(reason outcome.Reason) *rowClass {
 }
 
 // findOrCreateRow returns nil if a new row would exceed the bounds.
-func (t *Table) findOrCreateRow(name string, reason outcome.Reason) *row {
+func (t *Table) findOrCreateRow(name string, reason outcome.Reason, writableNames []string) *row {
 	rows := t.rowsByName[name]
 	for _, r := range rows {
-		if r.reason.Kind == reason.Kind && r.reason.Effect == reason.Effect && r.reason.Code == reason.Code {
+		isSameReason := r.reason.Kind == reason.Kind && r.reason.Effect == reason.Effect && r.reason.Code == reason.Code
+		if isSameReason && slices.Equal(r.write.writableNames, writableNames) {
 			return r
 		}
 	}
@@ -171,7 +204,7 @@ func (t *Table) findOrCreateRow(name string, reason outcome.Reason) *row {
 		}
 		class.freeRows--
 	}
-	r := &row{reason: reason}
+	r := &row{reason: reason, write: failedWrite{writableNames: writableNames}}
 	t.rowsByName[strings.Clone(name)] = append(rows, r)
 	return r
 }
@@ -179,7 +212,7 @@ func (t *Table) findOrCreateRow(name string, reason outcome.Reason) *row {
 func (t *Table) overflowRow(reason outcome.Reason) *row {
 	reason.Code = "table_full"
 	reason.Remedy = "there are too many metric names to list, so this row adds up the rest; look for a sender that generates names"
-	return t.findOrCreateRow("", reason)
+	return t.findOrCreateRow("", reason, nil)
 }
 
 // evictIdleRows moves the idle rows of one class to the overflow rows.
@@ -200,8 +233,9 @@ func (t *Table) evictIdleRows(class *rowClass, now time.Time) {
 	}
 }
 
-// Rows returns the rows of a name, or all rows if name is empty, in no order. With notableOnly, it
-// returns only recent problems, and the rows that explain why a name has no values.
+// Rows returns the rows of a name and those that may affect it, or all rows if name is empty, in no
+// order. With notableOnly, it returns only recent problems, and the rows that explain why a name has
+// no values.
 func (t *Table) Rows(name string, notableOnly bool) (list []*dmtv1.SenderOutcome) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -215,8 +249,14 @@ func (t *Table) Rows(name string, notableOnly bool) (list []*dmtv1.SenderOutcome
 		}
 	}
 	if name != "" {
-		name = RowName(name)
-		collect(name, t.rowsByName[name])
+		for _, r := range t.rowsByName[""] {
+			if r.write.isGenuine {
+				list = append(list, r.toProto(""))
+			}
+		}
+		list = slices.DeleteFunc(list, func(r *dmtv1.SenderOutcome) bool { return !MayAffect(r, name) })
+
+		collect(RowName(name), t.rowsByName[RowName(name)])
 		return list
 	}
 	for name, rows := range t.rowsByName {
@@ -234,6 +274,9 @@ func (r *row) toProto(name string) *dmtv1.SenderOutcome {
 		Metric:     intake.Shorten(string(r.example.Metric), maxTextBytes),
 		Node:       intake.Shorten(r.example.Node, maxTextBytes),
 		Remedy:     intake.Shorten(r.reason.Remedy, maxRemedyBytes),
+	}
+	if r.write.isGenuine {
+		m.AffectedNames = r.write.writableNames
 	}
 	if r.example.At != 0 {
 		m.LagMs = proto.Int64(r.lastAt.Sub(time.Unix(0, r.example.At)).Milliseconds())

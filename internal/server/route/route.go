@@ -73,6 +73,11 @@ type Route struct {
 	Diagnostic bool
 	// Protocol names the endpoint's protocol in metrics and logs.
 	Protocol string
+	// IsForeign marks the ingest protocol of another system. Its senders drop a rejected request
+	// without telling anyone, so queries warn of the loss.
+	IsForeign bool
+	// SizeAdvice names the sender's setting that makes requests smaller. Empty means general advice.
+	SizeAdvice string
 	// WriteError formats the errors of middleware. Nil means WriteRPCError.
 	WriteError ErrorWriter
 }

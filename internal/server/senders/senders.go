@@ -52,12 +52,20 @@ type View struct {
 
 type rowsByName map[string][]*dmtv1.SenderOutcome
 
-// find returns the rows of a name, or all rows if name is empty.
+// find returns the rows of a name and those that may affect it, or all rows if name is empty.
 func (r rowsByName) find(name string) []*dmtv1.SenderOutcome {
 	if name == "" {
 		return slices.Concat(slices.Collect(maps.Values(r))...)
 	}
-	return r[rejection.RowName(name)]
+
+	rows := slices.Clip(r[rejection.RowName(name)])
+	for _, unnamed := range r[""] {
+		if rejection.MayAffect(unnamed, name) {
+			rows = append(rows, unnamed)
+		}
+	}
+
+	return rows
 }
 
 // New returns the View of the member that owns node and table.
@@ -134,27 +142,28 @@ func (v *View) List(ctx context.Context, name string) *dmtv1.SendersResponse {
 		res.Members, res.Outcomes = append(res.Members, member), append(res.Outcomes, rows...)
 	}
 	slices.SortFunc(res.Members, func(a, b *dmtv1.SendersMember) int { return strings.Compare(a.GetId(), b.GetId()) })
-	res.Outcomes = mergeVisibleRows(auth.CallerOf(ctx), res.Outcomes)
+	res.Outcomes = mergeVisibleRows(auth.CallerOf(ctx), name, res.Outcomes)
 	return res
 }
 
 // Merge adds up the rows of several clusters, and sorts them by importance.
 func Merge(rows []*dmtv1.SenderOutcome) []*dmtv1.SenderOutcome {
-	return mergeVisibleRows(new(auth.Caller), rows)
+	return mergeVisibleRows(new(auth.Caller), "", rows)
 }
 
 // mergeVisibleRows adds up the rows that the caller may see, and sorts them by importance. It does
 // not modify its input. Only metric limits matter, because a token that reads has no node limits.
-func mergeVisibleRows(caller *auth.Caller, rows []*dmtv1.SenderOutcome) (merged []*dmtv1.SenderOutcome) {
+// A row without a name is taken to belong to name, for which the rows were selected.
+func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutcome) (merged []*dmtv1.SenderOutcome) {
 	indexByKey := make(map[[4]string]int)
 	for _, r := range rows {
-		if caller.Scoped && (r.GetName() == "" || !caller.CanSee(window.Metric(r.GetName()))) {
+		if owner := cmp.Or(r.GetName(), name); caller.Scoped && (owner == "" || !caller.CanSee(window.Metric(owner))) {
 			continue
 		}
 		r = proto.CloneOf(r)
 		r.Continuing = isContinuing(r)
-		if caller.Scoped && r.GetOutcome() == outcome.Rejected.String() {
-			r.Remedy = "the error can name other metrics, so only a token without limits may read it"
+		if caller.Scoped {
+			redact(r)
 		}
 		key := [4]string{r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect()}
 		if i, ok := indexByKey[key]; ok {
@@ -177,6 +186,20 @@ func mergeVisibleRows(caller *auth.Caller, rows []*dmtv1.SenderOutcome) (merged 
 	return merged
 }
 
+// redact removes the parts of a row that can tell a token with limits about other metrics.
+func redact(r *dmtv1.SenderOutcome) {
+	isRequest := r.GetName() == ""
+	if isRequest {
+		r.Node = ""
+		r.AffectedNames = nil
+	}
+
+	quotesOnlySizes := isRequest && r.GetReason() == api.ReasonTooLarge
+	if r.GetOutcome() == outcome.Rejected.String() && !quotesOnlySizes {
+		r.Remedy = "the error can name other metrics, so only a token without limits may read it"
+	}
+}
+
 // isContinuing checks the time again, because the row may be an old copy from an unreachable member.
 func isContinuing(r *dmtv1.SenderOutcome) bool {
 	return r.GetContinuing() && time.Since(r.GetLast().AsTime()) < rejection.MaxLossGap
@@ -192,7 +215,7 @@ func (v *View) notableRows(ctx context.Context, name string, keep func(*dmtv1.Se
 	for _, member := range *v.copies.Load() {
 		rows = append(rows, member.find(name)...)
 	}
-	return mergeVisibleRows(auth.CallerOf(ctx), slices.DeleteFunc(rows, func(r *dmtv1.SenderOutcome) bool { return !keep(r) }))
+	return mergeVisibleRows(auth.CallerOf(ctx), name, slices.DeleteFunc(rows, func(r *dmtv1.SenderOutcome) bool { return !keep(r) }))
 }
 
 // Warnings returns the warnings for a query of a metric name. They contain no counts or times, so
@@ -200,6 +223,12 @@ func (v *View) notableRows(ctx context.Context, name string, keep func(*dmtv1.Se
 func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 	rows := v.notableRows(ctx, name, isRecentProblem)
 	for _, r := range rows[:min(len(rows), maxQuotedRows)] {
+		if r.GetName() == "" {
+			warnings = append(warnings, fmt.Sprintf(`%s may lack values: recent requests were rejected whole (%s); see "dmt senders %[1]s"`,
+				name, r.GetReason()))
+			continue
+		}
+
 		consequence := "may be miscounted"
 		if r.GetEffect() == outcome.Loss.String() {
 			consequence = "lacks values"
@@ -212,14 +241,18 @@ func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 
 // ExplainUnknown quotes the rows of a metric name that has no values. It returns "" if there are none.
 func (v *View) ExplainUnknown(ctx context.Context, name string) string {
-	rows := v.notableRows(ctx, name, func(*dmtv1.SenderOutcome) bool { return true })
+	rows := v.notableRows(ctx, name, func(r *dmtv1.SenderOutcome) bool { return r.GetName() != "" || isRecentProblem(r) })
 	if len(rows) == 0 {
 		return ""
 	}
 	var quotes []string
 	for _, r := range rows[:min(len(rows), maxQuotedRows)] {
 		cause := strings.TrimSuffix(r.GetReason()+": "+r.GetRemedy(), ": ")
-		quotes = append(quotes, fmt.Sprintf("%d %s (%s)", r.GetPoints(), r.GetOutcome(), cause))
+		amount := fmt.Sprint(r.GetPoints())
+		if r.GetName() == "" {
+			amount = "possibly some in requests that were"
+		}
+		quotes = append(quotes, fmt.Sprintf("%s %s (%s)", amount, r.GetOutcome(), cause))
 	}
 	return fmt.Sprintf(`"dmt senders %s" lists these points: %s`, name, strings.Join(quotes, ", "))
 }

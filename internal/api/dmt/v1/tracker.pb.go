@@ -10905,7 +10905,10 @@ type SenderOutcome struct {
 	// For a rejected request, its protocol and client address.
 	Node string `protobuf:"bytes,12,opt,name=node,proto3" json:"node,omitempty"`
 	// The cause and the next step, for people.
-	Remedy        string `protobuf:"bytes,13,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Remedy string `protobuf:"bytes,13,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	// For rejected requests of OTLP and remote write, patterns of the metric names that they may have held: the
+	// limits of the sender's token, or "*". Empty if the requests may be junk, and for a caller with limits.
+	AffectedNames []string `protobuf:"bytes,14,rep,name=affected_names,json=affectedNames,proto3" json:"affected_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11029,6 +11032,13 @@ func (x *SenderOutcome) GetRemedy() string {
 		return x.Remedy
 	}
 	return ""
+}
+
+func (x *SenderOutcome) GetAffectedNames() []string {
+	if x != nil {
+		return x.AffectedNames
+	}
+	return nil
 }
 
 // SendersMember describes one member's contribution to a SendersResponse.
@@ -12190,7 +12200,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0fSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x12/\n" +
 	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xf4\x02\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x9b\x03\n" +
 	"\rSenderOutcome\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
@@ -12207,7 +12217,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\x12H\x00R\x05lagMs\x88\x01\x01\x12\x16\n" +
 	"\x06metric\x18\v \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\f \x01(\tR\x04node\x12\x16\n" +
-	"\x06remedy\x18\r \x01(\tR\x06remedyB\t\n" +
+	"\x06remedy\x18\r \x01(\tR\x06remedy\x12%\n" +
+	"\x0eaffected_names\x18\x0e \x03(\tR\raffectedNamesB\t\n" +
 	"\a_lag_ms\"g\n" +
 	"\rSendersMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
