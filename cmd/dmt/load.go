@@ -45,6 +45,8 @@ func newLoadCmd(s cli.Streams) *cobra.Command {
 detected from the content and printed before anything is ingested. If it is ambiguous,
 the error names the flag that resolves it.
 
+Each row is one value. With --count-column, it counts as often as that column says.
+
 Invalid rows are skipped and saved to FILE.rejected.csv; the exit code is then 1. It is
 5 if the cluster rejected rows.
 
@@ -56,6 +58,7 @@ others.`,
 		Example: `  dmt load rtt.csv.gz --metric rtt_ms
   dmt load rtt.csv --metric rtt_ms --check
   dmt load a.csv b.csv --metric latency_us --time-column when --node-column host --value-column us
+  dmt load totals.csv --metric latency_ms --count-column count
   dmt load k6.csv --metric http_ms --node gen-1 --where metric_name=http_req_duration --label-column status`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -82,6 +85,7 @@ func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.TimeColumn, "time-column", "", "time `column`: a name, a number, a list date,clock,zone, or none to use --at (default: timestamp or another common name)")
 	f.StringVar(&a.fileOptions.NodeColumn, "node-column", "", "node `column`, or none to use --node (default: node or another common name)")
 	f.StringVar(&a.fileOptions.ValueColumn, "value-column", "", "value `column` (default: value or another common name)")
+	f.StringVar(&a.fileOptions.CountColumn, "count-column", "", "`column` that says how often each row's value occurred, or none (default: each row counts once)")
 	f.StringVar(&a.fileOptions.Node, "node", "", "`node` for files without a node column")
 	f.StringArrayVar(&a.fileOptions.LabelColumns, "label-column", nil, "`column` to use as a label, or label=column; may be repeated")
 	f.StringVar(&a.fileOptions.Unit, "unit", "", "`unit` of the values, such as ns, ms, s or min, or none to ignore a unit in the header")
@@ -189,6 +193,8 @@ type loadFile struct {
 	name string
 
 	rowCount, invalidRowCount int
+	zeroCountRows             int      // rows with the count 0, which rowCount excludes
+	valueCount                uint64   // number of values in the valid rows
 	contentID                 [16]byte // hash of the metric and all rows
 	// prefixHashes[i] is the content hash of the file's first (i+1)*blockRows rows
 	prefixHashes [][16]byte

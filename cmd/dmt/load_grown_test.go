@@ -179,8 +179,17 @@ func TestLoad_IDsArePinned(t *testing.T) {
 		return sum.id()
 	}
 	plain := sumOf("")
+	withCount := func(n uint64) [16]byte {
+		sum := newContentHash("m")
+		sum.add(datafile.Row{Unix: 1795428000, Node: "a", Value: sketch.Int(7), Count: n})
+		return sum.id()
+	}
+	if got := withCount(1); got != plain {
+		t.Errorf("ID with the count 1 = %x, want %x", got, plain)
+	}
 	for want, got := range map[string][16]byte{
 		"be0cf5467f170fa26109ae4b2011b49d": plain,
+		"4113aaa6537f32a215bf5d1833ffdc06": withCount(3),
 		"d68cc2b060b0f273b14d25987b9aecfa": sumOf(`m{k="v"}`),
 		"81949115cdfe75eb427a4a6b19fd4763": deriveProducerID(restID, plain),
 		"721d32e94bc4f521fb045efc3d484a30": deriveProducerID(cutID, plain),

@@ -24,6 +24,7 @@ import (
 //	a float value:       byte 0, value (float64 bits)
 //	an exported sketch:  byte 2, bucket width (int64), metric, byte 0, encoded sketch
 //	with label columns:  byte 3, metric, byte 0
+//	a count above 1:     byte 4, count (uint64)
 type contentHash struct {
 	hash hash.Hash
 	row  []byte
@@ -49,6 +50,9 @@ func (s *contentHash) add(r datafile.Row) {
 	}
 	if r.Metric != "" {
 		s.row = append(append(append(s.row, 3), r.Metric...), 0)
+	}
+	if r.Count > 1 {
+		s.row = binary.LittleEndian.AppendUint64(append(s.row, 4), r.Count)
 	}
 	s.hash.Write(s.row)
 }

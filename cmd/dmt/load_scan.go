@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func (l *loader) previewAllFiles(ctx context.Context, tiers window.Tiers) error {
@@ -24,7 +25,7 @@ func (l *loader) previewAllFiles(ctx context.Context, tiers window.Tiers) error 
 		}
 	}
 	for _, f := range l.files {
-		l.rowsRead += uint64(f.rowCount + f.invalidRowCount)
+		l.rowsRead += uint64(f.rowCount + f.zeroCountRows + f.invalidRowCount)
 		l.invalidRowCount += uint64(f.invalidRowCount)
 	}
 	return nil
@@ -84,7 +85,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 			continue
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()
-			return rows.DescribeFormat() + keptNode, rows.Warnings(), nil
+			f.zeroCountRows = rows.ZeroCountRows()
+			return rows.DescribeFormat() + keptNode, l.listWarnings(rows), nil
 		case err != nil:
 			return "", nil, err
 		}
@@ -101,6 +103,12 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 			f.contentIDWithoutLastRow = sum.id()
 		}
 		f.rowCount++
+		f.valueCount += r.ValueCount()
+		// Rows of one bucket share a sketch. One that is too large would stop the load halfway.
+		if r.Count > 0 && f.valueCount > sketch.MaxCount {
+			return "", nil, fmt.Errorf("line %d: the counts add up to more than %d: check --count-column, or split the file",
+				r.Line, uint64(sketch.MaxCount))
+		}
 		sum.add(r)
 		f.firstSeries.add(r)
 		f.earliestTime, f.latestTime = min(f.earliestTime, r.Unix), max(f.latestTime, r.Unix)
@@ -109,6 +117,22 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		}
 	}
 	return "", nil, ctx.Err()
+}
+
+// listWarnings returns the warnings about a file that has been read to its end.
+func (l *loader) listWarnings(rows *datafile.Reader) []string {
+	column := rows.UnusedCountColumn()
+	if column == "" {
+		return rows.Warnings()
+	}
+
+	advice := "add --count-column " + shell.Quote(column)
+	if !l.args.dryRun {
+		// With counts it is another file, whose values would add to those of this load.
+		advice = "first delete the values of this load or choose another --metric, and then " + advice
+	}
+	return append(rows.Warnings(), fmt.Sprintf("the column %.80q was not used as a weight, so each row counts once. If it is one, %s. "+
+		"If not, --count-column none hides this warning", column, advice))
 }
 
 // describeTargetTiers describes the tiers that will store values with times from first to last.

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // errChanged aborts a load whose rows no longer match the content hash from the first pass. Loading
@@ -117,10 +118,8 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part plannedRowR
 		case err != nil:
 		case !part.alreadyIngested:
 			err = l.addRow(ctx, load, r)
-		case r.Exported != nil:
-			l.stats.Known += r.Exported.Sketch.Count()
 		default:
-			l.stats.Known++
+			l.stats.Known += r.ValueCount()
 			err = ctx.Err()
 		}
 		if err != nil {
@@ -141,10 +140,26 @@ func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) 
 	if s := r.Exported; s != nil {
 		return load.AddSketch(ctx, s.Metric, r.Node, at, time.Duration(s.Width)*time.Second, s.Sketch)
 	}
+	// A row with the count 1 has the same content hash as a row without a count, so it must also lead
+	// to the same batches.
+	if r.Count > 1 {
+		var s sketch.Sketch
+		addRowToSketch(&s, r)
+		return load.AddSketch(ctx, metric, r.Node, at, 0, &s)
+	}
 	if n, whole := r.Value.Int64(); whole {
 		return load.AddInt(ctx, metric, r.Node, at, n)
 	}
 	return load.Add(ctx, metric, r.Node, at, r.Value.Float64())
+}
+
+// addRowToSketch adds the value of a row to s, as often as the row counts.
+func addRowToSketch(s *sketch.Sketch, r datafile.Row) {
+	if n, whole := r.Value.Int64(); whole {
+		s.AddIntN(n, r.ValueCount())
+		return
+	}
+	_ = s.AddN(r.Value.Float64(), r.ValueCount()) // a sketch.Number is always finite
 }
 
 // addStats adds the statistics of one load to the totals.

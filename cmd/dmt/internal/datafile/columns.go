@@ -1,6 +1,7 @@
 package datafile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -36,10 +37,11 @@ func isUnitOrQuantityNameColumn(name string) bool {
 // node then comes from --node, or the time from --at.
 const noColumn = "none"
 
-// columnIndexes holds the positions of the time, node and value in a row. A missing column has the
-// index -1.
+// columnIndexes holds the positions of the time, node, value and count in a row. A missing column
+// has the index -1.
 type columnIndexes struct {
 	timeColumn, nodeColumn, valueColumn int
+	countColumn                         int
 	extraTimeColumns                    []int // columns with further parts of the time: time of day, AM or PM, zone
 	// if the file has one column per node, the node of each column, or "" for the other columns
 	nodeByColumn []string
@@ -49,7 +51,7 @@ type columnIndexes struct {
 	unitByColumn []unitFromName
 }
 
-var noColumns = columnIndexes{timeColumn: -1, nodeColumn: -1, valueColumn: -1}
+var noColumns = columnIndexes{timeColumn: -1, nodeColumn: -1, valueColumn: -1, countColumn: -1}
 
 func (c *columnIndexes) isTimeColumn(i int) bool {
 	return i == c.timeColumn || slices.Contains(c.extraTimeColumns, i)
@@ -79,20 +81,22 @@ func (c *columnIndexes) timeText(cells []string) string {
 	return text
 }
 
-// findColumnsByName finds the time, node and value columns by their names. It fails if a flag names
-// a column that does not exist.
+// findColumnsByName finds the time, node, value and count columns by their names. It fails if a flag
+// names a column that does not exist.
 func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, err error) {
 	c = noColumns
 	// Hide some columns from the search for well-known names, by blanking their names in a copy of
-	// the header. Nested JSON keys are always hidden. With --at, the --value-column is hidden too,
-	// because it may be called "time".
+	// the header. Nested JSON keys and the count column are always hidden. With --at, the
+	// --value-column is hidden too, because it may be called "time".
 	candidates := slices.Clone(header)
 	valueColumn := -1
 	if !d.At.IsZero() && d.ValueColumn != "" {
 		valueColumn, _ = findColumn(header, d.ValueColumn, "") // the second lookup below reports any error
 	}
+	var countErr error
+	c.countColumn, countErr = d.findCountColumn(header)
 	for i, name := range header {
-		if d.isNestedKey[name] || i == valueColumn {
+		if d.isNestedKey[name] || i == valueColumn || i == c.countColumn {
 			candidates[i] = ""
 		}
 	}
@@ -125,7 +129,7 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 		names = []string{"elapsed"} // JMeter's "latency" is only a part of "elapsed"
 	}
 	c.valueColumn, err = find(d.ValueColumn, "--value-column", names)
-	return c, err
+	return c, cmp.Or(err, countErr)
 }
 
 // findTimeColumns returns the indexes of the columns that hold the time. If timeFlag, the value of

@@ -41,6 +41,10 @@ type Options struct {
 	// Options.Node, or the time from Options.At.
 	TimeColumn, NodeColumn, ValueColumn string
 
+	// CountColumn selects the column that says how often each row's value occurred. It is never
+	// detected. The value "none" confirms that each row counts once.
+	CountColumn string
+
 	// LabelColumns have the form [LABEL=]COLUMN. Their cells become labels of Metric.
 	LabelColumns []string
 
@@ -103,6 +107,9 @@ type Row struct {
 	Node  string
 	Value sketch.Number
 
+	// Count is how often Value occurred, or 0 if the file has no count column; see ValueCount.
+	Count uint64
+
 	// NodeWithUnit is the name of the column, such as "web-1 (ms)", if Node is that name without its
 	// unit. Otherwise it is empty.
 	NodeWithUnit string
@@ -113,6 +120,14 @@ type Row struct {
 	// Exported holds the row's sketch, if the file was written by "dmt export". Value is then
 	// unused.
 	Exported *Exported
+}
+
+// ValueCount returns the number of values that the row stands for, which is at least 1.
+func (r *Row) ValueCount() uint64 {
+	if r.Exported != nil {
+		return r.Exported.Sketch.Count()
+	}
+	return max(1, r.Count)
 }
 
 // RejectedRow is the error for a single rejected row. Reading can continue after it.
@@ -202,6 +217,9 @@ func (o *Options) Check() error {
 	if o.Unit != "" && o.Unit != noUnit && !isUnit(o.Unit) {
 		return fmt.Errorf("--unit: %q is not known; use a unit like ns, us, ms, s, min, h, d or bytes, or none", o.Unit)
 	}
+	if o.Wide && o.hasCountColumn() {
+		return errCountWithColumnPerNode
+	}
 	for _, where := range o.Where {
 		if !strings.Contains(where, "=") {
 			return fmt.Errorf("--where: %q is not COLUMN=VALUE", where)
@@ -219,8 +237,10 @@ func (o *Options) metricName() string {
 	return name
 }
 
-// hasColumnFlags reports whether a flag selects the time, node or value column.
-func (o *Options) hasColumnFlags() bool { return o.TimeColumn+o.NodeColumn+o.ValueColumn != "" }
+// hasColumnFlags reports whether a flag selects the time, node, value or count column.
+func (o *Options) hasColumnFlags() bool {
+	return o.TimeColumn+o.NodeColumn+o.ValueColumn != "" || o.hasCountColumn()
+}
 
 // hasRowParsingFlags reports whether any flag that controls the parsing of rows is set.
 func (o *Options) hasRowParsingFlags() bool {
@@ -232,6 +252,9 @@ func (o *Options) columnsNamedByFlags() []string {
 	names := append(strings.Split(o.TimeColumn, ","), o.ValueColumn)
 	if o.NodeColumn != noColumn {
 		names = append(names, o.NodeColumn)
+	}
+	if o.hasCountColumn() {
+		names = append(names, o.CountColumn)
 	}
 	for _, where := range o.Where {
 		name, _, _ := parseWhereCondition(where)

@@ -20,8 +20,9 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// readAll reads a whole stream. It returns each row as "unix node value" and each rejected row as
-// "rejected LINE". It also returns the format description, followed by the warnings.
+// readAll reads a whole stream. It returns each row as "unix node value", followed by "xCOUNT" if it
+// has a count, and each rejected row as "rejected LINE". It also returns the format description,
+// followed by the warnings.
 func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 	f, err := Open("-", in, o)
 	if err != nil {
@@ -43,6 +44,8 @@ func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 			rows = append(rows, fmt.Sprintf("rejected %d", refused.Line))
 		case err != nil:
 			return rows, r.DescribeFormat(), err
+		case row.Count > 0:
+			rows = append(rows, fmt.Sprintf("%d %s %v x%d", row.Unix, row.Node, row.Value, row.Count))
 		default:
 			rows = append(rows, strings.TrimSpace(fmt.Sprintf("%d %s %v %s", row.Unix, row.Node, row.Value, row.Metric)))
 		}

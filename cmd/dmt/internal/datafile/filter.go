@@ -172,8 +172,8 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 	}
 }
 
-// errFiltered reports that --where excludes a row.
-var errFiltered = errors.New("row is excluded by --where")
+// errFiltered reports that a row is left out, by --where or because its count is 0.
+var errFiltered = errors.New("row is left out")
 
 func (c *whereCondition) cellInRow(cells []string) string {
 	if c.columnIndex < 0 {

@@ -42,6 +42,9 @@ type fileFormat struct {
 
 	timeParser   timeParser
 	numberParser numberParser
+	countParser  numberParser
+	// name or number of a column that looks like a count but is not used as one, or ""
+	unusedCountColumn string
 	// the sample had known units in the unit column, so a row with an unknown unit there is
 	// rejected
 	rejectsUnknownUnits bool
@@ -58,6 +61,9 @@ func (d *formatDetector) newFormat(dia dialect) fileFormat {
 func (f *fileFormat) newRowProcessors() (*rowFilter, *rowLabeller, error) {
 	l, err := newRowLabeller(f)
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := f.checkCountColumn(l.columns); err != nil {
 		return nil, nil, err
 	}
 	s, err := newRowFilter(f, l.columns)
@@ -171,6 +177,9 @@ func (r *Reader) DescribeFormat() string {
 	}
 	if f.numberParser.decimalMark == "comma" {
 		b.WriteString(" with decimal commas")
+	}
+	if f.countColumn >= 0 {
+		b.WriteString(", count " + f.quoteName(f.countColumn))
 	}
 	for i, c := range r.labeller.columns {
 		b.WriteString([]string{", labels ", " and "}[min(i, 1)] + c.labelName)

@@ -85,11 +85,11 @@ func (g *columnGuesser) headerOrFirstRow() []string {
 }
 
 func (g *columnGuesser) isColumnAssigned(i int) bool {
-	return g.isTimeColumn(i) || i == g.nodeColumn || i == g.valueColumn || slices.ContainsFunc(g.labelColumns, func(l labelColumn) bool { return l.columnIndex == i })
+	return g.isTimeColumn(i) || i == g.nodeColumn || i == g.valueColumn || i == g.countColumn || hasLabelColumn(g.labelColumns, i)
 }
 
 // unassignedColumns returns the unused columns for which the callback returns true. A column is
-// unused unless it holds the time, node, value or a label. The first argument chooses between
+// unused unless it holds the time, node, value, count or a label. The first argument chooses between
 // nested JSON keys (true) and top-level columns (false).
 func (g *columnGuesser) unassignedColumns(nested bool, matches func(i int) bool) (positions []int) {
 	for i := range g.columnKinds {

@@ -18,7 +18,7 @@ import (
 // encoding of the node names. The majority of the rows decides, so a single malformed row does not
 // affect the others.
 func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
-	filter, _, err := f.newRowProcessors()
+	filter, labeller, err := f.newRowProcessors()
 	if err != nil {
 		return err
 	}
@@ -44,6 +44,8 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 		f.unitColumn = f.formatOfOriginalFile.unitColumn - 1
 	}
 	f.inferDecimalMark(data)
+	f.inferCountFormat(data)
+	f.findUnusedCountColumn(labeller.columns, data)
 	return f.inferUnits(matching)
 }
 
@@ -71,17 +73,26 @@ func (f *fileFormat) checkEncoding(data []sampleRow) error {
 
 func (f *fileFormat) inferDecimalMark(data []sampleRow) {
 	f.numberParser = numberParser{decimalMark: f.options.Decimal, assumesDecimalPoint: f.delimiter == ',' || f.delimiter == 0 || f.accessLogColumns != nil || f.isW3CLog()}
+	if f.numberParser.decimalMark == "" {
+		f.numberParser.decimalMark = inferDecimalMarkOfColumns(data, f.valueColumns())
+	}
+}
+
+// inferDecimalMarkOfColumns returns the decimal mark that most cells of the columns show, or "" if no
+// cell shows one.
+func inferDecimalMarkOfColumns(data []sampleRow, columns []int) string {
 	seen := map[string]int{}
-	columns := f.valueColumns()
 	for _, r := range data {
 		for _, i := range columns {
 			text := normaliseCell(r.cells[i])
 			seen[inferDecimalMarkOf(strings.TrimSpace(strings.TrimSuffix(text, unitSuffix(text))))]++
 		}
 	}
-	if f.numberParser.decimalMark == "" && seen["point"]+seen["comma"] > 0 {
-		f.numberParser.decimalMark = moreFrequentKey(seen, "comma", "point")
+
+	if seen["point"]+seen["comma"] == 0 {
+		return ""
 	}
+	return moreFrequentKey(seen, "comma", "point")
 }
 
 // isW3CLog reports whether the header is a "#Fields:" line. Such logs are in UTC.
@@ -294,7 +305,7 @@ func (f *fileFormat) checkZoneAndAMPMColumns(data []sampleRow) error {
 	for i := range f.fieldCount {
 		named := f.columnNames != nil && slices.Contains([]string{"tz", "timezone", "utcoffset", "tzoffset"}, canonicalName(f.columnNames[i]))
 		follows := i == parts[len(parts)-1]+1 && f.delimiter != 0
-		if !named && !follows || f.isTimeColumn(i) || i == f.nodeColumn || i == f.valueColumn {
+		if !named && !follows || f.isTimeColumn(i) || i == f.nodeColumn || i == f.valueColumn || i == f.countColumn {
 			continue
 		}
 		for _, r := range data {

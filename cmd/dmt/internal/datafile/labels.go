@@ -31,6 +31,11 @@ var (
 	labelPunctuationPattern = regexp.MustCompile(`[ -/:-@\[-^{-~]+`)
 )
 
+// hasLabelColumn reports whether column i is one of the labels.
+func hasLabelColumn(labels []labelColumn, i int) bool {
+	return slices.ContainsFunc(labels, func(l labelColumn) bool { return l.columnIndex == i })
+}
+
 // splitLabelFlag splits [LABEL=]COLUMN.
 func splitLabelFlag(text string) (label, column string) {
 	if label, column, ok := strings.Cut(text, "="); ok && labelNamePattern.MatchString(label) {

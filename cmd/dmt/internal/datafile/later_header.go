@@ -130,6 +130,7 @@ func (r *Reader) switchFormat(next fileFormat) {
 	r.format, r.headerErr, r.splitter.headerFieldCount = next, nil, next.fieldCount
 	r.labeller.resolveColumns(next.columnNames)
 	r.filter.resolveColumns(&r.format, r.labeller.columns)
+	r.format.findUnusedCountColumn(r.labeller.columns, nil)
 	for _, c := range r.filter.conditions {
 		if c.columnIndex < 0 && c.wantedValues != nil {
 			r.format.warnf("--where leaves out the rows below a later header, which has no column %q", c.columnNameOrNumber)
@@ -181,6 +182,10 @@ func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err err
 	}
 	if err != nil {
 		return err
+	}
+	f.countColumn = first.findMatchingColumn(first.countColumn, f.columnNames)
+	if f.countColumn < 0 && first.countColumn >= 0 {
+		return fmt.Errorf("header has no count column that matches %s", first.describeColumn(first.countColumn))
 	}
 	f.unitColumn = f.findUnitColumn(nil)
 	// the file's first header was followed by a row of units, so expect such a row here too

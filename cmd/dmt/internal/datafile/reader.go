@@ -37,6 +37,7 @@ type Reader struct {
 	// text of the header above the last rejected row, to detect when RejectedRow.Header must be set
 	headerOfLastRejectedRow string
 	unknownUnits            []string
+	zeroCountRows           int
 }
 
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
@@ -60,7 +61,7 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 
 func (r *Reader) usedColumns() []int {
 	f := &r.format
-	used := append([]int{f.timeColumn, f.nodeColumn, f.valueColumn, f.unitColumn}, f.extraTimeColumns...)
+	used := append([]int{f.timeColumn, f.nodeColumn, f.valueColumn, f.countColumn, f.unitColumn}, f.extraTimeColumns...)
 	for _, c := range r.filter.conditions {
 		used = append(used, c.columnIndex)
 	}
@@ -247,6 +248,16 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if err := r.filter.checkSameQuantity(cells); err != nil {
 		return row, err
 	}
+	if f.countColumn >= 0 {
+		if row.Count, err = f.parseCount(cells[f.countColumn]); err != nil {
+			return row, err
+		}
+		// Such a row needs no valid value: the mean of an empty group is often NaN or empty.
+		if row.Count == 0 {
+			r.zeroCountRows++
+			return row, errFiltered
+		}
+	}
 	if row.Metric, err = r.labeller.metricForRow(cells); err != nil {
 		return row, err
 	}
@@ -313,7 +324,7 @@ func (f *fileFormat) findNumberSplitAtComma(cells []string) string {
 	if f.delimiter != ',' || f.options.Delimiter != "" {
 		return ""
 	}
-	for i := 0; i+1 < len(cells) && (f.nodeByColumn != nil || i <= max(f.valueColumn, f.nodeColumn)); i++ {
+	for i := 0; i+1 < len(cells) && (f.nodeByColumn != nil || i <= max(f.valueColumn, f.nodeColumn, f.countColumn)); i++ {
 		both := cells[i] + "," + cells[i+1]
 		if i == f.timeColumn || i == f.nodeColumn || !commaNumberPattern.MatchString(both) {
 			continue

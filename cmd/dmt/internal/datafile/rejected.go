@@ -100,6 +100,9 @@ func (f *fileFormat) encodeOriginalFormatComments() string {
 	if f.nodeColumn >= 0 {
 		set("node-column", columnNameOrNumber(f.columnNames, f.nodeColumn))
 	}
+	if f.countColumn >= 0 {
+		set("count-column", columnNameOrNumber(f.columnNames, f.countColumn))
+	}
 	for i, node := range f.nodeByColumn {
 		if node == "" {
 			v.Add("skip", strconv.Itoa(i))
@@ -175,6 +178,7 @@ func (n *originalFileFormat) applyToOptions(o Options, sameDelimiter bool) (_ Op
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {
 		*option = cmp.Or(*option, v.Get(key))
 	}
+	o.CountColumn = cmp.Or(o.CountColumn, v.Get("count-column"))
 	if o.Wide = o.Wide || n.hasColumnPerNode && o.ValueColumn == ""; !o.Wide {
 		o.NodeColumn, o.ValueColumn = cmp.Or(o.NodeColumn, v.Get("node-column")), cmp.Or(o.ValueColumn, v.Get("value-column"))
 	}

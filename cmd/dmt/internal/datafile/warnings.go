@@ -37,7 +37,7 @@ func (r *Reader) Warnings() []string {
 	f.warnAboutTimeFlags()
 	if !f.hasSketches {
 		f.warnAboutColumnFlags()
-		if f.options.Decimal != "" && !f.numberParser.sawNumberWithPointOrComma {
+		if f.options.Decimal != "" && !f.numberParser.sawNumberWithPointOrComma && !f.countParser.sawNumberWithPointOrComma {
 			f.warnf("--decimal has no effect: no value has a point or a comma")
 		}
 		for _, c := range r.labeller.columns {

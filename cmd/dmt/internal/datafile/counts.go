@@ -1,0 +1,127 @@
+package datafile
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// A file of aggregated values has a count column, which says how often each row's value occurred.
+
+// countNames are the usual names of a count column, in the form that canonicalName returns. They
+// only cause a warning: such a column may as well hold another measurement.
+var countNames = strings.Fields("count counts cnt n weight frequency freq occurrences samples samplecount numsamples " +
+	"requests requestcount hits calls doccount countstar anzahl")
+
+// errCountWithColumnPerNode rejects a file in which one count would apply to the values of several
+// nodes.
+var errCountWithColumnPerNode = errors.New("--count-column needs one value in each row, not a column for each node: " +
+	"choose one with --value-column COLUMN --node NAME, without --wide")
+
+// hasCountColumn reports whether a flag selects a count column.
+func (o *Options) hasCountColumn() bool { return o.CountColumn != "" && o.CountColumn != noColumn }
+
+// findCountColumn returns the index of the column that --count-column selects, or -1.
+func (o *Options) findCountColumn(header []string) (int, error) {
+	if !o.hasCountColumn() {
+		return -1, nil
+	}
+	return findColumn(header, o.CountColumn, "--count-column")
+}
+
+// checkCountColumn returns an error if the count column has a second role.
+func (f *fileFormat) checkCountColumn(labels []labelColumn) error {
+	if f.countColumn < 0 {
+		return nil
+	}
+
+	var role string
+	switch {
+	case f.nodeByColumn != nil:
+		return errCountWithColumnPerNode
+	case f.countColumn == f.valueColumn:
+		role = "the value"
+	case f.countColumn == f.nodeColumn:
+		role = "the node"
+	case f.isTimeColumn(f.countColumn):
+		role = "the time"
+	case hasLabelColumn(labels, f.countColumn):
+		role = "a label"
+	default:
+		return nil
+	}
+	return fmt.Errorf("--count-column: %s is %s and cannot also be the count", f.describeColumn(f.countColumn), role)
+}
+
+// inferCountFormat chooses the decimal mark of the counts. It is that of the values, or else the one
+// that the counts show. The counts never change how the values are read.
+func (f *fileFormat) inferCountFormat(data []sampleRow) {
+	if f.countColumn < 0 {
+		return
+	}
+
+	// Outside JSON, a count of 1.000 is as likely a thousand as one.
+	f.countParser = numberParser{decimalMark: f.numberParser.decimalMark, assumesDecimalPoint: f.delimiter == 0}
+	if f.countParser.decimalMark == "" {
+		f.countParser.decimalMark = inferDecimalMarkOfColumns(data, []int{f.countColumn})
+	}
+}
+
+// parseCount parses the count of a row: a whole number from 0 to sketch.MaxCount.
+func (f *fileFormat) parseCount(cell string) (uint64, error) {
+	text := normaliseCell(cell)
+	if isMissingValue(text) {
+		filter := columnNameOrNumber(f.columnNames, f.countColumn) + "!=" + strings.TrimSpace(cell)
+		return 0, fmt.Errorf("count %.40q is not a number; --where %s leaves such rows out", text, shell.Quote(filter))
+	}
+
+	number, err := f.countParser.parseNumber(text)
+	if isAmbiguousFormatError(err) {
+		return 0, ambiguousFormatErrorf("count %.40s could have a decimal mark or a separator of thousands: use --decimal point or comma", text)
+	}
+
+	n, whole := number.Int64()
+	switch {
+	case err == nil && number.Float64() > sketch.MaxCount:
+		return 0, fmt.Errorf("count %.40q is above the limit of %d", text, uint64(sketch.MaxCount))
+	case err == nil && number.Float64() < 0:
+		return 0, fmt.Errorf("count %.40q is negative", text)
+	case err == nil && whole:
+		return uint64(n), nil
+	case f.countParser.decimalMark != "" && strings.ContainsAny(text, ".,"):
+		return 0, fmt.Errorf("count %.40q is not a whole number in a file with a decimal %s", text, f.countParser.decimalMark)
+	}
+	return 0, fmt.Errorf("count %.40q is not a whole number", text)
+}
+
+// findUnusedCountColumn sets unusedCountColumn if the current header has a column that is named like
+// a count and has no other role. The sample of rows may be empty.
+func (f *fileFormat) findUnusedCountColumn(labels []labelColumn, data []sampleRow) {
+	if f.options.CountColumn != "" || f.formatOfOriginalFile != nil || f.nodeByColumn != nil || f.unusedCountColumn != "" {
+		return
+	}
+
+	for i, name := range f.columnNames {
+		if !slices.Contains(countNames, canonicalName(lastKeyPathPart(name))) {
+			continue
+		}
+
+		isUsed := i == f.valueColumn || i == f.nodeColumn || f.isTimeColumn(i) || hasLabelColumn(labels, i)
+		hasNumbers := len(data) == 0 || slices.ContainsFunc(data, func(r sampleRow) bool { return classifyCell(r.cells[i]).isNumber() })
+		if !isUsed && hasNumbers {
+			f.unusedCountColumn = columnNameOrNumber(f.columnNames, i)
+			return
+		}
+	}
+}
+
+// UnusedCountColumn returns the value for --count-column if that flag is unset, and a column that
+// looks like a count was ignored. Otherwise it returns "". Call it after all rows have been read.
+func (r *Reader) UnusedCountColumn() string { return r.format.unusedCountColumn }
+
+// ZeroCountRows returns the number of rows so far that have the count 0. Read skips them.
+func (r *Reader) ZeroCountRows() int { return r.zeroCountRows }
