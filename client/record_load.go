@@ -41,6 +41,9 @@ type LoadOptions struct {
 	// OnRefused, if not nil, is called when the cluster rejects values. It receives a reason, such
 	// as "too_old", and the positions of those values in the input. Positions start at 0, and each
 	// added value or sketch takes one. It is called from within the methods of the Load.
+	//
+	// For a batch that counts as LoadStats.InDoubt, the reason is ReasonRefused and there are no
+	// positions. If a run ends before a call has returned, the run that resumes it gets such a call.
 	OnRefused func(reason string, positions []uint64)
 }
 
@@ -50,6 +53,11 @@ type LoadStats struct {
 	Known   uint64            // values skipped because an earlier run had already sent them
 	Refused map[string]uint64 // values that the cluster rejected, by reason
 
+	// InDoubt counts the values of batches that the cluster had already processed and partly or
+	// wholly rejected. Only the first response identifies the rejected values. A resumed Load finds
+	// such batches only among the last eight of the earlier run; older ones count as Known.
+	InDoubt uint64
+
 	Sketches, Batches uint64 // sketches and batches that this Load sent and the cluster acknowledged
 }
 
@@ -58,8 +66,8 @@ type LoadStats struct {
 //
 // The caller gives each load an ID. A hash of the values, metrics and nodes is a good choice. To
 // resume an interrupted load, create a Load with the same ID and add the same values in the same
-// order. Values that the cluster already has are not sent again. The cluster remembers a load for a
-// week after its last batch.
+// order. Values that the cluster has already ingested or rejected are not ingested again. The
+// cluster remembers a load for a week after its last batch.
 //
 // A Load is not safe for concurrent use.
 type Load struct {
@@ -71,7 +79,7 @@ type Load struct {
 	precision      int // the cluster's sketch precision
 	baseWidth      window.Width
 	clusterClockMs int64
-	// batches up to this sequence number are skipped, because an earlier run sent them
+	// an earlier run sent the batches up to this sequence number
 	resumeAfterSeq uint64
 
 	chunkStartPosition uint64 // position in the input at which the current chunk of unsent input begins
@@ -107,10 +115,19 @@ type loadBatch struct {
 	message             *dmtv1.Batch
 	inputIndexesByEntry [][]uint64 // for each entry of the batch, the positions of its values in the input
 	valueCounts         []uint64   // number of values in each entry of the batch
+	// an earlier run sent the batch; it is sent again only to learn whether it had rejections
+	isRecheck bool
 
 	done   chan struct{}
 	result *dmtv1.BatchResult
 	err    error
+}
+
+func (b *loadBatch) countValues() (values uint64) {
+	for _, n := range b.valueCounts {
+		values += n
+	}
+	return values
 }
 
 // Load starts or resumes the import that id identifies.
@@ -297,15 +314,28 @@ func (l *Load) sendChunk(ctx context.Context) error {
 
 func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
 	l.lastSeq++
-	if l.lastSeq <= l.resumeAfterSeq {
+
+	// The earlier run may have ended without the results of its last seqWindow batches. The cluster
+	// keeps that many results, and repeats them for a duplicate.
+	if l.lastSeq+seqWindow <= l.resumeAfterSeq {
 		for i := range entries {
 			l.stats.Known += entries[i].mergedValues.Count()
 		}
 		return nil
 	}
-	if err := l.awaitBatches(seqWindow - 1); err != nil {
+
+	maxInFlight := seqWindow - 1
+	if l.lastSeq == l.resumeAfterSeq+1 {
+		maxInFlight = 0 // a new batch displaces the oldest of those results
+	}
+	if err := l.awaitBatches(maxInFlight); err != nil {
 		return err
 	}
+	// OnRefused may have cancelled the load.
+	if l.err = context.Cause(ctx); l.err != nil {
+		return l.awaitBatches(0)
+	}
+
 	b := &loadBatch{inputIndexesByEntry: positions, valueCounts: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
 		Producer: l.producerID[:], Seq: l.lastSeq, SeenMs: l.clusterClockMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
 	}}
@@ -313,6 +343,11 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 		e := &entries[i]
 		b.message.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
 		b.valueCounts[i] = e.mergedValues.Count()
+	}
+
+	if l.lastSeq <= l.resumeAfterSeq {
+		b.isRecheck = true
+		b.message.SeenMs = 0 // if the producer has just expired, the batch must not count as new
 	}
 	return l.startBatch(ctx, b)
 }
@@ -361,7 +396,7 @@ func (l *Load) deliverBatch(ctx context.Context, b *loadBatch) (*dmtv1.BatchResu
 	defer done()
 	stop := l.client.sender.onShutdown(func() { l.watchdog.abort(ErrClosed) })
 	defer stop()
-	result, err := l.ingest(watched, b.message)
+	result, err := l.ingest(watched, b)
 	if err != nil {
 		if watched.Err() != nil && ctx.Err() == nil {
 			return nil, context.Cause(l.watchdog.ctx)
@@ -369,17 +404,13 @@ func (l *Load) deliverBatch(ctx context.Context, b *loadBatch) (*dmtv1.BatchResu
 		l.watchdog.abort(err)
 		return nil, err
 	}
-	values := uint64(0)
-	for _, n := range b.valueCounts {
-		values += n
-	}
-	l.watchdog.recordAck(values)
+	l.watchdog.recordAck(b.countValues())
 	return result, nil
 }
 
 // ingest sends a batch until it is acknowledged or rejected, or ctx ends.
-func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
-	try := newIngestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
+func (l *Load) ingest(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
+	try := newIngestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b.message}})
 	res, err := callWithRetries(ctx, l.client.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := try(ctx, m)
 		if err != nil {
@@ -391,9 +422,18 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 		return res.Msg.GetResults()[0], nil
 	}
 	err = rpcErrorToClientError(err)
-	if rejection := (*RefusedError)(nil); errors.As(err, &rejection) && rejection.Reason == api.ReasonTooOldToDeduplicate {
+	rejection, isRejection := errors.AsType[*RefusedError](err)
+	if !isRejection {
+		return nil, err
+	}
+
+	// The cluster no longer has the result, or the input's last value was incomplete in the earlier run.
+	if b.isRecheck && (rejection.Reason == api.ReasonTooOldToDeduplicate || rejection.Reason == api.ReasonConflict) {
+		return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE}, nil
+	}
+	if rejection.Reason == api.ReasonTooOldToDeduplicate {
 		// A concurrent run of the same load may already have sent this batch.
-		if low, fetchErr := l.fetchProcessedSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
+		if low, fetchErr := l.fetchProcessedSeq(ctx); fetchErr == nil && b.message.GetSeq() <= low {
 			return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE}, nil
 		}
 	}
@@ -419,6 +459,18 @@ func (l *Load) awaitBatches(limit int) error {
 }
 
 func (l *Load) recordResult(b *loadBatch) {
+	if b.result.GetRefusedCount() > uint64(len(b.result.GetRefused())) {
+		l.stats.InDoubt += b.countValues()
+		if l.options.OnRefused != nil {
+			l.options.OnRefused(ReasonRefused, nil)
+		}
+		return
+	}
+	if b.isRecheck {
+		l.stats.Known += b.countValues()
+		return
+	}
+
 	refused := make(map[string][]uint64)
 	for _, r := range b.result.GetRefused() {
 		if i := int(r.GetEntry()); i < len(b.inputIndexesByEntry) {
