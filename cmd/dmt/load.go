@@ -31,8 +31,9 @@ type loadArgs struct {
 	files       []string
 	loadAgain   bool
 
-	missingMetricErr error // non-nil if --metric is missing
-	dryRun           bool  // set by --check
+	missingMetricErr error  // non-nil if --metric is missing
+	dryRun           bool   // set by --check
+	fixedAt          string // the time of --at, if that depends on the current time
 }
 
 func newLoadCmd(s cli.Streams) *cobra.Command {
@@ -48,10 +49,11 @@ the error names the flag that resolves it.
 Each row is one value. With --count-column, it counts as often as that column says.
 
 Invalid rows are skipped and saved to FILE.rejected.csv; the exit code is then 1. It is
-5 if the cluster rejected rows.
+5 if the cluster rejected rows, in this load or in an earlier one of the same file. Values
+that it may accept later are saved to FILE.refused.jsonl; load that file to add them.
 
 Loading is idempotent for a week: an interrupted load resumes, and if a file has grown,
-only its new rows are ingested. --again ingests all rows again.
+only its new rows are ingested. --again ingests all rows again, so that they count twice.
 
 docs/load.md describes the formats, with examples for k6, JMeter, nginx, psql and
 others.`,
@@ -156,8 +158,9 @@ func (a *loadArgs) checkFileOptions(s cli.Streams, now time.Time) error {
 			return window.InField(err, "--at")
 		}
 		if later, _, err := window.ReadTime(a.at, now.Add(48*time.Hour), zone); err != nil || !later.Equal(a.fileOptions.At) {
+			a.fixedAt = window.FormatTime(a.fileOptions.At.Unix())
 			cli.Notef(s.Err, "--at %s depends on the current time; to repeat or resume this load without counting rows twice, use --at %s",
-				shell.Quote(a.at), window.FormatTime(a.fileOptions.At.Unix()))
+				shell.Quote(a.at), a.fixedAt)
 		}
 	}
 	if a.loadAgain && a.dryRun {
@@ -181,9 +184,14 @@ type loader struct {
 	missingClusters []string
 	writeCluster    string // name of the cluster that receives a gateway's writes
 
+	// retentionCutoff is the earliest time that the cluster accepts, or window.MinTime if that is
+	// unknown. After the retention has grown, it is later than the tiers suggest.
+	retentionCutoff int64
+
 	rowsRead        uint64 // rows read, including invalid ones
 	invalidRowCount uint64
 	stats           client.LoadStats // totals over all files
+	tally           valueTally       // totals over all files
 	sentBytes       uint64
 }
 
@@ -205,7 +213,13 @@ type loadFile struct {
 	earliestTime, latestTime int64
 	expiredRowCount          int // number of rows older than the retention cutoff
 	rejects                  *rejectsFile
-	rejectsErr               error // error from creating the file of rejected rows
+	rejectsErr               error           // error from creating the file of rejected rows
+	metricNames              map[string]bool // names of the metrics of an export
+
+	// results of sending the file
+	refused       refusedRows
+	refusedValues uint64 // values that the cluster rejected in this run
+	tally         valueTally
 }
 
 // openFiles opens all files and detects their formats, before anything is sent.
@@ -258,6 +272,7 @@ func (l *loader) loadAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	l.retentionCutoff = l.fetchRetentionCutoff(ctx)
 	if err := l.previewAllFiles(ctx, tiers); err != nil {
 		return err
 	}
@@ -308,6 +323,20 @@ func (l *loader) fetchTiers(ctx context.Context) (window.Tiers, error) {
 	return window.ParseTiers(text.String())
 }
 
+// fetchRetentionCutoff returns the value for loader.retentionCutoff. It only serves a note, so errors
+// are ignored: a gateway has no retention, and a token for loading may lack read permission.
+func (l *loader) fetchRetentionCutoff(ctx context.Context) int64 {
+	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+	defer cancel()
+
+	tiers, err := l.client.Retention(ctx, "")
+	if err != nil || len(tiers) == 0 {
+		return window.MinTime
+	}
+	// The coarsest tier has the longest retention.
+	return max(window.MinTime, tiers[len(tiers)-1].NodeFrom.Unix())
+}
+
 func (l *loader) printNote(format string, args ...any) {
 	cli.Notef(l.streams.Err, format, args...)
 }
@@ -315,10 +344,12 @@ func (l *loader) printNote(format string, args ...any) {
 // printSummary prints the numbers of rows read, ingested, skipped and rejected.
 func (l *loader) printSummary() error {
 	st := l.stats
+	loadedBefore := l.tally.loadedBefore + l.tally.unverified
 	if l.args.Format == "json" {
 		return json.NewEncoder(l.streams.Out).Encode(loadResult{
 			Rows: l.rowsRead, Values: st.Counted, Broken: l.invalidRowCount, Refused: st.Refused,
-			Sketches: st.Sketches, Batches: st.Batches, BytesSent: l.sentBytes, BytesRaw: 8 * st.Counted, Known: st.Known,
+			Sketches: st.Sketches, Batches: st.Batches, BytesSent: l.sentBytes, BytesRaw: 8 * st.Counted, Known: loadedBefore,
+			RefusedBefore: l.tally.refusedBefore, InDoubt: l.tally.inDoubt,
 		})
 	}
 	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
@@ -330,8 +361,14 @@ func (l *loader) printSummary() error {
 	t := cli.Table{Header: []string{"field", "value"}}
 	t.Add("rows", count(l.rowsRead))
 	t.Add("values", count(st.Counted))
-	if st.Known > 0 {
-		t.Add("loaded_before", count(st.Known))
+	if loadedBefore > 0 {
+		t.Add("loaded_before", count(loadedBefore))
+	}
+	if n := l.tally.refusedBefore; n > 0 {
+		t.Add("refused_before", count(n))
+	}
+	if n := l.tally.inDoubt; n > 0 {
+		t.Add("in_doubt", count(n))
 	}
 	t.Add("broken", count(l.invalidRowCount))
 	for _, reason := range slices.Sorted(maps.Keys(st.Refused)) {
@@ -358,15 +395,26 @@ type loadResult struct {
 	BytesSent uint64     `json:"bytes_sent,string"`
 	BytesRaw  uint64     `json:"bytes_raw,string"`
 	Known     uint64     `json:"loaded_before,string"`
+
+	RefusedBefore uint64 `json:"refused_before,string"`
+	InDoubt       uint64 `json:"in_doubt,string"`
 }
 
-// exitError returns an error with the right exit code if any row was invalid or rejected.
+// exitError returns an error with the right exit code if any row was invalid or rejected. Invalid
+// rows determine the code if there are both.
 func (l *loader) exitError() error {
+	var errs []error
 	if l.invalidRowCount > 0 {
-		return cli.Failuref("skipped %d of %d rows as invalid", l.invalidRowCount, l.rowsRead)
+		errs = append(errs, cli.Failuref("skipped %d of %d rows as invalid", l.invalidRowCount, l.rowsRead))
 	}
-	if refused := cli.Counts(l.stats.Refused).Total(); refused > 0 {
-		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.stats.Refused)), ", "), Values: refused, Message: "all other rows were loaded"}
+	if n := cli.Counts(l.stats.Refused).Total(); n > 0 {
+		errs = append(errs, &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.stats.Refused)), ", "), Values: n})
 	}
-	return nil
+	if n := l.tally.refusedBefore; n > 0 {
+		errs = append(errs, &client.RefusedError{Values: n, Message: "in an earlier load"})
+	}
+	if n := l.tally.inDoubt; n > 0 {
+		errs = append(errs, &client.RefusedError{Message: "an unknown part of " + cli.Count(n, "value")})
+	}
+	return errors.Join(errs...)
 }

@@ -196,6 +196,11 @@ func TestLoad_IDsArePinned(t *testing.T) {
 		"8b1fca6d079cd48f72f0f5d676777358": deriveProducerID(cutRestID, plain),
 		"05ab33be2a8051b356879a3c744c5fba": deriveProducerID(doneID, plain),
 		"e8d74829a012f3142d8d1891b80a2295": deriveProducerID(blockID, plain),
+		"1719ae178360b48e6952b85ce4a9b870": deriveProducerID(trackedID, plain),
+		"69f1dd810abbcc9e852179802c0a01fb": deriveProducerID(rejectedID, plain),
+		"2b069312f14375d37e2b07dbe972c6e5": deriveCountBitID(5, plain),
+		"5d71e5138115aa95d6782beca2d98991": deriveProducerID(countedID, plain),
+		"b0bdc4fbf518ff80a6d893f504fa4630": deriveProducerID(reloadedID, plain),
 	} {
 		if hex.EncodeToString(got[:]) != want {
 			t.Errorf("ID %x, want %s", got, want)

@@ -92,20 +92,41 @@ func (l *loader) clusterHasNoValuesInRange(ctx context.Context, f *loadFile) boo
 	if f.HasSketches() {
 		return false
 	}
-	metric := window.Metric(l.metric)
-	if f.firstSeries.metric != "" {
-		metric = window.Metric(metric.Name() + "{*}")
-	}
+	stored, ok := l.countValuesInRange(ctx, f)
+	return ok && stored == 0
+}
+
+// countValuesInRange returns the number of values that the file's metrics have in its time range. It
+// returns false if that number is unknown, as with a token that may not read.
+func (l *loader) countValuesInRange(ctx context.Context, f *loadFile) (stored uint64, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
-	l.missingClusters = nil
-	_, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.earliestTime, To: f.latestTime + 1}})
-	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) || slices.Contains(l.missingClusters, l.writeCluster) {
-		return false
+
+	names := f.metricNames
+	if !f.HasSketches() {
+		names = map[string]bool{window.Metric(l.metric).Name(): true}
 	}
-	// The query above does not see quarantined values, so also check that the metric has no
-	// quarantine.
+
+	for name := range names {
+		metric := window.Metric(name + "{*}")
+		if f.firstSeries.metric == "" {
+			metric = window.Metric(l.metric)
+		}
+
+		l.missingClusters = nil
+		answer, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.earliestTime, To: f.latestTime + 1}})
+		switch {
+		case slices.Contains(l.missingClusters, l.writeCluster):
+			return 0, false
+		case err == nil:
+			stored += answer.Results[0].Count
+		case !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData):
+			return 0, false
+		}
+	}
+
+	// The queries do not see quarantined values.
 	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)
-	return err == nil && !slices.Contains(l.missingClusters, l.writeCluster) &&
-		!slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return q.Metric.Name() == metric.Name() })
+	isQuarantined := slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return names[q.Metric.Name()] })
+	return stored, err == nil && !isQuarantined && !slices.Contains(l.missingClusters, l.writeCluster)
 }

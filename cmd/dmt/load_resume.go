@@ -25,6 +25,7 @@ import (
 //	an exported sketch:  byte 2, bucket width (int64), metric, byte 0, encoded sketch
 //	with label columns:  byte 3, metric, byte 0
 //	a count above 1:     byte 4, count (uint64)
+//	with a retry ID:     byte 5, retry ID, byte 0
 type contentHash struct {
 	hash hash.Hash
 	row  []byte
@@ -54,6 +55,9 @@ func (s *contentHash) add(r datafile.Row) {
 	if r.Count > 1 {
 		s.row = binary.LittleEndian.AppendUint64(append(s.row, 4), r.Count)
 	}
+	if r.Exported != nil && r.Exported.RetryID != "" {
+		s.row = append(append(append(s.row, 5), r.Exported.RetryID...), 0)
+	}
 	s.hash.Write(s.row)
 }
 
@@ -80,8 +84,10 @@ func loadIDForDuplicateFile(id [16]byte) [16]byte {
 //
 // A load also registers markers, which are producer IDs without values:
 //
-//	derive(doneID, n)       done marker: rows 1 to n have been ingested
+//	derive(doneID, n)       done marker: rows 1 to n have been sent
 //	derive(blockID, n)      resume hint: a load ends within blockRows rows after row n
+//
+// Further markers record whether the cluster accepted the rows; see load_record.go.
 //
 // Looking up the IDs of every row would be slow, so the rows are grouped into blocks. A load first
 // looks up the resume hint of each block. It then searches only the blocks with a hint, and the
@@ -123,16 +129,21 @@ type loadPlan struct {
 	// number of a line that may have been incomplete when an earlier load read it, because it had
 	// no newline; 0 if there is none
 	lineLoadedWithoutNewline int
+	// the plan sends all rows, even if an earlier load has sent them
+	ignoresEarlierLoads bool
 }
 
 // plannedRowRange is a range of consecutive rows that are sent under one producer ID.
 type plannedRowRange struct {
-	end             int      // 1-based number of the last row in this range
-	contentID       [16]byte // hash of all rows from the start of the file to the end of this range
-	id              [16]byte
-	alreadyIngested bool // the rows were already ingested and need not be sent
+	end         int      // 1-based number of the last row in this range
+	contentID   [16]byte // hash of all rows from the start of the file to the end of this range
+	id          [16]byte
+	alreadySent bool       // the cluster has processed all these rows
+	record      loadRecord // outcome of the earlier runs under id
 
-	markerIDsBeforeSend, markerIDsAfterSend [][16]byte
+	markerIDsBeforeSend [][16]byte
+	// markers to write after the rows, the done marker among them; nil if id alone identifies the load
+	markerIDsAfterSend [][16]byte
 }
 
 // earlierLoad is a previous run of "dmt load" that the cluster still remembers. It loaded this
@@ -181,15 +192,37 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 		// file's start. Treat the whole file as new.
 		s.earlierLoads = nil
 	}
-	if len(s.earlierLoads) > 0 && s.firstSeriesOfNewRows.firstLine > 0 && l.clusterHasNoValuesInRange(ctx, f) {
-		s.earlierLoads = nil
-	}
+
 	plan := planResumedLoad(f, s.earlierLoads)
+	if err := l.fetchRecordsOfPlan(ctx, plan); err != nil {
+		return loadPlan{}, err
+	}
+
+	// Start over if the earlier values were deleted. Rejected values are missing too, but the user
+	// may yet load them from the file in which they were saved.
+	hasGrown := len(s.earlierLoads) > 0 && s.firstSeriesOfNewRows.firstLine > 0
+	hasRejections := slices.ContainsFunc(plan.parts, func(p plannedRowRange) bool { return p.record.hasRejections })
+	if hasGrown && !hasRejections && l.clusterHasNoValuesInRange(ctx, f) {
+		s.earlierLoads = nil
+		plan = planResumedLoad(f, nil)
+	}
+
 	if plan.firstSeriesOfNewRows = f.firstSeries; len(s.earlierLoads) > 0 {
 		plan.firstSeriesOfNewRows, plan.firstNewLine = s.firstSeriesOfNewRows, s.firstSeriesOfNewRows.firstLine
 		plan.firstSeriesOfNewRows.isInAppendedRows = true
 	}
 	return plan, nil
+}
+
+// fetchRecordsOfPlan sets the record of each part of a plan.
+func (l *loader) fetchRecordsOfPlan(ctx context.Context, plan loadPlan) (err error) {
+	for i := range plan.parts {
+		part := &plan.parts[i]
+		if part.record, err = l.fetchRecord(ctx, part.id); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // fetchKnownProducerIDs returns the subset of ids that is in the cluster's deduplication table.
@@ -297,7 +330,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	}
 	for _, e := range found {
 		plan.parts = append(plan.parts, plannedRowRange{
-			end: e.end, contentID: e.contentID, id: e.id, alreadyIngested: e.completed,
+			end: e.end, contentID: e.contentID, id: e.id, alreadySent: e.completed,
 			markerIDsBeforeSend: f.resumeHintIDs(e.end), markerIDsAfterSend: [][16]byte{deriveProducerID(doneID, e.contentID)},
 		})
 		if e.lastLineUnterminated {
@@ -329,7 +362,7 @@ func planFullLoad(f *loadFile, id [16]byte) loadPlan {
 	if f.rowCount > 0 {
 		part.markerIDsAfterSend = append(f.resumeHintIDs(f.rowCount), deriveProducerID(doneID, f.contentID))
 	}
-	return loadPlan{parts: []plannedRowRange{part}}
+	return loadPlan{parts: []plannedRowRange{part}, ignoresEarlierLoads: true}
 }
 
 // resumeHintIDs returns the producer IDs that record roughly where a load ends, so that a later

@@ -37,7 +37,7 @@ func (l *loader) previewAllFiles(ctx context.Context, tiers window.Tiers) error 
 func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tiers) error {
 	now, oldest, target := time.Now().Unix(), window.MinTime, ""
 	if tiers != nil {
-		oldest = tiers.MaxPast(now)
+		oldest = max(tiers.MaxPast(now), l.retentionCutoff)
 	}
 	form, warnings, err := l.scanFile(ctx, f, oldest)
 	if err != nil {
@@ -53,7 +53,7 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tier
 		return nil
 	}
 	if tiers != nil {
-		target = ", " + describeTargetTiers(tiers, f.earliestTime, f.latestTime, now)
+		target = ", " + describeTargetTiers(tiers, max(f.earliestTime, oldest), f.latestTime, now)
 	}
 	l.printNote("%s: %s; %s to %s%s", f.name, form, l.args.Time(f.earliestTime), l.args.Time(f.latestTime), target)
 	if f.expiredRowCount > 0 {
@@ -76,6 +76,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	}()
 	defer bar.Finish()
 	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
+	f.metricNames = make(map[string]bool)
 	sum, keptNode := newContentHash(l.metric), ""
 	for ctx.Err() == nil {
 		r, err := rows.Read()
@@ -111,6 +112,9 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		}
 		sum.add(r)
 		f.firstSeries.add(r)
+		if r.Exported != nil {
+			f.metricNames[window.Metric(r.Exported.Metric).Name()] = true
+		}
 		f.earliestTime, f.latestTime = min(f.earliestTime, r.Unix), max(f.latestTime, r.Unix)
 		if r.Unix < oldest {
 			f.expiredRowCount++
@@ -136,10 +140,10 @@ func (l *loader) listWarnings(rows *datafile.Reader) []string {
 }
 
 // describeTargetTiers describes the tiers that will store values with times from first to last.
-// Each value goes to the finest tier that still retains its time.
+// Each value goes to the finest tier that still retains its time. An empty range has expired.
 func describeTargetTiers(tiers window.Tiers, first, last, now int64) string {
 	finest, ok := tiers.Landing(last, now)
-	if !ok {
+	if !ok || last < first {
 		return "older than all retention"
 	}
 	coarsest, _ := tiers.Landing(max(first, tiers.MaxPast(now)), now)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -55,35 +56,101 @@ func (s *rowStream) next() (datafile.Row, error) {
 // and rows that earlier loads have sent are skipped. With any other ID, all rows are sent.
 func (l *loader) ingestFile(ctx context.Context, f *loadFile, loadID [16]byte, tiers window.Tiers, bar *cli.Bar) error {
 	say := func(format string, args ...any) { cli.Notef(bar.Above(), format, args...) }
-	plan := planFullLoad(f, loadID)
-	if loadID == f.contentID && f.rowCount > 0 {
-		var err error
-		if plan, err = l.planLoad(ctx, f); err != nil {
-			return err
-		}
-		if plan.lineLoadedWithoutNewline > 0 {
-			say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, its truncated value may have been ingested", f.name, plan.lineLoadedWithoutNewline)
-		}
-		if warning := l.checkForDuplicates(ctx, f, plan.firstSeriesOfNewRows, tiers); warning != "" {
-			say("warning: %s: %s", f.name, warning)
-		}
+
+	plan, err := l.choosePlan(ctx, f, loadID)
+	if err != nil {
+		return err
 	}
-	before := l.stats
-	err := l.sendPlannedRows(ctx, f, plan, bar)
-	known, batches := l.stats.Known-before.Known, l.stats.Batches-before.Batches
-	switch {
-	case err != nil && l.args.loadAgain:
-		say("%s: only partly loaded. Repeating the command with --again counts the loaded rows twice.", f.name)
-	case err != nil:
-		say("%s: only partly loaded. Repeat the command within a week to resume.", f.name)
-	case known > 0 && batches == 0:
-		say("%s: all of it was loaded before, so nothing was ingested; use --again to override. The cluster remembers a load for a week.", f.name)
-	case plan.firstNewLine > 0:
-		say("%s: the file has grown: skipped %d values that were loaded before; the new rows begin at line %d. Use --again to ingest all rows.", f.name, known, plan.firstNewLine)
-	case known > 0:
-		say("%s: skipped %d values that were loaded before", f.name, known)
+	if line := plan.lineLoadedWithoutNewline; line > 0 {
+		say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, "+
+			"its truncated value may have been ingested", f.name, line)
 	}
+	if warning := l.checkForDuplicates(ctx, f, plan.firstSeriesOfNewRows, tiers); warning != "" {
+		say("warning: %s: %s", f.name, warning)
+	}
+
+	err = l.sendPlannedRows(ctx, f, plan, bar)
+	l.reportRefusedRows(f, tiers.Base(), say)
+	if err != nil {
+		say("%s: only partly loaded. %s", f.name, l.adviseAfterFailure(err))
+	} else {
+		l.reportSkippedValues(ctx, f, plan, say)
+	}
+
+	l.tally.add(f.tally)
 	return err
+}
+
+func (l *loader) choosePlan(ctx context.Context, f *loadFile, loadID [16]byte) (loadPlan, error) {
+	if loadID == f.contentID && f.rowCount > 0 {
+		return l.planLoad(ctx, f)
+	}
+
+	plan := planFullLoad(f, loadID)
+	return plan, l.fetchRecordsOfPlan(ctx, plan)
+}
+
+// adviseAfterFailure says whether and how a failed load can be resumed without counting rows twice.
+func (l *loader) adviseAfterFailure(err error) string {
+	switch {
+	case l.args.loadAgain:
+		return "A load with --again cannot be resumed: repeating the command counts the loaded rows twice."
+	case errors.Is(err, errChanged):
+		return "Loading the changed file counts the loaded rows twice, unless you delete them first."
+	case l.args.fixedAt != "":
+		return "To resume, repeat the command within a week, but with --at " + l.args.fixedAt + "."
+	}
+	return "Repeat the command within a week to resume."
+}
+
+// reportSkippedValues says what became of the values that earlier loads of the file have sent.
+func (l *loader) reportSkippedValues(ctx context.Context, f *loadFile, plan loadPlan, say func(string, ...any)) {
+	t := &f.tally
+	if t.unverified > 0 || t.inDoubt > 0 {
+		l.compareWithCluster(ctx, f, say)
+	}
+
+	const noRetry = "This command does not send them again, and --again counts the other rows twice. See Rejected rows in docs/load.md."
+	switch {
+	case t.inDoubt > 0:
+		say("%s: %s were sent, but the cluster rejected or lacks some of them. %s", f.name, cli.Count(t.inDoubt, "value"), noRetry)
+	case t.refusedBefore > 0:
+		say("%s: the cluster rejected %s in an earlier load. %s", f.name, cli.Count(t.refusedBefore, "value"), noRetry)
+	case t.unverified > 0:
+		say("warning: %s: skipped %s that an earlier release sent; it did not record whether the cluster rejected any",
+			f.name, cli.Count(t.unverified, "value"))
+	}
+
+	switch {
+	case t.loadedBefore == 0:
+	case t.loadedBefore == f.valueCount:
+		say("%s: all of it was loaded before, so nothing was ingested; --again counts it a second time. "+
+			"The cluster remembers a load for a week.", f.name)
+	case plan.firstNewLine > 0:
+		say("%s: the file has grown: skipped %d values that were loaded before; the new rows begin at line %d.",
+			f.name, t.loadedBefore, plan.firstNewLine)
+	default:
+		say("%s: skipped %d values that were loaded before", f.name, t.loadedBefore)
+	}
+}
+
+// compareWithCluster settles the unverified values of a file by the number of values that the cluster
+// has in the file's time range. Values from other sources can hide a shortfall.
+func (l *loader) compareWithCluster(ctx context.Context, f *loadFile, say func(string, ...any)) {
+	stored, ok := l.countValuesInRange(ctx, f)
+	if !ok {
+		return
+	}
+
+	t := &f.tally
+	isShort := stored+f.refusedValues+t.refusedBefore < f.valueCount
+	if isShort {
+		say("%s: the file has %s, and the cluster has %s in its time range", f.name, cli.Count(f.valueCount, "value"), cli.WithThousands(stored))
+		t.inDoubt += t.unverified
+	} else {
+		t.loadedBefore += t.unverified
+	}
+	t.unverified = 0
 }
 
 // sendPlannedRows sends the row ranges that the plan lists. Rows appended since the file was
@@ -93,43 +160,138 @@ func (l *loader) sendPlannedRows(ctx context.Context, f *loadFile, plan loadPlan
 	if err != nil {
 		return err
 	}
+
+	s := &partSender{
+		loader: l, file: f, rows: rows, onWait: reportLoadWait(bar.Above(), f.name),
+		ignoresEarlierLoads: plan.ignoresEarlierLoads, recordSoFar: loadRecord{isTracked: true},
+	}
 	for _, part := range plan.parts {
-		if err = l.sendPart(ctx, rows, part, reportLoadWait(bar.Above(), f.name)); err != nil {
+		if err = s.sendPart(ctx, part); err != nil {
 			break
 		}
 	}
 	return errors.Join(err, rows.Close())
 }
 
-func (l *loader) sendPart(ctx context.Context, rows *rowStream, part plannedRowRange, onWait func(client.LoadWait)) error {
-	beginCtx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+// beginLoad starts or resumes the load of one producer ID, within --timeout.
+func (l *loader) beginLoad(ctx context.Context, id [16]byte, o client.LoadOptions) (*client.Load, error) {
+	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
-	load, err := l.client.Load(beginCtx, part.id, client.LoadOptions{Timeout: l.args.Timeout, OnWait: onWait})
+
+	o.Timeout = l.args.Timeout
+	return l.client.Load(ctx, id, o)
+}
+
+// partSender sends the parts of a loadPlan in order, and records their outcomes in the cluster.
+type partSender struct {
+	loader              *loader
+	file                *loadFile
+	rows                *rowStream
+	onWait              func(client.LoadWait)
+	ignoresEarlierLoads bool
+
+	recordSoFar loadRecord // outcome of all rows up to the end of the last part
+}
+
+func (s *partSender) sendPart(ctx context.Context, part plannedRowRange) error {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+
+	skipped, isMarked := s.rows.rowsRead, part.record.hasRejections
+	onRefused := func(reason string, positions []uint64) {
+		s.file.refused.add(s.file, reason, skipped, positions)
+		if isMarked {
+			return
+		}
+
+		isMarked = true
+		if err := s.loader.markRejections(ctx, part.id); err != nil {
+			abort(err)
+		}
+	}
+	load, err := s.loader.beginLoad(ctx, part.id, client.LoadOptions{OnWait: s.onWait, OnRefused: onRefused})
 	if err != nil {
 		return err
 	}
-	defer func() { l.addStats(load.Stats()) }()
-	if err := load.Mark(ctx, part.markerIDsBeforeSend...); err != nil {
+
+	markers := slices.Clone(part.markerIDsBeforeSend)
+	if !load.Resumed() && !part.alreadySent && part.end > 0 {
+		part.record.isTracked = true
+		markers = append(markers, deriveProducerID(trackedID, part.id))
+	}
+	if err := load.Mark(ctx, markers...); err != nil {
 		return err
 	}
-	for rows.rowsRead < part.end {
-		r, err := rows.next()
+
+	skippedValues, err := s.sendRows(ctx, load, part)
+	if err != nil {
+		// Collect the results of the batches in flight, because they may identify rejected rows.
+		_ = load.Mark(ctx) // err is the first failure
+	}
+
+	st := load.Stats()
+	st.Known += skippedValues
+	refused := cli.Counts(st.Refused).Total()
+	record, tally := settlePart(part.record, st, refused)
+
+	s.loader.addStats(st)
+	s.file.tally.add(tally)
+	s.file.refusedValues += refused
+
+	if err := cmp.Or(context.Cause(ctx), err); err != nil {
+		return err
+	}
+	return s.recordPart(ctx, load, part, record)
+}
+
+// sendRows adds the rows of a part to load, and waits for their results. If the part was already
+// sent, it returns the number of its values instead.
+func (s *partSender) sendRows(ctx context.Context, load *client.Load, part plannedRowRange) (skippedValues uint64, err error) {
+	for s.rows.rowsRead < part.end {
+		r, err := s.rows.next()
 		switch {
 		case err != nil:
-		case !part.alreadyIngested:
-			err = l.addRow(ctx, load, r)
-		default:
-			l.stats.Known += r.ValueCount()
+		case part.alreadySent:
+			skippedValues += r.ValueCount()
 			err = ctx.Err()
+		default:
+			err = s.loader.addRow(ctx, load, r)
 		}
 		if err != nil {
+			return skippedValues, err
+		}
+	}
+
+	if s.rows.hash.id() != part.contentID {
+		return skippedValues, errChanged
+	}
+	return skippedValues, load.Finish(ctx)
+}
+
+// recordPart writes the record and the markers of a part that has been sent.
+func (s *partSender) recordPart(ctx context.Context, load *client.Load, part plannedRowRange, record loadRecord) error {
+	if !part.alreadySent && record.rejectedValues > 0 {
+		if err := writeRecord(ctx, load, part.id, record); err != nil {
 			return err
 		}
 	}
-	if rows.hash.id() != part.contentID {
-		return errChanged
+
+	s.recordSoFar = s.recordSoFar.plus(record)
+	if part.markerIDsAfterSend == nil {
+		return nil
 	}
-	if err := load.Finish(ctx); err != nil {
+
+	var err error
+	switch done := deriveProducerID(doneID, part.contentID); {
+	case !s.ignoresEarlierLoads:
+		err = writeRecord(ctx, load, done, s.recordSoFar)
+	case record.hasRejections:
+		// The bits of this number would mix with those of an earlier load.
+		err = writeRecord(ctx, load, done, loadRecord{hasRejections: true})
+	case record.isTracked:
+		err = load.Mark(ctx, deriveProducerID(reloadedID, done))
+	}
+	if err != nil {
 		return err
 	}
 	return load.Mark(ctx, part.markerIDsAfterSend...)
@@ -165,7 +327,6 @@ func addRowToSketch(s *sketch.Sketch, r datafile.Row) {
 // addStats adds the statistics of one load to the totals.
 func (l *loader) addStats(st client.LoadStats) {
 	l.stats.Counted += st.Counted
-	l.stats.Known += st.Known
 	l.stats.Sketches += st.Sketches
 	l.stats.Batches += st.Batches
 	for reason, n := range st.Refused {

@@ -28,6 +28,7 @@ func TestDescribeTargetTiers(t *testing.T) {
 	f(window.StandardTiers(), 60*day, 30*day, "stored in the 1h tier, kept 90d")
 	f(window.StandardTiers(), 9000*day, 0, "stored in the 10s to 1d tiers, kept 6h to 730d")
 	f(window.StandardTiers(), 9000*day, 8000*day, "older than all retention")
+	f(window.ForeverTiers(), 730*day, 8000*day, "older than all retention")
 }
 
 func TestLoad_ResumesAfterInterrupt(t *testing.T) {

@@ -3,6 +3,7 @@ package datafile
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -98,22 +99,39 @@ func (f *fileFormat) parseCount(cell string) (uint64, error) {
 	return 0, fmt.Errorf("count %.40q is not a whole number", text)
 }
 
-// findUnusedCountColumn sets unusedCountColumn if the current header has a column that is named like
-// a count and has no other role. The sample of rows may be empty.
-func (f *fileFormat) findUnusedCountColumn(labels []labelColumn, data []sampleRow) {
-	if f.options.CountColumn != "" || f.formatOfOriginalFile != nil || f.nodeByColumn != nil || f.unusedCountColumn != "" {
-		return
+// findCountCandidates returns the columns of the current header that are named like a count and have
+// no other role. There are none with --count-column.
+func (r *Reader) findCountCandidates() (columns []int) {
+	f := &r.format
+	if f.options.CountColumn != "" || f.formatOfOriginalFile != nil {
+		return nil
 	}
 
 	for i, name := range f.columnNames {
 		if !slices.Contains(countNames, canonicalName(lastKeyPathPart(name))) {
 			continue
 		}
+		if i != f.valueColumn && i != f.nodeColumn && !f.isTimeColumn(i) && !hasLabelColumn(r.labeller.columns, i) {
+			columns = append(columns, i)
+		}
+	}
+	return columns
+}
 
-		isUsed := i == f.valueColumn || i == f.nodeColumn || f.isTimeColumn(i) || hasLabelColumn(labels, i)
-		hasNumbers := len(data) == 0 || slices.ContainsFunc(data, func(r sampleRow) bool { return classifyCell(r.cells[i]).isNumber() })
-		if !isUsed && hasNumbers {
-			f.unusedCountColumn = columnNameOrNumber(f.columnNames, i)
+// onePattern matches 1, 1.0 and 1,00. With three zeros, the number could be a thousand.
+var onePattern = regexp.MustCompile(`^1([.,]0{1,2}|[.,]0{4,})?$`)
+
+// checkCountCandidates sets unusedCountColumn if a candidate has a number that would change the count
+// of the current row.
+func (r *Reader) checkCountCandidates(cells []string) {
+	if r.unusedCountColumn != "" {
+		return
+	}
+
+	for _, i := range r.countCandidates {
+		cell := normaliseCell(cells[i])
+		if !onePattern.MatchString(cell) && classifyCell(cell).isNumber() {
+			r.unusedCountColumn = columnNameOrNumber(r.format.columnNames, i)
 			return
 		}
 	}
@@ -121,7 +139,7 @@ func (f *fileFormat) findUnusedCountColumn(labels []labelColumn, data []sampleRo
 
 // UnusedCountColumn returns the value for --count-column if that flag is unset, and a column that
 // looks like a count was ignored. Otherwise it returns "". Call it after all rows have been read.
-func (r *Reader) UnusedCountColumn() string { return r.format.unusedCountColumn }
+func (r *Reader) UnusedCountColumn() string { return r.unusedCountColumn }
 
 // ZeroCountRows returns the number of rows so far that have the count 0. Read skips them.
 func (r *Reader) ZeroCountRows() int { return r.zeroCountRows }

@@ -124,6 +124,7 @@ func TestReader_UnusedCountColumn(t *testing.T) {
 	f(text, Options{LabelColumns: []string{"count"}, Metric: "m"}, "")
 	f("#unit=none\n"+text, Options{}, "")
 	f("time,node,count\n1795428000,a,3\n", Options{}, "")
+	f("time,node,value,count\n1795428000,a,12,1\n1795428000,a,12,1.0\n", Options{}, "")
 	f("time,sum,count\n1795428000,12,3\n", Options{Wide: true}, "")
 	f("time,node,value,retry_count\n1795428000,a,12,3\n", Options{}, "")
 	f("time,node,value,frequency\n1795428000,a,12,daily\n", Options{}, "")

@@ -18,6 +18,10 @@ type Exported struct {
 	Metric string
 	Width  window.Width // width of the bucket, which starts at the row's time
 	Sketch *sketch.Sketch
+
+	// RetryID is set in a file of values that a cluster has rejected. It distinguishes that file from
+	// the one that was rejected, which may have the same sketches.
+	RetryID string
 }
 
 // AppendExported appends the JSON line that "dmt export" writes for a row, including the newline:
@@ -31,6 +35,8 @@ type Exported struct {
 //   - An unbounded end is "-inf" or "inf", followed by "open_below" or "open_above".
 //   - "bounds":true means that "min" and "max" are not exact.
 //   - "encoding":2 marks a layered sketch, whose bins may overlap.
+//
+// The field "retry" holds Exported.RetryID, if that is set.
 func AppendExported(b []byte, r *Row) ([]byte, error) {
 	s := r.Exported.Sketch
 	encoded, err := s.MarshalBinary()
@@ -49,6 +55,9 @@ func AppendExported(b []byte, r *Row) ([]byte, error) {
 	}
 	if s.Layered() {
 		b = append(b, `,"encoding":2`...)
+	}
+	if id := r.Exported.RetryID; id != "" {
+		b = appendJSONString(append(b, `,"retry":`...), id)
 	}
 	b = append(b, `,"bins":`...)
 	separator := byte('[')
@@ -96,6 +105,7 @@ func (r *Reader) parseExportedRow() (row Row, err error) {
 	}
 	var line struct {
 		Metric, Node, Start, Width string
+		Retry                      string
 		Count                      *uint64 `json:"count,string"`
 		Sketch                     []byte
 	}
@@ -124,5 +134,6 @@ func (r *Reader) parseExportedRow() (row Row, err error) {
 	if s.Count() == 0 || line.Count != nil && *line.Count != s.Count() {
 		return row, fmt.Errorf("sketch has %d values, but must be non-empty and match the line's count", s.Count())
 	}
-	return Row{Line: r.splitter.lineNumber, Unix: start.Unix(), Node: line.Node, Exported: &Exported{string(metric), window.Width(width / time.Second), s}}, nil
+	exported := &Exported{Metric: string(metric), Width: window.Width(width / time.Second), Sketch: s, RetryID: line.Retry}
+	return Row{Line: r.splitter.lineNumber, Unix: start.Unix(), Node: line.Node, Exported: exported}, nil
 }

@@ -43,8 +43,6 @@ type fileFormat struct {
 	timeParser   timeParser
 	numberParser numberParser
 	countParser  numberParser
-	// name or number of a column that looks like a count but is not used as one, or ""
-	unusedCountColumn string
 	// the sample had known units in the unit column, so a row with an unknown unit there is
 	// rejected
 	rejectsUnknownUnits bool

@@ -18,7 +18,7 @@ import (
 // encoding of the node names. The majority of the rows decides, so a single malformed row does not
 // affect the others.
 func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
-	filter, labeller, err := f.newRowProcessors()
+	filter, _, err := f.newRowProcessors()
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,6 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	}
 	f.inferDecimalMark(data)
 	f.inferCountFormat(data)
-	f.findUnusedCountColumn(labeller.columns, data)
 	return f.inferUnits(matching)
 }
 

@@ -130,7 +130,7 @@ func (r *Reader) switchFormat(next fileFormat) {
 	r.format, r.headerErr, r.splitter.headerFieldCount = next, nil, next.fieldCount
 	r.labeller.resolveColumns(next.columnNames)
 	r.filter.resolveColumns(&r.format, r.labeller.columns)
-	r.format.findUnusedCountColumn(r.labeller.columns, nil)
+	r.countCandidates = r.findCountCandidates()
 	for _, c := range r.filter.conditions {
 		if c.columnIndex < 0 && c.wantedValues != nil {
 			r.format.warnf("--where leaves out the rows below a later header, which has no column %q", c.columnNameOrNumber)

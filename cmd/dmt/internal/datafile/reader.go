@@ -37,7 +37,10 @@ type Reader struct {
 	// text of the header above the last rejected row, to detect when RejectedRow.Header must be set
 	headerOfLastRejectedRow string
 	unknownUnits            []string
-	zeroCountRows           int
+
+	zeroCountRows     int
+	countCandidates   []int  // unused columns that are named like a count
+	unusedCountColumn string // name or number of a candidate that would have changed a count
 }
 
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
@@ -48,6 +51,7 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 	if r.filter, r.labeller, err = r.format.newRowProcessors(); err != nil {
 		return nil, err
 	}
+	r.countCandidates = r.findCountCandidates()
 	if r.format.delimiter == 0 {
 		r.jsonReader = newJSONCellReader(r.format.columnNames, r.usedColumns())
 	}
@@ -62,6 +66,7 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 func (r *Reader) usedColumns() []int {
 	f := &r.format
 	used := append([]int{f.timeColumn, f.nodeColumn, f.valueColumn, f.countColumn, f.unitColumn}, f.extraTimeColumns...)
+	used = append(used, r.countCandidates...)
 	for _, c := range r.filter.conditions {
 		used = append(used, c.columnIndex)
 	}
@@ -264,6 +269,7 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if f.nodeByColumn != nil {
 		return row, r.parseRowWithColumnPerNode(row, cells)
 	}
+	r.checkCountCandidates(cells)
 	if row.Node, err = r.parseNode(cells); err != nil {
 		return row, err
 	}

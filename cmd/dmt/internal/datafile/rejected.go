@@ -61,7 +61,9 @@ func (f *File) RejectedFileHeader() string {
 }
 
 // HasRejectedRows reports whether the file holds rows that an earlier load rejected.
-func (f *File) HasRejectedRows() bool { return f.format.formatOfOriginalFile != nil }
+func (f *File) HasRejectedRows() bool {
+	return f.format.formatOfOriginalFile != nil || f.format.hasSketches && slices.Contains(f.format.columnNames, "retry")
+}
 
 func (f *fileFormat) encodeOriginalFormatComments() string {
 	o := &f.options
