@@ -87,7 +87,8 @@ func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.TimeColumn, "time-column", "", "time `column`: a name, a number, a list date,clock,zone, or none to use --at (default: timestamp or another common name)")
 	f.StringVar(&a.fileOptions.NodeColumn, "node-column", "", "node `column`, or none to use --node (default: node or another common name)")
 	f.StringVar(&a.fileOptions.ValueColumn, "value-column", "", "value `column` (default: value or another common name)")
-	f.StringVar(&a.fileOptions.CountColumn, "count-column", "", "`column` that says how often each row's value occurred, or none (default: each row counts once)")
+	f.StringVar(&a.fileOptions.CountColumn, "count-column", "",
+		"`column` that says how often each row's value occurred, or none (default: each row counts once)")
 	f.StringVar(&a.fileOptions.Node, "node", "", "`node` for files without a node column")
 	f.StringArrayVar(&a.fileOptions.LabelColumns, "label-column", nil, "`column` to use as a label, or label=column; may be repeated")
 	f.StringVar(&a.fileOptions.Unit, "unit", "", "`unit` of the values, such as ns, ms, s or min, or none to ignore a unit in the header")

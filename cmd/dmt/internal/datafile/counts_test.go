@@ -35,7 +35,9 @@ func TestRead_CountSpellings(t *testing.T) {
 		t.Helper()
 		wantRows(t, "time;node;value;count\n1795428000;a;"+value+";"+count+"\n", withCounts, want...)
 	}
-	for _, thousand := range []string{"1000", " 1000 ", "+1000", "1e3", "1.0E+03", "1000.0", "1000,00", "1 000", "1\u00a0000", "1'000", "1,000.0"} {
+	for _, thousand := range []string{
+		"1000", " 1000 ", "+1000", "1e3", "1.0E+03", "1000.0", "1000,00", "1 000", "1\u00a0000", "1'000", "1,000.0",
+	} {
 		f("7", thousand, "1795428000 a 7 x1000")
 	}
 	f("7.5", "1,000", "1795428000 a 7.5 x1000")
@@ -45,7 +47,9 @@ func TestRead_CountSpellings(t *testing.T) {
 	f("7", "0")
 	f("NaN", "0.0")
 
-	for _, invalid := range []string{"", "n/a", "-1", "2.5", "1e-3", "many", "3 ms", "5k", "0x10", "1099511627777", "1e30", "1e999", "18446744073709551617"} {
+	for _, invalid := range []string{
+		"", "n/a", "-1", "2.5", "1e-3", "many", "3 ms", "5k", "0x10", "1099511627777", "1e30", "1e999", "18446744073709551617",
+	} {
 		f("7", invalid, "rejected 2")
 	}
 	f("7.5", "1.234", "rejected 2")
@@ -53,7 +57,8 @@ func TestRead_CountSpellings(t *testing.T) {
 	wantError(t, "time,node,value,count\n1795428000,a,7,1.000\n", withCounts, "count 1.000 could have a decimal mark")
 	wantError(t, "time,node,value,count\n1795428000,a,7,\"1,000\"\n", withCounts, "--decimal")
 	wantRows(t, `{"time":1795428000,"node":"a","value":7,"count":3.000}`, withCounts, "1795428000 a 7 x3")
-	wantRows(t, "time;node;value;count\n1795428000;a;7;1.000\n1795428000;a;8;2.000.000\n", withCounts, "1795428000 a 7 x1000", "1795428000 a 8 x2000000")
+	wantRows(t, "time;node;value;count\n1795428000;a;7;1.000\n1795428000;a;8;2.000.000\n", withCounts,
+		"1795428000 a 7 x1000", "1795428000 a 8 x2000000")
 	wantWarning(t, "time;node;value;count\n1795428000;a;7;1.000\n", Options{CountColumn: "count", Decimal: "comma"}, "")
 
 	// Without quotes, the separator of thousands splits the count.
