@@ -65,9 +65,10 @@ type Point struct {
 
 // Key identifies the points that are summarised together.
 type Key struct {
-	Name string // metric name
-	Kind Kind
-	Code string
+	Name   string // metric name
+	Kind   Kind
+	Code   string
+	Effect Effect
 }
 
 // Summary describes the points with one Key.
@@ -80,20 +81,29 @@ type Summary struct {
 // Tally summarises the outcomes of one request. The zero value is empty. It is not safe for
 // concurrent use.
 type Tally struct {
-	summaries map[Key]*Summary
+	summaries   map[Key]*Summary
+	retractions []Retraction
+}
+
+// Retraction withdraws a point that an earlier Tally has listed, because its values were counted
+// after all.
+type Retraction struct {
+	Name   string // metric name
+	Reason Reason // under which the point was listed
+	Values uint64
 }
 
 // Add records the outcome of a point. It copies the strings that it keeps, so they may point into
 // a request.
 func (t *Tally) Add(r Reason, p Point) {
-	s := t.summaries[Key{p.Metric.Name(), r.Kind, r.Code}]
+	s := t.summaries[Key{p.Metric.Name(), r.Kind, r.Code, r.Effect}]
 	if s == nil {
 		if t.summaries == nil {
 			t.summaries = make(map[Key]*Summary)
 		}
 		p.Metric, p.Node = window.Metric(strings.Clone(string(p.Metric))), strings.Clone(p.Node)
 		s = &Summary{Reason: r, Example: p}
-		t.summaries[Key{p.Metric.Name(), r.Kind, r.Code}] = s
+		t.summaries[Key{p.Metric.Name(), r.Kind, r.Code, r.Effect}] = s
 	}
 	s.Points++
 	s.Values = AddValues(s.Values, p.Values)
@@ -104,3 +114,9 @@ func AddValues(a, b uint64) uint64 { return a + min(b, math.MaxUint64-a) }
 
 // Summaries returns the recorded outcomes. The caller must not modify them.
 func (t *Tally) Summaries() map[Key]*Summary { return t.summaries }
+
+// Retract records a retraction.
+func (t *Tally) Retract(r Retraction) { t.retractions = append(t.retractions, r) }
+
+// Retractions returns the recorded retractions. The caller must not modify them.
+func (t *Tally) Retractions() []Retraction { return t.retractions }

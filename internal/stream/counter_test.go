@@ -16,6 +16,7 @@ func newFormat7Store(t *testing.T) *fakeStore {
 }
 
 // describeResult returns the number of new values or else the reason, and any confirmed values.
+// A question mark follows values that no rate explains.
 func describeResult(r Result) string {
 	text := r.Reason().Code
 	if r.NewValues != nil {
@@ -23,6 +24,9 @@ func describeResult(r Result) string {
 	}
 	if r.Confirmed != nil {
 		text += fmt.Sprint("+", r.Confirmed.Values.Count())
+	}
+	if r.Confirmed != nil && r.Confirmed.IsUnexplained {
+		text += "?"
 	}
 	return text
 }
@@ -66,7 +70,7 @@ func (s *fakeStore) play(script string, form func(float64, ...uint64) Point) {
 }
 
 func TestRules_AreTheSameForAllProtocols(t *testing.T) {
-	const running = "0:50000=unknown_age 15:50100=100 "
+	const running, old = "0:50000=unknown_age 15:50100=100 ", "0:500000=unknown_age 15:500100=100 "
 	for name, script := range map[string]string{
 		"race":                running + "15.004:50099=count_fell 30:50200=100 45:60=60",
 		"race at one time":    running + "15:50101=race 15:50099=race 30:50200=100",
@@ -77,17 +81,23 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 		"restart in a gap":    running + "3600:20000=20000",
 		"sparse restart":      "0:3=unknown_age 15:1=1 30:4=3 45:5=1 60:2=2",
 		"crash loop":          running + "30:50=50 45:150=100 60:250=100 75:50=50 90:150=100 105:250=100 120:50=50",
-		"other process":       running + "30:20000=count_fell 45:20100=count_fell 60:20200=unclear_restart+200 75:20300=100",
-		"and back much later": running + "30:20000=count_fell 60:20200=unclear_restart+200 700:20300=100 715:55000=conflict 730:55100=100",
-		"false zero":          running + "30:0=restart 45:50300=conflict 60:50400=100",
-		"old second sender":   running + "22:20000=count_fell 30:50200=100 37:20100=conflict 45:50300=100",
-		"new second sender":   running + "22:60=60 30:50200=conflict 37:160=conflict 45:50300=100",
-		"small senders":       "0:900=unknown_age 15:910=10 22:100=100 30:920=conflict 37:110=conflict 45:930=10",
-		"first sender ends":   running + "22:20000=count_fell 30:50200=100 37:20100=conflict 97:20500=conflict 157:20900=unclear_restart+800",
+		"higher traffic":      running + "30:20000=jump 45:40000=20000+20000 60:60000=20000",
+		"restart into burst":  running + "30:20000=jump 45:20100=100+20000? 60:20200=100",
+		"higher by chance":    running + "30:25000=jump 45:50300=jump 60:75000=24700+50300",
+		"other process":       old + "30:200000=count_fell 45:200100=count_fell 60:200200=unclear_restart+200 75:200300=100",
+		"and back much later": old + "30:200000=count_fell 60:200200=unclear_restart+200 700:200300=100 715:505000=jump 730:505100=100",
+		"false zero":          running + "30:0=restart 45:50300=jump 60:50400=100",
+		"false zero if idle":  running + "30:0=restart 45:50100=jump 60:50100=no_new_values",
+		"values disappear":    running + "30:49900=count_fell 45:49900=count_fell 60:49900=unclear_restart",
+		"older second sender": old + "22:200000=count_fell 30:500200=100 37:200100=conflict 45:500300=100",
+		"old second sender":   running + "22:20000=jump 30:50200=jump 37:20100=conflict 45:50300=100",
+		"new second sender":   running + "22:60=60 30:50200=jump 37:160=conflict 45:50300=100",
+		"small senders":       "0:900=unknown_age 15:910=10 22:100=100 30:920=jump 37:110=conflict 45:930=10",
+		"first sender ends":   old + "22:200000=count_fell 30:500200=100 37:200100=conflict 97:200500=conflict 157:200900=unclear_restart+800",
 		"dropped label":       "0:4000=unknown_age 0:30000=conflict 15:4050=conflict 15:30100=100 30:30200=100 30:4100=conflict",
-		"similar restart":     "0:220=unknown_age 30:212=count_fell 60:215=unclear_restart+3 90:221=6",
+		"similar restart":     "0:220=unknown_age 30:212=212 60:215=3 90:221=6",
 		"slow higher sender":  running + "20:49500=count_fell 50:49700=unclear_restart+200 75:50500=800 80:49900=conflict 125:50200=conflict 135:50900=400",
-		"nanoseconds restart": "0:0=no_new_values 15:15000000000=implausible_rate 30:90000000=implausible_rate",
+		"nanoseconds restart": "0:0=no_new_values 15:15000000000=implausible_rate 30:30000000000=implausible_rate 45:45000000000=implausible_rate 165:165000000000=implausible_rate 180:90000000=implausible_rate",
 		"backfill":            running + "-600:100=late 0:50000=no_new_values 7:90000=conflict",
 		"nanoseconds":         "0:0=no_new_values 15:15000000000=implausible_rate 80000:2000000000000=implausible_rate 80015:2000000000007=7",
 	} {
@@ -99,11 +109,11 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 
 func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	const jump = "0:50000=unknown_age 15:50100=100 22:950100=jump 22:950100=no_new_values "
-	for _, next := range []string{"37:950100=no_new_values+900000 52:950200=100", "37:5=5+900000", "30:50200=conflict 37:950200=100 45:50300=conflict"} {
+	for _, next := range []string{"37:950100=no_new_values+900000? 52:950200=100", "37:5=5+900000?", "30:50200=conflict 37:950200=100 45:50300=conflict"} {
 		newFormat7Store(t).play(jump+next, pointForms["native"])
 	}
 	// Recurring bursts, such as those of a garbage collector, become plausible.
-	newFormat7Store(t).play("0:50000=unknown_age 15:100000=jump 30:100000=no_new_values+50000 45:150000=50000", pointForms["native"])
+	newFormat7Store(t).play("0:50000=unknown_age 15:100000=jump 30:100000=no_new_values+50000? 45:150000=50000", pointForms["native"])
 	s := newFormat7Store(t)
 	s.play(jump, pointForms["classic"])
 	r := s.apply(scrapedIdentity("a"), Point{At: at(37), Cumulative: true, Replica: 1, End: true})

@@ -16,10 +16,11 @@ type evidence struct {
 	// doubtedAt is the time of the last sign that several counters share the stream.
 	doubtedAt int64
 
-	// lower is a histogram below the checkpoint's that may belong to a second counter. lowerSince
-	// is the time since which all points were below the checkpoint, or 0.
-	lower      *histogram
-	lowerSince int64
+	// other is a histogram that may belong to a second counter. If otherSince is later than the
+	// checkpoint's point, the stream has ignored this lower counter since that time. Otherwise the
+	// stream left the histogram at that time, and watches for its return.
+	other      *histogram
+	otherSince int64
 
 	held heldValues
 
@@ -38,15 +39,15 @@ func (h *histogram) fitsEvidence() bool { return h.sizeHint() <= maxEvidenceHist
 const (
 	flagHasRate = 1 << iota
 	flagHasDoubt
-	flagHasLower
+	flagHasOther
 	flagHasHeld
 	flagHasHashes
 )
 
 // flags returns the parts of the evidence that are not zero.
 func (e *evidence) flags() (flags byte) {
-	hasDoubt := e.formerTotal != 0 || e.doubtedAt != 0 || e.lowerSince != 0
-	for i, present := range []bool{e.peakRate != 0, hasDoubt, e.lower != nil, e.held.kind != notHeld, len(e.contentHashes) > 0} {
+	hasDoubt := e.formerTotal != 0 || e.doubtedAt != 0 || e.otherSince != 0
+	for i, present := range []bool{e.peakRate != 0, hasDoubt, e.other != nil, e.held.kind != notHeld, len(e.contentHashes) > 0} {
 		if present {
 			flags |= 1 << i
 		}
@@ -58,10 +59,10 @@ func (e *evidence) flags() (flags byte) {
 // present only if its flag is set. Numbers without a size are uvarints.
 //
 //	+-------+------+-------+-----------------+------+-------------------+
-//	| flags | rate | doubt | lower histogram | held | hashes, 4 BE each |
+//	| flags | rate | doubt | other histogram | held | hashes, 4 BE each |
 //	+-------+------+-------+-----------------+------+-------------------+
 //
-//	doubt  formerTotal | doubtedAt | lowerSince
+//	doubt  formerTotal | doubtedAt | otherSince
 //	held   kind | since | at - since | replica, 8 BE | histogram
 func (e *evidence) appendTo(b []byte) []byte {
 	flags := e.flags()
@@ -73,12 +74,12 @@ func (e *evidence) appendTo(b []byte) []byte {
 		b = binary.AppendUvarint(b, e.peakRate)
 	}
 	if flags&flagHasDoubt != 0 {
-		for _, n := range []uint64{e.formerTotal, uint64(e.doubtedAt), uint64(e.lowerSince)} {
+		for _, n := range []uint64{e.formerTotal, uint64(e.doubtedAt), uint64(e.otherSince)} {
 			b = binary.AppendUvarint(b, n)
 		}
 	}
-	if flags&flagHasLower != 0 {
-		b = e.lower.appendTo(b)
+	if flags&flagHasOther != 0 {
+		b = e.other.appendTo(b)
 	}
 	if h := e.held; flags&flagHasHeld != 0 {
 		for _, n := range []uint64{uint64(h.kind), uint64(h.since), uint64(h.at - h.since)} {
@@ -101,10 +102,10 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 		e.peakRate = r.Uvarint("rate")
 	}
 	if flags&flagHasDoubt != 0 {
-		e.formerTotal, e.doubtedAt, e.lowerSince = r.Number("total", maxTotalCount), r.readTime(0), r.readTime(0)
+		e.formerTotal, e.doubtedAt, e.otherSince = r.Number("total", maxTotalCount), r.readTime(0), r.readTime(0)
 	}
-	if flags&flagHasLower != 0 {
-		e.lower = new(r.readHistogram())
+	if flags&flagHasOther != 0 {
+		e.other = new(r.readHistogram())
 	}
 	if h := &e.held; flags&flagHasHeld != 0 {
 		h.kind, h.since = heldKind(r.Number("kind", uint64(heldForNextPoint))), r.readTime(0)

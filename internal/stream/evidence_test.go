@@ -14,7 +14,7 @@ func TestEvidence_HasAPinnedEncoding(t *testing.T) {
 		t.Fatal(err)
 	}
 	e := evidence{
-		peakRate: 3, formerTotal: 4, doubtedAt: 5, lowerSince: 6, lower: &h,
+		peakRate: 3, formerTotal: 4, doubtedAt: 5, otherSince: 6, other: &h,
 		held: heldValues{heldForSibling, 8, 9, 10, &h}, contentHashes: []uint32{11},
 	}
 	checkpoint := Header{Sender: 1, LastMs: 2}.encodeWithBody(e.appendTo(nil), []byte{deltaSegmentsVersion, 2, 1})

@@ -3,8 +3,9 @@ package stream
 import (
 	"cmp"
 	"errors"
-	"slices"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/outcome"
 )
 
 // The first point of a cumulative stream holds all values since the stream's start. Those values
@@ -28,13 +29,6 @@ const (
 	// the same time, meaning in the same scrape or in consecutive scrapes. The tolerance must
 	// exceed the scrape interval, and also the time for which package assembly delays a scrape.
 	scrapeSlack = 2 * time.Minute
-
-	// MaxFirstValues applies when a long-running sender exports a series for the first time. The
-	// series' first point is ingested if it has at most this many values, and otherwise becomes a
-	// baseline. A large first point suggests an old series that a filter has hidden until now. A
-	// larger limit lets more old values in; a smaller limit drops the first values of more new
-	// series.
-	MaxFirstValues = 1000
 
 	// maxSameNameStreams limits how many streams of the same sender and metric name are compared
 	// with a new stream. If there are more, the first point is a baseline.
@@ -103,11 +97,34 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	if isCountedInFull {
 		r.setDecision(&decision{verdict: Counted, added: all}, p.At)
 		r.FromZero = true
+		r.Since = st.measuredSince(p, sender)
+		if p.Start == 0 && !all.isEmpty() {
+			r.nextState.evidence.learnRate(float64(all.totalCount()) / time.Minute.Seconds())
+		}
 		return nil
 	}
+
 	r.Verdict, r.Omitted = Baseline, all.totalCount()
+	if r.Baseline == Forgotten && sender.hasExportedBefore(p) {
+		r.reason = &reasonForgottenSeries
+	}
 	st.holdFirstPoint(p, all, r)
 	return nil
+}
+
+// measuredSince returns Result.Since for a first point that is counted. The start time may be that
+// of the process, but the series had no values while the sender's exports lacked it.
+func (st *Stream) measuredSince(p Point, sender *cachedSender) int64 {
+	if p.At-p.Start > int64(MaxStartAge) || sender.hasExportedBefore(p) && p.Start < sender.firstPointAt {
+		return 0
+	}
+	return p.Start
+}
+
+// hasExportedBefore reports whether the series of a first point has appeared after the sender's
+// first export or scrape.
+func (c *cachedSender) hasExportedBefore(p Point) bool {
+	return c.isStored && cmp.Or(p.Appeared, p.At)-c.firstPointAt > int64(sameExportWindow)
 }
 
 // applyFirstDelta ingests the first point of a delta stream. It rejects the point if it may be a
@@ -157,7 +174,6 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender,
 	}
 	startedRecently := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
 	appeared := cmp.Or(p.Appeared, p.At)
-	isAfterFirstExport := sender.isStored && appeared-sender.firstPointAt > int64(sameExportWindow)
 	lastRestartAt := sender.lastRestartAt
 	if p.Recheck && lastRestartAt > p.At {
 		lastRestartAt = 0 // a later restart says nothing about this point
@@ -165,18 +181,25 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender,
 	switch {
 	case p.Start != 0 && p.Start <= sender.possibleDuplicateCutoff():
 		return false, Forgotten, nil
-	case !isAfterFirstExport:
+	case !sender.hasExportedBefore(p):
 		return startedRecently, UnknownAge, nil
 	case p.Start == 0 && sender.newestEvictedPointAt > lastRestartAt:
 		return false, Forgotten, nil
-	case !startedRecently && all.totalCount() > MaxFirstValues:
-		return false, Ambiguous, nil
 	}
+
 	g := st.session.sameNameStreamsOf(st.id)
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !startedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) && !g.hasRestartedStream(appeared, lastRestartAt) {
+	total := all.totalCount()
+	isExplained := float64(total) <= maxScrapeValues(g.peakRate) || total/supportFactor <= r.stepValues
+	if !startedRecently && !isExplained {
+		return false, Ambiguous, nil // a filter may have hidden an old series until now
+	}
+
+	sinceRestart := time.Duration(appeared - lastRestartAt)
+	restartedRecently := -scrapeSlack < sinceRestart && sinceRestart <= MaxStartAge
+	if !startedRecently && !restartedRecently && p.Start < sender.firstPointAt && !g.hasStreamIngestedBefore(appeared) {
 		// This metric name is new for a long-running sender. Its values may still be old, because a
 		// filter may have dropped the metric until now.
 		return false, Ambiguous, nil
@@ -198,7 +221,8 @@ type sameNameStreams struct {
 	sameNameStreamsKey
 	isLoaded, hasTooManyStreams bool
 	// the stored streams, and the uncommitted streams of the current Session
-	streams []sameNameStream
+	streams  []sameNameStream
+	peakRate uint64 // sum over the stored streams
 }
 
 type sameNameStream struct {
@@ -234,10 +258,14 @@ func (g *sameNameStreams) load(store Store) error {
 		return err
 	}
 	for i, value := range values {
-		header, body := Split(value)
-		if err := g.addStream(keys[i], header, body); err != nil {
+		var state streamState
+		if err := state.load(value); err != nil {
 			return err
 		}
+		if err := g.addStream(keys[i], state.Header, state.checkpointBody); err != nil {
+			return err
+		}
+		g.peakRate = outcome.AddValues(g.peakRate, state.evidence.peakRate)
 	}
 	return nil
 }
@@ -271,13 +299,6 @@ func (g *sameNameStreams) hasStreamIngestedBefore(t int64) bool {
 		}
 	}
 	return false
-}
-
-// hasRestartedStream reports whether a stream in g lived through the sender's last restart. Such a
-// stream is older than its valuesIngestedSince suggests, because a restart resets that field. The
-// result is false if the restart happened scrapeSlack or more after time t.
-func (g *sameNameStreams) hasRestartedStream(t, lastRestartAt int64) bool {
-	return lastRestartAt-t < int64(scrapeSlack) && slices.ContainsFunc(g.streams, func(m sameNameStream) bool { return m.valuesIngestedSince == lastRestartAt-1 })
 }
 
 // findPossibleOriginal returns an old stream in g that the new series of p may continue under new

@@ -1,6 +1,11 @@
 package stream
 
-import "github.com/distributed-median-tracker/dmt/window/sketch"
+import (
+	"math"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
 
 // Some values look old only because the points that would prove them new have not arrived yet.
 // Prometheus spreads the series of one scrape over concurrent requests, for example. Such values
@@ -12,9 +17,9 @@ type heldKind uint8
 
 const (
 	notHeld              heldKind = iota
-	heldForEarlierScrape          // a first point waits for a scrape that lacked its series
+	heldForEarlierScrape          // a first point waits for a scrape that lacked its series, or for a rise that explains it
 	heldForSibling                // a first point waits for a point of the stream that it may replace
-	heldForNextPoint              // a jump waits for the stream's next point
+	heldForNextPoint              // a step, which is a jump or a surprising restart, waits for the next point
 )
 
 // heldValues are values of the interval (since, at] that are not counted yet.
@@ -25,11 +30,32 @@ type heldValues struct {
 	values      *histogram
 }
 
+// JumpTimeout is the silence after which a jump counts without a next point. It must exceed the
+// interval of a second sender.
+const JumpTimeout = scrapeSlack
+
+// maxOvertakenValues limits the first point of an unknown sender that waits for an earlier scrape.
+// With a larger limit, more streams of every new target store a copy of their baseline.
+const maxOvertakenValues = 1000
+
+// supportFactor is the multiple of a point's new values up to which that point explains a held
+// step. With a larger factor, fewer doubtful steps are reported.
+const supportFactor = 8
+
+// confirmation holds values that are counted after all.
+type confirmation struct {
+	heldValues
+	isUnexplained bool
+}
+
 // Confirmed holds the values of earlier points that a later point has shown to be new.
 type Confirmed struct {
 	// Since and At bound the interval in which the values were measured. Since is 0 if unknown.
 	Since, At int64
 	Values    *sketch.Sketch
+	// IsUnexplained is true if the values exceed the stream's rates before and after them. They
+	// may then be the total of another process.
+	IsUnexplained bool
 }
 
 // Sibling identifies the point that held values wait for: a point of the stream Key, from the
@@ -40,76 +66,170 @@ type Sibling struct {
 	NotBefore int64
 }
 
-// holdFirstPoint keeps the values of a baseline if a point that is still under way may show them
-// to be new. Classic histograms need no such help, because package assembly waits for all shards.
+func (e *evidence) hasHeldStep() bool { return e.held.kind == heldForNextPoint }
+
+// isStepDue reports whether the counter that the held step has left has missed a scrape.
+func (c *comparison) isStepDue() bool { return c.point.At-c.held.at >= int64(minScrapeGap) }
+
+// canHold reports whether the evidence can keep the new values of the point.
+func (c *comparison) canHold(values histogram) bool {
+	return c.storesEvidence && c.histogram.fitsEvidence() && isCountable(values.totalCount(), c.last.lastPointAt, c.point.At)
+}
+
+// holdStep keeps the new values of the point. They displace a held first point.
+func (c *comparison) holdStep(values histogram, since int64) {
+	if values.extremesAreBounds { // the encoding knows only exact extremes
+		values.minimum, values.maximum, values.extremesAreBounds = math.NaN(), math.NaN(), false
+	}
+	c.held = heldValues{kind: heldForNextPoint, since: since, at: c.point.At, values: new(values.clone())}
+}
+
+// holdRise keeps the values of a rise, and reports whether it did. A step of the previous point
+// that is still held becomes part of this one, and an older step is confirmed if it is possible.
+func (c *comparison) holdRise(added histogram) bool {
+	if !c.canHold(added) {
+		return false
+	}
+
+	since := c.last.lastPointAt
+	if c.hasHeldStep() {
+		if both, ok := c.riseWithHeldStep(); ok {
+			added, since = both, c.held.since
+		} else if c.isPossible(c.held.values.totalCount()) {
+			c.confirmed = c.releaseStep(added.totalCount())
+		}
+	}
+	c.holdStep(added, since)
+	return true
+}
+
+// riseWithHeldStep returns the values of the point's rise and of the held step together.
+func (c *comparison) riseWithHeldStep() (histogram, bool) {
+	base, ok := c.last.lastHistogram.minus(*c.held.values)
+	if !ok || c.held.at != c.last.lastPointAt {
+		return histogram{}, false
+	}
+	return c.histogram.minus(base)
+}
+
+// settleStep confirms or discards a held step, at a later point that has n new values and does not
+// return to the former counter.
+func (c *comparison) settleStep(n uint64) {
+	if !c.hasHeldStep() || !c.isStepDue() {
+		return
+	}
+
+	held := c.held.values.totalCount()
+	if c.isSuspicious(c.held.at) && held/supportFactor > n {
+		// The step has led to the former total, and the traffic does not explain it. Only another
+		// restart leaves open the chance of an honest sender.
+		if c.histogram.contains(c.last.lastHistogram) || !c.isPossible(held) {
+			c.doubt()
+			return
+		}
+	}
+	c.confirmed = c.releaseStep(n)
+}
+
+// releaseStep removes the held step, given the number of new values that follow it.
+func (e *evidence) releaseStep(following uint64) confirmation {
+	step := e.held
+	e.held = heldValues{}
+	return confirmation{step, step.values.totalCount()/supportFactor > following}
+}
+
+// settleLastStep decides about a held step after which the stream has ended or fallen silent.
+func (e *evidence) settleLastStep() confirmation {
+	isReturn := e.isSuspicious(e.held.at) && float64(e.held.values.totalCount()) > minPossibleRate*time.Minute.Seconds()
+	step := e.releaseStep(0)
+	if isReturn {
+		return confirmation{}
+	}
+	return step
+}
+
+// holdFirstPoint keeps the values of a baseline if a later point may show them to be new.
 func (st *Stream) holdFirstPoint(p Point, all histogram, r *Result) {
-	h := heldValues{since: p.Start, at: p.At, replicaHash: p.Replica, values: &all}
+	h := heldValues{kind: heldForEarlierScrape, since: p.Start, at: p.At, replicaHash: p.Replica, values: &all}
+	isDoubtfulBurst := r.Baseline == Ambiguous && float64(all.totalCount()) > maxScrapeValues(0)
+	mayBeOvertaken := p.Replica != 0 && (r.Baseline == Ambiguous || r.Baseline == UnknownAge && all.totalCount() <= maxOvertakenValues)
 	switch {
-	case !st.session.StoresEvidence || p.Classic || !all.fitsEvidence():
+	case !st.session.StoresEvidence || !all.fitsEvidence() || p.Conflicting:
 		r.Awaits = nil
 		return
-	case r.Awaits != nil:
-		h.kind = heldForSibling
-	case p.Replica != 0 && r.Baseline != Forgotten && all.totalCount() <= MaxFirstValues:
-		h.kind = heldForEarlierScrape
-	default:
+	case isDoubtfulBurst: // the next rise may explain it
+	case p.Classic: // package assembly waits for all shards
+		r.Awaits = nil
 		return
+	case r.Awaits == nil && !mayBeOvertaken:
+		return
+	}
+
+	if r.Awaits != nil {
+		h.kind = heldForSibling
 	}
 	r.nextState.evidence.held = h
 }
 
 // reviewHeldValues confirms or discards the values that were held before the point p, or lets them
-// wait. It runs after p has been applied.
+// wait. It runs after p has been applied, which has settled a step unless p has no values.
 func (st *Stream) reviewHeldValues(p Point, r *Result) error {
-	h := &r.nextState.evidence.held
+	before, e := st.state.evidence.held, &r.nextState.evidence
 	switch {
-	case st.state.evidence.held.kind == notHeld || h.kind == notHeld || r.Confirmed != nil:
-		return nil
-	case h.kind == heldForNextPoint:
-		if p.At <= h.at || r.Verdict != Counted && r.Verdict != Repeated && r.Verdict != Ended {
-			return nil
+	case before.kind == notHeld || e.held.kind == notHeld || r.Confirmed != nil:
+	case before.kind == heldForNextPoint:
+		if r.Verdict == Ended && p.At > before.at || p.Recheck && p.At == before.at {
+			r.confirm(e.settleLastStep())
 		}
-		r.nextState.evidence.learnRate(float64(h.values.totalCount())/usualInterval.Seconds(), true)
-	case h.kind == heldForEarlierScrape && p.At < h.at: // the series is older than it seemed
-		*h = heldValues{}
-		return nil
+	case before.kind == heldForEarlierScrape && p.At < before.at: // the series is older than it seemed
+		e.held = heldValues{}
 	default:
-		if isNew, err := st.recheckFirstPoint(p.At, r); !isNew {
-			return err
-		}
+		return st.recheckFirstPoint(before, p.At, r)
 	}
-	r.confirm(*h)
-	*h = heldValues{}
 	return nil
 }
 
-// recheckFirstPoint applies the first-point rules to the held values again, and reports whether
-// they are new. If not, it discards them once the time now is too far past their point.
-func (st *Stream) recheckFirstPoint(now int64, r *Result) (bool, error) {
+// recheckFirstPoint applies the first-point rules to held values again. If they are not new, it
+// discards them once the time now is too far past their point.
+func (st *Stream) recheckFirstPoint(h heldValues, now int64, r *Result) error {
 	sender, err := st.session.loadSender(st.id.Sender.ID)
 	if err != nil {
-		return false, err
+		return err
 	}
-	h := &r.nextState.evidence.held
 	first := Point{Start: h.since, At: h.at, Replica: h.replicaHash, CoarseClock: true, Recheck: true}
 	isNew, _, err := st.hasOnlyNewValues(first, *h.values, sender, r)
+	if err != nil {
+		return err
+	}
+
+	if isNew {
+		h.since = st.measuredSince(first, sender)
+		r.confirm(confirmation{heldValues: h})
+	}
+
+	e := &r.nextState.evidence
+	if e.hasHeldStep() { // it has displaced the first point
+		r.Awaits = nil
+		return nil
+	}
+
 	patience := scrapeSlack
 	if r.Awaits != nil {
-		h.kind, patience = heldForSibling, Refresh
+		e.held.kind, patience = heldForSibling, Refresh
 	}
-	if !isNew && now-h.at > int64(patience) {
-		*h, r.Awaits = heldValues{}, nil
+	if isNew || now-h.at > int64(patience) {
+		e.held, r.Awaits = heldValues{}, nil
 	}
-	return isNew, err
+	return nil
 }
 
 // confirm adds held values to the result. Values that cannot be counted remain a baseline, which
 // is the outcome that was reported for them.
-func (r *Result) confirm(h heldValues) {
-	if h.values == nil || h.values.isEmpty() || !isCountable(h.values.totalCount(), h.since, h.at) {
+func (r *Result) confirm(c confirmation) {
+	if c.values == nil || c.values.isEmpty() || !isCountable(c.values.totalCount(), c.since, c.at) {
 		return
 	}
-	if values, err := h.values.toSketch(); err == nil {
-		r.Confirmed = &Confirmed{Since: h.since, At: h.at, Values: values}
+	if values, err := c.values.toSketch(); err == nil {
+		r.Confirmed = &Confirmed{Since: c.since, At: c.at, Values: values, IsUnexplained: c.isUnexplained}
 	}
 }

@@ -212,35 +212,6 @@ func alignExponential(h, earlier histogram) (histogram, histogram) {
 	return h, earlier
 }
 
-// countMissing returns how many values of an earlier histogram h certainly lacks.
-func (h histogram) countMissing(earlier histogram) (missing uint64) {
-	shortfall := func(now, before uint64) uint64 { return before - min(now, before) }
-	switch {
-	case h.isExplicit() != earlier.isExplicit():
-		return shortfall(h.totalCount(), earlier.totalCount())
-	case h.isExplicit():
-		var below int64
-		for _, e := range h.explicitBuckets.comparableEdges(earlier.explicitBuckets) {
-			missing, below = missing+uint64(max(0, below-e.countIncrease)), e.countIncrease
-		}
-		return missing
-	}
-	h, earlier = alignExponential(h, earlier)
-	inBins := func(now, before []sketch.ExponentialBin) (n uint64) {
-		for _, b := range before {
-			for len(now) > 0 && now[0].Index < b.Index {
-				now = now[1:]
-			}
-			if len(now) > 0 && now[0].Index == b.Index {
-				b.Count = shortfall(now[0].Count, b.Count)
-			}
-			n += b.Count
-		}
-		return n
-	}
-	return shortfall(h.zeroCount, earlier.zeroCount) + inBins(h.negativeBins, earlier.negativeBins) + inBins(h.positiveBins, earlier.positiveBins)
-}
-
 // clone returns a copy that stays valid when the binBuffer of h is reused.
 func (h histogram) clone() histogram {
 	h.negativeBins, h.positiveBins = slices.Clone(h.negativeBins), slices.Clone(h.positiveBins)

@@ -29,6 +29,13 @@ type Result struct {
 	// SideStream is the argument for Identity.SideStream if the verdict is Concurrent.
 	SideStream int64
 
+	// IsHeld is true if the checkpoint keeps the values of this baseline, so that they can be
+	// confirmed later. A Recheck point with this point's time confirms a jump; the caller should
+	// apply one once the stream has been silent for JumpTimeout.
+	IsHeld bool
+	// OtherSum, if not nil, describes a point that has the checkpoint's counts, but another sum.
+	OtherSum *Summary
+
 	// Confirmed, if not nil, holds further new values, whatever the verdict.
 	Confirmed *Confirmed
 	// Awaits, if not nil, names a point that may confirm this stream's baseline as new. When that
@@ -41,6 +48,14 @@ type Result struct {
 
 	reason    *outcome.Reason // nil if the verdict implies the reason
 	nextState streamState
+	// stepValues is the number of new values of a cumulative point, whether counted or held.
+	stepValues uint64
+}
+
+// Summary holds the number and the sum of a point's values.
+type Summary struct {
+	Count uint64
+	Sum   float64
 }
 
 // isCountable reports whether one stream may add n values for the interval (since, at].
@@ -52,7 +67,11 @@ func isCountable(n uint64, since, at int64) bool {
 // advances even past values that cannot be counted, or they would be part of every later point.
 func (r *Result) setDecision(d *decision, at int64) {
 	r.Verdict, r.reason, r.Omitted, r.FromZero = d.verdict, d.reason, d.omitted, d.move == restart
-	r.confirm(d.confirmed)
+	r.stepValues = d.added.totalCount()
+	if d.reason != nil && d.reason.Code == ReasonJump.Code {
+		r.stepValues = d.omitted
+	}
+
 	switch n := d.added.totalCount(); {
 	case d.verdict == Baseline && d.reason != nil:
 		r.Baseline = Ambiguous

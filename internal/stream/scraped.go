@@ -263,7 +263,7 @@ func (s *scrapedState) waitForNativePoint(c *comparison) (_ move, wait bool) {
 		return stay, false
 	case p.At == s.lastPointAt:
 		return stay, true
-	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (c.isRestart() || s.startTimeShowsRestart(p)):
+	case p.Replica == s.activeReplicaHash && s.countsDecreasedAt == 0 && (s.startTimeShowsRestart(p) || !c.histogram.contains(s.lastHistogram) && c.isRestart()):
 		// The classic point shows that the process has restarted. Record the restart now, and do
 		// not wait for a native point. By then the counts might have regained their old level,
 		// which would hide the restart.

@@ -264,7 +264,9 @@ func (st *Stream) Next(p Point) (Result, error) {
 	if err != nil || p.End || p.Recheck {
 		return r, err
 	}
+
 	n := &r.nextState
+	r.IsHeld = r.Verdict == Baseline && n.evidence.held.kind != notHeld && n.evidence.held.at == p.At
 	if !bytes.Equal(n.checkpointBody, st.state.checkpointBody) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
@@ -321,7 +323,33 @@ func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 		p.Classic = false
 	}
 	r.Since = max(p.Start, st.state.LastMs*int64(time.Millisecond))
-	return st.session.subtractCheckpoint(p, r)
+	if err := st.session.subtractCheckpoint(p, r); err != nil {
+		return err
+	}
+	return st.ruleOutGap(p, r)
+}
+
+// ruleOutGap clears the time since which a point's values were measured, if its series has returned
+// after an absence. The values would otherwise be spread over a time in which they did not exist.
+func (st *Stream) ruleOutGap(p Point, r *Result) error {
+	if r.stepValues == 0 || p.Start != 0 || p.At-r.Since <= int64(scrapeSlack) {
+		return nil
+	}
+	sender, err := st.session.loadSender(st.id.Sender.ID)
+	if err != nil {
+		return err
+	}
+
+	// A new counter may be seconds old, unless its total shows that it ran without being scraped.
+	mayBeYoung := st.state.EndedMs != 0 || float64(r.stepValues) <= maxScrapeValues(st.state.evidence.peakRate)
+	wasMissingFromScrape := r.Since < sender.lastRestartAt && sender.lastRestartAt < p.At
+	if r.FromZero && mayBeYoung || wasMissingFromScrape {
+		r.Since = 0
+		if held := &r.nextState.evidence.held; held.at == p.At {
+			held.since = 0
+		}
+	}
+	return nil
 }
 
 // subtractCheckpoint applies a cumulative point to the checkpoint in r.nextState.
@@ -335,11 +363,19 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 	var d decision
 	if p.Replica == 0 {
 		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, s.now, &s.binBuffer)
-	} else if n.checkpointBody, d, err = c.applyScrapedPoint(n.checkpointBody, &s.binBuffer); d.move == restart {
+	} else {
+		n.checkpointBody, d, err = c.applyScrapedPoint(n.checkpointBody, &s.binBuffer)
+	}
+	if d.move == restart {
 		n.lastRestartAt = p.At
 	}
+
 	n.evidence = c.evidence
 	r.setDecision(&d, p.At)
+	r.confirm(c.confirmed)
+	if d.verdict == Repeated && areDifferent(all.sum, c.last.lastHistogram.sum) {
+		r.OtherSum = &Summary{all.totalCount(), all.sum}
+	}
 	r.CompletesBaseline = p.Classic && d.verdict == Repeated && p.At == c.last.valuesIngestedSince
 	return err
 }

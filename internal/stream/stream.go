@@ -83,7 +83,7 @@ type Point struct {
 	End bool
 
 	// Recheck is true if the point has no values, and only asks whether the stream's baseline can
-	// now be confirmed as new. See Result.Awaits.
+	// now be confirmed as new. See Result.Awaits and Result.IsHeld.
 	Recheck bool
 
 	// Histogram holds the values of an exponential histogram. Next does not modify its bins. If its

@@ -3,19 +3,22 @@ package ingest
 import (
 	"encoding/binary"
 	"maps"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
-	// These limits bound the three tables of streamActivity. With smaller limits, more baselines
-	// are confirmed only at a later point, and more restarts go unreported.
+	// These limits bound the tables of streamActivity. With smaller limits, more baselines
+	// are confirmed only at a later point, and more restarts and replaced runs go unreported.
 	maxArrivals = 1 << 18
 	maxWaiting  = 1 << 13
 	maxRestarts = 1 << 16
+	maxSums     = 1 << 16
 
 	// A stream keeps restarting if its start is followed by suspectRestarts others, each within
 	// restartInterval of the one before.
@@ -32,6 +35,7 @@ type streamActivity struct {
 	waiting    map[uint64]map[stream.Key]waitingStream
 	numWaiting int
 	restarts   recentMap[stream.Key, restartStreak]
+	otherSums  recentMap[stream.Key, stream.Summary]
 }
 
 type waitingStream struct {
@@ -78,8 +82,7 @@ func (a *streamActivity) hasArrived(s stream.Sibling) bool {
 // await lets the stream of p wait for a sibling. If a concurrent request has just brought the
 // sibling, it returns the Recheck point instead.
 func (a *streamActivity) await(s stream.Sibling, p *intake.Point) *intake.Point {
-	recheck := &intake.Point{Metric: p.Metric, Node: p.Node, Stream: p.Stream}
-	recheck.Point = stream.Point{At: p.At, Cumulative: true, Replica: p.Replica, Recheck: true}
+	recheck := recheckOf(p)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	key := arrivalKey(s.Key, s.Replica)
@@ -98,6 +101,13 @@ func (a *streamActivity) await(s stream.Sibling, p *intake.Point) *intake.Point 
 	return nil
 }
 
+// recheckOf returns the point that asks whether the baseline p can be confirmed.
+func recheckOf(p *intake.Point) *intake.Point {
+	recheck := &intake.Point{Metric: window.Metric(strings.Clone(string(p.Metric))), Node: strings.Clone(p.Node), Stream: p.Stream}
+	recheck.Point = stream.Point{At: p.At, Cumulative: true, Replica: p.Replica, Recheck: true}
+	return recheck
+}
+
 // observeRestart records a point that was counted in full, and reports whether its series keeps
 // restarting.
 func (a *streamActivity) observeRestart(p *intake.Point) bool {
@@ -112,6 +122,18 @@ func (a *streamActivity) observeRestart(p *intake.Point) bool {
 	}
 	a.restarts.set(key, restartStreak{p.At, s.length + 1}, maxRestarts)
 	return s.length >= suspectRestarts
+}
+
+// observeOtherSum records a point with the counts of its checkpoint, but another sum. It reports
+// whether the sum has changed once more. A single change proves nothing, because a scrape may read
+// the sum and the counts on different sides of an update.
+func (a *streamActivity) observeOtherSum(key stream.Key, now stream.Summary) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	before := a.otherSums.get(key)
+	a.otherSums.set(key, now, maxSums)
+	return before.Count == now.Count && before.Sum != now.Sum
 }
 
 // recentMap is a map that keeps the most recently set entries.

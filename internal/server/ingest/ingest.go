@@ -52,6 +52,7 @@ type Ingester struct {
 	producers        producerPool
 	layouts          layoutCache
 	activity         streamActivity
+	heldPoints       heldPoints
 	requestIDQuota   requestIDQuota
 	assembler        assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
 
@@ -81,6 +82,7 @@ func New(cfg Config) *Ingester {
 	ctx, in.stopBackground = context.WithCancel(context.Background())
 	in.backgroundTasks.Go(func() { in.runStreamExpiryLoop(ctx) })
 	in.backgroundTasks.Go(func() { in.runAssemblyLoop(ctx) })
+	in.backgroundTasks.Go(func() { in.runJumpTimeoutLoop(ctx) })
 	return in
 }
 

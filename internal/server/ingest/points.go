@@ -261,6 +261,10 @@ func (c *pointCommitter) reportOutcomes(u *streamUpdate) (followUps []intake.Poi
 	for i := range u.points {
 		p, o := &u.points[i], &u.outcomes[i]
 		rejection := cmp.Or(batchRejection, o.rejection)
+		if rejection == nil && o.confirmedValues > 0 {
+			c.reportConfirmation(p, o)
+		}
+
 		switch {
 		case p.End || p.Recheck:
 		case rejection != nil:
@@ -272,13 +276,8 @@ func (c *pointCommitter) reportOutcomes(u *streamUpdate) (followUps []intake.Poi
 		default:
 			c.reportVerdict(p, o)
 		}
-		if rejection != nil {
-			continue
-		}
-		if o.confirmedValues > 0 {
-			c.report.Outcomes().Add(stream.ReasonConfirmed, p.Describe(o.confirmedValues))
-		}
-		if o.awaits != nil && i == len(u.points)-1 {
+
+		if rejection == nil && o.awaits != nil && i == len(u.points)-1 {
 			if recheck := c.ingester.activity.await(*o.awaits, p); recheck != nil {
 				followUps = append(followUps, *recheck)
 			}
@@ -295,16 +294,39 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 		return // the Report has recorded a rejection
 	case o.verdict == stream.Baseline:
 		c.ingester.metrics.ObserveBaseline(o.baselineCause)
+		keepsRestarting := o.isFromZero && c.ingester.activity.observeRestart(p)
+		if o.isHeld {
+			c.ingester.heldPoints.add(p, o.reason, keepsRestarting)
+		}
 	case p.Provisional || o.completesBaseline:
 		return // a scrape has one outcome, although it is committed in several steps
 	case o.isFromZero && o.verdict != stream.Implausible && c.ingester.activity.observeRestart(p):
 		o.reason = stream.ReasonKeepsRestarting
+	case o.otherSum != nil && c.ingester.activity.observeOtherSum(p.Stream.Key, *o.otherSum):
+		o.reason = stream.ReasonReplaced
 	}
 
 	if o.reason.Kind == outcome.Counted && o.reason.Effect == outcome.Expected && intake.ContradictsItself(&p.Point) {
 		o.reason = intake.ReasonContradictory
 	}
 	c.report.Outcomes().Add(o.reason, p.Describe(o.values))
+}
+
+// reportConfirmation records that a point has shown earlier values to be new.
+func (c *pointCommitter) reportConfirmation(p *intake.Point, o *pointOutcome) {
+	held, isListed := c.ingester.heldPoints.remove(p.Stream.Key)
+	if isListed {
+		c.report.Outcomes().Retract(outcome.Retraction{Name: held.recheck.Metric.Name(), Reason: held.reason, Values: o.confirmedValues})
+	}
+
+	reason := stream.ReasonConfirmed
+	switch {
+	case held.keepsRestarting:
+		reason = stream.ReasonKeepsRestarting
+	case o.isUnexplained:
+		reason = stream.ReasonUnexplainedJump
+	}
+	c.report.Outcomes().Add(reason, p.Describe(o.confirmedValues))
 }
 
 // streamStore adapts a storage.DB to the interface stream.Store. Its reads use the context of one

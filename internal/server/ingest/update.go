@@ -57,9 +57,12 @@ type pointOutcome struct {
 	values        uint64 // see outcome.Point.Values
 
 	confirmedValues uint64 // number of earlier values that the point has confirmed
+	isUnexplained   bool   // see stream.Confirmed
 
 	// These fields are copied from stream.Result.
 	isFromZero, completesBaseline bool
+	isHeld                        bool
+	otherSum                      *stream.Summary
 	sideStream                    int64
 	awaits                        *stream.Sibling
 }
@@ -135,6 +138,7 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 	*o = pointOutcome{
 		verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, reason: r.Reason(), values: r.Omitted,
 		isFromZero: r.FromZero, completesBaseline: r.CompletesBaseline, sideStream: r.SideStream, awaits: r.Awaits,
+		isHeld: r.IsHeld, otherSum: r.OtherSum,
 	}
 	switch {
 	case p.End:
@@ -161,6 +165,7 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 		rejection, err := u.addValues(v.Validator, p, c.Since, c.Values)
 		if rejection == nil { // otherwise the values remain the baseline that they were reported as
 			o.confirmedValues = c.Values.Count()
+			o.isUnexplained = c.IsUnexplained
 		}
 		// The search for gaps expects the deltas in time order.
 		slices.SortStableFunc(u.batch.Data.Deltas, func(a, b storage.Delta) int { return cmp.Compare(a.Start, b.Start) })

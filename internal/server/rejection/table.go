@@ -108,6 +108,34 @@ func (t *Table) Record(tally *outcome.Tally) {
 				"remedy", intake.Shorten(s.Reason.Remedy, maxRemedyBytes))
 		}
 	}
+
+	for _, retraction := range tally.Retractions() {
+		t.retract(retraction)
+	}
+}
+
+// retract takes a point out of its row, and removes the row with its last values.
+func (t *Table) retract(retraction outcome.Retraction) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	name := RowName(retraction.Name)
+	rows := t.rowsByName[name]
+	i := slices.IndexFunc(rows, func(r *row) bool { return r.hasReason(retraction.Reason) })
+	if i < 0 {
+		return // the table was full
+	}
+
+	r := rows[i]
+	if r.values > retraction.Values {
+		r.values -= retraction.Values
+		r.points = max(1, r.points-1)
+		r.lossStreak = 0
+		return
+	}
+
+	t.classOf(r.reason).freeRows++
+	t.rowsByName[name] = slices.Delete(rows, i, i+1)
 }
 
 func (t *Table) allowLog(r *row) bool {
@@ -174,6 +202,10 @@ func truncate[T ~string](text T, limit int) T {
 	return text[:limit-3] + "..."
 }
 
+func (r *row) hasReason(reason outcome.Reason) bool {
+	return r.reason.Kind == reason.Kind && r.reason.Effect == reason.Effect && r.reason.Code == reason.Code
+}
+
 func (r *row) merge(other *row) {
 	r.points, r.requests, r.values = r.points+other.points, r.requests+other.requests, outcome.AddValues(r.values, other.values)
 	if !other.lastAt.Before(r.lastAt) {
@@ -192,8 +224,7 @@ func (t *Table) classOf(reason outcome.Reason) *rowClass {
 func (t *Table) findOrCreateRow(name string, reason outcome.Reason, writableNames []string) *row {
 	rows := t.rowsByName[name]
 	for _, r := range rows {
-		isSameReason := r.reason.Kind == reason.Kind && r.reason.Effect == reason.Effect && r.reason.Code == reason.Code
-		if isSameReason && slices.Equal(r.write.writableNames, writableNames) {
+		if r.hasReason(reason) && slices.Equal(r.write.writableNames, writableNames) {
 			return r
 		}
 	}

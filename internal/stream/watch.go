@@ -1,0 +1,213 @@
+package stream
+
+import "time"
+
+// One point cannot tell a restart or a burst from a second counter under the same labels. But a
+// second counter does not replace the first, so the first returns. After a fall or a jump,
+// a stream therefore watches for the histogram that it has left. It learns no rate meanwhile,
+// because the distance between two counters would pass as traffic ever after.
+
+const (
+	// watchPeriod is how long the former histogram is kept. It must exceed the scrape interval.
+	// After it, a return is recognised by its total alone.
+	watchPeriod = scrapeSlack
+
+	// minScrapeGap is the least time between two scrapes at the usual interval.
+	minScrapeGap = usualInterval - sameExportWindow
+
+	// A point is near the former counter if its growth is at most 1/nearDivisor of the step. With
+	// a smaller divisor, crash loops come near by chance. With a larger one, a pair of new
+	// processes takes longer to be noticed.
+	nearDivisor = 16
+)
+
+// watch starts to watch for a histogram.
+func (c *comparison) watch(h histogram) {
+	c.forgetOther()
+	c.rememberOther(h)
+	if c.other != nil {
+		c.otherSince = c.watchStart()
+	}
+}
+
+// watchStart returns the time of a watch that the point starts. It precedes the point, as
+// valuesIngestedSince does after a restart.
+func (c *comparison) watchStart() int64 { return c.point.At - 1 }
+
+// isWatching reports whether the evidence has a former histogram, and not a lower counter.
+func (c *comparison) isWatching() bool {
+	return c.other != nil && !c.hasLowerCounter() && !c.isInDoubt()
+}
+
+func (c *comparison) hasRestartedDuringWatch() bool {
+	return c.last.valuesIngestedSince >= c.otherSince
+}
+
+// leaveCounter remembers the checkpoint's counter before the stream turns to a lower one.
+func (c *comparison) leaveCounter() {
+	before := c.last.lastHistogram.totalCount()
+	if c.isWatching() {
+		c.formerTotal = max(c.formerTotal, before)
+		return
+	}
+
+	c.formerTotal = before
+	c.forgetOther()
+	if c.point.Start == 0 {
+		c.watch(c.last.lastHistogram)
+	}
+}
+
+// mayBeDistance reports whether a rise may be the distance to a second counter, and so large that
+// this counter's total would then look like usual traffic. The stream must not learn its rate.
+func (c *comparison) mayBeDistance(increase uint64) bool {
+	hasOnlyRisen := c.point.At-c.last.valuesIngestedSince > int64(watchPeriod)
+	if c.isSameProcess() || c.isInDoubt() || c.peakRate == 0 && hasOnlyRisen {
+		return false
+	}
+	return float64(increase) > c.usualIncrease() && increase > c.histogram.totalCount()/burstFactor
+}
+
+// growthOfFormerCounter returns the growth since the stream left its former counter, if the point
+// may belong to that counter.
+func (c *comparison) growthOfFormerCounter(grew bool) (growth uint64, ok bool) {
+	total := c.histogram.totalCount()
+	if c.isWatching() {
+		hasFallen := !grew || c.hasRestartedDuringWatch()
+		return total - c.other.totalCount(), hasFallen && c.histogram.contains(*c.other)
+	}
+	return total - c.formerTotal, grew && c.last.lastHistogram.totalCount() < c.formerTotal && c.formerTotal <= total
+}
+
+// returnsToFormerCounter reports whether the former counter explains a point far better than
+// restarts and traffic do.
+func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
+	growth, ok := c.growthOfFormerCounter(grew)
+	switch {
+	case !ok:
+		return false
+	case c.isInDoubt():
+		return true
+	case c.isSameProcess() && grew:
+		return false
+	}
+
+	step, usual := c.largestRecentStep(added, grew), c.usualIncrease()
+	isUndoneAtOnce := c.isBetweenScrapes() && (!grew || c.hasJustRestarted())
+	switch {
+	case isUndoneAtOnce && float64(step) > usual:
+		return true
+	case c.peakRate > 1 && float64(step) <= usual*burstFactor/usualFactor: // lower rates are too rough
+		return false
+	case growth == 0 && c.isPossible(step):
+		return c.isCopyOfFormerCounter(step, grew)
+	}
+	return growth <= step/nearDivisor
+}
+
+// isCopyOfFormerCounter reports whether a point with the former total has the former values. Runs
+// of equal length repeat a total too. But they repeat a sum only if all values are equal, and then
+// a large step is worth one suspicion.
+func (c *comparison) isCopyOfFormerCounter(step uint64, grew bool) bool {
+	if c.isWatching() && !c.histogram.mayHoldSameValues(*c.other) {
+		return false
+	}
+	if c.isWatching() && c.valuesVary() {
+		return true
+	}
+	return grew && float64(step) > c.plausibleIncrease() && !c.isSuspicious(c.point.At)
+}
+
+// largestRecentStep returns the most values that a single sender must have added to one of its
+// latest points.
+func (c *comparison) largestRecentStep(added histogram, grew bool) uint64 {
+	step := c.histogram.totalCount()
+	if grew {
+		step = added.totalCount()
+	}
+	if c.hasJustRestarted() {
+		step = max(step, c.last.lastHistogram.totalCount())
+	}
+	if c.hasHeldStep() {
+		step = max(step, c.held.values.totalCount())
+	}
+	return step
+}
+
+// valuesVary reports whether the point and the checkpoint have known and different means.
+func (c *comparison) valuesVary() bool {
+	mean := c.histogram.sum / float64(c.histogram.totalCount())
+	lastMean := c.last.lastHistogram.sum / float64(c.last.lastHistogram.totalCount())
+	return areDifferent(mean, lastMean)
+}
+
+// decideReturn handles a point that seems to belong to the former counter. One such point may be
+// chance, so it only raises a suspicion. A rise is then held.
+func (c *comparison) decideReturn(added histogram, grew bool) decision {
+	isRepeated := c.isSuspicious(c.point.At)
+	switch {
+	case grew && (isRepeated || !c.holdRise(added)):
+		return c.rebaseAfterConflict()
+	case !grew && (isRepeated || c.hasHeldStep() || c.isBetweenScrapes()):
+		c.doubt()
+		return c.ignoreFall()
+	}
+
+	c.doubtedAt = c.point.At - int64(doubtPeriod)
+	c.formerTotal = 0
+	c.forgetOther()
+	if !grew {
+		return c.decideFall()
+	}
+
+	c.watch(c.last.lastHistogram)
+	return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: added.totalCount()}
+}
+
+// isSuspicious reports whether the stream is in doubt, or was so within watchPeriod before a time.
+// A suspicion is stored as a doubt that has just ended.
+func (e *evidence) isSuspicious(at int64) bool {
+	return e.doubtedAt != 0 && at-e.doubtedAt <= int64(doubtPeriod+watchPeriod)
+}
+
+// updateWatch ends or renews the watch at a point that is no return.
+func (c *comparison) updateWatch(grew bool) {
+	_, hasPassed := c.growthOfFormerCounter(grew)
+	if c.histogram.totalCount() >= c.formerTotal {
+		c.formerTotal = 0
+	}
+
+	switch {
+	case !c.isWatching():
+		if hasPassed && !c.isSameProcess() {
+			c.watch(c.last.lastHistogram)
+		}
+	case hasPassed && grew: // the point may still belong to a young counter that grows quickly
+		c.watch(c.histogram)
+	case hasPassed:
+		c.forgetOther()
+	case c.point.At-c.otherSince > int64(watchPeriod):
+		c.learnRate(c.rateDuringWatch())
+		c.forgetOther()
+	}
+}
+
+// rateDuringWatch returns the average rate of the checkpoint's process since the watch began.
+func (c *comparison) rateDuringWatch() float64 {
+	values := c.last.lastHistogram.totalCount()
+	if !c.hasRestartedDuringWatch() {
+		values -= min(values, c.other.totalCount())
+	}
+
+	since := max(c.otherSince, c.last.valuesIngestedSince)
+	return float64(values) / (time.Duration(c.last.lastPointAt-since) + usualInterval).Seconds()
+}
+
+func (c *comparison) rememberOther(h histogram) {
+	c.other = nil
+	if h.fitsEvidence() {
+		c.other = new(h.clone())
+	}
+}
+
+func (c *comparison) forgetOther() { c.other, c.otherSince = nil, 0 }
