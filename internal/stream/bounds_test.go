@@ -69,10 +69,10 @@ type sampleID struct {
 	at    int64
 }
 
-// ingest sends a history. At the end, it rechecks the silent streams as the leader does.
+// ingest sends a history. At the end, it rechecks the held points as the leader does.
 func ingest(t *testing.T, h streamtest.History, form sampleForm) *ingestion {
 	in := &ingestion{store: newFormat7Store(t), newValues: make(map[sampleID]uint64), latestAt: make(map[string]int64)}
-	lastSamples := make(map[Key]streamtest.Sample)
+	heldSamples := make(map[Key]streamtest.Sample)
 	for _, s := range h {
 		if s.IsStale && !form.isScraped {
 			continue
@@ -82,11 +82,13 @@ func ingest(t *testing.T, h streamtest.History, form sampleForm) *ingestion {
 		in.newValues[sampleID{s.Route, p.At}] = s.NewValues
 		r := in.apply(s.Route, id, p)
 		in.latestAt[s.Route] = p.At
-		lastSamples[id.Key] = s
+		if r.IsHeld {
+			heldSamples[id.Key] = s
+		}
 		in.log = append(in.log, fmt.Sprintf("%g:%.1s:%d=%s", s.At.Seconds(), s.Route, s.Bins.Total(), describeResult(r)))
 	}
 
-	for _, s := range lastSamples {
+	for _, s := range heldSamples {
 		id, p := form.toPoint(s)
 		in.apply(s.Route, id, Point{At: p.At, Cumulative: true, Replica: p.Replica, Recheck: true})
 	}

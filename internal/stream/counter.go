@@ -19,8 +19,8 @@ const (
 	closeDivisor       = 8
 	maxCloseDifference = 1000
 
-	// After a whole scrape interval, only a point that lacks at most 1/raceDivisor of the values is
-	// taken for a wrong reading. A smaller divisor misses more restarts into a burst.
+	// A point that lacks at most 1/raceDivisor of the checkpoint's values, and has no others, is a
+	// wrong reading of the same counter. A smaller divisor misses more restarts into a burst.
 	raceDivisor = 64
 
 	// minRestartTime is the least time between the last point of a process and the first point of
@@ -169,10 +169,11 @@ func (c *comparison) decideRise(added histogram) decision {
 		c.learnRate(float64(increase) / c.activeSeconds())
 	}
 
-	if !isJump || !c.holdRise(added) {
+	if !isJump || !c.canHold(added) {
 		return decision{move: advance, verdict: Counted, added: added}
 	}
 
+	c.holdStep(added, c.last.lastPointAt)
 	held := decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: increase}
 	if c.peakRate == 0 && c.last.valuesIngestedSince == c.last.lastPointAt {
 		held.reason = &reasonFirstJump
@@ -198,8 +199,6 @@ func (c *comparison) decideFall() decision {
 		return c.acceptRestart()
 	case !c.mayBeRestart() || !c.isPossible(total) || !c.canHold(c.histogram):
 		return c.ignoreFall()
-	case c.hasHeldStep() && !c.isStepDue():
-		return c.ignoreFall() // two surprises in one interval suggest three counters
 	}
 
 	c.settleStep(total)
@@ -237,9 +236,7 @@ func (c *comparison) mayBeRestart() bool {
 func (c *comparison) mayBeEarlierReading() bool {
 	total, before := c.histogram.totalCount(), c.last.lastHistogram.totalCount()
 	isYoung := c.hasJustRestarted() || float64(total) <= c.usualIncrease()
-	isSlight := !isYoung && total >= before-before/raceDivisor
-	isRace := c.isBetweenScrapes() && AreClose(total, before)
-	return (isSlight || isRace) && c.last.lastHistogram.contains(c.histogram)
+	return !isYoung && total >= before-before/raceDivisor && c.last.lastHistogram.contains(c.histogram)
 }
 
 // acceptRestart counts the point in full.
@@ -311,12 +308,6 @@ func (c *comparison) isInDoubt() bool {
 // hasLowerCounter reports whether the stream has ignored lower points since the checkpoint's.
 func (c *comparison) hasLowerCounter() bool {
 	return c.otherSince > c.last.lastPointAt && c.otherSince != c.watchStart()
-}
-
-// isBetweenScrapes reports whether the point follows the checkpoint's sooner than a single scraper
-// at the usual interval would send it.
-func (c *comparison) isBetweenScrapes() bool {
-	return c.point.At-c.last.lastPointAt < int64(minScrapeGap)
 }
 
 // areDifferent reports whether two numbers are known, and differ by more than rounding explains.

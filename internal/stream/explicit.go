@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -152,6 +153,34 @@ func (b explicitBuckets) minus(earlier explicitBuckets) (explicitBuckets, bool) 
 		last = c
 	}
 	return d, true
+}
+
+// plus returns the values of b and o together. Non-empty buckets that overlap become one.
+func (b explicitBuckets) plus(o explicitBuckets) explicitBuckets {
+	type bucket struct {
+		low, high float64
+		count     uint64
+	}
+	var buckets []bucket
+	for _, part := range []explicitBuckets{b, o} {
+		for i, n := range part.counts {
+			if low, high := part.bucketEdges(i); n > 0 {
+				buckets = append(buckets, bucket{low, high, n})
+			}
+		}
+	}
+	slices.SortFunc(buckets, func(x, y bucket) int { return cmp.Compare(x.low, y.low) })
+
+	both := newEmptyBuckets(len(b.edges))
+	for i := 0; i < len(buckets); {
+		merged := buckets[i]
+		for i++; i < len(buckets) && buckets[i].low < merged.high; i++ {
+			merged.high = max(merged.high, buckets[i].high)
+			merged.count += buckets[i].count
+		}
+		both.appendBucket(merged.low, merged.high, merged.count)
+	}
+	return both
 }
 
 // dropNonMonotonicEdges removes the edges that would give a bucket a negative number of new values.

@@ -76,40 +76,21 @@ func (c *comparison) canHold(values histogram) bool {
 	return c.storesEvidence && c.histogram.fitsEvidence() && isCountable(values.totalCount(), c.last.lastPointAt, c.point.At)
 }
 
-// holdStep keeps the new values of the point. They displace a held first point.
+// holdStep keeps the point's new values, which were measured since the given time. They join a
+// step that is still held, and displace a held first point.
 func (c *comparison) holdStep(values histogram, since int64) {
+	if c.hasHeldStep() {
+		if both, ok := values.plus(*c.held.values); ok && both.fitsEvidence() {
+			values, since = both, c.held.since
+		} else {
+			c.confirmed = c.releaseStep(values.totalCount())
+		}
+	}
+
 	if values.extremesAreBounds { // the encoding knows only exact extremes
 		values.minimum, values.maximum, values.extremesAreBounds = math.NaN(), math.NaN(), false
 	}
 	c.held = heldValues{kind: heldForNextPoint, since: since, at: c.point.At, values: new(values.clone())}
-}
-
-// holdRise keeps the values of a rise, and reports whether it did. A step of the previous point
-// that is still held becomes part of this one, and an older step is confirmed if it is possible.
-func (c *comparison) holdRise(added histogram) bool {
-	if !c.canHold(added) {
-		return false
-	}
-
-	since := c.last.lastPointAt
-	if c.hasHeldStep() {
-		if both, ok := c.riseWithHeldStep(); ok {
-			added, since = both, c.held.since
-		} else if c.isPossible(c.held.values.totalCount()) {
-			c.confirmed = c.releaseStep(added.totalCount())
-		}
-	}
-	c.holdStep(added, since)
-	return true
-}
-
-// riseWithHeldStep returns the values of the point's rise and of the held step together.
-func (c *comparison) riseWithHeldStep() (histogram, bool) {
-	base, ok := c.last.lastHistogram.minus(*c.held.values)
-	if !ok || c.held.at != c.last.lastPointAt {
-		return histogram{}, false
-	}
-	return c.histogram.minus(base)
 }
 
 // settleStep confirms or discards a held step, at a later point that has n new values and does not

@@ -199,6 +199,28 @@ func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
 	return d, true
 }
 
+// plus returns the values of two histograms together, without extremes. It returns false if only
+// one has explicit buckets.
+func (h histogram) plus(o histogram) (histogram, bool) {
+	if h.isExplicit() != o.isExplicit() {
+		return histogram{}, false
+	}
+
+	sum := h.sum + o.sum
+	both := histogram{minimum: math.NaN(), maximum: math.NaN(), sum: finiteOrNaN(&sum)}
+	if h.isExplicit() {
+		both.explicitBuckets = h.explicitBuckets.plus(o.explicitBuckets)
+		return both, true
+	}
+
+	h, o = alignExponential(h, o)
+	both.scale, both.zeroThreshold = h.scale, h.zeroThreshold
+	both.zeroCount = h.zeroCount + o.zeroCount
+	both.negativeBins = canonicalBins(slices.Concat(h.negativeBins, o.negativeBins))
+	both.positiveBins = canonicalBins(slices.Concat(h.positiveBins, o.positiveBins))
+	return both, true
+}
+
 // alignExponential converts two exponential histograms to a common zero threshold and scale.
 func alignExponential(h, earlier histogram) (histogram, histogram) {
 	if h.zeroThreshold != earlier.zeroThreshold {

@@ -93,10 +93,10 @@ func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
 	}
 
 	step, usual := c.largestRecentStep(added, grew), c.usualIncrease()
-	isUndoneAtOnce := c.isBetweenScrapes() && (!grew || c.hasJustRestarted())
+	isBetweenScrapes := c.point.At-c.last.lastPointAt < int64(minScrapeGap)
 	switch {
-	case isUndoneAtOnce && float64(step) > usual:
-		return true
+	case !grew && isBetweenScrapes && c.isSuspicious(c.point.At) && float64(step) > usual:
+		return true // the point may belong to a third counter
 	case c.peakRate > 1 && float64(step) <= usual*burstFactor/usualFactor: // lower rates are too rough
 		return false
 	case growth == 0 && c.isPossible(step):
@@ -128,7 +128,7 @@ func (c *comparison) largestRecentStep(added histogram, grew bool) uint64 {
 	if c.hasJustRestarted() {
 		step = max(step, c.last.lastHistogram.totalCount())
 	}
-	if c.hasHeldStep() {
+	if !grew && c.hasHeldStep() {
 		step = max(step, c.held.values.totalCount())
 	}
 	return step
@@ -146,9 +146,9 @@ func (c *comparison) valuesVary() bool {
 func (c *comparison) decideReturn(added histogram, grew bool) decision {
 	isRepeated := c.isSuspicious(c.point.At)
 	switch {
-	case grew && (isRepeated || !c.holdRise(added)):
+	case grew && (isRepeated || !c.canHold(added)):
 		return c.rebaseAfterConflict()
-	case !grew && (isRepeated || c.hasHeldStep() || c.isBetweenScrapes()):
+	case !grew && (isRepeated || c.hasHeldStep() || !c.mayBeRestart()):
 		c.doubt()
 		return c.ignoreFall()
 	}
@@ -161,6 +161,7 @@ func (c *comparison) decideReturn(added histogram, grew bool) decision {
 	}
 
 	c.watch(c.last.lastHistogram)
+	c.holdStep(added, c.last.lastPointAt)
 	return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: added.totalCount()}
 }
 
