@@ -34,14 +34,19 @@ func asNative(_ testing.TB, points ...fleetPoint) fleetRequest {
 func asClassic(_ testing.TB, points ...fleetPoint) fleetRequest {
 	var series [][]byte
 	for _, p := range points {
-		h, below := &dto.Histogram{SampleCount: new(p.bins.total())}, uint64(0)
-		for i, n := range p.bins {
-			below += n
-			h.Bucket = append(h.Bucket, &dto.Bucket{UpperBound: new(math.Ldexp(2, i)), CumulativeCount: new(below)})
-		}
-		series = append(series, writetest.Classic(p.name, p.at, h, "instance", p.name, "route", p.route)...)
+		series = append(series, p.scrapedSeries(true, false)...)
 	}
 	return fleetRequest{remoteWrite: true, body: writetest.Compressed(series...)}
+}
+
+func (p fleetPoint) classicHistogram() *dto.Histogram {
+	h := &dto.Histogram{SampleCount: new(p.bins.total()), SampleSum: &p.sum}
+	var below uint64
+	for i, n := range p.bins {
+		below += n
+		h.Bucket = append(h.Bucket, &dto.Bucket{UpperBound: new(math.Ldexp(2, i)), CumulativeCount: new(below)})
+	}
+	return h
 }
 
 func asOTLP(t testing.TB, points ...fleetPoint) fleetRequest {

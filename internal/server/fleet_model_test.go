@@ -139,7 +139,8 @@ type fleetPoint struct {
 	fleetMetric
 	start, at           time.Time
 	bins                fleetBins
-	explicitBucketWidth int // if not 0, the OTLP export uses explicit buckets that are this many bins wide
+	sum                 float64 // 0 if the test needs none
+	explicitBucketWidth int     // if not 0, the OTLP export uses explicit buckets that are this many bins wide
 }
 
 // toExplicitBuckets converts the exponential histogram of a point to explicit buckets.
@@ -199,6 +200,9 @@ func fleetExport(t testing.TB, resource []string, cumulative bool, points []flee
 		export = exportOf("", p.name, temporality, p.start, p.at, p.bins[:]...)
 		metric := export.ResourceMetrics[0].ScopeMetrics[0].Metrics[0]
 		metric.GetExponentialHistogram().DataPoints[0].Attributes = []*common.KeyValue{attribute("route", p.route)}
+		if p.sum != 0 {
+			metric.GetExponentialHistogram().DataPoints[0].Sum = &p.sum
+		}
 		if p.explicitBucketWidth > 0 {
 			metric.Data = p.toExplicitBuckets(metric.GetExponentialHistogram())
 		}
@@ -224,6 +228,7 @@ func (p fleetPoint) labels(target []string) []byte {
 func (p fleetPoint) remoteWriteSeries(target []string) []byte {
 	h := &dto.Histogram{
 		SampleCount:  proto.Uint64(p.bins.total()),
+		SampleSum:    &p.sum,
 		PositiveSpan: []*dto.BucketSpan{{Offset: proto.Int32(1), Length: proto.Uint32(uint32(len(p.bins)))}},
 	}
 	var last int64
@@ -374,7 +379,7 @@ func (m *fleetModel) simulateExports(s otlpSender) (exports []otlpExport) {
 		e := otlpExport{enriched: s.addedAttributes != nil && n >= addAt && n < dropAt}
 		for i, route := range []string{"ok", "error"} {
 			if bins[i].total() > 0 {
-				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i], step})
+				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i], 0, step})
 			}
 		}
 		if exports = append(exports, e); !s.cumulative {

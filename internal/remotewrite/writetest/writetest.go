@@ -81,9 +81,19 @@ func appendDoubleField(b []byte, n protowire.Number, v float64) []byte {
 
 // Classic returns the bucket, sum and count series of one scrape of a classic histogram. pairs
 // holds the other labels, as alternating names and values.
-func Classic(name string, at time.Time, h *dto.Histogram, pairs ...string) (series [][]byte) {
+func Classic(name string, at time.Time, h *dto.Histogram, pairs ...string) [][]byte {
+	return classic(name, h, pairs, func(series []byte, v float64) []byte { return Sample(series, at, v) })
+}
+
+// StaleClassic returns a stale marker for each series that Classic returns.
+func StaleClassic(name string, at time.Time, h *dto.Histogram, pairs ...string) [][]byte {
+	stale := math.Float64frombits(0x7ff0000000000002)
+	return classic(name, h, pairs, func(series []byte, _ float64) []byte { return Sample(series, at, stale) })
+}
+
+func classic(name string, h *dto.Histogram, pairs []string, sample func(series []byte, v float64) []byte) (series [][]byte) {
 	add := func(suffix string, v float64, le ...string) {
-		series = append(series, Sample(Labels(slices.Concat([]string{"__name__", name + suffix}, pairs, le)...), at, v))
+		series = append(series, sample(Labels(slices.Concat([]string{"__name__", name + suffix}, pairs, le)...), v))
 	}
 	for _, b := range h.GetBucket() {
 		add("_bucket", float64(b.GetCumulativeCount()), "le", fmt.Sprint(b.GetUpperBound()))

@@ -161,3 +161,30 @@ func BenchmarkTable_Record(b *testing.B) {
 		table.Record(&tally)
 	}
 }
+
+func TestTable_RetractsConfirmedPoints(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := NewTable(discard)
+		retract := func(name string) {
+			var tally outcome.Tally
+			tally.Retract(outcome.Retraction{Name: name, Reason: late, Values: 2})
+			table.Record(&tally)
+		}
+		for range minLossStreak {
+			time.Sleep(minLossGap)
+			recordNames(table, late, "a", 1)
+		}
+
+		retract("unlisted")
+		retract("a0")
+		if rows := table.Rows("", false); len(rows) != 1 || rows[0].GetPoints() != 2 || rows[0].GetValues() != 4 || rows[0].GetContinuing() {
+			t.Errorf("Rows = %v, want 2 points with 4 values, and no continuing loss", rows)
+		}
+
+		retract("a0")
+		retract("a0")
+		if rows := table.Rows("", false); len(rows) != 0 || table.problems.freeRows != maxProblemRows {
+			t.Errorf("Rows = %v, with %d free rows, want none and %d", rows, table.problems.freeRows, maxProblemRows)
+		}
+	})
+}

@@ -39,17 +39,6 @@ type Sample struct {
 // History holds the samples that arrive under the labels of one sender, in time order.
 type History []Sample
 
-// Scrapes splits the history into the samples of each time.
-func (h History) Scrapes() (scrapes [][]Sample) {
-	for i, s := range h {
-		if i == 0 || s.At != h[i-1].At {
-			scrapes = append(scrapes, nil)
-		}
-		scrapes[len(scrapes)-1] = append(scrapes[len(scrapes)-1], s)
-	}
-	return scrapes
-}
-
 // NewValues returns the true number of new values, which is the upper bound of a count.
 func (h History) NewValues() (n uint64) {
 	for _, s := range h {
