@@ -76,6 +76,7 @@ func (d *decision) ingestedSince(before, at int64) int64 {
 type comparison struct {
 	evidence
 	storesEvidence bool
+	hasEnded       bool // an end marker has followed the checkpoint's point
 
 	point     Point
 	histogram histogram    // of the point
@@ -109,11 +110,13 @@ func (c *comparison) decide(added histogram, grew bool) decision {
 		return c.decideSameTime()
 	case c.returnsToFormerCounter(added, grew):
 		return c.decideReturn(added, grew)
+	case grew:
+		return c.decideRise(added)
+	case c.hasTwoSchedules():
+		c.doubt()
+		return c.ignoreFall()
 	}
 
-	if grew {
-		return c.decideRise(added)
-	}
 	c.updateWatch(false)
 	return c.decideFall()
 }
@@ -194,10 +197,10 @@ func (c *comparison) outliveLowerCounter(increase uint64) {
 // decideFall handles a point that lacks values of the checkpoint.
 func (c *comparison) decideFall() decision {
 	total := c.histogram.totalCount()
-	switch {
-	case c.isRestart():
+	if c.isRestart() {
 		return c.acceptRestart()
-	case !c.mayBeRestart() || !c.isPossible(total) || !c.canHold(c.histogram):
+	}
+	if !c.mayBeRestart() || !c.isPossible(total) || !c.canHold(c.histogram) {
 		return c.ignoreFall()
 	}
 

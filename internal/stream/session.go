@@ -359,7 +359,7 @@ func (s *Session) subtractCheckpoint(p Point, r *Result) error {
 		return r.recordInvalidPointError(err)
 	}
 	n := &r.nextState
-	c := comparison{evidence: n.evidence, storesEvidence: s.StoresEvidence, point: p, histogram: all}
+	c := comparison{evidence: n.evidence, storesEvidence: s.StoresEvidence, hasEnded: n.EndedMs != 0, point: p, histogram: all}
 	var d decision
 	if p.Replica == 0 {
 		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, s.now, &s.binBuffer)

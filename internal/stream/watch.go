@@ -3,9 +3,9 @@ package stream
 import "time"
 
 // One point cannot tell a restart or a burst from a second counter under the same labels. But a
-// second counter does not replace the first, so the first returns. After a fall or a jump,
-// a stream therefore watches for the histogram that it has left. It learns no rate meanwhile,
-// because the distance between two counters would pass as traffic ever after.
+// second counter does not replace the first, so the first returns. After a fall or a jump, a stream
+// therefore watches for the histogram that it has left. It learns no rate meanwhile, because the
+// distance between two counters would pass as traffic ever after.
 
 const (
 	// watchPeriod is how long the former histogram is kept. It must exceed the scrape interval.
@@ -19,6 +19,11 @@ const (
 	// a smaller divisor, crash loops come near by chance. With a larger one, a pair of new
 	// processes takes longer to be noticed.
 	nearDivisor = 16
+
+	// A scrape interval is a multiple of scheduleUnit, or less than it. Timestamps deviate from the
+	// schedule by up to scheduleTolerance. With a larger tolerance, more pairs of scrapers look like one.
+	scheduleUnit      = 5 * time.Second
+	scheduleTolerance = 250 * time.Millisecond
 )
 
 // watch starts to watch for a histogram.
@@ -139,6 +144,21 @@ func (c *comparison) valuesVary() bool {
 	mean := c.histogram.sum / float64(c.histogram.totalCount())
 	lastMean := c.last.lastHistogram.sum / float64(c.last.lastHistogram.totalCount())
 	return areDifferent(mean, lastMean)
+}
+
+// hasTwoSchedules reports whether a fall follows an unusual rise past the former counter, at times
+// that no single scraper would choose. That reveals processes which are too young to be near.
+func (c *comparison) hasTwoSchedules() bool {
+	total := c.last.lastHistogram.totalCount()
+	hasJustPassed := c.isWatching() && c.otherSince == c.last.lastPointAt-1 && c.other.totalCount() == total
+	if !hasJustPassed || c.hasEnded || float64(total) <= c.usualIncrease() {
+		return false
+	}
+
+	untilRise := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
+	untilFall := time.Duration(c.point.At - c.last.lastPointAt)
+	isMultipleOf := func(unit time.Duration) bool { return (untilRise - untilRise.Round(unit)).Abs() <= scheduleTolerance }
+	return untilRise < time.Minute && !isMultipleOf(scheduleUnit) && !isMultipleOf(untilFall)
 }
 
 // decideReturn handles a point that seems to belong to the former counter. One such point may be
