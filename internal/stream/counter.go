@@ -137,9 +137,6 @@ func (c *comparison) decideSameTime() decision {
 func (c *comparison) rebaseAfterConflict() decision {
 	c.doubt()
 	c.forgetOther()
-	if c.histogram.totalCount() >= c.formerTotal {
-		c.formerTotal = 0
-	}
 	return decision{move: rebase, verdict: Conflict}
 }
 
@@ -284,9 +281,6 @@ func (c *comparison) ignoreFall() decision {
 		return ignored
 	}
 
-	if c.hasHeldStep() {
-		c.doubt()
-	}
 	if grew && float64(growth.totalCount()) <= c.plausibleRate()*max(timeout.Seconds(), c.activeSeconds()) {
 		c.confirmed = confirmation{heldValues: heldValues{since: since, at: at, values: new(growth)}}
 	}
@@ -305,7 +299,7 @@ func (c *comparison) doubt() {
 }
 
 func (c *comparison) isInDoubt() bool {
-	return c.doubtedAt != 0 && c.point.At-c.doubtedAt < int64(doubtPeriod)
+	return c.point.At-c.doubtedAt < int64(doubtPeriod)
 }
 
 // hasLowerCounter reports whether the stream has ignored lower points since the checkpoint's.

@@ -11,7 +11,7 @@ import (
 type evidence struct {
 	// peakRate is one more than the highest recent rate in values per second, or 0 if unknown.
 	peakRate uint64
-	// formerTotal is the total before the last restart, until the stream reaches it again.
+	// formerTotal is the total before the last restart.
 	formerTotal uint64
 	// doubtedAt is the time of the last sign that several counters share the stream.
 	doubtedAt int64

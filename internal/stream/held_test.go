@@ -92,3 +92,36 @@ func TestHistogram_PlusKeepsEveryValueInItsBucket(t *testing.T) {
 		}
 	})
 }
+
+func TestHeld_FirstPointWaitsOnlyIfAnotherPointCanProveItNew(t *testing.T) {
+	conflicting := func(seconds float64, counts ...uint64) Point {
+		p := pointForms["classic"](seconds, counts...)
+		p.Conflicting = true
+		return p
+	}
+	for _, c := range []struct {
+		name          string
+		form          func(float64, ...uint64) Point
+		isKnownSender bool
+		total         uint64
+		want          bool
+	}{
+		{"small native point", pointForms["native"], false, 1000, true},
+		{"large native point", pointForms["native"], false, 9000, false},
+		{"small classic point", pointForms["classic"], false, 5, false},
+		{"small OTLP point", pointForms["otlp"], false, 5, false},
+		{"OTLP point of a new name", pointForms["otlp"], true, 5, false},
+		{"classic burst", pointForms["classic"], true, 9000, true},
+		{"conflicting burst", conflicting, true, 9000, false},
+	} {
+		s, id := newFormat7Store(t), scrapedIdentity("new")
+		id.Group = 2
+		if c.isKnownSender {
+			s.apply(scrapedIdentity("old"), c.form(0, 5))
+		}
+
+		if r := s.apply(id, c.form(15, c.total)); r.Verdict != Baseline || r.IsHeld != c.want {
+			t.Errorf("Next(%s) = %v, held: %t, want a baseline, held: %t", c.name, r.Verdict, r.IsHeld, c.want)
+		}
+	}
+}

@@ -67,10 +67,10 @@ func (c *comparison) leaveCounter() {
 // this counter's total would then look like usual traffic. The stream must not learn its rate.
 func (c *comparison) mayBeDistance(increase uint64) bool {
 	hasOnlyRisen := c.point.At-c.last.valuesIngestedSince > int64(watchPeriod)
-	if c.isSameProcess() || c.isInDoubt() || c.peakRate == 0 && hasOnlyRisen {
+	if c.isSameProcess() || c.peakRate == 0 && hasOnlyRisen {
 		return false
 	}
-	return float64(increase) > c.usualIncrease() && increase > c.histogram.totalCount()/burstFactor
+	return increase > c.histogram.totalCount()/burstFactor
 }
 
 // growthOfFormerCounter returns the growth since the stream left its former counter, if the point
@@ -93,7 +93,7 @@ func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
 		return false
 	case c.isInDoubt():
 		return true
-	case c.isSameProcess() && grew:
+	case c.isSameProcess():
 		return false
 	}
 
@@ -150,7 +150,7 @@ func (c *comparison) valuesVary() bool {
 // that no single scraper would choose. That reveals processes which are too young to be near.
 func (c *comparison) hasTwoSchedules() bool {
 	total := c.last.lastHistogram.totalCount()
-	hasJustPassed := c.isWatching() && c.otherSince == c.last.lastPointAt-1 && c.other.totalCount() == total
+	hasJustPassed := c.isWatching() && c.other.totalCount() == total
 	if !hasJustPassed || c.hasEnded || float64(total) <= c.usualIncrease() {
 		return false
 	}
@@ -173,8 +173,7 @@ func (c *comparison) decideReturn(added histogram, grew bool) decision {
 		return c.ignoreFall()
 	}
 
-	c.doubtedAt = c.point.At - int64(doubtPeriod)
-	c.formerTotal = 0
+	c.doubtedAt = max(0, c.point.At-int64(doubtPeriod))
 	c.forgetOther()
 	if !grew {
 		return c.decideFall()
@@ -188,25 +187,18 @@ func (c *comparison) decideReturn(added histogram, grew bool) decision {
 // isSuspicious reports whether the stream is in doubt, or was so within watchPeriod before a time.
 // A suspicion is stored as a doubt that has just ended.
 func (e *evidence) isSuspicious(at int64) bool {
-	return e.doubtedAt != 0 && at-e.doubtedAt <= int64(doubtPeriod+watchPeriod)
+	return at-e.doubtedAt <= int64(doubtPeriod+watchPeriod)
 }
 
 // updateWatch ends or renews the watch at a point that is no return.
 func (c *comparison) updateWatch(grew bool) {
-	_, hasPassed := c.growthOfFormerCounter(grew)
-	if c.histogram.totalCount() >= c.formerTotal {
-		c.formerTotal = 0
-	}
-
-	switch {
+	switch _, hasPassed := c.growthOfFormerCounter(grew); {
 	case !c.isWatching():
-		if hasPassed && !c.isSameProcess() {
+		if hasPassed {
 			c.watch(c.last.lastHistogram)
 		}
 	case hasPassed && grew: // the point may still belong to a young counter that grows quickly
 		c.watch(c.histogram)
-	case hasPassed:
-		c.forgetOther()
 	case c.point.At-c.otherSince > int64(watchPeriod):
 		c.learnRate(c.rateDuringWatch())
 		c.forgetOther()

@@ -1,0 +1,117 @@
+package stream
+
+import (
+	"math"
+	"testing"
+)
+
+// withSums returns a form of native points whose sum is a function of their total.
+func withSums(sum func(total float64) float64) func(float64, ...uint64) Point {
+	return func(seconds float64, counts ...uint64) Point {
+		p := scrapedBy(1, seconds, counts...)
+		p.Histogram.Sum = new(sum(float64(counts[0])))
+		return p
+	}
+}
+
+var (
+	equalValues   = withSums(func(total float64) float64 { return 1.5 * total })
+	varyingValues = withSums(func(total float64) float64 { return 1.5*total + math.Sqrt(total)/10 })
+)
+
+// Each script shows one side of a rule: an honest sender that it must spare, or a second sender that
+// it must notice.
+func TestWatch_TellsOneSenderFromSeveral(t *testing.T) {
+	const (
+		running = "0:50000=unknown_age 15:50100=100 "
+		busy    = "0:5000000=unknown_age 15:5006000=6000 "
+	)
+	for name, script := range map[string]string{
+		"equal runs at the known rate":      busy + "30:3000=3000 45:9000=6000 200:3000=3000 215:9000=6000 230:3000=3000 245:9000=6000",
+		"equal runs at an unknown rate":     "0:9000=unknown_age 15:3000=jump 30:9000=jump 45:3000=jump+9000 60:9000=6000+3000",
+		"equal sparse runs":                 "0:3=unknown_age 15:1=1 30:3=2 45:1=1 60:3=2",
+		"equal short runs":                  busy + "30:6000=6000 45:12000=6000 60:11990=11990",
+		"close sparse senders":              "0:200=unknown_age 30:100=100 60:201=jump 90:101=conflict",
+		"close senders":                     running + "45:49000=jump 75:50300=jump 105:49200=conflict",
+		"idle sender with a large total":    "0:5000000=unknown_age 30:20=20 60:5000000=jump 90:20=conflict",
+		"third sender":                      running + "20:9000=jump 30:50200=jump 33:30000=conflict",
+		"third sender, much later":          running + "20:9000=jump 30:50200=jump 60:30000=jump+50200",
+		"restart after a return by chance":  running + "20:60=60 25:50200=jump 30:100=conflict",
+		"restart near the total of a jump":  running + "30:90000=jump 45:90100=100+39900? 60:50200=jump 75:90000=39800+50200",
+		"crash after a jump, at 5 s":        "0:100=unknown_age 5:9000=jump 10:3000=jump 15:12000=jump",
+		"two returns far apart":             running + "30:25000=jump 45:50300=jump 60:75000=24700+50300 300:75100=100 315:0=restart 330:75200=75200",
+		"return that is too large to count": "0:5000000=unknown_age 15:5000100=100 30:20=20 45:5000300=jump 60:900=conflict",
+		"return in doubt":                   running + "15:49000=conflict 30:49100=conflict 150:49200=unclear_restart+100 165:50200=conflict",
+		"race after a jump":                 running + "30:90000=jump 30.004:89999=count_fell 45:90100=100+39900?",
+		"impossible restart, then traffic":  "0:500000=unknown_age 15:500100=100 30:400000=count_fell 45:900000=jump 60:10=10+399900?",
+		"crash after an impossible restart": "0:500000=unknown_age 15:500100=100 30:400000=count_fell 45:10=10",
+		"lower points out of order":         "0:500000=unknown_age 15:500100=100 40:400100=count_fell 25:400000=count_fell 30:500200=100 70:400300=unclear_restart+200",
+		"first rise of a known total":       "0:9000000=unknown_age 15:9100000=100000",
+		"rise from zero":                    "0:0=no_new_values 15:900000=900000",
+		"rate of a young process":           "0:0=no_new_values 60:20000=20000 121:40000=20000 136:5000=5000",
+		"jump of a young process":           "0:0=no_new_values 15:5000=5000 30:3000=jump",
+		"rate after an idle time":           "0:500000=unknown_age 15:500100=100 600:506100=6000 615:20000=20000",
+		"rate during a watch":               "0:9000000=unknown_age 15:9000100=100 30:9100100=jump 140:9100200=100+100000? 165:9100300=100 180:200000=count_fell",
+	} {
+		t.Run(name, func(t *testing.T) { newFormat7Store(t).play(script, equalValues) })
+	}
+}
+
+func TestWatch_RecognisesIdleSendersByTheirSums(t *testing.T) {
+	newFormat7Store(t).play("0:20=unknown_age 30:5=5 60:20=jump 90:5=conflict 120:20=no_new_values", varyingValues)
+}
+
+func TestWatch_SchedulesNeedAnUnusualTotalAndNoFailedScrape(t *testing.T) {
+	const passed = "0:100=unknown_age 15:50=50 22:400=350 "
+	newFormat7Store(t).play(passed+"30:90=conflict", equalValues)
+	newFormat7Store(t).play("0:10=unknown_age 15:5=5 22:25=20 30:9=9", equalValues)
+	newFormat7Store(t).play("0:100=unknown_age 15:50=50 82:400=350 90:90=90", equalValues)
+
+	s := newFormat7Store(t)
+	s.play(passed, equalValues)
+	s.apply(scrapedIdentity("a"), endMarker(26))
+	s.play("30:90=90", equalValues)
+}
+
+func TestRules_TrustTheStartTime(t *testing.T) {
+	startedAt := func(start float64) func(float64, ...uint64) Point {
+		return func(seconds float64, counts ...uint64) Point {
+			p := scrapedBy(1, seconds, counts...)
+			p.Start = at(start)
+			return p
+		}
+	}
+
+	s := newFormat7Store(t)
+	s.play("0:100=100 15:20100=20000", startedAt(-10))
+	s.send(scrapedIdentity("504"), scrapedBy(1, 15, 0, 100_000), "100000") // the rise has set the sender's rate
+	s.play("30:5=5", startedAt(14))                                        // a target's clock may be behind
+	s.play("45:90000000=jump", startedAt(-9000))
+}
+
+func TestRules_HoldNothingThatTheEvidenceCannotKeep(t *testing.T) {
+	wide := func(seconds float64, counts ...uint64) Point {
+		bins := make([]uint64, 4000)
+		for i := range bins {
+			bins[i] = counts[0] / uint64(len(bins))
+		}
+		p := scrapedBy(1, seconds, bins...)
+		p.Histogram.Scale = 7
+		return p
+	}
+	newFormat7Store(t).play("0:400000=unknown_age 15:404000=4000 30:800000=396000 45:100000=count_fell", wide)
+
+	// Without evidence, the total alone suggests a rate.
+	newFakeStore(t).play("0:3600000=unknown_age 15:200000=200000", equalValues)
+	newFakeStore(t).play("0:36000=unknown_age 15:20000=count_fell", equalValues)
+}
+
+func TestRules_NeverCountAConflictingPoint(t *testing.T) {
+	s := newFormat7Store(t)
+	s.play("0:100=unknown_age", pointForms["classic"])
+	s.play("15:200=conflict", func(seconds float64, counts ...uint64) Point {
+		p := pointForms["classic"](seconds, counts...)
+		p.Conflicting = true
+		return p
+	})
+}
