@@ -88,9 +88,8 @@ type Tally struct {
 // Retraction withdraws a point that an earlier Tally has listed, because its values were counted
 // after all.
 type Retraction struct {
-	Name   string // metric name
 	Reason Reason // under which the point was listed
-	Values uint64
+	Point  Point
 }
 
 // Add records the outcome of a point. It copies the strings that it keeps, so they may point into

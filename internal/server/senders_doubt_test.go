@@ -145,3 +145,49 @@ func TestSenders_ReportsRestartsThatWereHeld(t *testing.T) {
 		d.want(160_000, "suspect:keeps_restarting:20000")
 	})
 }
+
+func TestTransfer_CommitsHeldJumps(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		waitForStreamFormat(t, c.Server(c.Leader()))
+		d := doubtfulTarget{t, c, "native", asNative, time.Now().Add(-time.Hour)}
+		d.scrape(1000, 0, 0)
+		d.scrape(1010, 0, 0)
+		d.scrape(51_010, 0, 0)
+
+		if _, err := c.Client().Transfer(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(assemblyTime) // the members exchange their problems
+		d.want(50_010, "suspect:unexplained_jump:50000")
+	})
+}
+
+// The leader commits the first scrapes of a classic histogram together, after it has waited for
+// further buckets.
+func TestClassic_CountsFirstBurstsInABacklog(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c, begin := startCluster(t, 1), time.Now().Add(-time.Hour)
+		waitForStreamFormat(t, c.Server(0))
+		for n := range uint64(30) {
+			point := func(name, route string, total uint64) fleetPoint {
+				return fleetPoint{fleetMetric: fleetMetric{name, route}, at: begin.Add(time.Duration(n) * 15 * time.Second), bins: fleetBins{total}}
+			}
+
+			points := []fleetPoint{point("busy", "ok", 9_000_000+15_000*n), point("quiet", "ok", 10+n)}
+			if n >= 25 {
+				points = append(points, point("busy", "error", 40_000), point("quiet", "error", 20_000*(n-24)))
+			}
+			if status, response := asClassic(t, points...).post(t, c.Addr(0)); status != 204 {
+				t.Fatalf("write = %d %q, want 204", status, response)
+			}
+		}
+
+		time.Sleep(settlingTime)
+		if got := countsByName(t, c.Client()); got["busy"] != 475_000 || got["quiet"] != 100_029 {
+			t.Errorf("the counts are %v, want 475000 for busy and 100029 for quiet", got)
+		}
+	})
+}

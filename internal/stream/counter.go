@@ -31,9 +31,13 @@ const (
 	// exceed the interval of that counter. Restarts within the period lose their first point.
 	doubtPeriod = 10 * time.Minute
 
-	// A counter that outlives a lower one renews the doubt if it has grown by at most
-	// 1/steadyDivisor. With a smaller divisor, a crash loop can keep itself in doubt.
+	// A counter that has grown by at most 1/steadyDivisor has been running for long, and keeps a
+	// stream in doubt. With a smaller divisor, a crash loop can keep itself in doubt.
 	steadyDivisor = 16
+
+	// minRunValues is the least total that is reported as a replaced run. With a smaller one, the
+	// restarts of sparse series are reported too.
+	minRunValues = 4
 )
 
 // AreClose reports whether two totals may be readings of one counter at nearly the same time, as
@@ -108,6 +112,12 @@ func (c *comparison) decide(added histogram, grew bool) decision {
 		return c.rebaseAfterConflict()
 	case c.point.At == c.last.lastPointAt && !c.histogram.mayHoldSameValues(c.last.lastHistogram):
 		return c.decideSameTime()
+	case grew && c.isSteadyRise(added.totalCount()):
+		c.learnRate(float64(added.totalCount()) / c.activeSeconds())
+		c.forgetOther()
+		return c.decideRise(added)
+	case !grew && c.hasEnded && !c.continuesOther():
+		return c.decideFallAfterEnd()
 	case c.returnsToFormerCounter(added, grew):
 		return c.decideReturn(added, grew)
 	case grew:
@@ -191,6 +201,21 @@ func (c *comparison) outliveLowerCounter(increase uint64) {
 	c.forgetOther()
 }
 
+// decideFallAfterEnd handles a fall after a failed scrape, which shows that the process was gone.
+func (c *comparison) decideFallAfterEnd() decision {
+	c.endWatch()
+	c.doubtedAt = 0
+	return c.decideFall()
+}
+
+// continuesOther reports whether the point is a slightly later state of the ignored lower counter.
+func (c *comparison) continuesOther() bool {
+	if !c.hasLowerCounter() || c.other == nil || !c.histogram.mayBeLaterStateOf(*c.other) {
+		return false
+	}
+	return c.histogram.totalCount()-c.other.totalCount() <= c.other.totalCount()/steadyDivisor
+}
+
 // decideFall handles a point that lacks values of the checkpoint.
 func (c *comparison) decideFall() decision {
 	total := c.histogram.totalCount()
@@ -235,7 +260,7 @@ func (c *comparison) mayBeRestart() bool {
 // counter than by a new process of about the same age.
 func (c *comparison) mayBeEarlierReading() bool {
 	total, before := c.histogram.totalCount(), c.last.lastHistogram.totalCount()
-	isYoung := c.hasJustRestarted() || float64(total) <= c.usualIncrease()
+	isYoung := c.hasEnded || c.hasJustRestarted() || float64(total) <= c.usualIncrease()
 	return !isYoung && total >= before-before/raceDivisor && c.last.lastHistogram.contains(c.histogram)
 }
 
@@ -243,7 +268,20 @@ func (c *comparison) mayBeEarlierReading() bool {
 func (c *comparison) acceptRestart() decision {
 	c.settleStep(c.histogram.totalCount())
 	c.leaveCounter()
-	return decision{move: restart, verdict: Counted, reason: &ReasonRestart, added: c.histogram}
+
+	d := decision{move: restart, verdict: Counted, reason: &ReasonRestart, added: c.histogram}
+	if c.replacesRun() {
+		d.reason = &reasonReplacedRun
+	}
+	return d
+}
+
+// replacesRun reports whether a restart looks like the next run of a job in a Pushgateway: after an
+// idle time, and without a failed scrape, the series at once has about as many values as before.
+func (c *comparison) replacesRun() bool {
+	wasIdle := c.point.At-c.last.lastPointAt > int64(scrapeSlack)
+	isSimilar := c.histogram.totalCount() >= max(minRunValues, c.last.lastHistogram.totalCount()/2)
+	return wasIdle && isSimilar && !c.hasEnded && c.point.Start == 0
 }
 
 // ignoreFall ignores a point that lacks values of the checkpoint. Once the checkpoint's counter has

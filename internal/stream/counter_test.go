@@ -53,13 +53,17 @@ var pointForms = map[string]func(seconds float64, counts ...uint64) Point{
 	},
 }
 
-// play sends a script of points, each written as seconds:total=result.
+// play sends a script of points, each written as seconds:total=result, or as seconds:end.
 func (s *fakeStore) play(script string, form func(float64, ...uint64) Point) {
 	s.t.Helper()
 	for step := range strings.FieldsSeq(script) {
 		var seconds float64
 		var total uint64
 		var want string
+		if _, err := fmt.Sscanf(step, "%g:end", &seconds); err == nil {
+			s.apply(scrapedIdentity("a"), endMarker(seconds))
+			continue
+		}
 		if _, err := fmt.Sscanf(step, "%g:%d=%s", &seconds, &total, &want); err != nil {
 			s.t.Fatalf("step %q: %v", step, err)
 		}

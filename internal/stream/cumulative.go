@@ -61,7 +61,7 @@ func (c *comparison) applyCumulativePoint(checkpoint []byte, now time.Time, buf 
 		}
 		if d.verdict == Repeated {
 			var better bool
-			if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && p.At-c.last.lastPointAt < int64(Refresh) {
+			if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && !c.confirmsRestart() && p.At-c.last.lastPointAt < int64(Refresh) {
 				return checkpoint, d, nil
 			}
 		}

@@ -222,7 +222,7 @@ type sameNameStreams struct {
 	isLoaded, hasTooManyStreams bool
 	// the stored streams, and the uncommitted streams of the current Session
 	streams  []sameNameStream
-	peakRate uint64 // sum over the stored streams
+	peakRate uint64 // sum over the streams
 }
 
 type sameNameStream struct {
@@ -265,10 +265,12 @@ func (g *sameNameStreams) load(store Store) error {
 		if err := g.addStream(keys[i], state.Header, state.checkpointBody); err != nil {
 			return err
 		}
-		g.peakRate = outcome.AddValues(g.peakRate, state.evidence.peakRate)
+		g.addRate(state.evidence.peakRate)
 	}
 	return nil
 }
+
+func (g *sameNameStreams) addRate(rate uint64) { g.peakRate = outcome.AddValues(g.peakRate, rate) }
 
 // addStream adds a stream to g, given its checkpoint. It does nothing if the checkpoint body is
 // empty, which happens when the stream was evicted just after the store listed it.
@@ -320,7 +322,7 @@ func (st *Stream) findPossibleOriginal(g *sameNameStreams, p Point, all histogra
 	}
 	for _, m := range g.streams {
 		seen := m.lastPointAt
-		if !p.Recheck {
+		if !p.Recheck || p.Classic { // Session.HasArrived knows no classic points
 			seen = max(seen, s.lastPointAtByKey[m.key])
 		}
 		isCandidate := false

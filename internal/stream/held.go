@@ -100,14 +100,14 @@ func (c *comparison) settleStep(n uint64) {
 		return
 	}
 
+	// A step back to the former total that no traffic explains has undone a wrong reading. That is
+	// certain enough if it came right after the fall, and no further restart has followed.
 	held := c.held.values.totalCount()
-	if c.isSuspicious(c.held.at) && held/supportFactor > n {
-		// The step has led to the former total, and the traffic does not explain it. Only another
-		// restart leaves open the chance of an honest sender.
-		if c.histogram.contains(c.last.lastHistogram) || !c.isPossible(held) {
-			c.doubt()
-			return
-		}
+	isUnexplainedReturn := c.isSuspicious(c.held.at) && held/supportFactor > n
+	wasImmediate := c.held.since <= c.last.valuesIngestedSince+1 && c.histogram.contains(c.last.lastHistogram)
+	if isUnexplainedReturn && (wasImmediate || !c.isPossible(held)) {
+		c.doubt()
+		return
 	}
 	c.confirmed = c.releaseStep(n)
 }
@@ -165,19 +165,20 @@ func (st *Stream) reviewHeldValues(p Point, r *Result) error {
 	case before.kind == heldForEarlierScrape && p.At < before.at: // the series is older than it seemed
 		e.held = heldValues{}
 	default:
-		return st.recheckFirstPoint(before, p.At, r)
+		return st.recheckFirstPoint(before, p, r)
 	}
 	return nil
 }
 
 // recheckFirstPoint applies the first-point rules to held values again. If they are not new, it
-// discards them once the time now is too far past their point.
-func (st *Stream) recheckFirstPoint(h heldValues, now int64, r *Result) error {
+// discards them once the point p is too far past their point.
+func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 	sender, err := st.session.loadSender(st.id.Sender.ID)
 	if err != nil {
 		return err
 	}
 	first := Point{Start: h.since, At: h.at, Replica: h.replicaHash, CoarseClock: true, Recheck: true}
+	first.Classic = p.Classic && p.Replica == h.replicaHash
 	isNew, _, err := st.hasOnlyNewValues(first, *h.values, sender, r)
 	if err != nil {
 		return err
@@ -198,7 +199,7 @@ func (st *Stream) recheckFirstPoint(h heldValues, now int64, r *Result) error {
 	if r.Awaits != nil {
 		e.held.kind, patience = heldForSibling, Refresh
 	}
-	if isNew || now-h.at > int64(patience) {
+	if isNew || p.At-h.at > int64(patience) {
 		e.held, r.Awaits = heldValues{}, nil
 	}
 	return nil

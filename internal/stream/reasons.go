@@ -5,6 +5,8 @@ import "github.com/distributed-median-tracker/dmt/internal/outcome"
 const sharedLabelsRemedy = "Give each scraper its own prometheus_replica label, and each target or process its own labels. " +
 	"Instead of dropping a label in the sender, use --merge-labels of dmt serve"
 
+const pushgatewayRemedy = "If runs of a job replace each other in a Pushgateway, send them by OTLP or with dmt add"
+
 // These are the reasons for the outcome of a valid point. DESIGN.md has the rule behind each.
 var (
 	ReasonNewValues = outcome.Reason{Kind: outcome.Counted, Code: "new_values"}
@@ -16,9 +18,12 @@ var (
 		Remedy: "the series restarts again and again, and each restart counts in full. In a crash loop, only the values after " +
 			"the last scrape of each process are missing. Otherwise the count may be wrong: give each process its own labels, " +
 			"update an SDK that moves its start time, and send short jobs by OTLP instead of a Pushgateway"}
+	reasonReplacedRun = outcome.Reason{Kind: outcome.Counted, Effect: outcome.Suspect, Code: ReasonReplaced.Code,
+		Remedy: "the histogram was replaced by a similar one, which counts in full only if a bucket falls. " + pushgatewayRemedy}
 	ReasonUnexplainedJump = outcome.Reason{Kind: outcome.Counted, Effect: outcome.Suspect, Code: "unexplained_jump",
 		Remedy: "one point had far more values than those before and after it, and counts as a burst. " +
-			"If another process has taken over these labels instead, its old values were counted: give each process its own labels"}
+			"If another process has taken over these labels instead, its old values were counted: give each process its own labels. " +
+			pushgatewayRemedy}
 
 	ReasonRepeated = outcome.Reason{Kind: outcome.Duplicate, Code: "no_new_values",
 		Remedy: "the series is idle, or the point is a retry, or a later point has brought its values"}
@@ -34,7 +39,7 @@ var (
 		Remedy: baselineRemedies[Forgotten]}
 	ReasonUnclearRestart = outcome.Reason{Kind: outcome.Baseline, Effect: outcome.Loss, Code: "unclear_restart",
 		Remedy: "the count fell and stayed lower, but its values may be old, so only later growth counts; " +
-			"start times, as in remote write 2.0, make restarts certain"}
+			"start times, as in remote write 2.0, make restarts certain. " + pushgatewayRemedy}
 
 	ReasonFall = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "count_fell",
 		Remedy: "the count fell without a clear restart, as when two scrapers race. " + sharedLabelsRemedy}
@@ -43,8 +48,7 @@ var (
 	ReasonRace = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "race",
 		Remedy: "two points of one time conflict slightly, as when two scrapers race. " + sharedLabelsRemedy}
 	ReasonReplaced = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "replaced",
-		Remedy: "the sum keeps changing while the counts stay equal, so the new values cannot be counted. This happens when " +
-			"the runs of a job replace each other in a Pushgateway; send them by OTLP or with dmt add"}
+		Remedy: "the sum keeps changing while the counts stay equal, so the new values cannot be counted. " + pushgatewayRemedy}
 	ReasonLate = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Loss, Code: "late",
 		Remedy: "the point is older than the baseline or the last restart of its series; send history before the live data"}
 	ReasonImplausibleRate = outcome.Reason{Kind: outcome.Ignored, Code: "implausible_rate",

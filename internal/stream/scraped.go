@@ -88,7 +88,7 @@ func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
 	if grew && !newStart && added.isEmpty() {
 		var better bool
 		next.lastHistogram, better = s.chooseFinerHistogram(p, all)
-		isRedundant = !better && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh)
+		isRedundant = !better && !c.confirmsRestart() && s.countsDecreasedAt == 0 && s.waitingForNativeSince == 0 && sinceLastPoint < int64(Refresh)
 	}
 	switch {
 	case !isRedundant && p.Replica != s.activeReplicaHash && sinceLastPoint < int64(replicaTimeout):

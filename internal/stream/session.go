@@ -342,8 +342,9 @@ func (st *Stream) ruleOutGap(p Point, r *Result) error {
 
 	// A new counter may be seconds old, unless its total shows that it ran without being scraped.
 	mayBeYoung := st.state.EndedMs != 0 || float64(r.stepValues) <= maxScrapeValues(st.state.evidence.peakRate)
-	wasMissingFromScrape := r.Since < sender.lastRestartAt && sender.lastRestartAt < p.At
-	if r.FromZero && mayBeYoung || wasMissingFromScrape {
+	hasSenderRestarted := r.Since < sender.lastRestartAt
+	wasMissingFromScrape := hasSenderRestarted && sender.lastRestartAt < p.At
+	if (r.FromZero || hasSenderRestarted) && mayBeYoung || wasMissingFromScrape {
 		r.Since = 0
 		if held := &r.nextState.evidence.held; held.at == p.At {
 			held.since = 0
@@ -413,6 +414,10 @@ func (st *Stream) Change() (Change, error) {
 		if err := st.addNewStreamToSession(&c); err != nil {
 			return Change{}, err
 		}
+	}
+	if len(oldEvidence) == 0 && state.evidence.peakRate != 0 && st.id.Group != 0 {
+		// In a backlog, a stream's first rate and a burst under other labels share a session.
+		s.sameNameStreamsOf(st.id).addRate(state.evidence.peakRate)
 	}
 	if !isUnlinked && state.lastRestartAt == 0 {
 		return c, nil

@@ -25,6 +25,7 @@ func TestSince_IsUnknownForASeriesThatWasAbsent(t *testing.T) {
 		{name: "restart into a burst, after failed scrapes", ends: true, total: 70_000},
 		{name: "target was scraped without the series", siblingRestarts: 60, total: 600_000},
 		{name: "other series restarts in this scrape", siblingRestarts: hours, total: 600_000, wantGap: true},
+		{name: "other series restarts in this scrape, after failed ones", ends: true, siblingRestarts: hours, total: 600_000},
 		{name: "held burst of a target that was scraped", siblingRestarts: 60, total: 600_000_000},
 	} {
 		s := newFormat7Store(t)

@@ -20,6 +20,10 @@ const (
 	// processes takes longer to be noticed.
 	nearDivisor = 16
 
+	// steadyTolerance is the relative change of rate that still counts as steady. With a larger one,
+	// more groups of three senders pass as a crash loop.
+	steadyTolerance = 0.1
+
 	// A scrape interval is a multiple of scheduleUnit, or less than it. Timestamps deviate from the
 	// schedule by up to scheduleTolerance. With a larger tolerance, more pairs of scrapers look like one.
 	scheduleUnit      = 5 * time.Second
@@ -48,6 +52,12 @@ func (c *comparison) hasRestartedDuringWatch() bool {
 	return c.last.valuesIngestedSince >= c.otherSince
 }
 
+// confirmsRestart reports whether a point without new values is worth storing, because it shows
+// that the first point after a fall was no single wrong reading.
+func (c *comparison) confirmsRestart() bool {
+	return c.isWatching() && c.hasJustRestarted() && c.point.At > c.last.lastPointAt
+}
+
 // leaveCounter remembers the checkpoint's counter before the stream turns to a lower one.
 func (c *comparison) leaveCounter() {
 	before := c.last.lastHistogram.totalCount()
@@ -58,7 +68,7 @@ func (c *comparison) leaveCounter() {
 
 	c.formerTotal = before
 	c.forgetOther()
-	if c.point.Start == 0 {
+	if c.point.Start == 0 && !c.hasEnded {
 		c.watch(c.last.lastHistogram)
 	}
 }
@@ -89,11 +99,9 @@ func (c *comparison) growthOfFormerCounter(grew bool) (growth uint64, ok bool) {
 func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
 	growth, ok := c.growthOfFormerCounter(grew)
 	switch {
-	case !ok:
+	case !ok, c.isSameProcess():
 		return false
-	case c.isInDoubt():
-		return true
-	case c.isSameProcess():
+	case !c.isWatching() && c.isPossible(added.totalCount()): // a later burst may end anywhere
 		return false
 	}
 
@@ -104,7 +112,7 @@ func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
 		return true // the point may belong to a third counter
 	case c.peakRate > 1 && float64(step) <= usual*burstFactor/usualFactor: // lower rates are too rough
 		return false
-	case growth == 0 && c.isPossible(step):
+	case growth == 0 && c.isWatching() && c.isPossible(step):
 		return c.isCopyOfFormerCounter(step, grew)
 	}
 	return growth <= step/nearDivisor
@@ -114,13 +122,10 @@ func (c *comparison) returnsToFormerCounter(added histogram, grew bool) bool {
 // of equal length repeat a total too. But they repeat a sum only if all values are equal, and then
 // a large step is worth one suspicion.
 func (c *comparison) isCopyOfFormerCounter(step uint64, grew bool) bool {
-	if c.isWatching() && !c.histogram.mayHoldSameValues(*c.other) {
+	if !c.histogram.mayHoldSameValues(*c.other) {
 		return false
 	}
-	if c.isWatching() && c.valuesVary() {
-		return true
-	}
-	return grew && float64(step) > c.plausibleIncrease() && !c.isSuspicious(c.point.At)
+	return c.valuesVary() || grew && float64(step) > c.plausibleIncrease() && !c.isSuspicious(c.point.At)
 }
 
 // largestRecentStep returns the most values that a single sender must have added to one of its
@@ -173,7 +178,7 @@ func (c *comparison) decideReturn(added histogram, grew bool) decision {
 		return c.ignoreFall()
 	}
 
-	c.doubtedAt = max(0, c.point.At-int64(doubtPeriod))
+	c.suspect()
 	c.forgetOther()
 	if !grew {
 		return c.decideFall()
@@ -184,8 +189,10 @@ func (c *comparison) decideReturn(added histogram, grew bool) decision {
 	return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: added.totalCount()}
 }
 
+// suspect records a suspicion, as a doubt that has just ended.
+func (c *comparison) suspect() { c.doubtedAt = max(0, c.point.At-int64(doubtPeriod)) }
+
 // isSuspicious reports whether the stream is in doubt, or was so within watchPeriod before a time.
-// A suspicion is stored as a doubt that has just ended.
 func (e *evidence) isSuspicious(at int64) bool {
 	return at-e.doubtedAt <= int64(doubtPeriod+watchPeriod)
 }
@@ -200,9 +207,30 @@ func (c *comparison) updateWatch(grew bool) {
 	case hasPassed && grew: // the point may still belong to a young counter that grows quickly
 		c.watch(c.histogram)
 	case c.point.At-c.otherSince > int64(watchPeriod):
-		c.learnRate(c.rateDuringWatch())
-		c.forgetOther()
+		c.endWatch()
 	}
+}
+
+// endWatch forgets the other counter. If it was watched for, the values since then were traffic.
+func (c *comparison) endWatch() {
+	if c.isWatching() {
+		c.learnRate(c.rateDuringWatch())
+	}
+	c.forgetOther()
+}
+
+// isSteadyRise reports whether a rise during a watch continues a process that has grown at the same
+// rate since its restart. Several counters would do that only by chance.
+func (c *comparison) isSteadyRise(increase uint64) bool {
+	life := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
+	if !c.isWatching() || increase == 0 || life < minScrapeGap || !c.isPossible(increase) {
+		return false
+	}
+
+	// The first point of the process had the values of up to one interval.
+	intervals := float64(life) / float64(c.point.At-c.last.lastPointAt)
+	steps := float64(c.last.lastHistogram.totalCount()) / float64(increase)
+	return (1-steadyTolerance)*intervals <= steps && steps <= (1+steadyTolerance)*(intervals+1)
 }
 
 // rateDuringWatch returns the average rate of the checkpoint's process since the watch began.

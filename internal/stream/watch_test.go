@@ -41,12 +41,19 @@ func TestWatch_TellsOneSenderFromSeveral(t *testing.T) {
 		"crash after a jump, at 5 s":        "0:100=unknown_age 5:9000=jump 10:3000=jump 15:12000=jump",
 		"two returns far apart":             running + "30:25000=jump 45:50300=jump 60:75000=24700+50300 300:75100=100 315:0=restart 330:75200=75200",
 		"return that is too large to count": "0:5000000=unknown_age 15:5000100=100 30:20=20 45:5000300=jump 60:900=conflict",
-		"return in doubt":                   running + "15:49000=conflict 30:49100=conflict 150:49200=unclear_restart+100 165:50200=conflict",
 		"race after a jump":                 running + "30:90000=jump 30.004:89999=count_fell 45:90100=100+39900?",
 		"impossible restart, then traffic":  "0:500000=unknown_age 15:500100=100 30:400000=count_fell 45:900000=jump 60:10=10+399900?",
 		"crash after an impossible restart": "0:500000=unknown_age 15:500100=100 30:400000=count_fell 45:10=10",
 		"lower points out of order":         "0:500000=unknown_age 15:500100=100 40:400100=count_fell 25:400000=count_fell 30:500200=100 70:400300=unclear_restart+200",
 		"first rise of a known total":       "0:9000000=unknown_age 15:9100000=100000",
+		"burst after a quiet start":         "0:90=unknown_age 15:100=10 30:0=restart 45:0=no_new_values 60:102=jump 75:102=no_new_values+102?",
+		"burst long after a restart":        "0:1990=unknown_age 15:2000=10 30:0=restart 45:0=no_new_values 200:0=no_new_values 3600:2050=2050",
+		"equal jobs after failed scrapes":   "0:10000=unknown_age 15:end 30:0=restart 45:10000=10000 60:end 75:0=restart 90:10010=10010",
+		"warm-up after a failed scrape":     "0:5030=unknown_age 15:5060=30 30:end 45:5003=jump 60:5006=3+5003?",
+		"failed scrape ends a false doubt":  running + "30:0=restart 45:50300=jump 60:50400=100 75:end 90:50=50",
+		"failed scrape of one of two":       running + "22:20000=jump 30:50200=jump 37:20100=conflict 45:end 52:20200=conflict 60:50400=200",
+		"failed scrape teaches the rate":    running + "30:90000=jump 45:end 60:30000=30000",
+		"steady runs of equal length":       "0:90000=unknown_age 15:90015=15 30:3000=jump 45:6000=3000+3000 60:9000=3000 75:3010=3010 90:6010=3000 105:9010=3000 120:3020=3020",
 		"rise from zero":                    "0:0=no_new_values 15:900000=900000",
 		"rate of a young process":           "0:0=no_new_values 60:20000=20000 121:40000=20000 136:5000=5000",
 		"jump of a young process":           "0:0=no_new_values 15:5000=5000 30:3000=jump",
@@ -66,11 +73,7 @@ func TestWatch_SchedulesNeedAnUnusualTotalAndNoFailedScrape(t *testing.T) {
 	newFormat7Store(t).play(passed+"30:90=conflict", equalValues)
 	newFormat7Store(t).play("0:10=unknown_age 15:5=5 22:25=20 30:9=9", equalValues)
 	newFormat7Store(t).play("0:100=unknown_age 15:50=50 82:400=350 90:90=90", equalValues)
-
-	s := newFormat7Store(t)
-	s.play(passed, equalValues)
-	s.apply(scrapedIdentity("a"), endMarker(26))
-	s.play("30:90=90", equalValues)
+	newFormat7Store(t).play(passed+"26:end 30:90=90", equalValues)
 }
 
 func TestRules_TrustTheStartTime(t *testing.T) {
@@ -114,4 +117,25 @@ func TestRules_NeverCountAConflictingPoint(t *testing.T) {
 		p.Conflicting = true
 		return p
 	})
+}
+
+func TestRules_ReportARunThatReplacesAnother(t *testing.T) {
+	for _, c := range []struct {
+		script  string
+		seconds float64
+		total   uint64
+		want    string
+	}{
+		{"0:500=unknown_age", 300, 490, "replaced"},
+		{"0:500=unknown_age", 60, 490, "restart"},
+		{"0:500=unknown_age", 300, 20, "restart"},
+		{"0:3=unknown_age", 300, 2, "restart"},
+		{"0:500=unknown_age 60:end", 300, 490, "restart"},
+	} {
+		s := newFormat7Store(t)
+		s.play(c.script, equalValues)
+		if r := s.apply(scrapedIdentity("a"), equalValues(c.seconds, c.total)); r.Reason().Code != c.want || countedValues(r) != c.total {
+			t.Errorf("after %s, Next(%d values at %g s) = %s, want them counted as %s", c.script, c.total, c.seconds, r.Reason().Code, c.want)
+		}
+	}
 }

@@ -173,9 +173,9 @@ func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *throttle.L
 	}
 }
 
-// Drain commits the acknowledged scrapes of classic histograms before this member gives up its
-// leadership. Further samples get a retryable error until resume is called. A failure is only
-// logged, because a leader that cannot commit must still be able to step down.
+// Drain commits the acknowledged scrapes of classic histograms, and the held jumps, before this
+// member gives up its leadership. Further samples get a retryable error until resume is called. A
+// failure is only logged, because a leader that cannot commit must still be able to step down.
 func (in *Ingester) Drain(ctx context.Context) (resume func()) {
 	in.assembler.BeginDrain()
 	if err := in.commitAllScrapes(ctx); err != nil {
@@ -200,5 +200,5 @@ func (in *Ingester) commitAllScrapes(ctx context.Context) error {
 		}
 		time.Sleep(drainPollInterval) // requests may still be committing their batches
 	}
-	return nil
+	return in.commitJumps(ctx, 0) // the next leader would not know that their streams are silent
 }

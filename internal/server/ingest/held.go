@@ -65,9 +65,9 @@ func (h *heldPoints) remove(key stream.Key) (heldPoint, bool) {
 	return held, ok
 }
 
-// overdueJumps returns a Recheck point for each jump that has waited for stream.JumpTimeout. It
+// overdueJumps returns a Recheck point for each jump that has waited for the given time. It
 // returns a jump again until it is confirmed or its lifetime ends, because a commit may fail.
-func (h *heldPoints) overdueJumps() (rechecks []intake.Point) {
+func (h *heldPoints) overdueJumps(timeout time.Duration) (rechecks []intake.Point) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -75,7 +75,7 @@ func (h *heldPoints) overdueJumps() (rechecks []intake.Point) {
 		switch age := time.Since(held.heldAt); {
 		case age > heldPointLifetime:
 			delete(h.byStream, key)
-		case age >= stream.JumpTimeout && held.reason.Code == stream.ReasonJump.Code:
+		case age >= timeout && held.reason.Code == stream.ReasonJump.Code:
 			rechecks = append(rechecks, *held.recheck)
 		}
 	}
@@ -91,16 +91,20 @@ func (in *Ingester) runJumpTimeoutLoop(ctx context.Context) {
 			return
 		}
 
-		rechecks := in.heldPoints.overdueJumps()
-		if len(rechecks) == 0 || !in.raftNode.IsLeader() {
-			continue
-		}
-
-		report := &remoteWriteReport{Report: new(remotewrite.Report)}
-		err := in.commitPoints(ctx, "", rechecks, nil, report)
-		in.recordOutcomes(report.Outcomes())
-		if err != nil && ctx.Err() == nil {
+		if err := in.commitJumps(ctx, stream.JumpTimeout); err != nil && ctx.Err() == nil {
 			in.errMapper.Log.Info("held values not committed, will retry", "error", err)
 		}
 	}
+}
+
+// commitJumps counts the jumps that have waited for the given time, if this member leads.
+func (in *Ingester) commitJumps(ctx context.Context, timeout time.Duration) error {
+	rechecks := in.heldPoints.overdueJumps(timeout)
+	if len(rechecks) == 0 || !in.raftNode.IsLeader() {
+		return nil
+	}
+
+	report := &remoteWriteReport{Report: new(remotewrite.Report)}
+	defer in.recordOutcomes(report.Outcomes())
+	return in.commitPoints(ctx, "", rechecks, nil, report)
 }

@@ -316,7 +316,7 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 func (c *pointCommitter) reportConfirmation(p *intake.Point, o *pointOutcome) {
 	held, isListed := c.ingester.heldPoints.remove(p.Stream.Key)
 	if isListed {
-		c.report.Outcomes().Retract(outcome.Retraction{Name: held.recheck.Metric.Name(), Reason: held.reason, Values: o.confirmedValues})
+		c.report.Outcomes().Retract(outcome.Retraction{Reason: held.reason, Point: held.recheck.Describe(o.confirmedValues)})
 	}
 
 	reason := stream.ReasonConfirmed

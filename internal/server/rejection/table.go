@@ -64,6 +64,8 @@ type row struct {
 	points, values, requests uint64
 	example                  outcome.Point
 	lastAt, loggedAt         time.Time
+	previousExample          outcome.Point // takes the place of an example that is retracted
+	previousAt               time.Time
 	lossStreak               int
 	lossStreakAt             time.Time   // time of the last increment of lossStreak
 	write                    failedWrite // of the requests; isGenuine is true if any recent one was
@@ -119,7 +121,7 @@ func (t *Table) retract(retraction outcome.Retraction) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	name := RowName(retraction.Name)
+	name := RowName(retraction.Point.Metric.Name())
 	rows := t.rowsByName[name]
 	i := slices.IndexFunc(rows, func(r *row) bool { return r.hasReason(retraction.Reason) })
 	if i < 0 {
@@ -127,15 +129,18 @@ func (t *Table) retract(retraction outcome.Retraction) {
 	}
 
 	r := rows[i]
-	if r.values > retraction.Values {
-		r.values -= retraction.Values
-		r.points = max(1, r.points-1)
-		r.lossStreak = 0
+	if r.values <= retraction.Point.Values {
+		t.classOf(r.reason).freeRows++
+		t.rowsByName[name] = slices.Delete(rows, i, i+1)
 		return
 	}
 
-	t.classOf(r.reason).freeRows++
-	t.rowsByName[name] = slices.Delete(rows, i, i+1)
+	r.values -= retraction.Point.Values
+	r.points = max(1, r.points-1)
+	r.lossStreak = 0
+	if r.example.At == retraction.Point.At && r.example.Node == retraction.Point.Node && !r.previousAt.IsZero() {
+		r.example, r.lastAt = r.previousExample, r.previousAt
+	}
 }
 
 func (t *Table) allowLog(r *row) bool {
@@ -209,6 +214,7 @@ func (r *row) hasReason(reason outcome.Reason) bool {
 func (r *row) merge(other *row) {
 	r.points, r.requests, r.values = r.points+other.points, r.requests+other.requests, outcome.AddValues(r.values, other.values)
 	if !other.lastAt.Before(r.lastAt) {
+		r.previousExample, r.previousAt = r.example, r.lastAt
 		r.example, r.lastAt = other.example, other.lastAt
 	}
 }

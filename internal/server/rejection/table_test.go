@@ -167,7 +167,7 @@ func TestTable_RetractsConfirmedPoints(t *testing.T) {
 		table := NewTable(discard)
 		retract := func(name string) {
 			var tally outcome.Tally
-			tally.Retract(outcome.Retraction{Name: name, Reason: late, Values: 2})
+			tally.Retract(outcome.Retraction{Reason: late, Point: outcome.Point{Metric: window.Metric(name), Values: 2}})
 			table.Record(&tally)
 		}
 		for range minLossStreak {
@@ -179,6 +179,8 @@ func TestTable_RetractsConfirmedPoints(t *testing.T) {
 		retract("a0")
 		if rows := table.Rows("", false); len(rows) != 1 || rows[0].GetPoints() != 2 || rows[0].GetValues() != 4 || rows[0].GetContinuing() {
 			t.Errorf("Rows = %v, want 2 points with 4 values, and no continuing loss", rows)
+		} else if age := time.Since(rows[0].GetLast().AsTime()); age != minLossGap {
+			t.Errorf("the last point is %v old, want that of the point before the retracted one", age)
 		}
 
 		retract("a0")
