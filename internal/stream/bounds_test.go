@@ -176,3 +176,13 @@ func TestBounds_AmbiguousSenderIsReported(t *testing.T) {
 		return nil
 	})
 }
+
+// A pair that is never noticed counts up to fifty times its values in these 30 minutes.
+func TestBounds_PairOfNewProcessesIsNoticed(t *testing.T) {
+	forEachHistory(t, streamtest.Ambiguous[:1], sampleForms[:3], func(h streamtest.History, _ sampleForm, in *ingestion) error {
+		if most := 12 * h.NewValues(); in.counted > most {
+			return fmt.Errorf("%d values are counted, want at most %d", in.counted, most)
+		}
+		return nil
+	})
+}

@@ -206,6 +206,8 @@ func (c *comparison) updateWatch(grew bool) {
 		}
 	case hasPassed && grew: // the point may still belong to a young counter that grows quickly
 		c.watch(c.histogram)
+	case hasPassed: // likewise, but the fall starts the new watch
+		c.forgetOther()
 	case c.point.At-c.otherSince > int64(watchPeriod):
 		c.endWatch()
 	}
