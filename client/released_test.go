@@ -99,6 +99,16 @@ func (s sample) checkVersion2(t *testing.T, addr string) {
 	s.checkCount(t, addr, "stream", 20)
 }
 
+// checkVersion4 checks that the next point confirms the jump that the release has held.
+func (s sample) checkVersion4(t *testing.T, addr string) {
+	t.Helper()
+	s.checkCount(t, addr, "jump", 100)
+	if status, body := s.post(t, "http://"+addr+"/v1/metrics", readText(t, s.path("after-jump.json"))); status != http.StatusOK {
+		t.Errorf("export = %d %s, want 200", status, body)
+	}
+	s.checkCount(t, addr, "jump", 90_200)
+}
+
 func readText(t *testing.T, file string) string {
 	t.Helper()
 	text, err := os.ReadFile(file)
@@ -109,11 +119,11 @@ func readText(t *testing.T, file string) string {
 }
 
 // The files of each release can be opened and give the same results as in that release. The
-// archives are named by commit: f6bf85f is version 0.1.0, 0ed33a2 is version 0.2.0, and b4e226e5
-// is the release with format version 3.
+// archives are named by commit: f6bf85f is version 0.1.0, 0ed33a2 is 0.2.0, b4e226e5 is 0.3.0, and
+// 11b410ee is 0.4.0.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3} {
+	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := openSample(t, release, version)
@@ -142,6 +152,10 @@ func TestReleased_OpensWhole(t *testing.T) {
 				if version >= 2 {
 					s.checkVersion2(t, killed)
 					s.checkVersion2(t, restored)
+				}
+				if version >= 4 {
+					s.checkVersion4(t, killed)
+					s.checkVersion4(t, restored)
 				}
 			})
 		})

@@ -3,7 +3,7 @@
 # TestReleased_OpensWhole: the directory of a killed member, a backup, and the spool of a
 # client whose cluster was down. Builds with format version 2 also store a token, a coarse
 # span and an OTLP stream. Builds with version 3 add histograms with explicit buckets, in enough
-# label sets for totals.
+# label sets for totals. Builds with version 4 add a stream whose checkpoint holds a jump.
 set -eu
 dmt=$(realpath "$1")
 out=$(realpath -m "$2")
@@ -81,6 +81,16 @@ if "$dmt" serve --help 2>&1 | grep -q prometheus-upstream; then
 	done
 	echo '{"metric":"explicit{*}"}' >>queries
 	sleep 12 # two flushes build the totals
+fi
+if "$dmt" explain --help >/dev/null 2>&1; then
+	# total N COUNT prints point N of a stream without a start time.
+	total() { point "$1" | sed -e 's/"stream"/"jump"/' -e 's/"startTimeUnixNano":"[0-9]*",//' -e "s/\"${1}0\"/\"$2\"/g"; }
+	post /v1/metrics "$(total 1 100)"
+	post /v1/metrics "$(total 2 200)"
+	post /v1/metrics "$(total 3 90200)"
+	total 5 90300 >after-jump.json
+	echo '{"metric":"jump"}' >>queries
+	extras="$extras after-jump.json"
 fi
 answers backup.answers
 "$dmt" backup backup.db
