@@ -156,7 +156,7 @@ func (c *comparison) valuesVary() bool {
 func (c *comparison) hasTwoSchedules() bool {
 	total := c.last.lastHistogram.totalCount()
 	hasJustPassed := c.isWatching() && c.other.totalCount() == total
-	if !hasJustPassed || c.hasEnded || float64(total) <= c.usualIncrease() {
+	if !hasJustPassed || float64(total) <= c.usualIncrease() {
 		return false
 	}
 

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"bytes"
 	"math"
 	"testing"
 )
@@ -54,6 +55,12 @@ func TestWatch_TellsOneSenderFromSeveral(t *testing.T) {
 		"failed scrape of one of two":       running + "22:20000=jump 30:50200=jump 37:20100=conflict 45:end 52:20200=conflict 60:50400=200",
 		"failed scrape teaches the rate":    running + "30:90000=jump 45:end 60:30000=30000",
 		"steady runs of equal length":       "0:90000=unknown_age 15:90015=15 30:3000=jump 45:6000=3000+3000 60:9000=3000 75:3010=3010 90:6010=3000 105:9010=3000 120:3020=3020",
+		"retry long before a restart":       running + "700:60=60 15:50100=late",
+		"points out of order":               running + "30:55000=4900 20:50150=no_new_values 25:55001=no_new_values",
+		"three senders, impossible steps":   "0:500000=unknown_age 15:500100=100 30:1000=1000 50:251000=jump 70:500400=jump",
+		"small step after a large total":    "0:900000=unknown_age 15:900010=10 30:60000=jump 45:70000=10000+60000 60:80000=10000 75:20000=jump",
+		"jump past the former counter":      running + "30:20000=jump 35:90000=jump 40:100=100 45:90100=jump 50:150=conflict",
+		"restart past a small jump":         "0:100=unknown_age 15:9000=jump 30:9100=100+8900? 45:1000=1000 60:1050=50",
 		"rise from zero":                    "0:0=no_new_values 15:900000=900000",
 		"rate of a young process":           "0:0=no_new_values 60:20000=20000 121:40000=20000 136:5000=5000",
 		"jump of a young process":           "0:0=no_new_values 15:5000=5000 30:3000=jump",
@@ -66,6 +73,14 @@ func TestWatch_TellsOneSenderFromSeveral(t *testing.T) {
 
 func TestWatch_RecognisesIdleSendersByTheirSums(t *testing.T) {
 	newFormat7Store(t).play("0:20=unknown_age 30:5=5 60:20=jump 90:5=conflict 120:20=no_new_values", varyingValues)
+
+	// The same totals with other sums are other values.
+	otherSums := func(seconds float64, counts ...uint64) Point {
+		p := varyingValues(seconds, counts...)
+		*p.Histogram.Sum += seconds / 1000
+		return p
+	}
+	newFormat7Store(t).play("0:20=unknown_age 30:5=5 60:20=15 90:5=5", otherSums)
 }
 
 func TestWatch_SchedulesNeedAnUnusualTotalAndNoFailedScrape(t *testing.T) {
@@ -136,6 +151,21 @@ func TestRules_ReportARunThatReplacesAnother(t *testing.T) {
 		s.play(c.script, equalValues)
 		if r := s.apply(scrapedIdentity("a"), equalValues(c.seconds, c.total)); r.Reason().Code != c.want || countedValues(r) != c.total {
 			t.Errorf("after %s, Next(%d values at %g s) = %s, want them counted as %s", c.script, c.total, c.seconds, r.Reason().Code, c.want)
+		}
+	}
+}
+
+func TestWatch_StoresOnlyTheFirstIdlePointAfterAFall(t *testing.T) {
+	s := newFormat7Store(t)
+	s.play("0:900=unknown_age 15:5=5", equalValues)
+	for _, c := range []struct {
+		point      string
+		wantStored bool
+	}{{"15:5", false}, {"30:5", true}, {"45:5", false}} {
+		before := s.values[scrapedIdentity("a").Key]
+		s.play(c.point+"=no_new_values", equalValues)
+		if isStored := !bytes.Equal(s.values[scrapedIdentity("a").Key], before); isStored != c.wantStored {
+			t.Errorf("the point %s changes the checkpoint: %t, want %t", c.point, isStored, c.wantStored)
 		}
 	}
 }
