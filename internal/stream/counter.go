@@ -183,7 +183,7 @@ func (c *comparison) decideRise(added histogram) decision {
 		return decision{move: advance, verdict: Counted, added: added}
 	}
 
-	c.holdStep(added, c.last.lastPointAt)
+	c.holdStep(added)
 	held := decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: increase}
 	if c.peakRate == 0 && c.last.valuesIngestedSince == c.last.lastPointAt {
 		held.reason = &reasonFirstJump
@@ -228,7 +228,7 @@ func (c *comparison) decideFall() decision {
 
 	c.settleStep(total)
 	c.leaveCounter()
-	c.holdStep(c.histogram, 0)
+	c.holdStep(c.histogram)
 	return decision{move: restart, verdict: Baseline, reason: &ReasonJump, omitted: total}
 }
 

@@ -117,8 +117,9 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 
 func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	const jump = "0:50000=unknown_age 15:50100=100 22:950100=jump 22:950100=no_new_values "
-	for _, next := range []string{"37:950100=no_new_values+900000? 52:950200=100", "37:5=5+900000?", "30:50200=conflict 37:950200=100 45:50300=conflict"} {
-		newFormat7Store(t).play(jump+next, pointForms["native"])
+	newFormat7Store(t).play(jump+"30:50200=conflict 37:950200=100 45:50300=conflict", pointForms["native"])
+	for _, next := range []string{"45:950100=no_new_values+900000? 60:950200=100", "45:5=5+900000?"} {
+		newFormat7Store(t).play("0:50000=unknown_age 15:50100=100 30:950100=jump 30:950100=no_new_values "+next, pointForms["native"])
 	}
 	// Recurring bursts, such as those of a garbage collector, become plausible.
 	newFormat7Store(t).play("0:50000=unknown_age 15:100000=jump 30:100000=no_new_values+50000? 45:150000=50000", pointForms["native"])

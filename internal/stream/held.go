@@ -68,17 +68,29 @@ type Sibling struct {
 
 func (e *evidence) hasHeldStep() bool { return e.held.kind == heldForNextPoint }
 
-// isStepDue reports whether the counter that the held step has left has missed a scrape.
-func (c *comparison) isStepDue() bool { return c.point.At-c.held.at >= int64(minScrapeGap) }
+// isStepDue reports whether the held step has waited long enough, at a point with n new values. That
+// normally takes one scrape. But a step that neither the traffic nor the schedule of the scrapes
+// explains waits for the whole watch, in case a point of the former counter is lost or slow.
+func (c *comparison) isStepDue(n uint64) bool {
+	gap := time.Duration(c.held.at - c.held.since)
+	isOnSchedule := c.held.since == 0 || isMultipleOf(gap, scheduleUnit) || gap < scheduleUnit && isMultipleOf(gap, time.Second)
+
+	wait := minScrapeGap
+	if !isOnSchedule && c.held.values.totalCount()/supportFactor > n {
+		wait = watchPeriod
+	}
+	return c.point.At-c.held.at >= int64(wait)
+}
 
 // canHold reports whether the evidence can keep the new values of the point.
 func (c *comparison) canHold(values histogram) bool {
 	return c.storesEvidence && c.histogram.fitsEvidence() && isCountable(values.totalCount(), c.last.lastPointAt, c.point.At)
 }
 
-// holdStep keeps the point's new values, which were measured since the given time. They join a
-// step that is still held, and displace a held first point.
-func (c *comparison) holdStep(values histogram, since int64) {
+// holdStep keeps the point's new values. They join a step that is still held, and displace a held
+// first point.
+func (c *comparison) holdStep(values histogram) {
+	since := c.last.lastPointAt
 	if c.hasHeldStep() {
 		if both, ok := values.plus(*c.held.values); ok && both.fitsEvidence() {
 			values, since = both, c.held.since
@@ -96,7 +108,7 @@ func (c *comparison) holdStep(values histogram, since int64) {
 // settleStep confirms or discards a held step, at a later point that has n new values and does not
 // return to the former counter.
 func (c *comparison) settleStep(n uint64) {
-	if !c.hasHeldStep() || !c.isStepDue() {
+	if !c.hasHeldStep() || !c.isStepDue(n) {
 		return
 	}
 

@@ -162,9 +162,10 @@ func (c *comparison) hasTwoSchedules() bool {
 
 	untilRise := time.Duration(c.last.lastPointAt - c.last.valuesIngestedSince)
 	untilFall := time.Duration(c.point.At - c.last.lastPointAt)
-	isMultipleOf := func(unit time.Duration) bool { return (untilRise - untilRise.Round(unit)).Abs() <= scheduleTolerance }
-	return untilRise < time.Minute && !isMultipleOf(scheduleUnit) && !isMultipleOf(untilFall)
+	return untilRise < time.Minute && !isMultipleOf(untilRise, scheduleUnit) && !isMultipleOf(untilRise, untilFall)
 }
+
+func isMultipleOf(d, unit time.Duration) bool { return (d - d.Round(unit)).Abs() <= scheduleTolerance }
 
 // decideReturn handles a point that seems to belong to the former counter. One such point may be
 // chance, so it only raises a suspicion. A rise is then held.
@@ -185,7 +186,7 @@ func (c *comparison) decideReturn(added histogram, grew bool) decision {
 	}
 
 	c.watch(c.last.lastHistogram)
-	c.holdStep(added, c.last.lastPointAt)
+	c.holdStep(added)
 	return decision{move: advance, verdict: Baseline, reason: &ReasonJump, omitted: added.totalCount()}
 }
 
