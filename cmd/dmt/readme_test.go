@@ -233,6 +233,7 @@ func TestExamples_Work(t *testing.T) {
 	write("rtt.csv.gz", "timestamp,node,value\n1795428000,web-1,2\n")
 	write("a.csv", "when,host,us\n1795428000,web-1,2\n")
 	write("k6.csv", "metric_name,timestamp,metric_value,status\nhttp_req_duration,1795428000,12.5,200\n")
+	write("totals.csv", "timestamp,node,value,count\n1795428000,web-1,2,40\n")
 	write("b.csv", "when,host,us\n1795428000,web-2,3\n")
 	env := append(os.Environ(), "TZ=UTC", "DMT_ADDR="+addrs, "DMT_NODES=50")
 	run := func(line string) {
