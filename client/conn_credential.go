@@ -3,9 +3,9 @@ package client
 import (
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/reload"
-	"github.com/distributed-median-tracker/dmt/internal/tokens"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/reload"
+	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/salvage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"

@@ -11,7 +11,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // existingSpoolFile is the spool file found at startup. It may be too corrupt for bbolt to open.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // wantShortUsageError runs a command that must fail with a short usage error that contains want.

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/tokens"
+	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

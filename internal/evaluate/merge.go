@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/accpool"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/querymem"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

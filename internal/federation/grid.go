@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	common "go.opentelemetry.io/proto/otlp/common/v1"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )

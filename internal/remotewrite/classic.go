@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/outcome"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 

@@ -8,9 +8,9 @@ import (
 	"connectrpc.com/connect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
-	"github.com/distributed-median-tracker/dmt/internal/tokens"
 )
 
 // tokenResetPollInterval is how often a member checks its data directory for a request to reset an

@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // Full reports whether long randomised tests should run all their rounds. This is requested with

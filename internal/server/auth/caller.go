@@ -9,8 +9,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
-	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

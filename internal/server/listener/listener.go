@@ -10,7 +10,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -17,7 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/reload"
+	"github.com/distributed-median-tracker/dmt/internal/base/reload"
 )
 
 // writeFile writes to path, or to a new file if path is empty, and returns the path.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/distributed-median-tracker/dmt/internal/throttle"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 // slogAdapter implements the methods of hclog.Logger that Raft calls. Derived loggers share one rate

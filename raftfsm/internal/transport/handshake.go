@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 )
 
 // Handshake is the state that two members compare before they exchange Raft messages.

@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // bbolt trusts its pages. One flipped bit in a page's length makes bbolt's own

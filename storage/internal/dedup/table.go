@@ -13,7 +13,7 @@ import (
 	"sort"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 )
 
 const (

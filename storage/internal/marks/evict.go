@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 )
 
 // From ClusterFormat2 on, the leader chooses which streams to evict, and proposes a write with

@@ -3,7 +3,7 @@ package rows
 import (
 	"encoding/binary"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

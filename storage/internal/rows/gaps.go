@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -8,7 +8,7 @@ import (
 	"math"
 	"math/bits"
 
-	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 )
 
 // A node set lists the numbers of the nodes merged into a fleet row. Its encoding is

@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/tokens"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 )
 
 // tokenVariable is the environment variable that holds a token's secret. There is no such flag,

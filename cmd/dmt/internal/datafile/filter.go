@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
 // rowFilter applies --where, and detects files that would mix different quantities, such as latency

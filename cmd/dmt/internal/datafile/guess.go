@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
 // columnGuesser identifies the time, node and value columns by their content, when their names are

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
-	"github.com/distributed-median-tracker/dmt/internal/tokens"
 )
 
 const upstreamFlag = "prometheus-upstream"

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/reload"
+	"github.com/distributed-median-tracker/dmt/internal/base/reload"
 )
 
 func TestIdentity_KeepsOldCertificateUntilNewOneIsValid(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/reload"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
-	"github.com/distributed-median-tracker/dmt/internal/reload"
 )
 
 var secretA, secretB = strings.Repeat("a", 32), strings.Repeat("b", 32)

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // Interval is the minimum time between two reads of the files. A smaller value notices a rotation

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/reload"
+	"github.com/distributed-median-tracker/dmt/internal/base/reload"
 )
 
 func TestIdentity_ReadsAPipeOnce(t *testing.T) {
