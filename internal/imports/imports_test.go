@@ -70,9 +70,9 @@ func TestImports_PointOneWay(t *testing.T) {
 			t.Errorf("internal/otlp reaches %s; dmt speaks gRPC without it", pkg)
 		}
 	}
-	for pkg := range deps(t, "-deps", "./internal/evaluate") {
+	for pkg := range deps(t, "-deps", "./internal/query/evaluate") {
 		if matches(pkg, []string{"storage", "go.etcd.io/bbolt"}) {
-			t.Errorf("internal/evaluate reaches %s; it must evaluate sketches of any origin", pkg)
+			t.Errorf("internal/query/evaluate reaches %s; it must evaluate sketches of any origin", pkg)
 		}
 	}
 	for pkg := range deps(t, "-deps", "./client") {

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/display"
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -25,9 +25,9 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/display"
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/promql/coverage"
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -11,7 +11,7 @@ import (
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
 
 // maxForwardedRanges limits the upstream requests for one expression. Beyond it, one request also

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

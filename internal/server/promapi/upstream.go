@@ -9,7 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
 
 // This file calls the upstream Prometheus. Only the parameters named in this file are forwarded,

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 

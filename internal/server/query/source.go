@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/explain"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

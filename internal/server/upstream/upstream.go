@@ -25,7 +25,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"sync"
 
-	"github.com/distributed-median-tracker/dmt/internal/accpool"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

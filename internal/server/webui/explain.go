@@ -11,8 +11,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/display"
-	"github.com/distributed-median-tracker/dmt/internal/explain"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"

@@ -7,7 +7,7 @@ import (
 	"math/big"
 	"sync/atomic"
 
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

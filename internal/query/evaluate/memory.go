@@ -1,6 +1,6 @@
 package evaluate
 
-import "github.com/distributed-median-tracker/dmt/internal/querymem"
+import "github.com/distributed-median-tracker/dmt/internal/query/querymem"
 
 // These sizes estimate the memory of an evaluation, including the spare capacity of growing slices.
 const (

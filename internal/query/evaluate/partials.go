@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

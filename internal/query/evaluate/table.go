@@ -3,7 +3,7 @@ package evaluate
 import (
 	"errors"
 
-	"github.com/distributed-median-tracker/dmt/internal/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
