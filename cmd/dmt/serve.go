@@ -18,7 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
-	"github.com/distributed-median-tracker/dmt/internal/otlp"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )

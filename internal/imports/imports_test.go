@@ -45,10 +45,10 @@ func TestImports_PointOneWay(t *testing.T) {
 	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm/internal/logstore", "raftfsm/internal/raftlog", "client/spool")
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
-	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest",
+	only("github.com/prometheus/", "internal/server/metrics", "internal/ingest/remotewrite/writetest",
 		"internal/promql", "internal/promql/", "internal/server/promapi")
 	only("github.com/guptarohit/asciigraph", "internal/plot")
-	only("go.opentelemetry.io/", "internal/otlp")
+	only("go.opentelemetry.io/", "internal/ingest/otlp")
 	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")
 	only(module+"internal/api", "internal/", "client", "cmd/")
 	only(module+"raftfsm", "raftfsm", "raftfsm/internal/", "internal/server", "internal/server/", "client/clustertest", "cmd/")
@@ -65,9 +65,9 @@ func TestImports_PointOneWay(t *testing.T) {
 			t.Errorf("internal/plot imports %s; it must draw the results of package window, independently of their source", i)
 		}
 	}
-	for pkg := range deps(t, "-deps", "./internal/otlp") {
+	for pkg := range deps(t, "-deps", "./internal/ingest/otlp") {
 		if strings.HasPrefix(pkg, "google.golang.org/grpc") {
-			t.Errorf("internal/otlp reaches %s; dmt speaks gRPC without it", pkg)
+			t.Errorf("internal/ingest/otlp reaches %s; dmt speaks gRPC without it", pkg)
 		}
 	}
 	for pkg := range deps(t, "-deps", "./internal/query/evaluate") {

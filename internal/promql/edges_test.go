@@ -3,7 +3,7 @@ package promql
 import (
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/layout"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )

@@ -3,7 +3,7 @@ package promql
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 )
 
 // withStoredForms adds the repaired form of each value that OTLP and remote write do not store as

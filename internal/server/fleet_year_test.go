@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

@@ -5,10 +5,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/intake"
-	"github.com/distributed-median-tracker/dmt/internal/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 )
 
 const (

@@ -15,8 +15,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/layout"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 )
 
