@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
+	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
 )
 
 func newStatusCmd(s cli.Streams) *cobra.Command {

@@ -47,7 +47,7 @@ func TestImports_PointOneWay(t *testing.T) {
 	only("github.com/spf13/", "cmd/")
 	only("github.com/prometheus/", "internal/server/metrics", "internal/ingest/remotewrite/writetest",
 		"internal/promql", "internal/promql/", "internal/server/promapi")
-	only("github.com/guptarohit/asciigraph", "internal/plot")
+	only("github.com/guptarohit/asciigraph", "internal/render/plot")
 	only("go.opentelemetry.io/", "internal/ingest/otlp")
 	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")
 	only(module+"internal/api", "internal/", "client", "cmd/")
@@ -60,9 +60,9 @@ func TestImports_PointOneWay(t *testing.T) {
 			}
 		}
 	}
-	for _, i := range deps(t, "./internal/plot")["internal/plot"] {
-		if strings.Contains(i, ".") && !matches(i, []string{module + "window", module + "window/sketch", module + "internal/display", "github.com/guptarohit/asciigraph"}) {
-			t.Errorf("internal/plot imports %s; it must draw the results of package window, independently of their source", i)
+	for _, i := range deps(t, "./internal/render/plot")["internal/render/plot"] {
+		if strings.Contains(i, ".") && !matches(i, []string{module + "window", module + "window/sketch", module + "internal/render/display", "github.com/guptarohit/asciigraph"}) {
+			t.Errorf("internal/render/plot imports %s; it must draw the results of package window, independently of their source", i)
 		}
 	}
 	for pkg := range deps(t, "-deps", "./internal/ingest/otlp") {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/display/senderview"
+	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
 )
 
 // sendersView is the template data for the table of outcomes.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/plot"
-	"github.com/distributed-median-tracker/dmt/internal/plot/raster"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot/raster"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
