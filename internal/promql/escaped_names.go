@@ -8,7 +8,7 @@ import (
 	"unicode"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/spelling"
+	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

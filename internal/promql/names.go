@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/otlptranslator"
 
-	"github.com/distributed-median-tracker/dmt/internal/spelling"
+	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

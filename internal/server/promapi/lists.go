@@ -15,8 +15,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

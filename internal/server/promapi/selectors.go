@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

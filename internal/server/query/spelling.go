@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/spelling"
+	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
