@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 // startCluster starts a cluster in the caller's synctest bubble.

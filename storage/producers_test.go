@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 func TestPlaceRequest_IsDurableAndNotCountedAsProducer(t *testing.T) {

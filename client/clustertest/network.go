@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 // network carries the connections of a cluster.

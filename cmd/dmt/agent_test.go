@@ -13,7 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

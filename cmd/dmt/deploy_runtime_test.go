@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 )
 
 // This file stands in for a container engine, without privileges. A container is a process

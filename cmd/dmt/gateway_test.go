@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 )
 
 func TestGateway_RefusesAdministrationBeforeAnyPrompt(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 const httpAPI = "../../docs/http-api.md"

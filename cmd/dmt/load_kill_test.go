@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // TestLoad_KilledCountsOnce kills "dmt load" with SIGKILL at random moments and repeats the

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 )
 
 // TestNotify_ReportsReadyAndStopping listens on NOTIFY_SOCKET in place of systemd.

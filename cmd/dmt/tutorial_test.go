@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 )
 
 const tutorial = "../../docs/tutorial.md"

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 // hangTimeout ends a wait that would otherwise hang. Tests do not use it to assert speed.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // maxFloodBytes is the amount after which a test gives up sending. The server must disconnect an

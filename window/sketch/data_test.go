@@ -5,7 +5,7 @@ import (
 	"sort"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
 // TestRealData estimates every reference median of the data sets. Each interval must contain the

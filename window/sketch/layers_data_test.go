@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
 // fleets are the mixes of senders that docs/performance.md compares. Even-numbered nodes use the

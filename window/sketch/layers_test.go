@@ -11,7 +11,7 @@ import (
 	"sort"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // The default bucket edges of Prometheus' clients and of OpenTelemetry's HTTP metrics.

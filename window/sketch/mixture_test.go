@@ -10,7 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
 // weightedValue is a run of equal values of one sketch in a mixture. Weights are integers: the

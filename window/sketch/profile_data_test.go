@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 )
 
 // TestRealData_Distribution compares counts, histograms and means of the real data with the exact

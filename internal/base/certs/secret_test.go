@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/reload"
-	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
 var secretA, secretB = strings.Repeat("a", 32), strings.Repeat("b", 32)

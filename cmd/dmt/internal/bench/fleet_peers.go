@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 )
 
 // product is the program that a local server runs.

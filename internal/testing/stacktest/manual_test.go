@@ -23,7 +23,7 @@ import (
 // findInAlertingPage returns the first group of a pattern in docs/alerting.md.
 func findInAlertingPage(t *testing.T, pattern string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/alerting.md")
+	page, err := os.ReadFile("../../../docs/alerting.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 )
 
 const (
