@@ -64,7 +64,8 @@ func TestExplain_FindsTheCauseAndAgreesWithQuery(t *testing.T) {
 		if e, err := c.Explain(ctx, q); !errors.Is(err, client.ErrNoData) || e.All.Current.Count != labelSets || e.Verdict != window.Undecided {
 			t.Errorf("Explain with an empty base = %+v, %v, want ErrNoData", e, err)
 		}
-		if q.BaseMetric = "other"; !errors.Is(errorOfExplain(t, c, q), client.ErrUnknownMetric) {
+		q.BaseMetric = "other"
+		if !errors.Is(errorOfExplain(t, c, q), client.ErrUnknownMetric) {
 			t.Errorf("Explain with an unknown base: %v, want ErrUnknownMetric", errorOfExplain(t, c, q))
 		}
 		q.Step = time.Minute

@@ -97,7 +97,8 @@ func TestQueryStream_ReportsTruncation(t *testing.T) {
 		c := clientAt(t, cluster.Addr(queried))
 		read := func(ctx context.Context, leave func()) (results int, last error) {
 			for part, err := range c.QueryStream(ctx, largeQuery()) {
-				if last = err; err != nil {
+				last = err
+				if err != nil {
 					continue
 				}
 				if results == 0 && len(part.Results) > 0 {
@@ -139,7 +140,8 @@ func TestQueryStream_TypedErrors(t *testing.T) {
 			got := 0
 			var last error
 			for _, err := range c.QueryStream(t.Context(), q) {
-				if last = err; err == nil {
+				last = err
+				if err == nil {
 					got++
 				}
 			}

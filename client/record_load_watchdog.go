@@ -192,7 +192,8 @@ func (w *loadWatchdog) waitStatus() (wait LoadWait, delayed bool) {
 	defer w.mu.Unlock()
 	now := time.Now()
 	wait = LoadWait{Acknowledged: w.ackedValues, Stalled: now.Sub(w.lastProgressAt)}
-	if wait.Err = w.lastErrSince(now.Add(-max(wait.Stalled, loadWaitReportInterval))); w.retryAt.After(now) {
+	wait.Err = w.lastErrSince(now.Add(-max(wait.Stalled, loadWaitReportInterval)))
+	if w.retryAt.After(now) {
 		wait.Err = w.lastErr
 	}
 	wait.Busy = isOverloadError(wait.Err)

@@ -137,7 +137,8 @@ func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
 		}
 		// Each name has its own overflow metric, so these need a limit too. At twice the limit, all
 		// names share one metric.
-		if m = window.Metric(m.Name() + `{overflow="true"}`); n >= 2*limit {
+		m = window.Metric(m.Name() + `{overflow="true"}`)
+		if n >= 2*limit {
 			m = `overflow{overflow="true"}`
 		}
 	}

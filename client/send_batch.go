@@ -197,7 +197,8 @@ func (s *sender) fetchClusterInfo() {
 	if err != nil {
 		return // the client is closed
 	}
-	if before := s.producer.replacedProducer; s.producer.hasNoPendingBatches() {
+	before := s.producer.replacedProducer
+	if s.producer.hasNoPendingBatches() {
 		s.producer = newProducer()
 		s.producer.replacedProducer = before
 	} else {

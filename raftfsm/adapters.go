@@ -97,7 +97,8 @@ func (m transportAdapter) WaitApplied(ctx context.Context, index uint64) error {
 	for m.logStore.Committed() < index {
 		step, cancel := context.WithTimeout(ctx, catchUpCheckInterval)
 		err := m.db.WaitApplied(step, index)
-		if cancel(); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
 		}
 	}

@@ -201,7 +201,8 @@ func TestOpen_DamagedLog(t *testing.T) {
 					n.Kill()
 					continue
 				}
-				if refused++; !strings.Contains(err.Error(), "dmt remove a") {
+				refused++
+				if !strings.Contains(err.Error(), "dmt remove a") {
 					t.Errorf("page %d, %s: %v", page, desc, err)
 				}
 			}

@@ -264,7 +264,8 @@ func (t *truncator) firstIndexNeededByPeers() (keep uint64) {
 			t.log.Warn("log is no longer held, the member will need a snapshot",
 				"id", hold.Member, "reason", reasonNotToRetain, "bytes", hold.Bytes, "limit_bytes", hold.LimitBytes)
 		}
-		if p.isDelayingLogTruncation = held; held {
+		p.isDelayingLogTruncation = held
+		if held {
 			holds = append(holds, hold)
 		}
 	}

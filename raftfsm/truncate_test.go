@@ -120,7 +120,8 @@ func TestHold_SizeLimitEndsItAndTheFileShrinks(t *testing.T) {
 			t.Errorf("raft.db has %d bytes after the hold and had %d, want half at most", after, before)
 		}
 		n := away.start()
-		if awaitCatchUp(t, c, n); n.Stats().Installs != 1 {
+		awaitCatchUp(t, c, n)
+		if n.Stats().Installs != 1 {
 			t.Errorf("%d snapshots were installed, want 1", n.Stats().Installs)
 		}
 	})

@@ -307,7 +307,8 @@ func (f *verificationFaults) recordResults(v *Verification) (differing []string)
 		}
 		faults.fileCorrupt = faults.fileCorrupt || len(m.Damaged) > 0 && faults.repairedAfter != v.ID
 		faults.hashDiffers = faults.hashDiffers || m.Differs
-		if next[m.ID] = faults; faults.hashDiffers {
+		next[m.ID] = faults
+		if faults.hashDiffers {
 			differing = append(differing, m.ID)
 		}
 		final = final && m.Phase != PhaseSilent

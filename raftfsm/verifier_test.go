@@ -431,7 +431,8 @@ func TestVerifyFaults_DifferenceClearedOnlyByComparison(t *testing.T) {
 		a.ID, b.ID, c.ID = "a", "b", "c"
 		v := Verification{Members: []MemberVerification{a, b, c}}
 		v.computeVerdict()
-		if faults.recordResults(&v); !slices.Equal(faults.alarmNames(), want) {
+		faults.recordResults(&v)
+		if !slices.Equal(faults.alarmNames(), want) {
 			t.Errorf("after %+v: alarms %v, want %v", v.Members, faults.alarmNames(), want)
 		}
 	}

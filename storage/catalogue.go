@@ -182,7 +182,8 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 	}
 	c.nodesWithValues.Add(node)
 	f := m.family
-	if f.seriesCount++; f.nodes.Add(node) {
+	f.seriesCount++
+	if f.nodes.Add(node) {
 		f.nodeCount++
 	}
 	if f.seriesCount-f.seriesCountAtPlan > len(f.metrics)/metricsPerUnplannedSeries {

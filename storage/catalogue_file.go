@@ -65,7 +65,8 @@ func (r *metricRowReader) readPayload(tx *bbolt.Tx, table string, n uint32) ([]b
 		key, value = r.cursor.Next()
 	}
 	wanted := rows.NumberKey(r.key[:0], n)
-	if r.number = n; !bytes.Equal(key, wanted) {
+	r.number = n
+	if !bytes.Equal(key, wanted) {
 		if key, value = r.cursor.Seek(wanted); !bytes.Equal(key, wanted) {
 			return nil, rows.ErrMissing
 		}

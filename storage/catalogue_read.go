@@ -134,7 +134,8 @@ func (c *catalogue) findLastMetric(n int, metricAt func(int) *metric, f timeFilt
 	defer c.mu.RUnlock()
 	for i = n - 1; i >= 0; i-- {
 		if m := metricAt(i); m != nil {
-			if mayBeLive = mayBeLive || m.liveSpan.Overlaps(live); f.acceptsSpan(m.valueSpan) {
+			mayBeLive = mayBeLive || m.liveSpan.Overlaps(live)
+			if f.acceptsSpan(m.valueSpan) {
 				break
 			}
 		}

@@ -43,7 +43,8 @@ func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 			t.Fatal(err)
 		}
 		v := &view{catalogue: c, selection: &metricSelection{selector: sel, allowsExtraLabels: true}}
-		if c.findCandidates(v.selection); v.selection.usesLabelIndex {
+		c.findCandidates(v.selection)
+		if v.selection.usesLabelIndex {
 			if v.selection.filters, err = c.buildLabelFilters(ctx, v.selection.family, v.selection.conditions()); err != nil {
 				t.Fatal(err)
 			}

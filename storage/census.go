@@ -197,7 +197,9 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.LivenessRow, now int64) {
 	m.family.livenessNodeGroups.Add(group)
 	for slot := range rows.SetBits(row.Present) {
-		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecentlyWritten(s.WrittenMinute, now) {
+		s := &row.Series[slot]
+		node := group*rows.GroupSize + uint32(slot)
+		if isRecentlyWritten(s.WrittenMinute, now) {
 			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
 		} else if !m.nodesWithValues.Has(node) {
 			m.nodeGroupsWithOnlyLiveness.Add(group)
@@ -269,7 +271,8 @@ func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64)
 		return
 	}
 	x.metricLastActiveTimes.Add(a.lastValueOrReportAt, -1)
-	if a.lastActiveTimesOfSameName.Add(a.lastValueOrReportAt, -1); a.lastActiveTimesOfSameName.Empty() {
+	a.lastActiveTimesOfSameName.Add(a.lastValueOrReportAt, -1)
+	if a.lastActiveTimesOfSameName.Empty() {
 		delete(x.lastActiveTimesByName, m.family.name)
 	}
 	a.lastActiveTimesOfSameName = nil
@@ -299,7 +302,9 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			x.removeFromCensus(m, node, s.Last)
 		}
 	}
-	if g.nodeMask, g.series = g.nodeMask&^mask, remaining; g.nodeMask == 0 {
+	g.nodeMask &^= mask
+	g.series = remaining
+	if g.nodeMask == 0 {
 		m.recentSeries.seriesByNodeGroup = slices.Delete(m.recentSeries.seriesByNodeGroup, at, at+1)
 	}
 	if len(m.recentSeries.seriesByNodeGroup) == 0 {
@@ -368,7 +373,8 @@ func (t *openSeriesCounts) remove(m *metric, node uint32) {
 	t.seriesCount--
 	g := t.byNodeGroup[node/rows.GroupSize]
 	if g[node%rows.GroupSize]--; g[node%rows.GroupSize] == 0 {
-		if t.nodeCount--; *g == [rows.GroupSize]int32{} {
+		t.nodeCount--
+		if *g == [rows.GroupSize]int32{} {
 			delete(t.byNodeGroup, node/rows.GroupSize)
 		}
 	}

@@ -115,7 +115,8 @@ func TestCensus_EvictionSkipsMetricsWithoutRecentSeries(t *testing.T) {
 	db.wait(4200)
 	db.catalogue.metrics[0] = old
 	db.values("old", "x", db.now)
-	if db.wait(4200); db.Tracked() != (Tracked{}) {
+	db.wait(4200)
+	if db.Tracked() != (Tracked{}) {
 		t.Errorf("Tracked = %+v, want all series evicted", db.Tracked())
 	}
 }

@@ -247,7 +247,8 @@ func TestKeptFrom_IsTheOldestCutoffOfNodeRows(t *testing.T) {
 	e := initEntry()
 	e.ClockMs = 60_000_000
 	e.Cluster.Tiers = window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 60, KeepNode: 6000, KeepFleet: 12_000}}
-	if mustApply(t, db, e); db.KeptFrom() != 54_000 {
+	mustApply(t, db, e)
+	if db.KeptFrom() != 54_000 {
 		t.Errorf("KeptFrom = %d, want 54000", db.KeptFrom())
 	}
 }

@@ -179,7 +179,8 @@ func (db *DB) Replace(path string) error {
 	if err == nil {
 		err = file.Disk.Sync()
 	}
-	if kept := db.path + damagedSuffix; err == nil && db.Health().Damage != nil {
+	kept := db.path + damagedSuffix
+	if err == nil && db.Health().Damage != nil {
 		// A link keeps the state file in place, in case the process dies before the rename.
 		err = errors.Join(boltfile.RemoveCopy(kept), os.Link(db.path, kept))
 	}

@@ -275,7 +275,8 @@ func (f *flushTx) logAndIgnoreCorruption(err error) error {
 // rollupTargetTime returns the time up to which a tier should be rolled up.
 func (f *flushTx) rollupTargetTime(tier int) int64 {
 	target := f.tiers.Sealed(f.newState.clockMs / 1000)[tier]
-	if w := f.tiers[tier].Width; f.fileState.rollupProgress[tier] != (rows.SeriesKey{}) {
+	w := f.tiers[tier].Width
+	if f.fileState.rollupProgress[tier] != (rows.SeriesKey{}) {
 		// Finish a partly rolled-up bucket even if the clock was rewound, because the totals
 		// builder waits for it.
 		target = max(target, w.Floor(f.fileState.rolledUpUntil[tier])+int64(w))

@@ -92,7 +92,8 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 			mustApply(t, db, initEntry())
 			began := time.Now()
 			for round := 0; db.Stats().Flushes == 0; time.Sleep(time.Second) {
-				if synctest.Wait(); db.Stats().Flushes > 0 {
+				synctest.Wait()
+				if db.Stats().Flushes > 0 {
 					break
 				}
 				if time.Since(began)%c.every == 0 {
@@ -170,7 +171,8 @@ func TestFlusher_MaintainsInValidSteps(t *testing.T) {
 		counts, err := f.maintain(file, 5)
 		v := verifier{ctx: ctx, stopSignal: new(stopSignal)}
 		err = errors.Join(err, file.Read(func(tx *bbolt.Tx) error { return v.check(tx, file.Disk) }))
-		if dropped += counts.rowsDropped; err != nil || len(v.Damaged) > 0 {
+		dropped += counts.rowsDropped
+		if err != nil || len(v.Damaged) > 0 {
 			t.Fatalf("step %d: %v, damaged %v", steps, err, v.Damaged)
 		}
 	}

@@ -122,7 +122,8 @@ func (w *gapWriter) removeGaps(tx *rowTx, r *removal) error {
 		if len(r.nodeSet) > 0 && !nodes.Has(g.Node) {
 			return
 		}
-		if removed = append(removed, g); r.isQuarantineOrRelease {
+		removed = append(removed, g)
+		if r.isQuarantineOrRelease {
 			g.Metric, g.Sketch = r.destinationMetric, bytes.Clone(g.Sketch)
 			moved = append(moved, g)
 		}

@@ -65,7 +65,8 @@ func TestGaps_AreFoundUntilTheyExpire(t *testing.T) {
 	db.wait(7200)
 	db.wantGaps(10, 990, "200-900:1")
 	db.wait(14400)
-	if db.wantGaps(10, 990, ""); db.flusher.state.gapRowCount != 0 {
+	db.wantGaps(10, 990, "")
+	if db.flusher.state.gapRowCount != 0 {
 		t.Errorf("%d gap rows are left, want 0", db.flusher.state.gapRowCount)
 	}
 }
@@ -92,7 +93,8 @@ func TestGaps_FollowDeletesAndQuarantines(t *testing.T) {
 			}
 			mustFlush(t, eager.DB)
 			if step%20 == 19 {
-				if eager.restart(); hashOf(t, eager.DB) != hashOf(t, lazy.DB) {
+				eager.restart()
+				if hashOf(t, eager.DB) != hashOf(t, lazy.DB) {
 					t.Fatalf("seed %d, step %d: the hash depends on the flushes", seed, step)
 				}
 			}

@@ -50,10 +50,13 @@ func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 		if err != nil {
 			return nil, err
 		}
-		if p.view, err = v, v.checkAborted(ctx); err == nil && v.fileState.index <= v.appliedState.index {
+		p.view = v
+		err = v.checkAborted(ctx)
+		if err == nil && v.fileState.index <= v.appliedState.index {
 			return p, nil
 		}
-		if v.close(); err != nil {
+		v.close()
+		if err != nil {
 			return nil, err
 		}
 		// A flush of later entries committed in between, so the producers and marks are outdated.

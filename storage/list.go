@@ -310,7 +310,8 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 		if err == nil && !listed {
 			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
 		}
-		if delete(units, ""); listed {
+		delete(units, "")
+		if listed {
 			names[l.family.name] = slices.Sorted(maps.Keys(units))
 		}
 		return cmp.Or(err, l.needEntries(len(names)))

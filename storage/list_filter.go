@@ -311,7 +311,8 @@ func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, e
 	for i := n; i > 0; {
 		var live bool
 		i, live = l.catalogue.findLastMetric(i, metricAt, l.timeFilter(fleetRows), l.retainedLivenessSpan())
-		if mayBeLive = mayBeLive || live; i < 0 || !l.isSelectedAndVisible(position(i)) {
+		mayBeLive = mayBeLive || live
+		if i < 0 || !l.isSelectedAndVisible(position(i)) {
 			continue
 		}
 		p := position(i)

@@ -18,7 +18,8 @@ func BenchmarkListings(b *testing.B) {
 				var m Marked
 				d := newDelta("", fmt.Sprint("pod-", pod), db.now, 1)
 				for i := range 100 {
-					if d.Metric = fmt.Sprintf(`m{code="%d",job="%d",route="%d"}`, i%5, pod/10, i/5); pod/10 < idle {
+					d.Metric = fmt.Sprintf(`m{code="%d",job="%d",route="%d"}`, i%5, pod/10, i/5)
+					if pod/10 < idle {
 						m.Reports = append(m.Reports, SeriesReport{Metric: d.Metric, Node: d.Node, At: d.Start})
 					} else {
 						m.Deltas = append(m.Deltas, d)

@@ -49,7 +49,8 @@ func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error
 // appendLiveIDs appends the IDs of the candidate nodes that were live in a matching metric, and
 // removes these nodes from the candidates.
 func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
-	if l.applyNodeFilter(); l.candidateNodes().Count == 0 {
+	l.applyNodeFilter()
+	if l.candidateNodes().Count == 0 {
 		return ids, nil
 	}
 	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
@@ -389,7 +390,8 @@ func findOutermostSpans(p index.Partition, spans []window.Span, within window.Sp
 		if s = s.Intersect(within); s.Empty() {
 			continue
 		}
-		if c.Span = spanset.Enclosing(c.Span, s); s.From == c.From {
+		c.Span = spanset.Enclosing(c.Span, s)
+		if s.From == c.From {
 			c.first = uint32(i)
 		}
 		if s.To == c.To {

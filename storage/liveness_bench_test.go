@@ -23,7 +23,8 @@ func benchmarkLiveness(b *testing.B, fleet bool, format ClusterFormat) {
 	db := newLiveDB(b, format, window.StandardTiers())
 	all := make([]Delta, series)
 	for i := range all {
-		if all[i] = newDelta("m", fmt.Sprint("node-", i), 0, 1, 20, 300, 4000); fleet {
+		all[i] = newDelta("m", fmt.Sprint("node-", i), 0, 1, 20, 300, 4000)
+		if fleet {
 			pod := i / 100
 			all[i].Metric, all[i].Node = fmt.Sprintf(`m{job="%d",route="%d"}`, pod/10, i%100), fmt.Sprint("pod-", pod)
 		}
@@ -33,7 +34,8 @@ func benchmarkLiveness(b *testing.B, fleet bool, format ClusterFormat) {
 		for n := 0; n < series; n += perEntry {
 			var m Marked
 			for i, d := range all[n : n+perEntry] {
-				if d.Start = db.now / 10 * 10; fleet && round > 0 && (i*37+round*(i%7))%100 < 57 {
+				d.Start = db.now / 10 * 10
+				if fleet && round > 0 && (i*37+round*(i%7))%100 < 57 {
 					m.Reports = append(m.Reports, SeriesReport{Metric: d.Metric, Node: d.Node, At: d.Start})
 				} else {
 					m.Deltas = append(m.Deltas, d)

@@ -130,7 +130,8 @@ func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
 			updater.applyEvents(runs[0].eventsIn(logs))
 		}
-		if updater.dropExpiredSpans(cutoff); updater.Present != 0 {
+		updater.dropExpiredSpans(cutoff)
+		if updater.Present != 0 {
 			fn(k, &updater.LivenessRow)
 		}
 	}

@@ -81,7 +81,8 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 			for ; len(reports) > 0 && reports[0].At < d.Start; reports = reports[1:] {
 				spans = addLivenessSignal(spans, reports[0].At, reports[0].signal(), base)
 			}
-			if spans = addLivenessSignal(spans, d.Start, rows.SignalValue, base); d.GapSeconds > 0 {
+			spans = addLivenessSignal(spans, d.Start, rows.SignalValue, base)
+			if d.GapSeconds > 0 {
 				d.GapSeconds = measureGap(d, spans, base)
 			}
 		}

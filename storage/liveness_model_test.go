@@ -39,7 +39,8 @@ func (m *tierModel) spansOf(s seriesName) (spans []modelSpan) {
 		}
 		span := &spans[len(spans)-1]
 		span.reported = span.reported || sig.signal == rows.SignalReport
-		if span.To, span.last = sig.at+10, sig; sig.signal == rows.SignalReport {
+		span.To, span.last = sig.at+10, sig
+		if sig.signal == rows.SignalReport {
 			span.To += 30
 		}
 	}

@@ -60,7 +60,8 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 			t.Errorf("%d sets of totals, want none", n)
 		}
 	})
-	if db.wait(2 * aliveSeconds); db.Tracked() != (Tracked{}) {
+	db.wait(2 * aliveSeconds)
+	if db.Tracked() != (Tracked{}) {
 		t.Errorf("Tracked = %+v after two silent hours, want nothing", db.Tracked())
 	}
 }
@@ -81,7 +82,8 @@ func BenchmarkReportedSeries(b *testing.B) {
 				}
 				db.apply(marked(0, 0, Marked{Reports: reports}))
 			}
-			if mustFlush(b, db.DB); day == 0 {
+			mustFlush(b, db.DB)
+			if day == 0 {
 				first = liveHeapMiB()
 			}
 		}

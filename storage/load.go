@@ -220,7 +220,8 @@ func (c *catalogue) loadSeries(tx *bbolt.Tx, missing int) {
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.Len())
 	for _, m := range c.metrics {
 		for s, err := range series.Of(m.number) {
-			if m.hasCorruptSeries = err != nil; err == nil {
+			m.hasCorruptSeries = err != nil
+			if err == nil {
 				c.addSeries(m, s.Node)
 				c.nodeTimeBounds.Widen(s.Node, s.First, s.Last)
 				missing--
@@ -311,7 +312,8 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 			if updater.Present == 0 || k.Metric >= l.state.metricCount || nodes > uint64(l.state.nodeCount) {
 				return livenessRowError(key, errors.New("the series is not in the catalogue"))
 			}
-			if n++; l.openCatalogue != nil {
+			n++
+			if l.openCatalogue != nil {
 				return nil
 			}
 			indexer.AddRow(k, &updater.LivenessRow)

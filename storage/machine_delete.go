@@ -160,7 +160,8 @@ func (sm *stateMachine) applyQuarantine(q *Quarantine, index uint64) *Removal {
 		result.Refused, result.Full = true, true
 		return result
 	}
-	if result.Known = known; !known {
+	result.Known = known
+	if !known {
 		sm.setQuarantineRules(next)
 	}
 	from, into := "", rows.ShadowMark

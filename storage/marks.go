@@ -76,7 +76,8 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	for i, key := range keys {
 		hash, version := db.marks.Find(key, db.markExpiryClockMs())
 		m := &list[i]
-		if m.Key, m.Before = key, hash; hash == 0 {
+		m.Key, m.Before = key, hash
+		if hash == 0 {
 			continue
 		}
 		if m.Value = db.currentHead.changedMarks.Value(key); m.Value == nil && db.frozenHead != nil {

@@ -52,7 +52,8 @@ func BenchmarkMarked(b *testing.B) {
 						binary.BigEndian.PutUint64(key[8:], MarkHash(binary.BigEndian.AppendUint64(nil, uint64(n))))
 						binary.BigEndian.PutUint32(key[:], uint32(MarkHash(binary.BigEndian.AppendUint64(nil, uint64(process)))))
 						list, keys = append(list, Marked{Marks: []Mark{{Key: key, Before: hashes[n], Value: value}}}), append(keys, key)
-						if hashes[n] = MarkHash(value); len(list) == perEntry {
+						hashes[n] = MarkHash(value)
+						if len(list) == perEntry {
 							send(list, keys)
 							list, keys = nil, nil
 						}

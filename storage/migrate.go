@@ -174,7 +174,8 @@ func migrateToTempFile(c *layoutMigration) (path string, err error) {
 		if err = checkFreeSpace(dir, c.usedBytes); err == nil {
 			file, err = os.CreateTemp(dir, filepath.Base(c.sourceFile.Path())+".*"+migrationSuffix)
 		}
-		if dirErrs = append(dirErrs, err); err == nil {
+		dirErrs = append(dirErrs, err)
+		if err == nil {
 			break
 		}
 	}
@@ -290,7 +291,8 @@ func (c *layoutMigration) commitIfDue(key, value []byte) error {
 // eachValue calls fn for each value of a table. An error from fn is reported as corruption.
 func (c *layoutMigration) eachValue(table string, fn func(key, value []byte) error) error {
 	t := c.sourceTx.Bucket([]byte(table))
-	if c.currentTable = table; t == nil {
+	c.currentTable = table
+	if t == nil {
 		return nil
 	}
 	return t.ForEach(func(key, value []byte) error {
@@ -301,7 +303,8 @@ func (c *layoutMigration) eachValue(table string, fn func(key, value []byte) err
 // countRecordAndReportError counts a record of the current table, and passes a non-nil err to
 // onCorrupt.
 func (c *layoutMigration) countRecordAndReportError(key []byte, err error) error {
-	if c.recordCount++; err == nil {
+	c.recordCount++
+	if err == nil {
 		return nil
 	}
 	return c.onCorrupt(newDamagedError(c.currentTable, "key "+rows.KeyText(key), err))

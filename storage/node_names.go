@@ -54,7 +54,8 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 		if err != nil {
 			return nil, err
 		}
-		if m.Exclude = i >= len(q.Nodes); m.Count == 0 {
+		m.Exclude = i >= len(q.Nodes)
+		if m.Count == 0 {
 			unmatched = append(unmatched, m)
 		}
 	}

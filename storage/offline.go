@@ -43,7 +43,8 @@ func SetClusterID(path, id string) error {
 			if err != nil {
 				return err
 			}
-			if c.ID = id; c.check() != nil {
+			c.ID = id
+			if c.check() != nil {
 				return c.check()
 			}
 			w := newRowWriter(tx)

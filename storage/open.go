@@ -231,7 +231,8 @@ func (db *DB) close(flush bool) error {
 	db.backgroundGoroutines.Wait()
 	var err error
 	if flush {
-		if err = db.Flush(context.Background()); db.Health().Halted {
+		err = db.Flush(context.Background())
+		if db.Health().Halted {
 			err = nil // the damage has been reported, and the head is still in the Raft log
 		}
 	}

@@ -152,7 +152,8 @@ func (b *Books) Follow(e *Entry) []Status {
 	for i := range e.Batches {
 		x := &e.Batches[i]
 		status, _ := s.classifyBatch(b.producers, x)
-		if statuses[i] = Status(status); status == dedup.Applied {
+		statuses[i] = Status(status)
+		if status == dedup.Applied {
 			b.producers.Record(x.header(), s.producerLastActiveMs(x), s.expiryClockMs)
 		}
 	}

@@ -82,7 +82,8 @@ func TestBooks_AgreeWithApply(t *testing.T) {
 			continue
 		}
 		for i, status := range books.Follow(e) {
-			if seen[status]++; status != outcomes[i].Status {
+			seen[status]++
+			if status != outcomes[i].Status {
 				t.Fatalf("seed %d: entry %d, batch %d: Books.Follow = %v, Apply = %v", seed, index, i, status, outcomes[i].Status)
 			}
 		}

@@ -25,7 +25,8 @@ func TestQuarantine_RealData(t *testing.T) {
 				q := c.draw()
 				q.Quantiles = []float64{0.5, 0, 0.25, 1} // exact in binary, so the interpolated ranks are exact too
 				q.Quarantined = c.random.IntN(2) == 0
-				if c.series = rest; q.Quarantined {
+				c.series = rest
+				if q.Quarantined {
 					c.series = aside
 				}
 				checked, err := q.Check(time.Unix(half, 0), window.TenSeconds)

@@ -36,7 +36,8 @@ func TestQuarantine_LastSelectorWins(t *testing.T) {
 		for index := uint64(3); index < 50; index++ {
 			series := [2]string{metrics[rng.IntN(len(metrics))], nodes[rng.IntN(2)]}
 			e := batches(index, 800_000, batch(1, index-1, 0, newDelta(series[0], series[1], 10*rng.Int64N(20), 1)))
-			if text := selectors[rng.IntN(len(selectors))]; rng.IntN(3) == 0 {
+			text := selectors[rng.IntN(len(selectors))]
+			if rng.IntN(3) == 0 {
 				e = quarantine(index, 800_000, rng.IntN(2) == 0, text, allTime, series[1])
 				for _, m := range metrics {
 					if parseSelector(window.Metric(text)).Match(window.Metric(m)) {
@@ -47,7 +48,8 @@ func TestQuarantine_LastSelectorWins(t *testing.T) {
 				counts[series]++
 			}
 			mustApply(t, unflushed, e)
-			if mustApply(t, db, e); rng.IntN(8) == 0 {
+			mustApply(t, db, e)
+			if rng.IntN(8) == 0 {
 				mustFlush(t, db)
 			}
 		}

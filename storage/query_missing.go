@@ -216,7 +216,8 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 			f.ended.Add(absent[i])
 		}
 	}
-	if absent, found = dropLiveOrEndedNodes(absent, found); all {
+	absent, found = dropLiveOrEndedNodes(absent, found)
+	if all {
 		return absent, nil // the query selects every label set of the name, so no other label set can be live
 	}
 

@@ -78,7 +78,8 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 		err = r.evaluate(math.MaxInt, r.evaluator.FlushPartials)
 		end.RowsMerged = r.scanner.rowsYielded
 	}
-	if inGaps = true; err == nil && o.Gaps {
+	inGaps = true
+	if err == nil && o.Gaps {
 		if err = r.evaluateGaps(func(*window.Result) error { return nil }); err == nil {
 			err = r.evaluator.FlushPartials()
 		}
@@ -128,7 +129,8 @@ func (r *queryRun) describePlan() *federation.Head {
 		h.Windows = append(h.Windows, federation.Window(w))
 	}
 	// Sliding windows and the previous window reach back, also into time that has expired.
-	if h.Examined = p.span; !p.query.Span.IsAll() {
+	h.Examined = p.span
+	if !p.query.Span.IsAll() {
 		h.Examined = spanset.Enclosing(p.span, p.query.Span)
 	}
 	if !h.Examined.Empty() {

@@ -84,7 +84,8 @@ type metricGroup struct {
 // locateRows returns the metrics and the span in which the nodes of a group with ranges have rows.
 func (g metricGroup) locateRows() (metrics []*metricSnapshot, span window.Span) {
 	for i, node := range g.nodes {
-		if r := g.ranges[node/64]; i == 0 || node/64 != g.nodes[i-1]/64 {
+		r := g.ranges[node/64]
+		if i == 0 || node/64 != g.nodes[i-1]/64 {
 			metrics, span = append(metrics, r.metrics...), spanset.Enclosing(span, r.span)
 		}
 	}
@@ -124,7 +125,8 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 	if plan.passes, err = p.planPasses(plan, maxSubwindows); err != nil {
 		return nil, err
 	}
-	if plan.resultSpan = plan.span; p.query.Rolls() && len(plan.passes) > 0 {
+	plan.resultSpan = plan.span
+	if p.query.Rolls() && len(plan.passes) > 0 {
 		plan.resultSpan.From = plan.passes[0].Spans()[0].From
 	}
 	merged := plan.span
@@ -196,7 +198,8 @@ func (p *planner) resolveSpan(plan *queryPlan) error {
 	if err != nil {
 		return err
 	}
-	if plan.grid = p.newRowGrid(plan.rowKind, lowResolution); !p.query.Span.IsAll() {
+	plan.grid = p.newRowGrid(plan.rowKind, lowResolution)
+	if !p.query.Span.IsAll() {
 		plan.span = plan.grid.alignOutward(p.query.Span)
 		if p.query.Align == window.Strict && plan.span != p.query.Span {
 			return alignmentError(plan.grid, p.query.Span, plan.span)

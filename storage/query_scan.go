@@ -428,7 +428,8 @@ func (r *nodeRowReader) readStoredRows(b *bucketRows, yield func(int, evaluate.R
 	}
 	table, row := r.rowReader.Nodes(b.Width), evaluate.Row{Metric: b.metric.name, Bucket: b.Bucket}
 	for _, at := range positions {
-		if row.Node = r.selectedNodes[at]; r.kind == nodeRows {
+		row.Node = r.selectedNodes[at]
+		if r.kind == nodeRows {
 			if row.Sketch, err = b.fleetRow.NodeRow(table, rows.Key{Start: b.Start, Metric: b.metric.number, Node: row.Node}); err != nil {
 				return r.RowError(row, err)
 			}
@@ -593,7 +594,8 @@ func (s *scanner) sweepTier(b *bucketRows, ends rows.Ends, spans []window.Span, 
 			if skipped, ok := ends.CheckNoneSkipped(unread, start, found); ok && err == nil {
 				start, err = skipped, rows.ErrMissing
 			}
-			if b.Start = start; err != nil {
+			b.Start = start
+			if err != nil {
 				return s.RowError(b.storedFleetRow(), err)
 			}
 			if !found {
@@ -706,7 +708,8 @@ func (c *bucketCursor) readNextRow() error {
 	if start, ok := c.firstAndLastRow.CheckNoneSkipped(c.unreadStoredSpan, row.Start, row.Sketch != nil); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}
-	if c.hasNextRow = err == nil && row.Sketch != nil; err != nil {
+	c.hasNextRow = err == nil && row.Sketch != nil
+	if err != nil {
 		return newDamagedError(rows.FleetTable(width), describeRow(c.snapshot.metric.name, window.AllNodes, width.Bucket(row.Start)), err)
 	}
 	if c.hasNextRow {

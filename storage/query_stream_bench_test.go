@@ -43,7 +43,8 @@ func benchParts(b *testing.B, q window.Query, ask func(window.Query, func(window
 	for b.Loop() {
 		began, some := time.Now(), false
 		err := ask(q, func(a window.Answer) error {
-			if results += len(a.Results); !some && len(a.Results) > 0 {
+			results += len(a.Results)
+			if !some && len(a.Results) > 0 {
 				some, first = true, first+time.Since(began)
 			}
 			b.StopTimer()

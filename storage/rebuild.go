@@ -129,7 +129,8 @@ func (r *rebuilder) commit() error {
 		return w.Err
 	}
 	tx, err := db.Begin(true)
-	if w.Err = err; err == nil {
+	w.Err = err
+	if err == nil {
 		r.writer, r.uncommittedBytes = newRowWriter(tx), 0
 		r.writer.UseDictionaries = r.cluster.Format >= ClusterFormat7
 	}
@@ -690,7 +691,8 @@ func (r *rebuilder) recountMetric(m *metric) error {
 	}
 	r.addLosses(LossOfName, m, renamed)
 	record := r.metricRows[m]
-	if record.Nodes = uint32(len(byNode)); record.Count != sum.Count || !r.areCountersPlausible(record.Counters, whole) {
+	record.Nodes = uint32(len(byNode))
+	if record.Count != sum.Count || !r.areCountersPlausible(record.Counters, whole) {
 		sum.Buckets = min(whole.Buckets, sum.Count)
 		record.Counters = sum
 	}
@@ -708,7 +710,8 @@ func (c *rowCounters) addBucket(b window.Bucket, isBaseTier bool) {
 	if c.firstBucket.Width == 0 {
 		c.First, c.firstBucket = b.Start, b
 	}
-	if c.Last = b.Start; isBaseTier {
+	c.Last = b.Start
+	if isBaseTier {
 		c.Buckets++
 	}
 }
@@ -737,7 +740,8 @@ func (r *rebuilder) countRows(m *metric) (whole rowCounters, byNode map[uint32]r
 			whole.Count += count
 			for i, node := range nodes {
 				c := byNode[node]
-				if c.addBucket(bucket, s.tier == 0); row.Start < nodeCutoffs[len(r.tiers)-1] {
+				c.addBucket(bucket, s.tier == 0)
+				if row.Start < nodeCutoffs[len(r.tiers)-1] {
 					share := (count + uint64(i)) / uint64(len(nodes))
 					c.Count, c.estimatedCount = c.Count+share, c.estimatedCount+share
 				}

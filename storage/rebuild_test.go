@@ -69,7 +69,8 @@ func checkRebuild(t rapid.TB, path string, want map[logicalRow]string) []Loss {
 	var coarseCounts [2]uint64
 	for i, side := range []map[logicalRow]string{got, want} {
 		for id, encoded := range side {
-			switch h, _ := sketch.ReadHeader([]byte(encoded)); {
+			h, _ := sketch.ReadHeader([]byte(encoded))
+			switch {
 			case isListed(id, LossOfValues):
 			case isListed(id, LossOfResolution):
 				coarseCounts[i] += h.Count

@@ -114,7 +114,8 @@ func (m *tierModel) removeFromVariants(d Deletion, span window.Span, from string
 	}
 	for _, name := range slices.Sorted(maps.Keys(names)) { // the order affects m.facts, from which later steps draw
 		one, target := d, ""
-		if one.Metric = from + name; into != nil {
+		one.Metric = from + name
+		if into != nil {
 			target = *into + name
 		}
 		removed := m.removeDeltas(one, span, whole, target)
@@ -215,7 +216,8 @@ func (m *tierModel) subtractFromCounters(d Deletion, deleted []modelDelta, whole
 	}
 	for id := range touched {
 		l := m.lists[id]
-		if l.buckets = min(l.buckets, l.count); l.count == 0 || whole {
+		l.buckets = min(l.buckets, l.count)
+		if l.count == 0 || whole {
 			delete(m.lists, id)
 		}
 	}

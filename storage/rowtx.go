@@ -257,10 +257,12 @@ func (tx *rowTx) metricRow(m *metric) (*rows.MetricRow, error) {
 	key := rows.NumberKey(nil, m.number)
 	b, err := tx.writer.Get(rows.TableMetrics, key)
 	if err == nil && b != nil {
-		if *row, err = rows.ParseMetricRow(b); row.Name == m.name {
+		*row, err = rows.ParseMetricRow(b)
+		if row.Name == m.name {
 			row.Name = m.name // a large flush would hold a copy of every name
 		}
-		if first := row.EndsOf(0); len(row.Ends) == 0 {
+		first := row.EndsOf(0)
+		if len(row.Ends) == 0 {
 			row.Ends = make([]rows.Ends, len(tx.tiers))
 			row.Ends[0] = first
 		}

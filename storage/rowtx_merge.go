@@ -292,7 +292,8 @@ func (tx *rowTx) fleetSketchOf(c *pendingBucket) ([]byte, error) {
 // is valid until the next call. A lone sketch is returned without re-encoding, because it is
 // already canonical.
 func (tx *rowTx) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
-	if merged = sketches[0]; len(sketches) > 1 {
+	merged = sketches[0]
+	if len(sketches) > 1 {
 		if err := tx.mergeSketches(&tx.mergedSketch, sketches...); err != nil {
 			return nil, nil, err
 		}
@@ -313,7 +314,8 @@ func (tx *rowTx) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged
 func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
 	deltas := p.pendingBuckets[0].deltas
 	if len(p.storedNodes) == 1 {
-		if k := (rows.Key{Start: p.start, Metric: p.metric.number, Node: p.storedNodes[0]}); p.omitsNodeRow {
+		k := (rows.Key{Start: p.start, Metric: p.metric.number, Node: p.storedNodes[0]})
+		if p.omitsNodeRow {
 			tx.nodeRows(p.tier).Delete(k) // it exists if the bucket was written in an earlier cluster format
 		} else {
 			tx.nodeRows(p.tier).Put(k, p.soleNodeSketch)
@@ -335,10 +337,12 @@ func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
 			n++
 		}
 		var isStored bool
-		if stored, isStored = seekInSortedSet(stored, node); p.firstNodeNotRolledUp > 0 {
+		stored, isStored = seekInSortedSet(stored, node)
+		if p.firstNodeNotRolledUp > 0 {
 			// The bucket has no fleet row yet that could list the node.
 			value, err := tx.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
-			if isStored = value != nil; err != nil {
+			isStored = value != nil
+			if err != nil {
 				return tx.rowError(p.tier, p.metric, node, p.start, err)
 			}
 		}

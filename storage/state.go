@@ -213,7 +213,8 @@ func parseState(b []byte) (state, error) {
 	for range r.Number("tiers", rows.MaxTiers) {
 		s.rolledUpUntil = append(s.rolledUpUntil, r.Varint("rolled up to"))
 	}
-	if s.expiryClockMs = s.clockMs; r.Err != nil || len(r.Rest) == 0 {
+	s.expiryClockMs = s.clockMs
+	if r.Err != nil || len(r.Rest) == 0 {
 		return s, r.Done()
 	}
 	if len(s.rolledUpUntil) == 0 {

@@ -326,7 +326,8 @@ func (m *tierModel) results(q window.Query, facts []modelDelta, span window.Span
 	var results []window.Result
 	for k, s := range sketches {
 		r := window.Result{Node: k.node, Span: spans[k], Nodes: len(nodes[k])}
-		if q.Describe(&r, s); q.Weighs() {
+		q.Describe(&r, s)
+		if q.Weighs() {
 			fillWeightedResult(q, &r, facts)
 		} else if s.Layered() {
 			acc := sketch.NewAccumulator(testPrecision)

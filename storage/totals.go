@@ -152,7 +152,8 @@ func (c *catalogue) addToTotals(m *metric) {
 
 // addSourceMetric includes a metric in the total. The caller updates t.varyingLabels.
 func (t *total) addSourceMetric(m *metric) {
-	if g := t.totalSet; len(t.sourceMetrics) == 0 {
+	g := t.totalSet
+	if len(t.sourceMetrics) == 0 {
 		g.firstSources = append(g.firstSources, firstSource{t, m.indexInFamily})
 	}
 	t.sourceMetrics, m.containingTotals = append(t.sourceMetrics, m), append(m.containingTotals, t)
@@ -282,7 +283,8 @@ type totalsPlanner struct {
 
 func (p *totalsPlanner) plan(format ClusterFormat) {
 	p.family.seriesCountAtPlan = p.family.seriesCount
-	if p.takeSample(); p.sample.Count == 0 {
+	p.takeSample()
+	if p.sample.Count == 0 {
 		return
 	}
 	p.planWholeNameTotal()

@@ -118,7 +118,9 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 				return err
 			}
 		}
-		if record.Unbuilt.To, record.nextRebuildSpanSeconds = slice.From, length; size < limit/2 {
+		record.Unbuilt.To = slice.From
+		record.nextRebuildSpanSeconds = length
+		if size < limit/2 {
 			record.nextRebuildSpanSeconds = min(2*length, allTime.Seconds())
 		}
 		return nil
@@ -198,7 +200,8 @@ func (t unbuiltTotal) snapshot() *metricSnapshot {
 // buckets. It stops counting once the number exceeds limit.
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
 	count := func(src bucketRows) (err error) {
-		if n++; b.currentTotalSet.hasNodeRows {
+		n++
+		if b.currentTotalSet.hasNodeRows {
 			b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src)
 			n += len(b.nodeNumberBuf)
 		}
@@ -285,7 +288,8 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 			return err
 		}
 		into.fleetSketches = append(into.fleetSketches, src.fleetRow.Sketch)
-		if b.rowsRead++; src.Start < nodesFrom {
+		b.rowsRead++
+		if src.Start < nodesFrom {
 			return nil
 		}
 		for _, node := range into.nodes[first:] {
@@ -314,7 +318,8 @@ func (b *totalsBuilder) deleteRows(t unbuiltTotal, tier int, run window.Run, nod
 		return err
 	}
 	for _, src := range old {
-		if b.rowsRead++; src.Start >= nodesFrom {
+		b.rowsRead++
+		if src.Start >= nodesFrom {
 			if b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src); err != nil {
 				return err
 			}

@@ -88,7 +88,8 @@ func TestTotals_OmitTheLabelsThatIdentifyTheTarget(t *testing.T) {
 					t.Errorf("%s, generation %d: totals by %q, want %q", name, generation, got, c.want)
 				}
 			}
-			if n := len(db.catalogue.totalSets); generation == 0 {
+			n := len(db.catalogue.totalSets)
+			if generation == 0 {
 				sets = n
 			} else if n != sets && !c.fleet.keepsAddresses && !c.fleet.keepsNames { // their nodes or label sets gain series
 				t.Errorf("%s: %d sets of totals after a roll-out, %d before", name, n, sets)
@@ -110,7 +111,8 @@ func TestTotals_CountOnlyLabelSetsThatAreLiveTogether(t *testing.T) {
 		t.Errorf("%d totals for 2 replicas, want only that of the name", n)
 	}
 	for i, replicas := range []int{20, 20, 20, 20, 20, 20, 1, 1} { // growth counts at once, and a quiet night does not
-		if deploy(10+i, replicas); labelsAcrossTargets(db.DB) == "" {
+		deploy(10+i, replicas)
+		if labelsAcrossTargets(db.DB) == "" {
 			t.Errorf("no totals across targets in hour %d, with %d replicas", 10+i, replicas)
 		}
 	}

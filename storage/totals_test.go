@@ -63,7 +63,8 @@ func rowsRead(ctx context.Context, t *testing.T, db *DB, q window.Query) int {
 	got, err := db.Query(ctx, checkedQuery(t, q))
 	want, wantErr := db.Query(withoutTotals, checkedQuery(t, q))
 	read := got.BucketsMerged
-	if got.BucketsMerged, want.BucketsMerged = 0, 0; err != nil || wantErr != nil || !reflect.DeepEqual(got, want) {
+	got.BucketsMerged, want.BucketsMerged = 0, 0
+	if err != nil || wantErr != nil || !reflect.DeepEqual(got, want) {
 		t.Fatalf("Query(%+v) = %+v, %v; without totals %+v, %v", q, got, err, want, wantErr)
 	}
 	return read

@@ -465,7 +465,8 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 		}
 	}
 	// A total skips the checks below. It is compared with the metrics that it includes.
-	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal {
+	v.addToTotalChecks(k, count)
+	if k.Metric >= rows.FirstTotal {
 		return nil
 	}
 	if c := v.rollupCheckOf(v.tier, k.Metric, k.Start); c != nil {
@@ -505,7 +506,8 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 	if err != nil {
 		return err
 	}
-	if v.bucketValueCount += count; !v.isBucketCounted {
+	v.bucketValueCount += count
+	if !v.isBucketCounted {
 		v.countNodeRow(k, count)
 	}
 	return nil

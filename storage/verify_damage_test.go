@@ -303,7 +303,8 @@ func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
 		nodes, fleet := w.Nodes(window.TenSeconds), w.Fleet(window.TenSeconds)
 		if k.Node != fleetRowNodeNumber {
 			_, err := nodes.GetRequired(k)
-			if nodes.Delete(k); sketch != nil {
+			nodes.Delete(k)
+			if sketch != nil {
 				nodes.Put(k, sketch)
 			}
 			return err
@@ -312,7 +313,8 @@ func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
 		if row.Sketch == nil {
 			return cmp.Or(err, rows.ErrMissing)
 		}
-		if fleet.Delete(k.Metric, k.Start); sketch != nil {
+		fleet.Delete(k.Metric, k.Start)
+		if sketch != nil {
 			fleet.Put(k.Metric, k.Start, rows.FleetRow{Set: row.Set, Sketch: sketch})
 		}
 		return nil

@@ -142,7 +142,8 @@ func TestCheck_FindsNothingInABusyStore(t *testing.T) {
 		index, _ := db.Applied()
 		d := fleetDeltas(0)[round]
 		mustApply(t, db, deletion(index+1, 0, d.Metric, window.Span{From: 90_000, To: 108_000}, d.Node))
-		if applyRound(t, db, round); round%5 == 0 {
+		applyRound(t, db, round)
+		if round%5 == 0 {
 			if err := db.Compact(ctx); err != nil {
 				t.Fatal(err)
 			}

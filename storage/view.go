@@ -427,7 +427,8 @@ func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, captur
 			}
 			return v, nil
 		}
-		if v.close(); !errors.Is(err, errRemovalPending) {
+		v.close()
+		if !errors.Is(err, errRemovalPending) {
 			return nil, err
 		}
 		if err := db.Flush(ctx); err != nil {

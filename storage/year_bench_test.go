@@ -108,7 +108,8 @@ func BenchmarkYearOfRollouts(b *testing.B) {
 	} {
 		each(c.name, func(b *testing.B, f *rollingFleet, hour window.Span) {
 			q := c.q
-			if q.Span, q.Quantiles = hour, []float64{0.99}; q.Nodes != nil {
+			q.Span, q.Quantiles = hour, []float64{0.99}
+			if q.Nodes != nil {
 				q.Nodes = []string{f.pod(123)}
 			}
 			for b.Loop() {

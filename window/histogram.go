@@ -100,7 +100,8 @@ func sharedBucketEdges(d layeredDistribution, p *sketch.Profile, bins int) []ske
 		}
 		e := d.AtHalf(2 * rank)
 		add(e.Lower, e.OpenBelow || e.Exact)
-		if add(e.Upper, e.OpenAbove || e.Exact && rank == 0); e.OpenAbove {
+		add(e.Upper, e.OpenAbove || e.Exact && rank == 0)
+		if e.OpenAbove {
 			break
 		}
 		rank = max(rank+1, p.AtMost(e.Upper.Real()).Lower)

@@ -37,7 +37,8 @@ func TestDescribe_ClosedBins(t *testing.T) {
 		q.Describe(&r, s)
 		got := fmt.Sprint(r.Closed, r.Histogram.Edges)
 		for _, c := range r.Histogram.Counts {
-			if got += fmt.Sprint(" ", c.Value); !c.Exact() {
+			got += fmt.Sprint(" ", c.Value)
+			if !c.Exact() {
 				got += "?"
 			}
 		}
@@ -69,7 +70,8 @@ func TestExplain_OnlyWideIntervals(t *testing.T) {
 		}
 		var r Result
 		q.Describe(&r, acc)
-		if r.Explain(acc, sketch.DefaultPrecision); (r.Resolutions != nil) != want {
+		r.Explain(acc, sketch.DefaultPrecision)
+		if (r.Resolutions != nil) != want {
 			t.Errorf("%s: resolutions = %v, want non-nil: %v", name, r.Resolutions, want)
 		}
 	}

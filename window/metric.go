@@ -158,7 +158,8 @@ func parseLabels(labels []Label, s string) ([]Label, error) {
 		if err != nil {
 			return nil, err
 		}
-		if labels = append(labels, label); label.IsResource() {
+		labels = append(labels, label)
+		if label.IsResource() {
 			resource++
 		}
 		switch {

@@ -56,7 +56,8 @@ transfer stays below 4 MiB/s for 30 seconds.`,
 			"  dmt backup --stdout | gzip > today.db.gz",
 		Args: fileUnlessPiped(&a.stdout),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if a.file = "-"; !a.stdout {
+			a.file = "-"
+			if !a.stdout {
 				a.file = args[0]
 			}
 			return runBackup(cmd.Context(), s, a)

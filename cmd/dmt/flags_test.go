@@ -30,7 +30,8 @@ func TestFlags_DurationsAcceptDays(t *testing.T) {
 			walk(c)
 		}
 	}
-	if walk(newRootCmd(cli.Streams{})); seen == 0 {
+	walk(newRootCmd(cli.Streams{}))
+	if seen == 0 {
 		t.Error("no command has a flag with a duration")
 	}
 }

@@ -119,7 +119,8 @@ func (v *clustersValue) Set(text string) error {
 		} else if i == 0 {
 			return fmt.Errorf("the cluster needs a name, as in eu=%s", address)
 		}
-		if last := &(*v)[len(*v)-1]; address != "" {
+		last := &(*v)[len(*v)-1]
+		if address != "" {
 			last.Addresses = append(last.Addresses, address)
 		}
 	}

@@ -57,7 +57,8 @@ To query a backup, use "dmt query METRIC --file FILE".`,
 			return cli.AtMost("FILE", "METRIC")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if a.file = args[0]; len(args) > 1 {
+			a.file = args[0]
+			if len(args) > 1 {
 				a.metric = args[1]
 			}
 			return runInspect(cmd.Context(), s, a)

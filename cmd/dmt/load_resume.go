@@ -207,7 +207,8 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 		plan = planResumedLoad(f, nil)
 	}
 
-	if plan.firstSeriesOfNewRows = f.firstSeries; len(s.earlierLoads) > 0 {
+	plan.firstSeriesOfNewRows = f.firstSeries
+	if len(s.earlierLoads) > 0 {
 		plan.firstSeriesOfNewRows, plan.firstNewLine = s.firstSeriesOfNewRows, s.firstSeriesOfNewRows.firstLine
 		plan.firstSeriesOfNewRows.isInAppendedRows = true
 	}

@@ -282,7 +282,8 @@ func (s *partSender) recordPart(ctx context.Context, load *client.Load, part pla
 	}
 
 	var err error
-	switch done := deriveProducerID(doneID, part.contentID); {
+	done := deriveProducerID(doneID, part.contentID)
+	switch {
 	case !s.ignoresEarlierLoads:
 		err = writeRecord(ctx, load, done, s.recordSoFar)
 	case record.hasRejections:

@@ -194,7 +194,8 @@ func writeRestored(s cli.Streams, a *restoreArgs, r *raftfsm.Restored) error {
 	if len(r.Losses) > 0 {
 		holds += ", except:"
 	}
-	if t.Add("holds", holds); a.AcceptDamage && len(r.Losses) == 0 {
+	t.Add("holds", holds)
+	if a.AcceptDamage && len(r.Losses) == 0 {
 		t.Add("lost", "nothing")
 	}
 	err := t.WriteFields(s)

@@ -75,8 +75,11 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 		var failure error
 		if st.Clusters != nil {
 			fields, failure = gatewayStatusTable(&a.Output, st), clusterFailure(st)
-		} else if fields = statusTable(&a.Output, st); st.LeaderID == "" {
-			failure = errNoLeader
+		} else {
+			fields = statusTable(&a.Output, st)
+			if st.LeaderID == "" {
+				failure = errNoLeader
+			}
 		}
 		if a.Format == "table" {
 			err = fields.WriteFields(s)

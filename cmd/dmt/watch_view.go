@@ -123,13 +123,15 @@ func (v *watchView) draw(u client.Update) error {
 	var b bytes.Buffer
 	b.WriteString("\x1b[H\x1b[J") // move the cursor to the top left and clear the screen
 	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.headline(u))
-	if v.output.NoteZone(&b, u.Answer); u.UTCUntil != 0 {
+	v.output.NoteZone(&b, u.Answer)
+	if u.UTCUntil != 0 {
 		rows -= 2 // the note about the time zone takes two lines on most terminals
 	}
 	querycmd.WarnUnmatched(&b, u.Unmatched)
 	querycmd.WarnSenders(&b, u.Warnings)
 	rows -= len(u.Unmatched) + 2*len(u.Warnings)
-	if querycmd.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
+	querycmd.WarnUnits(&b, u.Answer)
+	if len(u.Units) > 1 {
 		rows -= 2 // the warning about mixed units takes two lines on most terminals
 	}
 	if notes := v.wideIntervalNotes(u); notes != "" {

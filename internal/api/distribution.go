@@ -210,7 +210,8 @@ func distributionResultFromProto(m *dmtv1.Shape, r *window.Result) error {
 		return nil
 	}
 	h, err := histogramFromProto(m.GetHistogram(), r.Count)
-	if r.Histogram = h; err == nil {
+	r.Histogram = h
+	if err == nil {
 		r.Closed, err = window.ParseClosed(m.GetHistogram().GetClosed())
 	}
 	return prefixField("histogram.", err)

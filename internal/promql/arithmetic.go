@@ -87,7 +87,8 @@ func joinSeries(left, right []prom.Series, apply func(a, b float64) float64) []p
 				points = append(points, prom.FPoint{T: p.T, F: apply(p.F, others[0].F)})
 			}
 		}
-		if s.Floats = points; len(points) > 0 {
+		s.Floats = points
+		if len(points) > 0 {
 			joined = append(joined, s)
 		}
 	}

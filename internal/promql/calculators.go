@@ -125,7 +125,8 @@ type sumOrMeanStats struct {
 
 func (r *sketchQuery) sumOrMeanStatsOf(count float64, columns []float64) sumOrMeanStats {
 	s := sumOrMeanStats{sumOrMean: columns[0], count: count}
-	if n := len(columns); r.estimateOrBound != evaluate.Estimate {
+	n := len(columns)
+	if r.estimateOrBound != evaluate.Estimate {
 		s.worstCaseValue = r.estimateOrBound.Pick(columns[n-2], 0, columns[n-1])
 	}
 	return s

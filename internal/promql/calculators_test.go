@@ -68,7 +68,8 @@ func TestEval_BoundsHoldForWidenedAndExpiredWindows(t *testing.T) {
 						if len(values) == 0 {
 							continue
 						}
-						if compared++; !(sign*(truth(values)-p.F) >= -1e-9) {
+						compared++
+						if !(sign*(truth(values)-p.F) >= -1e-9) {
 							t.Fatalf("seed %d: %s at %d = %v, and the truth is %v", seed, expression, p.T, p.F, truth(values))
 						}
 					}

@@ -100,7 +100,8 @@ func (p *referencePrometheus) addHistogram(s *testStore, metric, instance string
 	}
 	total := map[int64]int{}
 	for at := firstScrape; at <= lastScrape; at += 10 {
-		if total[at] = total[at-10] + load(at); s != nil {
+		total[at] = total[at-10] + load(at)
+		if s != nil {
 			s.add(metric, instance, at, slices.Repeat(values, load(at))...)
 		}
 	}

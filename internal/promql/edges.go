@@ -150,7 +150,8 @@ func (v *evaluation) planBucketSeries(r *sketchQuery, isRoot bool) (_ seriesFunc
 	}
 	calc, offsets := r.countCalculator(), make([]int, len(buckets))
 	for i, b := range buckets {
-		if offsets[i] = len(calc.query.Counts); b.edge.Infinite() <= 0 {
+		offsets[i] = len(calc.query.Counts)
+		if b.edge.Infinite() <= 0 {
 			calc.query.Counts = append(calc.query.Counts, window.AtMost(b.edge))
 		}
 	}

@@ -88,7 +88,8 @@ func (*seriesSet) Warnings() annotations.Annotations { return nil }
 func (v *evaluation) runEngine(e parser.Expr, precomputed precomputedSeries, at Instants) (*Result, error) {
 	var q prom.Query
 	var err error
-	if from := time.UnixMilli(at.From); at.Step == 0 {
+	from := time.UnixMilli(at.From)
+	if at.Step == 0 {
 		q, err = engine.NewInstantQuery(v.ctx, precomputed, nil, e.String(), from)
 	} else {
 		q, err = engine.NewRangeQuery(v.ctx, precomputed, nil, e.String(), from, time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond)

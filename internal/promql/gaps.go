@@ -73,7 +73,8 @@ func (f *scanReader[R]) apportionGaps(gaps []gapValues, column int, samples []st
 		for step := first; step < len(windows) && windows[step].Outer.From < g.span.To; step++ {
 			outer, inner := f.gapWeights(g.span, &windows[step])
 			changes := outer != 0 || inner != 0
-			if isCut = isCut || changes; !changes || add == nil {
+			isCut = isCut || changes
+			if !changes || add == nil {
 				continue
 			}
 			i, ok := indexByStep[step]

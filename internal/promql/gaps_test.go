@@ -25,7 +25,8 @@ func steadyFleet(t *testing.T, interval int64, silent ...string) *testStore {
 	for route := range 16 {
 		for _, node := range []string{"a", "b", "c"} {
 			for at := int64(3); at < 2500; at += interval {
-				switch metric := fmt.Sprintf(`x{route="%d"}`, route); {
+				metric := fmt.Sprintf(`x{route="%d"}`, route)
+				switch {
 				case at <= 603 || at > 1803 || !slices.Contains(silent, node):
 					s.add(metric, node, begin+at, slices.Repeat([]float64{1, 3}, int(interval))...)
 				case at == 1803:

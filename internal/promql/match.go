@@ -172,7 +172,8 @@ func (v *evaluation) matchRateExpr(e parser.Expr, at Instants, shapeOnly bool) (
 			if r == nil || r.resultKind != kindDistribution || !r.leFilter.selectsAll() {
 				return nil, err
 			}
-			if r.resultKind = kindCount; n.Func.Name == "histogram_sum" {
+			r.resultKind = kindCount
+			if n.Func.Name == "histogram_sum" {
 				r.resultKind = kindSum
 			}
 			return r, nil

@@ -76,7 +76,8 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (dataSource, error
 		if err != nil {
 			return 0, err
 		}
-		if all = max(all, from); from == fromUpstream {
+		all = max(all, from)
+		if from == fromUpstream {
 			remote = append(remote, subexpr{expr: operand, instants: at})
 		}
 	}
@@ -130,7 +131,8 @@ func operands(e parser.Expr) (list []*parser.Expr) {
 	case *parser.BinaryExpr:
 		return append(list, &n.LHS, &n.RHS)
 	case *parser.AggregateExpr:
-		if list = append(list, &n.Expr); n.Param != nil {
+		list = append(list, &n.Expr)
+		if n.Param != nil {
 			list = append(list, &n.Param)
 		}
 	case *parser.Call:

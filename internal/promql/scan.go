@@ -138,7 +138,9 @@ func (s *scan) fetch() error {
 		return cmp.Or(countValues(points), s.memory.Need(querymem.Points, len(byLabels), seriesBytes))
 	}
 	q := r.storageQuery(s.query)
-	if q.Windows, q.GroupKey = s.requested, s.labelPlan.groupKeyFunc(); r.resultKind != kindPresence {
+	q.Windows = s.requested
+	q.GroupKey = s.labelPlan.groupKeyFunc()
+	if r.resultKind != kindPresence {
 		q.OnGap = func(result *window.Result) error {
 			series := seriesOf(result.Labels, result.Node)
 			series.gaps = append(series.gaps, gapValues{result.Span, n.Append(nil, result)})
@@ -151,7 +153,8 @@ func (s *scan) fetch() error {
 		s.numPoints, s.numValues = s.numPoints-s.numValues*s.pointsChargedPerValue, 0 // the upstream may answer instead
 		return err
 	}
-	if s.completeness = a.Completeness; len(a.Units) > 0 {
+	s.completeness = a.Completeness
+	if len(a.Units) > 0 {
 		s.Warn("%s mixes the units %s: select one with unit=%q, or group by unit", r.name, strings.Join(a.Units, ", "), a.Units[0])
 	}
 	s.setWindows(a.Windows, last.Spans)

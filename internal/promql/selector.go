@@ -120,7 +120,8 @@ func (v *evaluation) addMatcher(s *resolvedSelector, m *labels.Matcher) error {
 	case m.Name == LeLabel && s.classicSuffix == "_bucket":
 		s.leFilter.addMatcher(m)
 	case label == nodePseudoLabel:
-		if v.labelUsage.aliasesUsedInSelectors[m.Name] = true; !matchesAnyValue(m) {
+		v.labelUsage.aliasesUsedInSelectors[m.Name] = true
+		if !matchesAnyValue(m) {
 			s.nodeConditions = append(s.nodeConditions, conditionOf(label, m))
 		}
 	// No stored label can have this name, so the matcher is tested against the empty value.

@@ -96,7 +96,8 @@ func (f *scanReader[R]) eachSeries(visit func(*scannedSeries) error) error {
 		if err := visit(s); err != nil {
 			return err
 		}
-		if clear(f.rowEnds); f.numReaders == 0 {
+		clear(f.rowEnds)
+		if f.numReaders == 0 {
 			f.series[i] = nil
 		}
 	}

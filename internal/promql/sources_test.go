@@ -77,7 +77,8 @@ func withTwoSources(t *testing.T, rules remotewrite.Options, test func(*twoSourc
 	synctest.Test(t, func(t *testing.T) {
 		s := &twoSources{testStore: newStore(t, window.ForeverTiers()), prometheus: &referencePrometheus{Querier: promstorage.NoopQuerier()}}
 		admit := func(ctx context.Context, query string) error {
-			if s.calls.Add(1); s.fault != nil {
+			s.calls.Add(1)
+			if s.fault != nil {
 				return s.fault(ctx, query)
 			}
 			return nil
@@ -280,7 +281,8 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 				s.wantNoted(totalRate, instant(600), c.want, "deleted or quarantined")
 				s.want(totalRate+" + 0 * sum(x_total)", instant(600), c.want)
 				s.want(totalRate, instant(-600), "{} 200")
-				if s.advance(300); c.entry.Kind != storage.KindQuarantine {
+				s.advance(300)
+				if c.entry.Kind != storage.KindQuarantine {
 					s.want(totalRate, instant(900), "{} 200")
 				}
 			})
@@ -367,7 +369,8 @@ func TestSources_CoveredQueriesDoNotWait(t *testing.T) {
 		}
 		wantWait := func(expression, note string, want time.Duration) {
 			began := time.Now()
-			if s.wantNoted(expression, instant(900), "{} 1", note); time.Since(began) != want {
+			s.wantNoted(expression, instant(900), "{} 1", note)
+			if time.Since(began) != want {
 				t.Errorf("%s waited for %v, want %v", expression, time.Since(began), want)
 			}
 		}

@@ -172,7 +172,8 @@ func TestRoutes_EnforcePermissions(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if res.Body.Close(); res.StatusCode != http.StatusNotFound {
+		res.Body.Close()
+		if res.StatusCode != http.StatusNotFound {
 			t.Errorf("a path that is not in the route table: %s", res.Status)
 		}
 	})

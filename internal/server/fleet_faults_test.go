@@ -78,7 +78,8 @@ func (m *fleetModel) addFaultySenders() {
 func (m *fleetModel) oldProcess(name string, oldValues uint64) (points []fleetPoint, grown uint64) {
 	p := fleetPoint{fleetMetric: fleetMetric{name, "ok"}, start: time.Unix(0, 0), bins: fleetBins{oldValues, oldValues}}
 	for n := range faultyScrapes {
-		if p.at = m.begin.Add(time.Duration(n) * 15 * time.Second); n > 0 {
+		p.at = m.begin.Add(time.Duration(n) * 15 * time.Second)
+		if n > 0 {
 			grown += m.observe(&p.bins)
 		}
 		points = append(points, p)
@@ -90,7 +91,8 @@ func (m *fleetModel) oldProcess(name string, oldValues uint64) (points []fleetPo
 func (m *fleetModel) addWithRetries(requests []fleetRequest) {
 	var sent []fleetRequest
 	for i, r := range requests {
-		if sent = append(sent, r); m.random.IntN(5) == 0 {
+		sent = append(sent, r)
+		if m.random.IntN(5) == 0 {
 			sent = append(sent, requests[m.random.IntN(i+1)])
 		}
 	}
@@ -297,7 +299,8 @@ func TestMergeRules_CanChangeWithoutLossOrRepetition(t *testing.T) {
 					for route, old := range map[string]uint64{"cart": 4000, "pay": 30_000} {
 						p := fleetPoint{fleetMetric: fleetMetric{name, route}, start: time.Unix(0, 0), bins: fleetBins{old + uint64(n)}}
 						p.at = m.begin.Add(time.Duration(n) * 15 * time.Second)
-						if points = append(points, p); rules != nil && name != "kept" {
+						points = append(points, p)
+						if rules != nil && name != "kept" {
 							p.route = ""
 						}
 						m.want[p.fleetMetric] += uint64(min(1, n-3*phase))

@@ -151,7 +151,8 @@ func (p fleetPoint) toExplicitBuckets(from *metrics.ExponentialHistogram) *metri
 		Count: e.Count, BucketCounts: make([]uint64, (len(p.bins)-1)/p.explicitBucketWidth+1),
 	}
 	for i, n := range p.bins {
-		if h.BucketCounts[i/p.explicitBucketWidth] += n; i > 0 && i%p.explicitBucketWidth == 0 {
+		h.BucketCounts[i/p.explicitBucketWidth] += n
+		if i > 0 && i%p.explicitBucketWidth == 0 {
 			h.ExplicitBounds = append(h.ExplicitBounds, math.Ldexp(1, i))
 		}
 	}
@@ -305,7 +306,8 @@ func (m *fleetModel) deliveryOrder(n int) (order []int) {
 			j := min(n-1, i+1+m.random.IntN(3))
 			indexes[i], indexes[j] = indexes[j], indexes[i]
 		}
-		if order = append(order, indexes[i]); m.random.IntN(5) == 0 {
+		order = append(order, indexes[i])
+		if m.random.IntN(5) == 0 {
 			order = append(order, indexes[m.random.IntN(i+1)])
 		}
 	}
@@ -382,7 +384,8 @@ func (m *fleetModel) simulateExports(s otlpSender) (exports []otlpExport) {
 				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i], 0, step})
 			}
 		}
-		if exports = append(exports, e); !s.cumulative {
+		exports = append(exports, e)
+		if !s.cumulative {
 			for _, p := range e.points {
 				m.want[p.fleetMetric] += p.bins.total()
 			}
@@ -484,7 +487,8 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 		var sent []fleetRequest
 		for n := range scrapes {
 			if n < scrapes-idleScrapes {
-				if added := m.observe(&ok.bins); n > 0 || phase == restarted { // otherwise the scrape is a baseline
+				added := m.observe(&ok.bins)
+				if n > 0 || phase == restarted { // otherwise the scrape is a baseline
 					m.want[ok.fleetMetric] += added
 				}
 				if n == firstError && phase == first {
@@ -507,7 +511,8 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 					series = append(series, p.staleMarker(slices.Concat(oldLabels, from)))
 				}
 				for _, p := range []fleetPoint{ok, failed} {
-					if p.at = at; p.bins.total() > 0 {
+					p.at = at
+					if p.bins.total() > 0 {
 						series = append(series, p.remoteWriteSeries(slices.Concat(labels, from)))
 					}
 				}
@@ -518,7 +523,8 @@ func (m *fleetModel) addTarget(name, addedLabel string) {
 		earlier := len(requests)
 		requests = append(requests, sent[0]) // deliver the first scrape first, because it determines the baseline
 		for _, i := range m.deliveryOrder(len(sent)) {
-			if requests = append(requests, sent[i]); earlier > 0 && m.random.IntN(8) == 0 {
+			requests = append(requests, sent[i])
+			if earlier > 0 && m.random.IntN(8) == 0 {
 				requests = append(requests, requests[m.random.IntN(earlier)])
 			}
 		}

@@ -73,7 +73,8 @@ func BenchmarkMemberYear(b *testing.B) {
 				b.Fatalf("day %d: %d %q, want the request accepted", day, status, response)
 			}
 		}
-		if flush(); day == 10 || day == 365 {
+		flush()
+		if day == 10 || day == 365 {
 			report(fmt.Sprint("day", day))
 		}
 	}

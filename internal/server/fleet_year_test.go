@@ -132,7 +132,8 @@ func (m *fleetModel) releaseRequests(protocol string, release int, start, end ti
 					p.start, p.bins = p.at, fleetBins{}
 				}
 				p.at = at
-				if added := m.observe(&p.bins); round > 0 || protocol != "remote_write" { // a first scrape is a baseline
+				added := m.observe(&p.bins)
+				if round > 0 || protocol != "remote_write" { // a first scrape is a baseline
 					m.want[p.fleetMetric] += added
 				}
 				series = append(series, p.remoteWriteSeries(target))

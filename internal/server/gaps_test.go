@@ -21,7 +21,8 @@ func sendAroundGap(t *testing.T, addr string, begin time.Time) {
 	t.Helper()
 	busy, idle, previous := startDualProcess(t), startDualProcess(t), begin
 	for second := 1; second <= 900; second++ {
-		if busy.Observe(1); second%30 != 0 {
+		busy.Observe(1)
+		if second%30 != 0 {
 			continue
 		}
 		for i := 0; second == 600 && i < 600; i++ {

@@ -183,7 +183,9 @@ func (g *Gateway) Status(ctx context.Context, req *connect.Request[dmtv1.StatusR
 
 func (g *Gateway) status(ctx context.Context, contact string) (*dmtv1.StatusResponse, error) {
 	res, err := g.Describe(ctx, contact)
-	if res.Address, res.Version = g.Addr(), g.version; g.certificates == nil {
+	res.Address = g.Addr()
+	res.Version = g.version
+	if g.certificates == nil {
 		return res, err
 	}
 	res.CertificateEnds = timestamppb.New(g.certificates.Expiry())

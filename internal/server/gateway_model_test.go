@@ -168,7 +168,8 @@ func (m *partitionModel) correct() {
 	from, kind := fmt.Sprint(m.now/3600*3600-2*3600), m.random.IntN(3)
 	for _, c := range []*clustertest.Cluster{m.parts[0], m.whole} {
 		var err error
-		switch ctx, tracker := m.t.Context(), dial(m.t, c.Addr(0)).tracker(); kind {
+		ctx, tracker := m.t.Context(), dial(m.t, c.Addr(0)).tracker()
+		switch kind {
 		case 0:
 			_, err = tracker.Delete(ctx, connect.NewRequest(&dmtv1.DeleteRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from, Align: "outward"}))
 		case 1:
@@ -187,7 +188,8 @@ func (m *partitionModel) randomQuery() *dmtv1.QueryRequest {
 		Quantiles: []float64{0.5, r.Float64()}, Align: oneOf(r, "", "", "", "", "", "", "", "strict"),
 	}
 	q.Quarantined = q.Align == "" && r.IntN(30) == 0 // of two faults, either may be reported
-	if from := m.now - r.Int64N(oneOf[int64](r, 900, 5*3600, 8*3600)); r.IntN(8) > 0 {
+	from := m.now - r.Int64N(oneOf[int64](r, 900, 5*3600, 8*3600))
+	if r.IntN(8) > 0 {
 		unit := oneOf[int64](r, 1, 10, 60)
 		q.From, q.To = fmt.Sprint(from/unit*unit), fmt.Sprint((from+60+r.Int64N(oneOf[int64](r, 300, 7200)))/unit*unit)
 	}
@@ -443,7 +445,8 @@ func TestGateway_EqualsOneCluster(t *testing.T) {
 				m := startPartitionModel(t, seed, round%2 == 1)
 				for i := 0; i < queries && !t.Failed(); i++ {
 					q := m.randomQuery()
-					if m.checkQuery(q); i%3 == 0 {
+					m.checkQuery(q)
+					if i%3 == 0 {
 						m.checkOutliers(q)
 						m.checkExplain(q)
 						m.checkRandomPromQL()

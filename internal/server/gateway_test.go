@@ -41,7 +41,8 @@ func startGateway(t *testing.T, configure func(*server.GatewayOptions), clusters
 	if o.Listener, err = memnet.Shared.Listen("127.0.0.1:0"); err != nil {
 		t.Fatal(err)
 	}
-	if o.Dial = memnet.Shared.Dial; configure != nil {
+	o.Dial = memnet.Shared.Dial
+	if configure != nil {
 		configure(&o)
 	}
 	g, err := server.StartGateway(t.Context(), o)
@@ -138,7 +139,8 @@ func TestGateway_NamesAMissingCluster(t *testing.T) {
 				c := dial(t, startGateway(t, withCluster("far", start(t)), a, b).Addr())
 				ctx, began := t.Context(), time.Now()
 				_, err := countOf(t, c.address, &dmtv1.QueryRequest{Metric: "lat"})
-				if wantReason(t, err, reason, text); time.Since(began) > server.DefaultClusterTimeout+time.Second {
+				wantReason(t, err, reason, text)
+				if time.Since(began) > server.DefaultClusterTimeout+time.Second {
 					t.Errorf("the query failed after %v", time.Since(began))
 				}
 				wantCount(t, c.address, `lat{dmt_cluster!="far"}`, 3)
@@ -261,7 +263,8 @@ func TestGateway_ReadsWhatWasAcknowledgedWhileMembersFail(t *testing.T) {
 			}
 			total++
 			wantCount(t, g.Addr(), "lat", total)
-			if c.Heal(); round < 3 {
+			c.Heal()
+			if round < 3 {
 				c.Restart(victim)
 			}
 			wantCount(t, g.Addr(), "lat", total)
@@ -419,7 +422,8 @@ func TestGateway_RoundTrips(t *testing.T) {
 			}, clusters...).Addr())
 			c.get(path) // compares the upstream's series with the clusters', which is cached
 			began := time.Now()
-			if wantPage(t, c, path, http.StatusOK, `"values":[[`); int(time.Since(began)/roundTrip) > want {
+			wantPage(t, c, path, http.StatusOK, `"values":[[`)
+			if int(time.Since(began)/roundTrip) > want {
 				t.Errorf("%s with the upstream %q took %d round trips, want at most %d", path, upstreamURL, time.Since(began)/roundTrip, want)
 			}
 		}

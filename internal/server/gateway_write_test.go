@@ -112,7 +112,8 @@ func TestGateway_ClientAddsLocallyAndReadsGlobally(t *testing.T) {
 		tracker := c.MedianTracker("lat")
 		for i := range 40 {
 			tracker.AddValue("near", 1)
-			if time.Sleep(300 * time.Millisecond); i == 20 {
+			time.Sleep(300 * time.Millisecond)
+			if i == 20 {
 				home.Kill(home.Leader())
 			}
 		}

@@ -25,11 +25,13 @@ func wantLiveNodes(t *testing.T, srv *server.Server, from, to time.Time, want ..
 	groups, err := srv.Node().Store().LiveGroups(t.Context(), storage.Filter{Names: []string{"lat"}, Span: span}, nil, true)
 	var got []string
 	for _, g := range groups {
-		if got = append(got, g.Node); g.Spans[0].Seconds() != span.Seconds() {
+		got = append(got, g.Node)
+		if g.Spans[0].Seconds() != span.Seconds() {
 			t.Errorf("%s was live in %v, want all of %v", g.Node, g.Spans, span)
 		}
 	}
-	if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+	slices.Sort(got)
+	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("live nodes = %q, %v, want %q", got, err, want)
 	}
 }

@@ -163,7 +163,8 @@ func TestOTLP_ExplicitBuckets(t *testing.T) {
 			data := exportOf("web-1", "lat", cumulative, start, start.Add(time.Duration(second)*time.Second), counts...)
 			m := data.ResourceMetrics[0].ScopeMetrics[0].Metrics[0]
 			e := m.GetExponentialHistogram().DataPoints[0]
-			if e.Sum = &sum; bounds != nil {
+			e.Sum = &sum
+			if bounds != nil {
 				m.Data = &metrics.Metric_Histogram{Histogram: &metrics.Histogram{AggregationTemporality: cumulative, DataPoints: []*metrics.HistogramDataPoint{{
 					Attributes: e.Attributes, StartTimeUnixNano: e.StartTimeUnixNano, TimeUnixNano: e.TimeUnixNano,
 					Count: e.Count, Sum: e.Sum, ExplicitBounds: bounds, BucketCounts: counts,

@@ -66,7 +66,8 @@ func TestPrometheus_KeepsTheSendersEdges(t *testing.T) {
 			for _, s := range response.Data.Result {
 				got = append(got, fmt.Sprint(s.Metric["job"], s.Metric["instance"], ":", s.Metric["le"], "=", s.Value[1]))
 			}
-			if slices.Sort(got); err != nil || strings.Join(got, " ") != want {
+			slices.Sort(got)
+			if err != nil || strings.Join(got, " ") != want {
 				t.Errorf("%s = %v (%.300s), want %s", expression, got, text, want)
 			}
 		}

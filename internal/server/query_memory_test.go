@@ -56,7 +56,8 @@ func TestQueryMemory_EveryReadRouteWaitsAndWritesDoNot(t *testing.T) {
 			if _, text := c.get("/metrics"); !strings.Contains(text, `dmt_query_queue_length{class="small"} 1`) {
 				t.Errorf("%s does not wait for memory: %+v", r.path, budget.Stats())
 			}
-			if other.Shrink(0); !<-found {
+			other.Shrink(0)
+			if !<-found {
 				t.Errorf("the response of %s lacks %s", r.path, r.want)
 			}
 			time.Sleep(time.Second)

@@ -256,7 +256,8 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 		res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos)), MissingClusters: missingClusters(source)}
 		for i, m := range infos {
 			res.Metrics[i] = &dmtv1.MetricInfo{Metric: string(m.Metric), Count: m.Count, Nodes: int32(m.Nodes), Buckets: m.Buckets}
-			if res.Metrics[i].First, res.Metrics[i].Last = api.SpanToProto(m.Span); m.NodesUpperBound {
+			res.Metrics[i].First, res.Metrics[i].Last = api.SpanToProto(m.Span)
+			if m.NodesUpperBound {
 				res.Metrics[i].NodesUpperBound = new(true)
 			}
 		}

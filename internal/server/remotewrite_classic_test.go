@@ -55,7 +55,8 @@ func TestRemoteWrite_AssemblesClassicHistogramsThroughFailover(t *testing.T) {
 				shards[i%3] = append(shards[i%3], s)
 			}
 			for _, i := range []int{1, 0, 1, 2} {
-				if send(i, shards[i]...); n == 3 && i == 0 {
+				send(i, shards[i]...)
+				if n == 3 && i == 0 {
 					old := c.Leader()
 					c.Kill(old)
 					c.Leader()
@@ -148,7 +149,8 @@ func TestRemoteWrite_CommitsPendingScrapesBeforeSteppingDown(t *testing.T) {
 				case "shutdown":
 					err = leader.Shutdown(t.Context())
 				}
-				if time.Sleep(5 * time.Second); err != nil {
+				time.Sleep(5 * time.Second)
+				if err != nil {
 					t.Fatal(err)
 				}
 				wantMedian(t, c, "lat", 1, 2.5, 5)

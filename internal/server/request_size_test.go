@@ -96,7 +96,8 @@ func TestRequestSize_ManySmallBombs(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			if res.Body.Close(); res.StatusCode != http.StatusBadRequest && res.StatusCode != http.StatusTooManyRequests {
+			res.Body.Close()
+			if res.StatusCode != http.StatusBadRequest && res.StatusCode != http.StatusTooManyRequests {
 				t.Errorf("a bomb: %s", res.Status)
 			}
 		})

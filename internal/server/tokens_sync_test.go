@@ -190,7 +190,8 @@ func TestToken_DiagnosticsWithoutQuorum(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if res.Body.Close(); res.StatusCode != want {
+			res.Body.Close()
+			if res.StatusCode != want {
 				t.Errorf("%s: %s, want %d", path, res.Status, want)
 			}
 		}

@@ -252,7 +252,8 @@ func checkInvariants(tb testing.TB, description string, s *Sketch) {
 			tb.Fatalf("%s: bin %+v after %v, in [%v, %v]", description, b, last, s.Min(), s.Max())
 		}
 		n += b.Count
-		if last = b.Upper; s.Layered() {
+		last = b.Upper
+		if s.Layered() {
 			last = b.Lower
 		}
 	}

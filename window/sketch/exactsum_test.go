@@ -31,7 +31,8 @@ func TestExactSum_AddsExactly(t *testing.T) {
 			t.Fatalf("the sum is %v, want %v", exactSumToFloat(&l), want)
 		}
 		l.multiply(uint64(Whole))
-		if want.Mul(want, big.NewFloat(1e9)); exactSumToFloat(&l).Cmp(want) != 0 {
+		want.Mul(want, big.NewFloat(1e9))
+		if exactSumToFloat(&l).Cmp(want) != 0 {
 			t.Fatalf("a billion times the sum is %v, want %v", exactSumToFloat(&l), want)
 		}
 	})

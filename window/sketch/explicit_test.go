@@ -67,7 +67,8 @@ func TestExplicit_OpenEnds(t *testing.T) {
 	if low, high := bounded.Quantile(0.05), bounded.Quantile(0.99); low.Lower != finiteNumber(0.25) || high.Upper != Int(42) || !bounded.ExactExtremes() {
 		t.Errorf("with extremes, Quantile(0.05) = %+v and Quantile(0.99) = %+v, want them within 0.25 and 42", low, high)
 	}
-	if bounded.Merge(s); !bounded.Quantile(0.99).OpenAbove {
+	bounded.Merge(s)
+	if !bounded.Quantile(0.99).OpenAbove {
 		t.Errorf("with a sender without extremes, Quantile(0.99) = %+v, want it open", bounded.Quantile(0.99))
 	}
 }
@@ -81,7 +82,8 @@ func TestExplicit_EstimatesOfOpenBuckets(t *testing.T) {
 		t.Errorf("without edges, Median = %+v, want the mean 10.5", e)
 	}
 	s := mustSketch(t, Explicit{Edges: []float64{10}, Counts: []uint64{0, 1}})
-	if s.AddInt(42); s.Quantile(1).Lower != Int(42) || s.Quantile(1).AboveLower {
+	s.AddInt(42)
+	if s.Quantile(1).Lower != Int(42) || s.Quantile(1).AboveLower {
 		t.Errorf("Quantile(1) = %+v, want at least 42", s.Quantile(1))
 	}
 	s = mustSketch(t, Exponential{Zeros: 1, ZeroThreshold: 1e-6, Positive: []ExponentialBin{{3, 5}}})

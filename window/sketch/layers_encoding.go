@@ -262,7 +262,8 @@ func (r *byteReader) readEdge() float64 {
 	case edgeInfinite:
 		return math.Inf(int(m))
 	case edgeFloat:
-		if b := r.readBytes(8); r.firstError == "" {
+		b := r.readBytes(8)
+		if r.firstError == "" {
 			if x := math.Float64frombits(binary.LittleEndian.Uint64(b)); isFinite(x) {
 				return x + 0
 			}

@@ -399,7 +399,8 @@ func (w *meanEstimator) assumedEnds(g *countedInterval) (from, to float64) {
 // applies to its values.
 func (w *meanEstimator) midpoint(g *countedInterval) (middle, share float64) {
 	from, to := w.assumedEnds(g)
-	if _, above := w.overlappingBins.unboundedEnds(g.lower, g.upper); w.overlappingBins.maxIsUnbounded {
+	_, above := w.overlappingBins.unboundedEnds(g.lower, g.upper)
+	if w.overlappingBins.maxIsUnbounded {
 		share = float64(boolToInt(above))
 	} else if ratio := (to - from) / w.maxIntervalWidth; isFinite(ratio) {
 		share = float64(ratio * ratio)

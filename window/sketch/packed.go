@@ -239,7 +239,8 @@ func (p *packedSketch) readHeader(b []byte) (at uint, ok bool) {
 		return 0, false
 	}
 	var first, span uint64
-	if first, at = p.input.riceAt(at, p.riceParameterForFirstBin()); p.count > 1 {
+	first, at = p.input.riceAt(at, p.riceParameterForFirstBin())
+	if p.count > 1 {
 		span, at = p.input.riceAt(at, p.riceParameterForSpan())
 	}
 	p.firstBinIndex = p.originBinIndex() + int32(unzigzag(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))

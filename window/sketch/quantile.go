@@ -99,7 +99,8 @@ func interpolateExact(a, b Number, fraction float64) (down, up Number) {
 	if a == b {
 		return a, a
 	}
-	if x, y := int64(a.bits), int64(b.bits); !a.isFloat && !b.isFloat && fraction == 0.5 {
+	x, y := int64(a.bits), int64(b.bits)
+	if !a.isFloat && !b.isFloat && fraction == 0.5 {
 		floor := x&y + (x^y)>>1 // the mean rounded down, computed without overflow
 		switch {
 		case (x^y)&1 == 0:

@@ -102,7 +102,8 @@ func (s *Sketch) referenceReadBins(r *byteReader, negative bool, count uint64) b
 			} else if format == formatFrames {
 				between, ok = p.readFrames(count-2, low, high-low)
 			}
-			if p.skipToByteBoundary(); !ok || p.overran || p.readPos > len(p.bits) {
+			p.skipToByteBoundary()
+			if !ok || p.overran || p.readPos > len(p.bits) {
 				return false
 			}
 			r.unread = r.unread[p.readPos/8:]
@@ -164,11 +165,13 @@ func referenceSumBounds(s *Sketch) (least, greatest int128) {
 	}
 	// One value equals the maximum and one the minimum, wherever the other values of their bins
 	// lie.
-	if i, negative := s.max.binIndex(); s.max.sign() != 0 {
+	if s.max.sign() != 0 {
+		i, negative := s.max.binIndex()
 		lower, _ := s.binBounds(i>>s.binShift, negative)
 		least = least.add(int128{0, s.max.bits - lower.bits})
 	}
-	if i, negative := s.min.binIndex(); s.min.sign() != 0 && s.min != s.max {
+	if s.min.sign() != 0 && s.min != s.max {
+		i, negative := s.min.binIndex()
 		_, upper := s.binBounds(i>>s.binShift, negative)
 		greatest = greatest.sub(int128{0, upper.bits - s.min.bits})
 	}

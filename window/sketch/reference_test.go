@@ -307,7 +307,8 @@ func (p *referenceBits) readEliasFano(n int, low, span uint32) (bins []bin, ok b
 	for k := range t {
 		v := p.readRice(gap.riceParameter())
 		gap = gap.next(v)
-		if first += v; v > uint64(span) {
+		first += v
+		if v > uint64(span) {
 			return nil, false
 		}
 		x[k] = first

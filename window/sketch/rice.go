@@ -161,7 +161,8 @@ func (w *riceWriter) writeSparse(bins []bin) (used int) {
 		}
 		gaps, extras = gaps.next(gap), extras.next(more)
 		density = density.next(approxCountPerBin(more+1, gap))
-		if used = k + 1; density >= denseModeThreshold {
+		used = k + 1
+		if density >= denseModeThreshold {
 			break
 		}
 	}

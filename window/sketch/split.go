@@ -43,7 +43,8 @@ func (s *Split) parse(compact []byte) bool {
 	for len(in.unread) > 0 {
 		head := in.readUvarint()
 		if head&1 == 0 {
-			if s.Edges = append(s.Edges, readEdge()...); len(s.Counts) > 0 {
+			s.Edges = append(s.Edges, readEdge()...)
+			if len(s.Counts) > 0 {
 				s.Counts = append(s.Counts, 0)
 			}
 		} else if len(s.Counts) == 0 {

@@ -68,12 +68,14 @@ func (e *slotExtremes) add(o *slotExtremes) {
 // and gives only counts.
 func (v *Vectors) Reset(slots, precision int, countsOnly bool) {
 	if len(v.counts) != slots+1 || v.countsOnly != countsOnly {
-		if *v = (Vectors{counts: make([]uint64, slots+1), countsOnly: countsOnly}); !countsOnly {
+		*v = (Vectors{counts: make([]uint64, slots+1), countsOnly: countsOnly})
+		if !countsOnly {
 			v.sums, v.extremes = make([]shortSum, slots+1), make([]slotExtremes, 2*(slots+1))
 		}
 	}
 	from, to := min(v.first, v.end), v.end+1
-	if clear(v.counts[from:to]); !countsOnly {
+	clear(v.counts[from:to])
+	if !countsOnly {
 		clear(v.sums[from:to])
 		clear(v.extremes[len(v.counts):][from:to])
 	}
@@ -113,14 +115,17 @@ func (v *Vectors) AddSplit(slot int, s *Split) bool {
 		union |= n | count
 	}
 	isValid := count > 0 && union < maxTotalCount
-	if v.addCount(slot, count); v.countsOnly || !isValid {
+	v.addCount(slot, count)
+	if v.countsOnly || !isValid {
 		return isValid
 	}
 	sum, fits := s.shortSum()
 	low, high, ok := v.addBuckets(slot, s)
 	e := slotExtremes{rangeExtreme{low, s.RangeFlags&rangesMinExact != 0}, rangeExtreme{high, s.RangeFlags&rangesMaxExact != 0}, true}
-	if in := (byteReader{unread: s.Extremes}); s.RangeFlags != 0 {
-		if v.hasExtremes = true; s.RangeFlags&rangesMinWritten != 0 {
+	in := (byteReader{unread: s.Extremes})
+	if s.RangeFlags != 0 {
+		v.hasExtremes = true
+		if s.RangeFlags&rangesMinWritten != 0 {
 			e.min.value = in.readEdge()
 		}
 		if s.RangeFlags&rangesMaxWritten != 0 {
@@ -160,7 +165,8 @@ func (v *Vectors) addBuckets(slot int, s *Split) (low, high float64, ok bool) {
 			}
 			c := &v.columns[at]
 			c.counts[slot+1] += count
-			if at++; c.low < low {
+			at++
+			if c.low < low {
 				low = c.low
 			}
 			if c.high > high {
@@ -195,7 +201,8 @@ func (v *Vectors) Subtract(slot, part int) {
 	if v.counts[part+1] == 0 {
 		return
 	}
-	if v.addCount(slot, -v.counts[part+1]); !v.countsOnly {
+	v.addCount(slot, -v.counts[part+1])
+	if !v.countsOnly {
 		v.sums[slot+1] = v.sums[slot+1].minus(&v.sums[part+1])
 	}
 	for i := range v.columns {
@@ -246,7 +253,8 @@ func (v *Vectors) Count(from, to int) uint64 {
 // methods below then describe these values.
 func (v *Vectors) Select(from, to int) uint64 {
 	count, r := v.Count(from, to), &v.selected
-	if from, to = max(from, v.first), min(to, v.end); count == 0 || v.countsOnly {
+	from, to = max(from, v.first), min(to, v.end)
+	if count == 0 || v.countsOnly {
 		return count
 	}
 	r.ranges, r.count, v.sum = r.ranges[:0], count, v.sums[to].minus(&v.sums[from])
@@ -282,7 +290,8 @@ func (v *Vectors) AtMost(edge float64) (count uint64, ok bool) {
 		if x.low >= edge {
 			break
 		}
-		if count += x.count; x.high > edge {
+		count += x.count
+		if x.high > edge {
 			return 0, false
 		}
 	}
@@ -336,7 +345,8 @@ func (v *Vectors) Sum() (sum float64, ok bool) {
 		if high < 0 {
 			size -= n * high
 		}
-		if greatestLow = low; high < leastHigh {
+		greatestLow = low
+		if high < leastHigh {
 			leastHigh = high
 		}
 	}

@@ -23,7 +23,8 @@ func randomClassic(t testing.TB, random *rand.Rand, edges []float64, withExtreme
 		h.Counts[at]++
 		sum, least, greatest = sum+v, min(least, v), max(greatest, v)
 	}
-	if h.Sum = new(sum * (1 + 1e-9*float64(random.IntN(3)-1))); withExtremes {
+	h.Sum = new(sum * (1 + 1e-9*float64(random.IntN(3)-1)))
+	if withExtremes {
 		h.Min, h.Max = &least, &greatest
 	}
 	s, err := h.Sketch(DefaultPrecision)
@@ -49,7 +50,8 @@ func checkSelection(t *testing.T, v *Vectors, slots [][][]byte, from, to int) bo
 	} else if n == 0 {
 		return false
 	}
-	if v.MergeInto(got); !bytes.Equal(got.AppendCompact(nil), want.AppendCompact(nil)) {
+	v.MergeInto(got)
+	if !bytes.Equal(got.AppendCompact(nil), want.AppendCompact(nil)) {
 		t.Fatalf("slots %d to %d merge to %x, want %x", from, to, got.AppendCompact(nil), want.AppendCompact(nil))
 	}
 	for _, edge := range slices.Concat(vectorLayouts...) {
@@ -78,7 +80,8 @@ func TestVectors_EqualMergedSketches(t *testing.T) {
 		for range random.IntN(12) {
 			at := random.IntN(len(slots))
 			b := randomClassic(t, random, vectorLayouts[random.IntN(1+round%4)], random.IntN(2) < round%3)
-			if slots[at] = append(slots[at], b); !v.Add(at, b) {
+			slots[at] = append(slots[at], b)
+			if !v.Add(at, b) {
 				t.Fatalf("Add(%x) = false", b)
 			}
 		}
@@ -113,10 +116,12 @@ func TestVectors_RejectOtherSketches(t *testing.T) {
 		var v Vectors
 		a := NewAccumulator(DefaultPrecision)
 		a.Merge(s)
-		if v.Reset(1, DefaultPrecision, false); v.Add(0, a.AppendCompact(nil)) {
+		v.Reset(1, DefaultPrecision, false)
+		if v.Add(0, a.AppendCompact(nil)) {
 			t.Errorf("Add(sketch %d) = true", i)
 		}
-		if v.Reset(1, DefaultPrecision, true); !v.Add(0, a.AppendCompact(nil)) || v.Select(0, 1) != s.Count() {
+		v.Reset(1, DefaultPrecision, true)
+		if !v.Add(0, a.AppendCompact(nil)) || v.Select(0, 1) != s.Count() {
 			t.Errorf("sketch %d counts %d, want %d", i, v.Select(0, 1), s.Count())
 		}
 	}
@@ -132,7 +137,8 @@ func FuzzVectors(f *testing.F) {
 		v.Reset(1, DefaultPrecision, false)
 		if ok := v.Add(0, b); ok && NewAccumulator(DefaultPrecision).MergeCompact(b) == nil {
 			checkSelection(t, &v, [][][]byte{{b}}, 0, 1)
-		} else if a := NewAccumulator(DefaultPrecision); ok && v.Select(0, 1) > 0 {
+		} else if ok && v.Select(0, 1) > 0 {
+			a := NewAccumulator(DefaultPrecision)
 			v.MergeInto(a)
 			a.Quantile(0.9) // must not panic
 		}

@@ -25,7 +25,8 @@ func TestSet_AgreesWithBitMasks(t *testing.T) {
 		t.Helper()
 		var got uint64
 		for i, s := range set {
-			if got |= (1<<s.Seconds() - 1) << s.From; s.Empty() || i > 0 && set[i-1].To >= s.From {
+			got |= (1<<s.Seconds() - 1) << s.From
+			if s.Empty() || i > 0 && set[i-1].To >= s.From {
 				t.Fatalf("%s = %v, want separate ascending spans", call, set)
 			}
 		}

@@ -74,8 +74,11 @@ func describe(b *Batch) string {
 		word := fmt.Sprint((p.At-scrapeTime(0))/(scrapeTime(1)-scrapeTime(0)), ":")
 		if p.End {
 			word += "end"
-		} else if word += fmt.Sprintf("%v%v", p.Explicit.Edges, p.Explicit.Counts); p.Explicit.Sum != nil {
-			word += fmt.Sprint(*p.Explicit.Sum)
+		} else {
+			word += fmt.Sprintf("%v%v", p.Explicit.Edges, p.Explicit.Counts)
+			if p.Explicit.Sum != nil {
+				word += fmt.Sprint(*p.Explicit.Sum)
+			}
 		}
 		if p.Conflicting {
 			word += "!"
@@ -299,11 +302,13 @@ func TestAssembler_ReleasesProvisionalBaselineImmediately(t *testing.T) {
 	}{{0, 0, "1=1", ""}, {0, 0, "inf=2", "[1 1]"}, {0, 0, "inf=2", ""}, {0, 0, "2=2", "[1 1 0]"}, {0, 1, "inf=2", ""}, {1, 1, "inf=2", ""}} {
 		b, got := f.Add(samples(labelSet(c.set), c.scrape, c.text), nil, f.now), ""
 		for _, p := range b.Points {
-			if got += fmt.Sprint(p.Explicit.Counts); !p.Provisional {
+			got += fmt.Sprint(p.Explicit.Counts)
+			if !p.Provisional {
 				t.Errorf("Add(%+v) = %+v, want a provisional point", c, p)
 			}
 		}
-		if f.commit(b); got != c.want {
+		f.commit(b)
+		if got != c.want {
 			t.Errorf("Add(%+v) has the counts %q", c, got)
 		}
 	}
@@ -325,7 +330,8 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 	f.MaxBytes = 64 << 10
 	add := func(set int, text string) (isRefused bool) {
 		b := f.Add(samples(labelSet(set), 1, text), nil, f.now)
-		if f.commit(b); b.SizeBytes > f.MaxBytes+1<<10 {
+		f.commit(b)
+		if b.SizeBytes > f.MaxBytes+1<<10 {
 			t.Fatalf("%d bytes, want about %d at most", b.SizeBytes, f.MaxBytes)
 		}
 		return b.HasBacklog
@@ -349,7 +355,8 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 			t.Errorf("round %d: %d of %d accepted scrapes are released, want all, and 40 or more a round", round, got, accepted)
 		}
 	}
-	if f.wantEvents(Overflow, 0); f.counts[Evicted] == 0 {
+	f.wantEvents(Overflow, 0)
+	if f.counts[Evicted] == 0 {
 		t.Error("no idle histogram was evicted")
 	}
 }
@@ -358,7 +365,8 @@ func TestAssembler_StuckHistogramCausesNoRetry(t *testing.T) {
 	f := newFixture(t)
 	for k := range 3 * maxPendingScrapes {
 		b := f.Add(samples(labelSet(0), k, "1=1"), nil, f.now)
-		if f.commit(b); b.HasBacklog {
+		f.commit(b)
+		if b.HasBacklog {
 			t.Fatalf("Add(scrape %d without a total) asks for a retry", k)
 		}
 	}
@@ -514,7 +522,8 @@ func TestAssembler_Drains(t *testing.T) {
 	f.BeginDrain()
 	f.EndDrain()
 	wantRefusal(2, "2=2 sum=2")
-	if f.wait(0, "2:[1][2 0]"); !f.Seal() {
+	f.wait(0, "2:[1][2 0]")
+	if !f.Seal() {
 		t.Error("Seal after the last commit = false, want true")
 	}
 	f.EndDrain() // the transfer has failed
@@ -537,7 +546,8 @@ func TestAssembler_ForgetsLabelsWithTheirHistogram(t *testing.T) {
 		if known == nil || len(a.index.histograms) != 1 {
 			t.Fatalf("index = %v, want only the last labels", a.index.histograms)
 		}
-		if forget(a); len(a.index.histograms) != 0 || a.sizeBytes != 0 {
+		forget(a)
+		if len(a.index.histograms) != 0 || a.sizeBytes != 0 {
 			t.Errorf("%s: index = %v with %d bytes, want nothing", name, a.index.histograms, a.sizeBytes)
 		}
 		in := samples(known, 1, "1=1 inf=1") // a request that was decoded earlier

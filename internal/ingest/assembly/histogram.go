@@ -247,7 +247,8 @@ func (h *histogram) observeEdge(v scrapeSample, at int64, now instant) bool {
 	if e.newestSampleAt == 0 && at > h.firstSampleAt && h.firstSampleAt == g.firstSampleAt && le != sumEdge {
 		g.lastLateBucketSampleAt = max(g.lastLateBucketSampleAt, at)
 	}
-	if e.firstSampleAt = min(e.firstSampleAt, at); at > e.newestSampleAt {
+	e.firstSampleAt = min(e.firstSampleAt, at)
+	if at > e.newestSampleAt {
 		e.newestSampleAt, e.lastArrivalAt, e.newestValue = at, now, v.value
 	}
 	h.firstSampleAt, h.newestSampleAt, g.firstSampleAt = min(h.firstSampleAt, at), max(h.newestSampleAt, at), min(g.firstSampleAt, at)

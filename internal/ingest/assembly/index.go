@@ -42,7 +42,8 @@ func (x *labelIndex) set(h *histogram, labels LabelsHash) {
 		x.histograms = make(map[LabelsHash]*histogram)
 	}
 	delete(x.histograms, h.indexedLabels)
-	if h.indexedLabels = labels; labels != (LabelsHash{}) {
+	h.indexedLabels = labels
+	if labels != (LabelsHash{}) {
 		x.histograms[labels] = h
 	}
 }

@@ -60,7 +60,8 @@ func (c *fakeCluster) commit(b *Batch, now time.Time) {
 		if err := cmp.Or(err, r.Invalid); err != nil {
 			c.t.Fatal(err)
 		}
-		if st.Accept(r); r.NewValues != nil {
+		st.Accept(r)
+		if r.NewValues != nil {
 			c.counted += r.NewValues.Count()
 		}
 		change, err := st.Change()
@@ -143,7 +144,8 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 					if !faults || random.IntN(5) > 0 {
 						q.queue = nil
 					}
-					if q.resumeAtSecond = second + 1 + random.IntN(5); faults && random.IntN(100) == 0 {
+					q.resumeAtSecond = second + 1 + random.IntN(5)
+					if faults && random.IntN(100) == 0 {
 						q.resumeAtSecond += random.IntN(maxStall)
 					}
 				}
@@ -184,7 +186,8 @@ func TestAssembler_BackpressureKeepsEveryScrape(t *testing.T) {
 					committed[fmt.Sprint(p.Metric, p.At)], lastProgressAt = true, f.now
 				}
 			}
-			if f.commit(b); b.SizeBytes > f.MaxBytes+4<<10 {
+			f.commit(b)
+			if b.SizeBytes > f.MaxBytes+4<<10 {
 				t.Fatalf("%+v: %d bytes, want about %d at most", c, b.SizeBytes, f.MaxBytes)
 			}
 		}
@@ -201,14 +204,16 @@ func TestAssembler_BackpressureKeepsEveryScrape(t *testing.T) {
 				q := &queues[random.IntN(c.shards)]
 				request := (*q)[:min(len(*q), samplesPerRequest)]
 				b := f.Add(Input{Samples: request}, nil, f.now)
-				if commit(b); b.HasBacklog {
+				commit(b)
+				if b.HasBacklog {
 					refusals++
 				} else {
 					*q = (*q)[len(request):]
 				}
 			}
 			f.now = f.now.Add(time.Second)
-			if commit(f.Due(f.now)); f.now.Sub(lastProgressAt) > 3*quietPeriod {
+			commit(f.Due(f.now))
+			if f.now.Sub(lastProgressAt) > 3*quietPeriod {
 				t.Fatalf("%+v: no progress after %d of %d scrapes; events %v", c, len(committed), scrapes*c.targets*c.sets, f.counts)
 			}
 		}

@@ -60,7 +60,8 @@ func (a *Assembler) addToSameNameSet(h *histogram, inherited bool) {
 }
 
 func (a *Assembler) removeFromSameNameSet(h *histogram) {
-	if delete(h.sameNameHistograms.histograms, h); len(h.sameNameHistograms.histograms) == 0 {
+	delete(h.sameNameHistograms.histograms, h)
+	if len(h.sameNameHistograms.histograms) == 0 {
 		delete(a.sameNameHistogramsByID, h.targetAndMetricName())
 	}
 }

@@ -90,7 +90,8 @@ func (r Record) Edges(node string, span window.Span) []float64 {
 	for _, l := range r {
 		// The next period is recorded only with its first point, so allow for the wait.
 		if span.From < l.span.To+int64(Period/2) && (l.span.From < span.To || l.span.From == began) {
-			if all = Union(all, l.edges); node != window.AllNodes && l.hasNode(node) {
+			all = Union(all, l.edges)
+			if node != window.AllNodes && l.hasNode(node) {
 				own = Union(own, l.edges)
 			}
 		}
@@ -154,7 +155,8 @@ func Decode(b []byte) (record Record) {
 		for range r.Number("nodes", maxNodes) {
 			l.nodes = append(l.nodes, r.Uvarint("node"))
 		}
-		if record = append(record, l); r.Err != nil {
+		record = append(record, l)
+		if r.Err != nil {
 			return nil
 		}
 	}

@@ -103,7 +103,8 @@ func Decode(body []byte, f Format, o Options) ([]Point, *Response, error) {
 		return nil, nil, fmt.Errorf("read the export request: %w", err)
 	}
 	for _, r := range data.ResourceMetrics {
-		if d.decodeResource(r); d.err != nil {
+		d.decodeResource(r)
+		if d.err != nil {
 			return nil, nil, fmt.Errorf("read the export request: %w", d.err)
 		}
 	}

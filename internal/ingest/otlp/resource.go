@@ -142,7 +142,8 @@ func senderOf(from attributeList, node, nodeAttribute string) (s *stream.Sender,
 		if hasID && name == "host.name" {
 			host = uint32(hash)
 		}
-		if s.Attributes = append(s.Attributes, uint32(hash)); identifies {
+		s.Attributes = append(s.Attributes, uint32(hash))
+		if identifies {
 			identity = append(identity, hash)
 		}
 	}
@@ -198,7 +199,8 @@ func (d *decoder) streamIdentity(in *instrument, from attributeList, p stream.Po
 		return id
 	}
 	family := binread.AppendBytes(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.serviceName)
-	if id.Family = intake.Hash(family); r.instanceID != "" {
+	id.Family = intake.Hash(family)
+	if r.instanceID != "" {
 		id.Family, id.BareFamily = intake.Hash(binread.AppendBytes(family, r.instanceID)), id.Family
 	}
 	return id

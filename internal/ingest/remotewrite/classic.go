@@ -91,7 +91,8 @@ func (d *decoder) ignoreOtherSeries() error {
 // ignoreClassicSeries ignores the current series. If hasOutcome is true, it records the reason for
 // each sample, under the histogram's name.
 func (d *decoder) ignoreClassicSeries(kind Kind, reason outcome.Reason, name string, hasOutcome bool) error {
-	if d.ignoreSamples(kind); !hasOutcome {
+	d.ignoreSamples(kind)
+	if !hasOutcome {
 		return nil
 	}
 	s, err := d.classicSeriesOf(name)

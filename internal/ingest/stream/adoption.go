@@ -80,7 +80,8 @@ func (st *Stream) adoptIfSameProcess(m Ref, p Point) (bool, error) {
 			return false, err
 		}
 	}
-	if st.oldCheckpointRemoval = (&Write{Key: m.Key, Before: stored}); isRelayed {
+	st.oldCheckpointRemoval = (&Write{Key: m.Key, Before: stored})
+	if isRelayed {
 		st.previousSender = &other.senderRecord
 	}
 	return true, st.state.load(stored)

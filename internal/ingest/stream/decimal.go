@@ -96,7 +96,8 @@ func (r *decoder) readDecimal() float64 {
 	text := append(strconv.AppendUint(buf[:0], digits, 10), 'e')
 	text = strconv.AppendInt(text, exponent, 10)
 	v, err := strconv.ParseFloat(string(text), 64)
-	if r.failUnless(err == nil); r.Err != nil {
+	r.failUnless(err == nil)
+	if r.Err != nil {
 		return 0
 	}
 	v *= sign

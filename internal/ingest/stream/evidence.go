@@ -81,7 +81,8 @@ func (e *evidence) appendTo(b []byte) []byte {
 	if flags&flagHasOther != 0 {
 		b = e.other.appendTo(b)
 	}
-	if h := e.held; flags&flagHasHeld != 0 {
+	h := e.held
+	if flags&flagHasHeld != 0 {
 		for _, n := range []uint64{uint64(h.kind), uint64(h.since), uint64(h.at - h.since)} {
 			b = binary.AppendUvarint(b, n)
 		}
@@ -107,7 +108,8 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 	if flags&flagHasOther != 0 {
 		e.other = new(r.readHistogram())
 	}
-	if h := &e.held; flags&flagHasHeld != 0 {
+	h := &e.held
+	if flags&flagHasHeld != 0 {
 		h.kind, h.since = heldKind(r.Number("kind", uint64(heldForNextPoint))), r.readTime(0)
 		h.at, h.replicaHash, h.values = r.readTime(h.since), r.Uint64("replica"), new(r.readHistogram())
 	}

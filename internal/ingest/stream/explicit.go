@@ -164,7 +164,8 @@ func (b explicitBuckets) plus(o explicitBuckets) explicitBuckets {
 	var buckets []bucket
 	for _, part := range []explicitBuckets{b, o} {
 		for i, n := range part.counts {
-			if low, high := part.bucketEdges(i); n > 0 {
+			if n > 0 {
+				low, high := part.bucketEdges(i)
 				buckets = append(buckets, bucket{low, high, n})
 			}
 		}

@@ -30,7 +30,8 @@ func inBuckets(numbers ...float64) Point {
 }
 
 func (p Point) withSum(sum float64) Point {
-	if p.Histogram.Sum = &sum; p.Explicit != nil {
+	p.Histogram.Sum = &sum
+	if p.Explicit != nil {
 		p.Explicit.Sum = &sum
 	}
 	return p
@@ -64,7 +65,8 @@ func difference(t *testing.T, earlier, later Point) string {
 	}
 	var parts []string
 	for i, n := range d.explicitBuckets.counts {
-		if low, high := d.explicitBuckets.bucketEdges(i); n > 0 {
+		if n > 0 {
+			low, high := d.explicitBuckets.bucketEdges(i)
 			parts = append(parts, fmt.Sprintf("%d in (%v, %v]", n, low, high))
 		}
 	}
@@ -135,7 +137,8 @@ func TestScraped_KeepsTheFinerOfEqualPoints(t *testing.T) {
 	// the same scrape, now with all its buckets
 	m.send(inBuckets(2, 10, 3, 20, 0).withSum(50).scrapedAt(0), Repeated, 0)
 	whole := m.checkpoint
-	if m.send(inBuckets(5).scrapedAt(15), Repeated, 0); !bytes.Equal(m.checkpoint, whole) {
+	m.send(inBuckets(5).scrapedAt(15), Repeated, 0)
+	if !bytes.Equal(m.checkpoint, whole) {
 		t.Errorf("a partial scrape without new values has changed the checkpoint")
 	}
 	if s := m.send(inBuckets(3, 10, 3, 20, 0).scrapedAt(30), Counted, 1); upper(s) != 10 {
@@ -234,7 +237,8 @@ func TestDecimal_RoundTrips(t *testing.T) {
 	for _, other := range []string{"0a00", "0001", "0004", "01d409", "019e0a"} {
 		b, _ := hex.DecodeString(other)
 		r := newDecoder(b)
-		if r.readDecimal(); r.Err == nil {
+		r.readDecimal()
+		if r.Err == nil {
 			t.Errorf("decimal reads %s", other)
 		}
 	}

@@ -246,7 +246,9 @@ func (g *sameNameStreams) load(store Store) error {
 		return nil
 	}
 	members, total := store.StreamGroup(g.senderID, g.nameAndStartTimeHash, maxSameNameStreams)
-	if g.isLoaded, g.hasTooManyStreams = true, total > maxSameNameStreams; g.hasTooManyStreams {
+	g.isLoaded = true
+	g.hasTooManyStreams = total > maxSameNameStreams
+	if g.hasTooManyStreams {
 		return nil
 	}
 	keys := make([]Key, len(members))

@@ -263,13 +263,15 @@ func (h histogram) chooseFinerHistogram(later histogram) (best histogram, better
 	switch {
 	case h.isEmpty():
 	case h.isExplicit() != later.isExplicit(), h.isExplicit() && h.explicitBuckets.isAtLeastAsFineAs(later.explicitBuckets):
-		if best = h; h.explicitBuckets.isIdentical(later.explicitBuckets) {
+		best = h
+		if h.explicitBuckets.isIdentical(later.explicitBuckets) {
 			best.layout = later.layout
 		}
 	default:
 		better = h.isExplicit()
 	}
-	if best.sum = h.sum; !isKnown(h.sum) && isKnown(later.sum) {
+	best.sum = h.sum
+	if !isKnown(h.sum) && isKnown(later.sum) {
 		best.sum, better = later.sum, true
 	}
 	return best, better
@@ -440,7 +442,8 @@ func (r *decoder) readCount(left *uint64) uint64 {
 
 func (r *decoder) readBins(left *uint64) []sketch.ExponentialBin {
 	n := r.Uvarint("count")
-	if r.failUnless(n <= uint64(len(r.Rest))); r.Err != nil || n == 0 { // each bin takes at least one byte
+	r.failUnless(n <= uint64(len(r.Rest)))
+	if r.Err != nil || n == 0 { // each bin takes at least one byte
 		return nil
 	}
 	bins := r.binBuffer.allocBins(int(n))

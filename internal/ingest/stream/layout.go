@@ -42,7 +42,8 @@ func (h *histogram) appendWithLayout(b []byte) []byte {
 	// A bucket that spans several buckets of the layout is empty, so its count applies to each.
 	buckets, i := &h.explicitBuckets, 0
 	for _, edge := range h.layout {
-		if b = binary.AppendUvarint(b, buckets.counts[i]); i < len(buckets.edges) && buckets.edges[i] == edge {
+		b = binary.AppendUvarint(b, buckets.counts[i])
+		if i < len(buckets.edges) && buckets.edges[i] == edge {
 			i++
 		}
 	}
@@ -94,7 +95,8 @@ func EncodedLayout(checkpoint []byte) []byte {
 	case scrapedVersion, scrapedExtendedVersion:
 		skipNumbers(2)
 		r.Uint64("replica")
-		if skipNumbers(1); version == scrapedExtendedVersion {
+		skipNumbers(1)
+		if version == scrapedExtendedVersion {
 			skipNumbers(2)
 		}
 	default:

@@ -37,8 +37,11 @@ func TestLayout_ChangesNoResult(t *testing.T) {
 			p := inBuckets(numbers...).cumulativeAt(float64(100 * step))
 			if run%3 == 0 {
 				p.Explicit.Min, p.Explicit.Max = new(-9.0), new(9.0)
-			} else if p.Replica = 1; run%3 == 1 {
-				p.Start = 0
+			} else {
+				p.Replica = 1
+				if run%3 == 1 {
+					p.Start = 0
+				}
 			}
 			got, want := with.apply(id, p), without.apply(id, p)
 			strip := func(checkpoint []byte) []byte {
@@ -46,7 +49,8 @@ func TestLayout_ChangesNoResult(t *testing.T) {
 				return h.encodeWithBody(evidence, withoutLayout(body))
 			}
 			a, b := with.values[id.Key], strip(without.values[id.Key])
-			if without.values[id.Key] = b; got.Verdict != want.Verdict || !bytes.Equal(strip(a), b) {
+			without.values[id.Key] = b
+			if got.Verdict != want.Verdict || !bytes.Equal(strip(a), b) {
 				t.Fatalf("run %d, point %d: %v and %x, want %v and %x", run, step, got.Verdict, strip(a), want.Verdict, b)
 			}
 			if added > 0 && len(EncodedLayout(a)) != 8*len(p.Explicit.Edges) || EncodedLayout(b) != nil || !NeedsFormat7(a) {

@@ -99,7 +99,8 @@ func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
 		d = decision{move: rebase, verdict: Baseline}
 	case !grew && s.mayBeFromLaggingReplica(p):
 		next.countsDecreasedAt, next.startedAt, next.lastHistogram = cmp.Or(s.countsDecreasedAt, p.At), s.startedAt, s.lastHistogram
-		if d = (decision{verdict: Late, reason: &ReasonSuperseded}); p.Classic {
+		d = (decision{verdict: Late, reason: &ReasonSuperseded})
+		if p.Classic {
 			next.waitingForNativeSince = s.waitingForNativeSince
 		}
 	default:
@@ -159,7 +160,8 @@ func (s scrapedState) encode() []byte {
 	if s.countsDecreasedAt != 0 {
 		lower = uint64(s.lastPointAt-s.countsDecreasedAt) + 1
 	}
-	if b = binary.AppendUvarint(b, lower); s.needsFormat3Encoding() {
+	b = binary.AppendUvarint(b, lower)
+	if s.needsFormat3Encoding() {
 		b[0] = scrapedExtendedVersion
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.waitingForNativeSince))
 	}

@@ -189,7 +189,8 @@ func TestScraped_ExtendedEncoding(t *testing.T) {
 	if err := Check(body); err != nil || !NeedsFormat3(body) {
 		t.Errorf("Check = %v, Layered = %t, want nil and true", err, NeedsFormat3(body))
 	}
-	if body[12], body[13] = 0, 0; Check(body) == nil {
+	body[12], body[13] = 0, 0
+	if Check(body) == nil {
 		t.Error("Check(second encoding without start and ahead) = nil, want an error")
 	}
 }

@@ -133,10 +133,12 @@ func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey,
 		c.mu.Lock()
 		s, attemptErr := e.survey, e.err
 		c.mu.Unlock()
-		if err = cmp.Or(err, attemptErr); s == nil {
+		err = cmp.Or(err, attemptErr)
+		if s == nil {
 			return surveys, cmp.Or(err, errPending)
 		}
-		if surveys = append(surveys, s); s.from <= req.Filter.Span.From {
+		surveys = append(surveys, s)
+		if s.from <= req.Filter.Span.From {
 			break
 		}
 	}
@@ -157,7 +159,8 @@ func (c *Cache) refresh(key entryKey, req Request, exclusions []storage.Quaranti
 	if req.Fresh || e.err != nil {
 		interval = minAge
 	}
-	if interval = max(interval, min(restFactor*e.took, maxAge/2)); e.err != nil {
+	interval = max(interval, min(restFactor*e.took, maxAge/2))
+	if e.err != nil {
 		interval = min(interval, key.refresh)
 	} else if req.hasNewNodes && key.level == levels[0] {
 		interval = 0
@@ -189,14 +192,16 @@ func (c *Cache) runSurvey(key entryKey, e *entry, now time.Time, byTarget bool) 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	close(e.done)
-	if e.done, e.took, e.err = nil, time.Since(began), err; err == nil {
+	e.done, e.took, e.err = nil, time.Since(began), err
+	if err == nil {
 		e.survey = s
 	}
 	if c.entries[key] != e {
 		return
 	}
 	size := e.survey.sizeBytes()
-	if c.sizeBytes, e.sizeBytes = c.sizeBytes+size-e.sizeBytes, size; c.sizeBytes > maxCacheBytes {
+	c.sizeBytes, e.sizeBytes = c.sizeBytes+size-e.sizeBytes, size
+	if c.sizeBytes > maxCacheBytes {
 		byUse := func(a, b entryKey) int { return c.entries[a].usedAt.Compare(c.entries[b].usedAt) }
 		for _, k := range slices.SortedFunc(maps.Keys(c.entries), byUse) {
 			if k != key && c.sizeBytes > maxCacheBytes*7/8 {

@@ -132,7 +132,8 @@ func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Rep
 	untilByNode, err := c.store.LiveUntil(ctx, f, s.until-maxIntervalSeconds)
 	for node, until := range untilByNode {
 		interval, isKnown := s.intervalByNode[node]
-		if hasNewNodes = hasNewNodes || !isKnown; interval > 0 && until+interval+deliverySeconds <= req.Now.Unix() {
+		hasNewNodes = hasNewNodes || !isKnown
+		if interval > 0 && until+interval+deliverySeconds <= req.Now.Unix() {
 			r.Behind = spanset.Add(r.Behind, window.Span{From: until, To: window.MaxTime})
 		}
 	}

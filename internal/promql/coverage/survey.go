@@ -182,7 +182,8 @@ func (s *surveyor) addSamples(sampled sampledSeries) {
 			runStart = scrapedAt
 		}
 		possible := window.Span{From: at - step, To: at + step}
-		if previous = at; possible.To > s.until {
+		previous = at
+		if possible.To > s.until {
 			possible.To = window.MaxTime
 		}
 		series.certain = spanset.Add(series.certain, window.Span{From: runStart, To: scrapedAt + 1})

@@ -48,7 +48,8 @@ func (r *Resolver) Label(ctx context.Context, metrics []string, label string) (s
 func (r *Resolver) resolve(ctx context.Context, name string, filterOf func(string) storage.Filter) (_ string, err error) {
 	hasDataSince := func(name string, from int64) bool {
 		var found map[string][]string
-		if f := filterOf(name); err == nil {
+		f := filterOf(name)
+		if err == nil {
 			f.Span = window.Span{From: from, To: window.MaxTime}
 			found, err = r.Source.Names(ctx, f)
 		}

@@ -142,7 +142,8 @@ func (m *merger) mergeEach(parts []part, want func(*part) bool, done func(int, *
 // idle, and they help with a large part.
 func (m *merger) merge(w *worker, p *part, share bool) error {
 	rows, shares := *p, 1
-	if *p = (part{}); rows.earlier != nil {
+	*p = (part{})
+	if rows.earlier != nil {
 		w.acc.Merge(rows.earlier)
 	}
 	if share {

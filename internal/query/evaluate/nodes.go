@@ -104,7 +104,8 @@ func (v *votes) End(b Boundary) error {
 		return LimitError("quantiles", MaxVoteQuantiles, "quantiles times nodes that are weighed")
 	}
 	r := window.Result{Labels: v.labels, Node: window.AllNodes, Span: b.Window}
-	if mixture := e.query.Weigh(&r, v.merger.precision, ids, sketches); e.query.Step == 0 {
+	mixture := e.query.Weigh(&r, v.merger.precision, ids, sketches)
+	if e.query.Step == 0 {
 		v.mixture = mixture
 	}
 	e.Results = append(e.Results, r)

@@ -128,7 +128,8 @@ func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator
 	} else {
 		e.query.Describe(r, withoutExtremes{acc})
 	}
-	if stats := r.Stats; len(r.Estimates)+len(r.Counts) > 0 {
+	stats := r.Stats
+	if len(r.Estimates)+len(r.Counts) > 0 {
 		r.Stats = nil // the senders' sum is a good estimate, however wide its interval
 		r.Explain(acc, e.merger.precision)
 		r.Stats = stats

@@ -173,7 +173,8 @@ func (r *windowResults) slideSeries(w *worker, series int, results []window.Resu
 			parts = parts[1:]
 			continue
 		}
-		if s.mergeLastSubwindows(b.Subwindows, w.acc, back, precision); w.acc.Count() > 0 {
+		s.mergeLastSubwindows(b.Subwindows, w.acc, back, precision)
+		if w.acc.Count() > 0 {
 			if err := r.fillResult(&results[0], resultKey{series, b}, w.acc); err != nil {
 				return err
 			}

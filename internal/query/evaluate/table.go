@@ -97,7 +97,8 @@ func (t *Table) planSweeps() {
 
 // Begin empties the table for the next group. Its arguments are those of Evaluator.Start.
 func (t *Table) Begin(labels []window.Label, nodes []string) error {
-	if t.series = t.series[:0]; !t.query.ByNode {
+	t.series = t.series[:0]
+	if !t.query.ByNode {
 		nodes = []string{window.AllNodes}
 	}
 	t.vectors, t.sizeBytes = append(t.vectors, make([]sketch.Vectors, max(0, len(nodes)-len(t.vectors)))...), 0
@@ -179,7 +180,9 @@ func (t *Table) Finish(send func(Series) error) error {
 		}
 
 		s.OpenBuckets = b.OpenBuckets
-		if s.Windows, s.Values = append(s.Windows, b.Windows...), append(s.Values, b.Values...); len(s.Windows) > 0 {
+		s.Windows = append(s.Windows, b.Windows...)
+		s.Values = append(s.Values, b.Values...)
+		if len(s.Windows) > 0 {
 			if err := send(s); err != nil {
 				return err
 			}

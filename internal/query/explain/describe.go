@@ -68,7 +68,8 @@ func (p *partition) describe(includes func(causes uint) bool) (_ window.Comparis
 		byNode, total := make(map[int32]*sketch.Sketch), uint64(0)
 		pooled[w] = new(sketch.Sketch)
 		for key, part := range parts {
-			if total += part.Count(); includes(key.causes) {
+			total += part.Count()
+			if includes(key.causes) {
 				if byNode[key.node] == nil {
 					byNode[key.node] = new(sketch.Sketch)
 				}
@@ -97,7 +98,8 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 	for i, c := range causes {
 		cause := window.Cause{Change: c.change, Aliases: t.aliasesOf(c)}
 		for _, condition := range c.conditions {
-			if l := t.labelOf(condition); condition.column == nodeColumn {
+			l := t.labelOf(condition)
+			if condition.column == nodeColumn {
 				cause.Node = l.Value
 			} else {
 				cause.Labels = append(cause.Labels, l)

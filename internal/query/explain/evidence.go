@@ -151,7 +151,8 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 			series: s, got: profile{got.count, got.weight, r.rateOf(got), got.level, got.variance, got.blur},
 			want: profile{want.count, want.weight * t.counts[w] / t.counts[1-w], r.rateOf(want), want.level, want.variance, want.blur},
 		}
-		if strata[s.stratum] = append(strata[s.stratum], &all[i]); !s.isExplained {
+		strata[s.stratum] = append(strata[s.stratum], &all[i])
+		if !s.isExplained {
 			pairs = append(pairs, &all[i])
 		}
 	}
@@ -168,7 +169,8 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 	floor := overall * (1 - overall) / 4
 	for _, p := range pairs {
 		got, want, e := p.got, p.want, &p.evidence
-		if want.weight *= growth; got.count > 0 && want.count > 0 {
+		want.weight *= growth
+		if got.count > 0 && want.count > 0 {
 			sampling, rate := 1/got.count+1/want.count, (got.count*got.rate+want.count*want.rate)/(got.count+want.count)
 			spread := rate*(1-rate) + floor
 			e.tail = newEffect(sign*(got.rate-want.rate)/spread, sampling/spread+tailDrift*tailDrift)
@@ -200,8 +202,13 @@ func findPredecessors(stratum []*pair) (hasReplacements bool) {
 	for _, p := range stratum {
 		got.weight, want.weight = got.weight+p.got.weight, want.weight+p.want.weight
 		if p.want.count == 0 {
-			arrivals, arrived = append(arrivals, p), arrived+p.got.weight
-		} else if known, knownCount = append(known, p), knownCount+p.want.count; p.got.count == 0 {
+			arrivals = append(arrivals, p)
+			arrived += p.got.weight
+			continue
+		}
+		known = append(known, p)
+		knownCount += p.want.count
+		if p.got.count == 0 {
 			ended += p.want.weight
 		}
 	}
@@ -223,7 +230,8 @@ func findPredecessors(stratum []*pair) (hasReplacements bool) {
 	}
 	var sources []profile // their weights add up to that of the arrivals
 	for i, p := range known {
-		if source := p.want; lost[i] > 0 {
+		source := p.want
+		if lost[i] > 0 {
 			source.weight = lost[i] / total * arrived * got.weight
 			sources, p.want.weight = append(sources, source), max(0, p.want.weight-lost[i]/total*taken*want.weight)
 		}

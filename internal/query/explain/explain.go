@@ -156,11 +156,13 @@ func (t *table) findCauses(ctx context.Context, e *window.Explanation) (causes [
 	// Real series have bursts that are significant, but have little part in the change.
 	left, mostLeft := (last.to-last.from)/(first.to-first.from), maxLeft
 	if slices.ContainsFunc(causes, func(c candidate) bool { return c.score > strongScore }) {
-		if mostLeft = maxLeftIfStrong; last.cause != nil {
+		mostLeft = maxLeftIfStrong
+		if last.cause != nil {
 			left = 0 // it has further causes
 		}
 	}
-	switch e.Verdict, e.RemainderVerdict = window.Localised, last.verdict; {
+	e.Verdict, e.RemainderVerdict = window.Localised, last.verdict
+	switch {
 	case len(causes) == 0 || left > mostLeft || (1-left)*relativeChange(first.from, first.to) < minEffect:
 		e.Verdict, e.Doubt, e.RemainderVerdict = first.verdict, first.doubt, first.verdict
 		return nil, nil
@@ -210,7 +212,8 @@ func (t *table) examine(e *window.Explanation, windows ...int) outcome {
 	s := t.newSearch(r, windows[0])
 	o := outcome{window: windows[0], verdict: window.Unchanged, from: r.quantiles[base], shift: s.total.level.mean() * r.direction}
 	// Without the series of an earlier cause, their predecessors distort the quantile. The evidence leaves them out.
-	if o.to = r.quantiles[current]; !isFirst && r.rates[base] != r.rates[current] {
+	o.to = r.quantiles[current]
+	if !isFirst && r.rates[base] != r.rates[current] {
 		o.to = o.from + (o.to-o.from)*min(1, max(0, s.total.slower+s.total.busier))
 	}
 	switch change := relativeChange(o.from, o.to); {
@@ -224,7 +227,8 @@ func (t *table) examine(e *window.Explanation, windows ...int) outcome {
 	default:
 		return o
 	}
-	if o.cause = s.run(e); isFirst && s.hasReplacements {
+	o.cause = s.run(e)
+	if isFirst && s.hasReplacements {
 		// A series that has ended can be a cause too. Its successor then has about the same evidence, and the
 		// one with the higher values is preferred.
 		handicap := 3.0

@@ -88,7 +88,8 @@ func without(names ...string) func(*source) {
 // rollOut replaces the pods whose names match by pods of the version v2.
 func rollOut(pods ...string) func(*source) {
 	return func(s *source) {
-		if s.labels["version"] = "v1"; s.isCurrent && (pods == nil || slices.Contains(pods, s.labels["node"])) {
+		s.labels["version"] = "v1"
+		if s.isCurrent && (pods == nil || slices.Contains(pods, s.labels["node"])) {
 			s.labels["node"], s.labels["version"] = s.labels["node"]+"-new", "v2"
 		}
 	}

@@ -60,7 +60,8 @@ func windowOf(t testing.TB, list []rawSeries, edges []float64) Window {
 		metric, err := window.NewMetric("m", pairs...)
 		values, h := sketch.New(sketch.DefaultPrecision), sketch.Explicit{Edges: edges, Counts: make([]uint64, len(edges)+1)}
 		for _, v := range s.values {
-			if h.Counts[sort.SearchFloat64s(edges, v)]++; edges == nil {
+			h.Counts[sort.SearchFloat64s(edges, v)]++
+			if edges == nil {
 				err = cmp.Or(err, values.Add(v))
 			}
 		}
@@ -70,7 +71,8 @@ func windowOf(t testing.TB, list []rawSeries, edges []float64) Window {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if encoded, _ := values.MarshalBinary(); len(s.values) > 0 {
+		encoded, _ := values.MarshalBinary()
+		if len(s.values) > 0 {
 			w.Series = append(w.Series, Series{Metric: metric, Node: cmp.Or(s.labels["node"], "n"), Sketch: encoded})
 		}
 	}
@@ -94,7 +96,8 @@ func exactQuantile(list []rawSeries, q float64, selects func(labels) bool) (quan
 			values = append(values, s.values...)
 		}
 	}
-	if slices.Sort(values); len(values) == 0 {
+	slices.Sort(values)
+	if len(values) == 0 {
 		return math.NaN(), 0
 	}
 	at, fraction := math.Modf(q * float64(len(values)-1))
@@ -202,7 +205,8 @@ func newIncident(rng *rand.Rand, m measurements, how sampling, kind string) inci
 		}
 		for w := range in.raw {
 			stretch := source
-			if n := min(int(perPod), len(source)/2); how == driftingPods || how == realFleet {
+			n := min(int(perPod), len(source)/2)
+			if how == driftingPods || how == realFleet {
 				stretch, at = slices.Concat(source[at:], source[:at])[:n], (at+n)%len(source)
 			}
 			for i := range 2 * routes {
@@ -299,7 +303,8 @@ func (in incident) isDemonstrable(e window.Explanation) bool {
 type tally struct{ hits, tries int }
 
 func (t *tally) add(isHit bool) {
-	if t.tries++; isHit {
+	t.tries++
+	if isHit {
 		t.hits++
 	}
 }
@@ -379,7 +384,8 @@ func TestExplain_RealLatenciesWithoutAnIncident(t *testing.T) {
 					}
 					id, route := ids[r.Node], rng.IntN(1+rng.IntN(8))
 					s := &raw[w][8*id+route]
-					if s.values = append(s.values, r.Value); s.labels != nil {
+					s.values = append(s.values, r.Value)
+					if s.labels != nil {
 						continue
 					}
 					s.labels = labels{"node": r.Node, "route": fmt.Sprint(route), "zone": fmt.Sprint(id % 3), "version": "v1"}
@@ -390,7 +396,8 @@ func TestExplain_RealLatenciesWithoutAnIncident(t *testing.T) {
 			}
 			named.add(len(explainRaw(t, []float64{0.99, 0.99, 0.95, 0.9, 0.5}[rng.IntN(5)], raw, nil).Causes) > 0)
 		}
-		if t.Logf("named %v", named); named.hits > max(1, named.tries/50) {
+		t.Logf("named %v", named)
+		if named.hits > max(1, named.tries/50) {
 			t.Errorf("%v comparisons name a cause, want at most 2 %%", named)
 		}
 	})

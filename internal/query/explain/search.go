@@ -134,7 +134,8 @@ func (s *search) addNoiseOf(groups []evidence) {
 	for i := range groups {
 		e := &groups[i]
 		tail, level := min(0, e.tail.z()), min(0, e.level.z())
-		if tails, levels = tails+tail*tail, levels+level*level; e.tail.weight > 0 {
+		tails, levels = tails+tail*tail, levels+level*level
+		if e.tail.weight > 0 {
 			compared++
 		}
 		if e.traffic.weight > 0.01 { // a series whose traffic has passed to successors has next to none
@@ -192,12 +193,14 @@ func (s *search) run(result *window.Explanation) *candidate {
 			}
 			for column := first; column < len(s.columns); column++ {
 				s.eachGroup(members, column, func(value int32, e *evidence) {
-					if result.Candidates++; e.bound < minShare || e.series == len(members) {
+					result.Candidates++
+					if e.bound < minShare || e.series == len(members) {
 						return
 					}
 					c := candidate{conditions: append(slices.Clip(parent.conditions), condition{column, value}), members: members}
 					shift, traffic := s.assess(c, e)
-					if c.score = max(shift.score, traffic.score); shift.score > 0 && shift.share >= minShare {
+					c.score = max(shift.score, traffic.score)
+					if shift.score > 0 && shift.share >= minShare {
 						byShift = append(byShift, shift)
 					}
 					if traffic.score > 0 && traffic.share >= minTrafficShare {
@@ -283,12 +286,14 @@ func (s *search) assess(c candidate, e *evidence) (shift, traffic candidate) {
 	tail, level, gain := max(0, e.tail.against(s.total.tail)), max(0, e.level.against(s.total.level)), e.traffic.against(s.total.traffic)
 	shift, traffic = c, c
 	shift.score, shift.share = factor*(tail*tail/s.tailNoise+level*level/s.levelNoise)-price, e.slower
-	if shift.shift, shift.change = e.level.mean()*s.direction, window.Slower; s.direction < 0 {
+	shift.shift, shift.change = e.level.mean()*s.direction, window.Slower
+	if s.direction < 0 {
 		shift.change = window.Faster
 	}
 	// busier breaks the tie between one value of a label that gained traffic, and the other that lost it.
 	traffic.score, traffic.share = factor*gain*gain/s.trafficNoise-price+min(e.busier, 1), e.shareOfTraffic(&s.total)
-	if traffic.change = window.Busier; gain*s.sign*s.direction < 0 {
+	traffic.change = window.Busier
+	if gain*s.sign*s.direction < 0 {
 		traffic.change = window.Quieter
 	}
 	return shift, traffic

@@ -75,7 +75,8 @@ func newTable(q window.Query, before, after []Series) *table {
 			}
 		}
 	}
-	if delete(units, ""); len(units) > 1 {
+	delete(units, "")
+	if len(units) > 1 {
 		t.units = slices.Sorted(maps.Keys(units))
 	}
 	delete(names, cluster)
@@ -161,7 +162,8 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 		}
 		for w := range s.in {
 			in := &s.in[w]
-			if in.cells, cells = cells[:len(t.edges)-1], cells[len(t.edges)-1:]; in.sketch == nil {
+			in.cells, cells = cells[:len(t.edges)-1], cells[len(t.edges)-1:]
+			if in.sketch == nil {
 				continue
 			}
 			if err := decoded.UnmarshalBinary(in.sketch); err != nil {

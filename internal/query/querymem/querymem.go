@@ -231,7 +231,8 @@ func Run[T any](ctx context.Context, attempt func(context.Context) (T, error)) (
 		attemptCtx, cancel := context.WithCancel(ctx)
 		a.beginAttempt(cancel)
 		result, err := attempt(attemptCtx)
-		if cancel(); a.Commit() == nil {
+		cancel()
+		if a.Commit() == nil {
 			return result, err
 		}
 		if err := a.waitForReservation(ctx, deadline); err != nil {

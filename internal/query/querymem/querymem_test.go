@@ -56,7 +56,8 @@ func TestRun_LargeQueriesWaitInOrderAndCheapOnesPass(t *testing.T) {
 			t.Errorf("queries %v ran beside the first, want all to wait", order)
 		}
 		first.Shrink(0)
-		if synctest.Wait(); !slices.Equal(order, []int{0, 1, 2, 3}) {
+		synctest.Wait()
+		if !slices.Equal(order, []int{0, 1, 2, 3}) {
 			t.Errorf("order = %v, want that of arrival", order)
 		}
 		checkIdle(t, b)
@@ -131,7 +132,8 @@ func TestRun_GrowingQueriesFinishWithinTheBudget(t *testing.T) {
 				}
 			})
 		}
-		if queries.Wait(); peak > DefaultBytes+largest+17*mib {
+		queries.Wait()
+		if peak > DefaultBytes+largest+17*mib {
 			t.Errorf("peak = %d MiB, want at most the budget and one query of each class", peak/mib)
 		}
 		checkIdle(t, b)

@@ -96,7 +96,8 @@ func Extremes(x *window.Extremes) (least, greatest string) {
 
 // Interval formats the value and bounds of i with the functions Value, Lower and Upper.
 func Interval(i window.Interval) (value, lower, upper string) {
-	if texts := i.Rounded(); math.IsInf(i.Value, 0) {
+	texts := i.Rounded()
+	if math.IsInf(i.Value, 0) {
 		return texts[0], texts[1], texts[2]
 	}
 	var e sketch.Estimate

@@ -53,7 +53,8 @@ func TestWidths_Line(t *testing.T) {
 	var w Widths
 	f := func(want string, resolutions ...sketch.Resolution) {
 		t.Helper()
-		if w.Add(resolutions); w.Line() != want {
+		w.Add(resolutions)
+		if w.Line() != want {
 			t.Errorf("Line = %q, want %q", w.Line(), want)
 		}
 	}

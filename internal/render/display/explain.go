@@ -51,7 +51,8 @@ func Verdict(e window.Explanation) string {
 		return "One of the windows has no values, so there is nothing to compare."
 	}
 	text := verdictTexts[string(e.Verdict)] + verdictTexts[string(e.Doubt)]
-	if n := len(e.Causes); e.Verdict == window.Everywhere && e.Series == 1 {
+	n := len(e.Causes)
+	if e.Verdict == window.Everywhere && e.Series == 1 {
 		text = "Only one series is selected; " + e.Current.Metric.Name() + "{*} selects all label sets."
 	} else if n == 1 {
 		text = "The evidence points to one selector."

@@ -47,10 +47,12 @@ func (w *Widths) addResult(r *window.Result) {
 
 // Add records one result. resolutions is nil unless the result has a wide interval.
 func (w *Widths) Add(resolutions []sketch.Resolution) {
-	if w.numResults++; len(resolutions) == 0 {
+	w.numResults++
+	if len(resolutions) == 0 {
 		return
 	}
-	if w.numWideResults++; w.valueCountByScale == nil {
+	w.numWideResults++
+	if w.valueCountByScale == nil {
 		w.valueCountByScale = make(map[int]float64)
 	}
 	for _, r := range resolutions {

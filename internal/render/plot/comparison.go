@@ -69,7 +69,8 @@ const (
 // of all the values.
 func (c *Comparison) bars() (labels []string, shares [2][]float64) {
 	both := c.Sketches[0].Clone()
-	if both.Merge(&c.Sketches[1]); both.Count() == 0 {
+	both.Merge(&c.Sketches[1])
+	if both.Count() == 0 {
 		return nil, shares
 	}
 	survey := window.Result{Resolutions: both.Resolutions()}

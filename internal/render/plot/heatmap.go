@@ -52,7 +52,8 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 		below = below || counts[0].Value > 0
 		above = above || counts[len(counts)-1].Value > 0
 	}
-	if h.rowCount = len(h.rowLayout.edges) + 1; !below {
+	h.rowCount = len(h.rowLayout.edges) + 1
+	if !below {
 		h.lowestDrawnBinIndex, h.rowCount = 1, h.rowCount-1
 	}
 	if !above {

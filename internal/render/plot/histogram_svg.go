@@ -73,7 +73,8 @@ func (d *svgBuilder) drawBars(h Histogram) {
 
 func (h Histogram) edgeLabels() (labels []string) {
 	for i, b := range h.Bars {
-		if labels = append(labels, formatEdge(b.From)); i == len(h.Bars)-1 {
+		labels = append(labels, formatEdge(b.From))
+		if i == len(h.Bars)-1 {
 			labels = append(labels, formatEdge(b.To))
 		}
 	}

@@ -157,7 +157,8 @@ func rangeWithoutOutliers(survey window.Result, start int, low, high float64, sc
 	few := uint64(outlierShare * float64(survey.Count-ignored))
 	from, to = low, high
 	for i := start; i < len(h.Edges); i++ {
-		if e := h.Edges[i].Float64(); h.Below[i].Value <= ignored+few {
+		e := h.Edges[i].Float64()
+		if h.Below[i].Value <= ignored+few {
 			from = min(max(from, e), high)
 		} else if survey.Count-h.Below[i].Value <= few {
 			to = max(min(to, e), from)
@@ -248,7 +249,8 @@ func (r *Rows) setEdges(edges []float64, log bool) {
 		return t.value < low || t.value > high || r.hasOnlyIntegers && t.value != math.Floor(t.value)
 	})
 	for i, t := range a.ticks {
-		if a.ticks[i].height = a.heightOf(t.value); r.hasOnlyIntegers && !log {
+		a.ticks[i].height = a.heightOf(t.value)
+		if r.hasOnlyIntegers && !log {
 			a.ticks[i].label = formatDecimal(t.value, 0)
 		}
 	}

@@ -58,7 +58,8 @@ func (s saturation) longestWaits(t *testing.T) []time.Duration {
 				w := httptest.NewRecorder()
 				r := httptest.NewRequestWithContext(route.NewContext(t.Context(), &rt), http.MethodPost, path, body)
 				r.ContentLength = int64(size)
-				if member.ServeHTTP(w, r); w.Code == http.StatusOK {
+				member.ServeHTTP(w, r)
+				if w.Code == http.StatusOK {
 					waits[i], began, try = max(waits[i], time.Since(began)), time.Now(), 0
 					time.Sleep(time.Duration(random.Int64N(int64(time.Millisecond)))) // no two events at the same instant
 					continue

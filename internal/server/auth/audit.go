@@ -87,7 +87,8 @@ func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err
 	}
 	if m, ok := req.(proto.Message); ok {
 		b, _ := protojson.Marshal(m) // fails only for invalid UTF-8, which the codec has rejected
-		if request = json.RawMessage(b); len(b) > maxAuditBytes {
+		request = json.RawMessage(b)
+		if len(b) > maxAuditBytes {
 			request = string(b[:maxAuditBytes])
 		}
 	}

@@ -26,7 +26,8 @@ func TestWrap_PublicRoutesServeMembersOnlyDuringAnUpgrade(t *testing.T) {
 		}
 		got := "denied"
 		a.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			if got = "served"; api.IsForwarded(r.Header) {
+			got = "served"
+			if api.IsForwarded(r.Header) {
 				got = "forwarded"
 			}
 		})).ServeHTTP(httptest.NewRecorder(), r)

@@ -47,7 +47,8 @@ func CredentialsOf(ctx context.Context) Credentials {
 
 // WithSecret returns c with another token.
 func (c Credentials) WithSecret(secret string) Credentials {
-	if c.secret = secret; strings.ContainsFunc(secret, func(r rune) bool { return r < ' ' || r > '~' }) {
+	c.secret = secret
+	if strings.ContainsFunc(secret, func(r rune) bool { return r < ' ' || r > '~' }) {
 		c.secret = "malformed" // it would not fit into a header
 	}
 	return c

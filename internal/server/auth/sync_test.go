@@ -88,7 +88,8 @@ func TestRefreshTokens_IsSharedByConcurrentCallers(t *testing.T) {
 				}
 			})
 		}
-		if all.Wait(); calls != 2 {
+		all.Wait()
+		if calls != 2 {
 			t.Errorf("%d calls of CatchUp, want one for the first caller and one for the rest", calls)
 		}
 	})

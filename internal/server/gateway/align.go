@@ -29,7 +29,8 @@ func (s *session) readAligned(ctx context.Context, clusters []*participant, req 
 		var grid federation.Grid
 		var examined, values window.Span
 		for _, st := range f.streams {
-			if grid = grid.Union(parts.GridFromProto(st.head.GetGrid())); st.head.GetUnknown() == "" {
+			grid = grid.Union(parts.GridFromProto(st.head.GetGrid()))
+			if st.head.GetUnknown() == "" {
 				examined = spanset.Enclosing(examined, parts.SpanFromProto(st.head.GetExamined()))
 				values = spanset.Enclosing(values, parts.SpanFromProto(st.head.GetValues()))
 			}

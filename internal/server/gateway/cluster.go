@@ -144,7 +144,8 @@ func hedge[Q, R any](
 		select {
 		case <-next:
 		case o := <-outcomes:
-			switch pending--; {
+			pending--
+			switch {
 			case o.err != nil:
 				if e := c.classify(o.member, o.err, timeout); !e.isMemberSpecific() {
 					return nil, e

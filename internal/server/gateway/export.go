@@ -119,7 +119,8 @@ func (s *session) EachSeries(ctx context.Context, q window.Query, now time.Time,
 				return window.Answer{}, err
 			}
 		}
-		if merged += int(st.head.GetRowsMerged()); err != nil {
+		merged += int(st.head.GetRowsMerged())
+		if err != nil {
 			return window.Answer{}, err
 		}
 	}

@@ -128,7 +128,8 @@ func New(cfg Config) (*Clusters, error) {
 			})
 		}
 		c.preferred.Store(rand.Int64N(int64(len(c.members)))) // several gateways spread over the members
-		if g.all = append(g.all, c); c.name == cfg.WriteTo {
+		g.all = append(g.all, c)
+		if c.name == cfg.WriteTo {
 			g.writeTo, g.writer = c, dmtv1connect.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
 		}
 	}

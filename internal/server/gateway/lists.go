@@ -94,7 +94,8 @@ func (f *fanOut) notesOn(name string) *dmtv1.NameNotes {
 		for _, w := range n.GetWarnings() {
 			all.Warnings = append(all.Warnings, "cluster "+st.name+": "+w)
 		}
-		if all.Exclusions = append(all.Exclusions, n.GetExclusions()...); all.Explanation == "" && n.GetExplanation() != "" {
+		all.Exclusions = append(all.Exclusions, n.GetExclusions()...)
+		if all.Explanation == "" && n.GetExplanation() != "" {
 			all.Explanation = "in cluster " + st.name + ", " + n.GetExplanation()
 		}
 	}

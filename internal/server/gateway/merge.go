@@ -137,7 +137,8 @@ func (r *mergeRun) orderPartials() (err error) {
 func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string) error) error {
 	for first := r.partials.peek(); first != nil; first = r.partials.peek() {
 		if r.groupCount == 0 || evaluate.CompareGroups(first.Labels, r.lastLabels) != 0 {
-			if r.groupCount, r.lastLabels = r.groupCount+1, first.Labels; r.groupCount > window.MaxGroups {
+			r.groupCount, r.lastLabels = r.groupCount+1, first.Labels
+			if r.groupCount > window.MaxGroups {
 				return evaluate.LimitError("group_by", window.MaxGroups, "groups")
 			}
 		}
@@ -167,7 +168,8 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 	for next := first; next != nil && inSeries(next); next = r.partials.peek() {
 		sum, clusters := window.Result{Labels: first.Labels, Node: first.Node, Span: next.Span}, 0
 		err := r.partials.popWhile(func(p *partial) bool { return p.Span == sum.Span && inSeries(p) }, func(p *partial) error {
-			if sum.Count, sum.Nodes, clusters = sum.Count+p.Count, sum.Nodes+p.Nodes, clusters+1; r.options.CountsOnly {
+			sum.Count, sum.Nodes, clusters = sum.Count+p.Count, sum.Nodes+p.Nodes, clusters+1
+			if r.options.CountsOnly {
 				return nil
 			}
 			return evaluation.Add(0, p.row())

@@ -34,14 +34,16 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 			return nil, nil
 		}
 		known, c.Before = append(known, st.participant), parts.SpanFromProto(a.GetBefore())
-		if c.Reported, c.Expected = c.Reported+int(a.GetReported()), c.Expected+int(a.GetExpected()); a.GetReported()+a.GetExpected() > 0 {
+		c.Reported, c.Expected = c.Reported+int(a.GetReported()), c.Expected+int(a.GetExpected())
+		if a.GetReported()+a.GetExpected() > 0 {
 			withNodes++
 		}
 		for _, n := range a.GetSilent() {
 			missing[n.GetNode()], sizeBytes = 0, sizeBytes+len(n.GetNode())
 		}
 	}
-	switch c.NodesUpperBound = withNodes > 1; {
+	c.NodesUpperBound = withNodes > 1
+	switch {
 	case len(known) == 0:
 		return nil, nil
 	case len(missing) == 0:

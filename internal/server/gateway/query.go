@@ -71,13 +71,15 @@ func (s *session) QueryStream(ctx context.Context, q window.Query, now time.Time
 	var head *window.Answer
 	sendResults := func(part window.Answer) error {
 		results := r.evaluator.Results
-		if r.evaluator.Results = nil; head == nil {
+		r.evaluator.Results = nil
+		if head == nil {
 			head, part.Results = &part, nil
 			if err := send(q, part); err != nil {
 				return err
 			}
 		}
-		if part := *head; len(results) > 0 {
+		if len(results) > 0 {
+			part := *head
 			part.Results = results
 			return send(q, part)
 		}
@@ -147,7 +149,8 @@ func (s *session) startWindows(ctx context.Context, q storage.WindowsQuery, n *e
 		return nil, err
 	}
 	sent := o.Query
-	if sent.GroupBy = withoutClusterLabel(sent.GroupBy); len(q.Query.Quantiles) == 0 {
+	sent.GroupBy = withoutClusterLabel(sent.GroupBy)
+	if len(q.Query.Quantiles) == 0 {
 		o.Query.Quantiles = nil // remove the default median that Check added
 	}
 	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_PARTIALS, Query: api.QueryToProto(sent), Partials: &dmtv1.PartialsOptions{
@@ -216,7 +219,8 @@ func (s *session) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n ev
 	if err == nil {
 		err = r.evaluateGaps(q.OnGap)
 	}
-	if part.Answer = r.answer(); err == nil {
+	part.Answer = r.answer()
+	if err == nil {
 		s.gateway.cfg.ObserveQuery(window.Stale, part.BucketsMerged, time.Since(began))
 	}
 	return part, err

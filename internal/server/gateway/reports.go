@@ -55,7 +55,8 @@ func (g *Clusters) Quarantines(
 		}
 		all.AppliedIndex, all.Quarantines = all.AppliedIndex+res.GetAppliedIndex(), append(all.Quarantines, res.GetQuarantines()...)
 	})
-	if all.MissingClusters = api.StringsToProto(s.notices.MissingClusters); err != nil {
+	all.MissingClusters = api.StringsToProto(s.notices.MissingClusters)
+	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
 	}
 	return connect.NewResponse(all), nil
@@ -115,7 +116,8 @@ func (s *session) findSharedSeries(ctx context.Context) (*dmtv1.SharedSeriesResp
 	f := storage.Filter{Span: window.Span{From: s.Now().Add(-sharedWithin).Unix(), To: window.MaxTime}}
 	res, clustersOfNode := &dmtv1.SharedSeriesResponse{Since: api.TimeToProto(f.Span.From)}, make(map[string]int)
 	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NODE_IDS}, func(_ *stream, r *dmtv1.Row) { clustersOfNode[r.GetText()]++ })
-	if maps.DeleteFunc(clustersOfNode, func(_ string, n int) bool { return n < 2 }); err != nil || len(clustersOfNode) == 0 {
+	maps.DeleteFunc(clustersOfNode, func(_ string, n int) bool { return n < 2 })
+	if err != nil || len(clustersOfNode) == 0 {
 		return res, err
 	}
 	nodes := slices.Sorted(maps.Keys(clustersOfNode))

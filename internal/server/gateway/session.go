@@ -135,9 +135,12 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 	var errs []error
 	isFatal := false
 	for _, o := range outcomes {
-		if e, ok := errors.AsType[*clusterError](o.err); o.err == nil {
+		if o.err == nil {
 			ready = append(ready, o.participant)
-		} else if errs = append(errs, o.err); ok && e.isMemberSpecific() {
+			continue
+		}
+		errs = append(errs, o.err)
+		if e, ok := errors.AsType[*clusterError](o.err); ok && e.isMemberSpecific() {
 			missing = append(missing, e.name)
 		} else {
 			isFatal = true

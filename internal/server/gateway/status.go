@@ -45,7 +45,8 @@ func (g *Clusters) Describe(ctx context.Context, contact string) (*dmtv1.StatusR
 	res.Gateway.Clusters, res.Warnings = list, compareClusters(list, errs)
 	isGranted := slices.ContainsFunc(list, func(c *dmtv1.ClusterStatus) bool { return c.GetStatus() != nil })
 	for i, c := range list {
-		if c.State = stateOf(errs[i]); errs[i] != nil {
+		c.State = stateOf(errs[i])
+		if errs[i] != nil {
 			c.Error = errs[i].Error()
 		}
 		switch {

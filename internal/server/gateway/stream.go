@@ -59,7 +59,8 @@ func (s *session) read(ctx context.Context, clusters []*participant, req *dmtv1.
 	if !s.hasBegun {
 		return nil, errNotBegun
 	}
-	if req.Precision = uint32(s.precision); req.Grid == nil {
+	req.Precision = uint32(s.precision)
+	if req.Grid == nil {
 		req.Grid = parts.GridToProto(s.retained)
 	}
 	f := &fanOut{gateway: s.gateway, memory: querymem.From(ctx)}
@@ -165,13 +166,15 @@ func (st *stream) receive() error {
 		return err
 	}
 	size := proto.Size(m)
-	if st.receivedBytes += size; size == 0 && st.onKeepAlive != nil {
+	st.receivedBytes += size
+	if size == 0 && st.onKeepAlive != nil {
 		return st.onKeepAlive()
 	}
 	if st.head == nil {
 		st.head = m.GetHead()
 	}
-	if st.rows, st.gaps, st.end = m.GetRows(), append(st.gaps, m.GetGaps()...), m.GetEnd(); st.head == nil && size > 0 {
+	st.rows, st.gaps, st.end = m.GetRows(), append(st.gaps, m.GetGaps()...), m.GetEnd()
+	if st.head == nil && size > 0 {
 		return &clusterError{name: st.name, state: api.ClusterIncompatible, text: "its response has no head"}
 	}
 	for i, r := range st.rows {

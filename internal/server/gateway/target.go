@@ -46,7 +46,8 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 	}
 	t.sent = t.query
 	t.sent.Metric, t.sent.GroupBy = rest, withoutClusterLabel(q.GroupBy)
-	if t.warnings = query.ResolveOldSpellings(ctx, s, &t.sent, now); len(onCluster) == 0 {
+	t.warnings = query.ResolveOldSpellings(ctx, s, &t.sent, now)
+	if len(onCluster) == 0 {
 		t.query.Metric = t.sent.Metric
 	}
 	return t, s.resolveNodeNames(ctx, t)

@@ -85,7 +85,8 @@ func (w *ndjsonWriter) writeChunk(b []byte) error {
 	w.remainingBytes -= len(b)
 	whole := w.remainingBytes == 0
 	if w.messagePrefix[0]&endStreamFlag != 0 {
-		if w.endMessage = append(w.endMessage, b...); whole {
+		w.endMessage = append(w.endMessage, b...)
+		if whole {
 			return w.writeStreamError()
 		}
 		return nil

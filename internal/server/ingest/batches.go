@@ -89,7 +89,8 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	in.sendSpread.observe(batches)
 	outcomes, err := in.commit(ctx, batches, validate.BatchField)
 	for i, req := range reqs {
-		switch n := len(req.GetBatches()); {
+		n := len(req.GetBatches())
+		switch {
 		case results[i].err != nil:
 		case err != nil:
 			results[i] = requestResult{err: err, retryWithoutCoalescing: len(reqs) > 1 && isBatchError(err)}

@@ -160,7 +160,8 @@ func (in *Ingester) commitDueScrapes(ctx context.Context, logLimiter *throttle.L
 	for {
 		b, report := in.assembler.Due(time.Now()), &remoteWriteReport{Report: new(remotewrite.Report)}
 		err := in.commitAssembledHistograms(ctx, "", nil, b, report)
-		if in.recordOutcomes(report.Outcomes()); err != nil || len(b.Points) == 0 {
+		in.recordOutcomes(report.Outcomes())
+		if err != nil || len(b.Points) == 0 {
 			return err
 		}
 		in.metrics.ObserveRemoteWrite(report.Report)

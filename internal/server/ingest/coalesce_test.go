@@ -60,7 +60,8 @@ func sendBurst(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 	for i := range n {
 		all.Go(func() {
 			res, err := c.ingest(ctx, smallRequest(uint64(i+1)))
-			if errs[i] = err; err != nil {
+			errs[i] = err
+			if err != nil {
 				return
 			}
 			if got := res.GetResults(); len(got) != 1 || got[0].GetAppliedIndex() != uint64(i+1) || res.GetClockMs() != 7 {

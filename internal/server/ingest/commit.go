@@ -99,7 +99,8 @@ func (in *Ingester) proposeStreamBatches(ctx context.Context, batches []*validat
 		return nil, makeFormatErrorRetryable(err)
 	}
 	for k, i := range indexes {
-		if outcomes[i] = proposed[k]; len(list[k].Marks) == 0 {
+		outcomes[i] = proposed[k]
+		if len(list[k].Marks) == 0 {
 			// The batch had only liveness reports. Mark it as a duplicate, like every batch that
 			// changes no checkpoint.
 			outcomes[i].Status = storage.Duplicate

@@ -103,7 +103,10 @@ func requestIDTableKey(req *dmtv1.AddValuesRequest) storage.RequestName {
 // field, or of its request ID if that field is empty.
 func (in *Ingester) addValuesWithSequenceNumber(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	producerField, field := "caller", "number"
-	if b.Producer, b.Seq, b.Hash = callerProducerID(req), req.GetNumber(), hashSeriesAndValues(req); req.GetCaller() == "" {
+	b.Producer = callerProducerID(req)
+	b.Seq = req.GetNumber()
+	b.Hash = hashSeriesAndValues(req)
+	if req.GetCaller() == "" {
 		b.Producer, b.Seq, b.Hash, producerField, field = producerIDFromRequestID(req), 1, hashValues(req), "request_id", "request_id"
 	}
 	outcomes, err := in.commit(ctx, []*validate.Batch{{Data: b, Atomic: true}}, func(int) string { return producerField })

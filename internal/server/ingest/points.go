@@ -196,7 +196,8 @@ func (c *pointCommitter) commitNextLogEntry(ctx context.Context) error {
 		}
 		u.batch = validate.Batch{} // lets the garbage collector free the checkpoint
 	}
-	if c.pendingUpdates = append(conflicted, c.pendingUpdates...); len(followUps) > 0 {
+	c.pendingUpdates = append(conflicted, c.pendingUpdates...)
+	if len(followUps) > 0 {
 		c.enqueueByStream(followUps)
 	}
 	return nil

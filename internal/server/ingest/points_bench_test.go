@@ -50,7 +50,8 @@ func newTestFleet(tb testing.TB, protocol string, pods, scrapes int) *testFleet 
 	f.counts = make([][fleetBins]uint64, pods*fleetPodSeries)
 	f.at = time.Now().Add(-time.Duration(scrapes+warmUp) * fleetInterval)
 	f.start = f.at
-	if f.handler = f.in.RemoteWriteHandler(remotewrite.Options{}); protocol == "otlp" {
+	f.handler = f.in.RemoteWriteHandler(remotewrite.Options{})
+	if protocol == "otlp" {
 		f.handler = f.in.HTTPHandler(OTLP(otlp.Options{}, f.in.metrics))
 	}
 	for s := range f.counts {
@@ -150,10 +151,12 @@ func (f *testFleet) export() []byte {
 func (f *testFleet) post(body []byte) {
 	w, ctx := httptest.NewRecorder(), route.NewContext(f.tb.Context(), &route.Route{Kind: route.Ingest})
 	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", bytes.NewReader(body))
-	if r.Header.Set("Content-Type", "application/x-protobuf"); f.protocol != "otlp" {
+	r.Header.Set("Content-Type", "application/x-protobuf")
+	if f.protocol != "otlp" {
 		r.Header.Set("Content-Encoding", "snappy")
 	}
-	if f.handler.ServeHTTP(w, r); w.Code >= http.StatusMultipleChoices || w.Body.Len() > 0 {
+	f.handler.ServeHTTP(w, r)
+	if w.Code >= http.StatusMultipleChoices || w.Body.Len() > 0 {
 		f.tb.Fatalf("POST = %d %q, want success", w.Code, w.Body)
 	}
 }

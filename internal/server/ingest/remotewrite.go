@@ -198,7 +198,8 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 	}
 	compressed := compressedBodyPool.Get().(*bytes.Buffer)
 	defer func() {
-		if compressed.Reset(); compressed.Cap() <= maxReusedBodyBytes {
+		compressed.Reset()
+		if compressed.Cap() <= maxReusedBodyBytes {
 			compressedBodyPool.Put(compressed)
 		}
 	}()

@@ -259,7 +259,8 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 	err = s.Node.Store().QueryPartials(ctx, listed, o, func(p federation.Part) error {
 		if h := p.Head; h != nil {
 			head := headToProto(h)
-			if head.Unmatched, head.Notes = w.head.Unmatched, w.head.Notes; h.Unknown != nil {
+			head.Unmatched, head.Notes = w.head.Unmatched, w.head.Notes
+			if h.Unknown != nil {
 				head.Unknown = unknownSubject(h.Unknown)
 			}
 			w.head, merged = head, h.RowsMerged

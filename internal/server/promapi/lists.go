@@ -196,7 +196,8 @@ func (p *apiRequest) listBucketEdges(path string) (dataWriter, error) {
 		return nil, err
 	}
 	var fromUpstream []string
-	if err = p.fetchUpstreamList(path, len(own) > 0, &fromUpstream, listParameters...); len(fromUpstream) > 0 {
+	err = p.fetchUpstreamList(path, len(own) > 0, &fromUpstream, listParameters...)
+	if len(fromUpstream) > 0 {
 		own = fromUpstream
 	}
 	return p.sortedListResponse(own), err

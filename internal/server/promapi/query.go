@@ -74,7 +74,8 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 		querymem.From(p.ctx).Shrink(size)
 	}
 	p.isUpstreamOnly = !r.NeedsLocalData
-	if p.Merge(r.Notes); r.Raw != nil {
+	p.Merge(r.Notes)
+	if r.Raw != nil {
 		return rawJSONWriter(r.Raw), nil
 	}
 	switch value := r.Value.(type) {

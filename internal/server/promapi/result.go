@@ -105,7 +105,8 @@ func (w *resultWriter) beginSeries(all labels.Labels, field string) {
 	all.Range(func(l labels.Label) {
 		text, ok := w.labelTexts[l]
 		if !ok {
-			if text = jsonText(l.Name) + ":" + jsonText(l.Value); len(w.labelTexts) < maxCachedTexts {
+			text = jsonText(l.Name) + ":" + jsonText(l.Value)
+			if len(w.labelTexts) < maxCachedTexts {
 				w.labelTexts[l] = text
 			}
 		}
@@ -170,7 +171,8 @@ const maxCachedTexts = 1024
 func (w *resultWriter) writeBinEdge(f float64) {
 	text, ok := w.edgeTextByBits[math.Float64bits(f)]
 	if !ok {
-		if text = string(w.formatNumber(f)); len(w.edgeTextByBits) < maxCachedTexts {
+		text = string(w.formatNumber(f))
+		if len(w.edgeTextByBits) < maxCachedTexts {
 			w.edgeTextByBits[math.Float64bits(f)] = text
 		}
 	}

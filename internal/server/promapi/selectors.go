@@ -194,7 +194,8 @@ func filtersForNames(names []matchedMetricName) []*metricNamesFilter {
 		g := byKey[key{n.selectorWithFilter, n.unit}]
 		if g == nil {
 			g = &metricNamesFilter{n.storageFilter, make(map[string]*matchedMetricName)}
-			if g.storageFilter.Names = nil; n.unit != "" {
+			g.storageFilter.Names = nil
+			if n.unit != "" {
 				g.storageFilter = withConditions(g.storageFilter, match.In(window.UnitLabel, n.unit))
 			}
 			groups, byKey[key{n.selectorWithFilter, n.unit}] = append(groups, g), g

@@ -43,7 +43,8 @@ func (p *apiRequest) queryUpstream(ctx context.Context, expression string, at pr
 	} else if at.Step > 0 && at.From%at.Step != 0 {
 		form.Set("nocache", "1") // VictoriaMetrics would move the steps to multiples of their length
 	}
-	if form.Set("query", expression); at.Step == 0 {
+	form.Set("query", expression)
+	if at.Step == 0 {
 		form.Set("time", formatMillisAsSeconds(at.From))
 	} else {
 		path = "query_range"

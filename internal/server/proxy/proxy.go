@@ -53,7 +53,8 @@ func (t Trusted) ClientAddress(r *http.Request) string {
 		if !ip.IsValid() {
 			break
 		}
-		if client = ip.String(); !t.contains(ip) {
+		client = ip.String()
+		if !t.contains(ip) {
 			break
 		}
 	}

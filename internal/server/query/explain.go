@@ -90,7 +90,11 @@ func (r *Reader) EachSeries(ctx context.Context, q window.Query, now time.Time, 
 	}
 	err := runStreamingQuery(ctx, r, q, now, read, func(q window.Query, part federation.Part) error {
 		if h := part.Head; h != nil {
-			if a.Metric, a.Asked, a.Span, a.BucketsMerged = q.Metric, q.Span, h.ResultSpan, h.RowsMerged; h.Unknown != nil {
+			a.Metric = q.Metric
+			a.Asked = q.Span
+			a.Span = h.ResultSpan
+			a.BucketsMerged = h.RowsMerged
+			if h.Unknown != nil {
 				return h.Unknown
 			}
 		}

@@ -47,7 +47,8 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 	for piece := range slices.Chunk(b, paceBytes) {
 		n := 0
 		w.watch(func() { n, err = w.ResponseWriter.Write(piece) })
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			break
 		}
 		if w.writtenBytes += n; w.writtenBytes >= paceBytes {

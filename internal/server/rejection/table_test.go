@@ -76,7 +76,8 @@ func TestTable_DetectsContinuingLoss(t *testing.T) {
 			if got := table.Rows("m0", false)[0].GetContinuing(); got != want {
 				t.Errorf("%v, %d times every %v: continuing = %v, want %v", effect, times, interval, got, want)
 			}
-			if time.Sleep(MaxLossGap); table.Rows("m0", false)[0].GetContinuing() {
+			time.Sleep(MaxLossGap)
+			if table.Rows("m0", false)[0].GetContinuing() {
 				t.Errorf("%v, %d times every %v: still continuing after a pause", effect, times, interval)
 			}
 		}

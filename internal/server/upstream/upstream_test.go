@@ -188,7 +188,8 @@ func TestCall_BoundsAHangingUpstream(t *testing.T) {
 			results[r]++
 		}
 		c := startUpstream(t, Config{Observe: observe}, func(w http.ResponseWriter, r *http.Request) {
-			if arrived.Add(1); healthy.Load() {
+			arrived.Add(1)
+			if healthy.Load() {
 				io.WriteString(w, success)
 				return
 			}

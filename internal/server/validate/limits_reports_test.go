@@ -24,7 +24,8 @@ func (b *backfill) reserve(pairs ...string) (commit func(), dropped int) {
 func (b *backfill) wantDropped(want int, pairs ...string) {
 	b.t.Helper()
 	commit, dropped := b.reserve(pairs...)
-	if commit(); dropped != want {
+	commit()
+	if dropped != want {
 		b.t.Errorf("ReserveReports(%q) dropped %d, want %d", pairs, dropped, want)
 	}
 }

@@ -318,7 +318,8 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []by
 // A coarse sketch would lower the resolution of every sketch that it is merged with. Encode
 // therefore converts it to a layered sketch, if all members support layers.
 func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
-	if s.Coarsen(v.Precision); v.supportsLayers {
+	s.Coarsen(v.Precision)
+	if v.supportsLayers {
 		s.Separate()
 	}
 	return s.AppendBinary(make([]byte, 0, 64+2*s.NumBins()))

@@ -124,7 +124,8 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	}
 	spans := comparisonRow{Name: "Span"}
 	for i, s := range []window.Span{e.Base.Span, e.Current.Span} {
-		if spans.Cells[i].Text = "expired"; !s.Empty() {
+		spans.Cells[i].Text = "expired"
+		if !s.Empty() {
 			spans.Cells[i].Text, spans.Cells[i].Detail = formatPageTime(s.From, v.zone), "to "+formatPageTime(s.To, v.zone)
 		}
 	}
@@ -156,7 +157,8 @@ func addUnit(sentence string, c window.Comparison, unit plot.Unit) string {
 func newCountRow(c window.Comparison) comparisonRow {
 	row := comparisonRow{Name: "Values"}
 	for i, p := range []window.Portion{c.Base, c.Current} {
-		if row.Cells[i].Text = strconv.FormatUint(p.Count, 10); p.Count > 0 && p.Share < 1 {
+		row.Cells[i].Text = strconv.FormatUint(p.Count, 10)
+		if p.Count > 0 && p.Share < 1 {
 			row.Cells[i].Detail = fmt.Sprintf("%.3g %% of all", 100*p.Share)
 		}
 	}
@@ -169,7 +171,8 @@ var unitGap = regexp.MustCompile(`(\d) ([^t])`)
 func newQuantileRow(name string, c window.Comparison, unit plot.Unit) comparisonRow {
 	row := comparisonRow{Name: name}
 	for i, p := range []window.Portion{c.Base, c.Current} {
-		if row.Cells[i].Text = "-"; p.Count > 0 {
+		row.Cells[i].Text = "-"
+		if p.Count > 0 {
 			row.Cells[i].Text = unit.Format(display.Value(p.Quantile))
 			row.Cells[i].Detail = "certainly " + unitGap.ReplaceAllString(unit.Format(display.Range(p.Quantile)), "$1\u00a0$2")
 		}

@@ -160,7 +160,8 @@ func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, ot
 	for _, c := range own {
 		current = append(current, strings.TrimPrefix(c.text, c.Label()))
 	}
-	if menu.Current = strings.Join(current, ", "); len(own) > 0 {
+	menu.Current = strings.Join(current, ", ")
+	if len(own) > 0 {
 		menu.Clear = metricLink(form, "metric", wildcardSelector(name, others))
 	}
 	if menu.Total = len(values); menu.Total > maxFilterValues || menu.Find != "" {

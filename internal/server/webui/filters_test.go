@@ -71,7 +71,8 @@ func TestFilters_KeepOtherConditions(t *testing.T) {
 				}
 				got = append(got, u.Query().Get("metric"))
 			}
-			if slices.Sort(got); !slices.Equal(got, want) {
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
 				t.Errorf("menu %s of %s = %q, want %q", label, selector, got, want)
 			}
 		}

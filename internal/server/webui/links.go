@@ -38,7 +38,8 @@ func withParams(form url.Values, changes ...string) url.Values {
 		}
 	}
 	for i := 0; i < len(changes); i += 2 {
-		if other.Del(changes[i]); changes[i+1] != "" {
+		other.Del(changes[i])
+		if changes[i+1] != "" {
 			other.Set(changes[i], changes[i+1])
 		}
 	}

@@ -278,7 +278,8 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, t
 		return err
 	}
 	var widths display.Widths
-	if widths.Add(r.Resolutions); !widths.Wide() && v.Groups != nil {
+	widths.Add(r.Resolutions)
+	if !widths.Wide() && v.Groups != nil {
 		widths = v.Groups.Widths
 	}
 	v.Wide = widths.Line()

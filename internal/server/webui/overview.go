@@ -128,7 +128,8 @@ func alarmLines(s *dmtv1.StatusResponse) []string {
 func memberRows(prefix string, status *dmtv1.StatusResponse) (rows []memberRow) {
 	for _, m := range status.GetMembers() {
 		line := newMemberRow(m)
-		if line.ID = prefix + line.ID; status.GetLeaderId() == "" {
+		line.ID = prefix + line.ID
+		if status.GetLeaderId() == "" {
 			line.Skew = "-" // clock skew is unknown, because only a leader measures it
 		}
 		rows = append(rows, line)

@@ -201,7 +201,8 @@ type layoutView struct {
 
 func (ui *UI) newLayout(title string) layoutView {
 	v := layoutView{Title: title, Refresh: refreshSeconds, Version: ui.Version, Zone: "UTC", IsGateway: ui.IsGateway}
-	if v.Tokens = ui.Auth.HasTokens(); !ui.IsGateway {
+	v.Tokens = ui.Auth.HasTokens()
+	if !ui.IsGateway {
 		v.Member, v.Cluster = ui.MemberID, ui.ClusterID()
 	}
 	return v

@@ -122,7 +122,8 @@ func (s *stack) compareAlerts(prepare func()) {
 		}
 		delete(got, alert)
 		delay := gotAt.Sub(wantAt)
-		if delays = append(delays, delay); delay.Abs() > allowedDelay {
+		delays = append(delays, delay)
+		if delay.Abs() > allowedDelay {
 			t.Errorf("%s has fired %v later on dmt than on Prometheus, want at most %v", alert, delay, allowedDelay)
 		}
 	}

@@ -113,7 +113,8 @@ func (p *process) kill() {
 		return
 	}
 	_ = p.cmd.Process.Kill() // an earlier exit is reported below
-	if err := p.cmd.Wait(); p.cmd.ProcessState.Exited() {
+	err := p.cmd.Wait()
+	if p.cmd.ProcessState.Exited() {
 		p.t.Errorf("%s has exited by itself: %v", p.name, err)
 	}
 	p.cmd = nil

@@ -67,7 +67,8 @@ func TestStack_PanelsAgreeWithPrometheus(t *testing.T) {
 			if now.Before(steadyAt) {
 				continue
 			}
-			if steps++; g.isFromDMT() {
+			steps++
+			if g.isFromDMT() {
 				stepsFromDMT++
 			} else {
 				notes = append(g.notes(), expression)

@@ -237,7 +237,8 @@ func (r *entryReader) readStreamValues(kind byte) []storage.Marked {
 		for k := range m.Marks {
 			r.readMark(&m.Marks[k])
 		}
-		if m.Deltas = r.readDeltas(); kind == KindStreams {
+		m.Deltas = r.readDeltas()
+		if kind == KindStreams {
 			r.readOptionalStreamFields(m)
 		}
 		if r.Err != nil {
@@ -263,7 +264,9 @@ func (r *entryReader) readOptionalStreamFields(m *storage.Marked) {
 		r.readMark(m.Sender)
 	}
 	if flags&flagHasFamily != 0 {
-		if m.Family, m.FamilySize = r.Uint64("family"), uint32(r.Number("family size", math.MaxUint32)); m.Family == 0 {
+		m.Family = r.Uint64("family")
+		m.FamilySize = uint32(r.Number("family size", math.MaxUint32))
+		if m.Family == 0 {
 			r.Fail("family: 0 is not a valid ID")
 		}
 	}

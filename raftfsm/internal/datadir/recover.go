@@ -196,7 +196,8 @@ func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
 	}
 	byName := make(map[string]storage.Token)
 	for _, t := range slices.Concat(db.Tokens(), changes) {
-		if byName[t.Name] = t; len(t.Secrets) == 0 {
+		byName[t.Name] = t
+		if len(t.Secrets) == 0 {
 			delete(byName, t.Name)
 		}
 	}

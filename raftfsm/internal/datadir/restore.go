@@ -77,7 +77,8 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 	}
 	r := &restoreJob{backupPath: file, dir: dir, o: o, unlock: func() error { return nil }}
 	if source := memberDirOf(file); source != "" && o.From == nil {
-		if r.LogIgnored = !o.AcceptDamage; o.AcceptDamage {
+		r.LogIgnored = !o.AcceptDamage
+		if o.AcceptDamage {
 			r.sourceDir = source
 		}
 	}

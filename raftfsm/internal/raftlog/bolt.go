@@ -83,7 +83,8 @@ func (p *paddedBoltStore) readFileFormat() error {
 	b, err := p.Get(strideKey)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		last, err := p.BoltStore.LastIndex()
-		if p.keysPerEntry = paddedKeysPerEntry; last > 0 {
+		p.keysPerEntry = paddedKeysPerEntry
+		if last > 0 {
 			p.keysPerEntry = 1
 		}
 		return err

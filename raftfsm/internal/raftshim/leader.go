@@ -46,7 +46,8 @@ func (t *Transport) AppendEntries(
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		p := t.followerStateLocked(id)
-		if p.lastHeartbeatFailed = err != nil; err == nil && resp.Success {
+		p.lastHeartbeatFailed = err != nil
+		if err == nil && resp.Success {
 			p.address, p.lastHeartbeatRequest = to, *req
 			t.sendCommitIndexLocked(id, p)
 		}

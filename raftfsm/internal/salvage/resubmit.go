@@ -230,7 +230,8 @@ func (r *resubmitter) submitOnce(ctx context.Context, state storage.ProducerStat
 func (r *resubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.resubmittedCount++; r.o.Progress != nil {
+	r.resubmittedCount++
+	if r.o.Progress != nil {
 		r.o.Progress(r.resubmittedCount)
 	}
 	if counted {

@@ -164,7 +164,8 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 	}
 	entries := uint64(0)
 	return s.forEachEntry(ctx, func(e *storage.Entry) error {
-		if entries++; progress != nil {
+		entries++
+		if progress != nil {
 			progress(entries)
 		}
 		if e.Kind == storage.KindInit && s.cluster.ID == "" {
@@ -228,7 +229,8 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 	var ended error // error from ctx or fn that ended the iteration
 	last := uint64(0)
 	one := func(l *raft.Log) error {
-		if last = l.Index; l.Type != raft.LogCommand {
+		last = l.Index
+		if l.Type != raft.LogCommand {
 			return nil
 		}
 		e, err := codec.Decode(l.Data)

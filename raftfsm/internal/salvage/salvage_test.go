@@ -99,7 +99,8 @@ func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 		for i := range 30 {
 			b := storage.Batch{Producer: storage.ProducerID{1}, Seq: uint64(i + 1), SeenMs: 1 << 50, Deltas: oneValue(fmt.Sprint("b", i))}
 			w.old.apply(t, storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{b}})
-			if w.old.sync(t); i == 14 { // reopening drains the journal into raft.db
+			w.old.sync(t)
+			if i == 14 { // reopening drains the journal into raft.db
 				if err := w.old.logs.Close(); err != nil {
 					t.Fatal(err)
 				}

@@ -227,7 +227,8 @@ func (r *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list [
 				unclear.add(g.update.Deltas)
 			}
 		}
-		if list = nil; len(marked) == 0 {
+		list = nil
+		if len(marked) == 0 {
 			return nil
 		}
 		got, err := c.HandInMarked(ctx, marked)

@@ -282,7 +282,8 @@ func (w *salvageWorld) run(t *testing.T) {
 			if err := w.old.db.Flush(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			if w.old.sync(t); w.r.IntN(2) == 0 && w.old.index > 10 {
+			w.old.sync(t)
+			if w.r.IntN(2) == 0 && w.old.index > 10 {
 				if err := w.old.logs.DeleteRange(1, w.old.index-uint64(w.r.IntN(10))); err != nil {
 					t.Fatal(err)
 				}

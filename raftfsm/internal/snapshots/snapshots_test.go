@@ -67,7 +67,8 @@ func TestStore_DoesNotSendAnIndexTwice(t *testing.T) {
 	for want := uint64(3); want <= 5; want++ {
 		meta, rc, err := s.Open(StateFileID)
 		must(t, err)
-		if must(t, rc.Close()); meta.Index != want {
+		must(t, rc.Close())
+		if meta.Index != want {
 			t.Errorf("snapshot at %d, want %d", meta.Index, want)
 		}
 	}

@@ -17,7 +17,8 @@ func TestLimitRequest_KeepsAtLeastOneEntry(t *testing.T) {
 		for _, size := range sizes {
 			req.Entries = append(req.Entries, &raft.Log{Data: make([]byte, size)})
 		}
-		if LimitRequest(&req); len(req.Entries) != want {
+		LimitRequest(&req)
+		if len(req.Entries) != want {
 			t.Errorf("LimitRequest(%v) keeps %d entries, want %d", sizes, len(req.Entries), want)
 		}
 	}

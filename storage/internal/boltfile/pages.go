@@ -366,7 +366,8 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 // file, because later commits overwrite them.
 func MetaPages(tx *bbolt.Tx, size int) ([]byte, error) {
 	w := &truncatingWriter{limitBytes: size}
-	if _, err := tx.WriteTo(w); len(w.prefix) < size {
+	_, err := tx.WriteTo(w)
+	if len(w.prefix) < size {
 		return nil, errors.Join(errors.New("cannot read the meta pages"), err)
 	}
 	return w.prefix, nil

@@ -38,7 +38,8 @@ func FindRemains(file io.ReaderAt, sizeBytes int64) (list []*Remains) {
 		return list[:min(1, len(list))]
 	}
 	hasTableList := func(r *Remains) bool { return r.newChecker().checkTree(r.root, 0, nil, nil, false) == nil }
-	if list[1].IsPrevious = true; !hasTableList(list[0]) && hasTableList(list[1]) {
+	list[1].IsPrevious = true
+	if !hasTableList(list[0]) && hasTableList(list[1]) {
 		slices.Reverse(list)
 	}
 	return list

@@ -117,7 +117,8 @@ func Load(read func(key []byte) ([]byte, error), damaged func(key string, err er
 		return nil, err
 	}
 	r, t := binread.Reader{Rest: b}, NewStored(NewTable())
-	if t.storedRowCount = int(r.Number("rows", math.MaxInt32)); r.Done() != nil {
+	t.storedRowCount = int(r.Number("rows", math.MaxInt32))
+	if r.Done() != nil {
 		return nil, damaged(string(producerRowsKey), r.Err)
 	}
 	for row := range uint32(t.storedRowCount) {

@@ -319,7 +319,8 @@ func (t *Table) DropExpired(clockMs int64) Change {
 func (t *Table) dropExpired(clockMs int64, onDrop func(ProducerID)) {
 	for id, p := range t.producers {
 		if p.isExpired(clockMs) {
-			if delete(t.producers, id); IsShared(id) {
+			delete(t.producers, id)
+			if IsShared(id) {
 				t.sharedCount--
 			}
 			onDrop(id)

@@ -12,7 +12,8 @@ func TestTimeMultiset_AgreesWithList(t *testing.T) {
 	var set TimeMultiset
 	var list []int64
 	for step := range 5000 {
-		switch at, op := draw(), r.IntN(3); {
+		at := draw()
+		switch op := r.IntN(3); {
 		case op == 0 || len(list) == 0:
 			set.Add(at, 1)
 			list = append(list, at)

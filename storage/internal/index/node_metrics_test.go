@@ -30,7 +30,8 @@ func TestNodeMetrics_ListsAreCompleteOrAbsent(t *testing.T) {
 	x.Add(1, 7)
 	check(0)
 	check(1, 3, 5, 7)
-	if x.Evict(2*now, func(uint32) bool { return false }); len(x) != 0 {
+	x.Evict(2*now, func(uint32) bool { return false })
+	if len(x) != 0 {
 		t.Errorf("%d groups are left after all nodes fell silent, want 0", len(x))
 	}
 }

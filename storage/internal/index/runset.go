@@ -50,7 +50,8 @@ func (c *runLengthChunk) appendRun(r numberRun) bool {
 	}
 	var buf [2 * binary.MaxVarintLen32]byte
 	var b []byte
-	if gap := uint64(r.first-c.highestRun.last) * 2; c.highestRun.first == c.highestRun.last {
+	gap := uint64(r.first-c.highestRun.last) * 2
+	if c.highestRun.first == c.highestRun.last {
 		b = binary.AppendUvarint(buf[:0], gap)
 	} else {
 		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.highestRun.last-c.highestRun.first))
@@ -71,7 +72,9 @@ func (c *runLengthChunk) runs() iter.Seq[numberRun] {
 		for yield(r) && len(b) > 0 {
 			gap, n := binary.Uvarint(b)
 			r.last = r.first - uint32(gap/2)
-			if r.first, b = r.last, b[n:]; gap%2 == 1 {
+			r.first = r.last
+			b = b[n:]
+			if gap%2 == 1 {
 				length, n := binary.Uvarint(b)
 				r.first, b = r.last-uint32(length), b[n:]
 			}

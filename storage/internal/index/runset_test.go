@@ -71,7 +71,8 @@ func TestRunSet_KeepsRolloutsInOneChunk(t *testing.T) {
 		set.Add(n/10*20 + n%10)
 	}
 	clone := set.Clone()
-	if set.Add(1000); cap(set.chunks) != 1 || clone.Has(1000) {
+	set.Add(1000)
+	if cap(set.chunks) != 1 || clone.Has(1000) {
 		t.Errorf("%d chunks, and the clone has a later number: %v, want 1 and false", cap(set.chunks), clone.Has(1000))
 	}
 }

@@ -88,7 +88,8 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 	for range 2 * n {
 		r.Number("gap or size", math.MaxUint32)
 	}
-	if r.Next("checksum", checksumSize); r.Err != nil {
+	r.Next("checksum", checksumSize)
+	if r.Err != nil {
 		return r.Err
 	}
 	if _, err := rows.VerifyChecksum(table, key, value[:len(value)-len(r.Rest)]); err != nil {

@@ -31,7 +31,8 @@ func TestSharedEdges_AreStoredOnceWhileInUse(t *testing.T) {
 		var changes Changes
 		for range 3 {
 			key := keyOf(1 + r.IntN(6))
-			if delete(model, key); r.IntN(3) > 0 || key == keyOf(1) || len(model) == 0 {
+			delete(model, key)
+			if r.IntN(3) > 0 || key == keyOf(1) || len(model) == 0 {
 				model[key] = checkpointWithEdges(fmt.Sprint("edges #", r.IntN(4)), byte(r.IntN(9)))
 			}
 			table.Edit(&changes, 1).Set(key, model[key], false)

@@ -38,7 +38,8 @@ func (c *Changes) add(key Key, value []byte, clockMs int64, edges []byte) {
 		c.marks = make(map[Key]change)
 	}
 	old, exists := c.marks[key]
-	if c.sizeBytes += int64(len(value) - len(old.value)); !exists {
+	c.sizeBytes += int64(len(value) - len(old.value))
+	if !exists {
 		c.sizeBytes += changeOverheadBytes
 	}
 	c.marks[key] = change{append([]byte(nil), value...), edges, clockMs}
@@ -159,7 +160,8 @@ func ReadRemains(table iter.Seq2[[]byte, []byte]) (count uint32, layouts map[Key
 	edgesOf, layouts := readEdges(table), make(map[Key][]byte)
 	for key, row := range table {
 		if m, err := parseRow(key, row, edgesOf); err == nil {
-			if count++; layout.IsKey(Key(key)) {
+			count++
+			if layout.IsKey(Key(key)) {
 				layouts[Key(key)] = change{value: m.value, changedMs: m.changedMs}.encode()
 			}
 		}

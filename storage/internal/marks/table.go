@@ -206,7 +206,8 @@ func (e Editor) SetSender(key Key, value []byte) {
 func (e Editor) Set(key Key, value []byte, evict bool) {
 	old := e.table.get(key)
 	e.set(key, value)
-	if w := e.table.watermark; evict && old.hash != 0 {
+	w := e.table.watermark
+	if evict && old.hash != 0 {
 		e.setWatermark(Watermark{max(w.NewestPointMs, old.lastPointMs), max(w.LastChangeMs, old.lastChangeClockMs)})
 	}
 	if old.senderHash != 0 && e.table.streamCountBySender[old.senderHash] == 0 {
@@ -232,7 +233,8 @@ func (x *Table) set(key Key, value []byte, changedMs int64, edges edgesID) (prev
 	var m header
 	switch {
 	case len(value) > 0:
-		if m = newHeader(key, value, changedMs); !exists {
+		m = newHeader(key, value, changedMs)
+		if !exists {
 			number = x.allocateMarkNumber(key)
 		}
 	case exists:
@@ -254,7 +256,9 @@ func newHeader(key Key, value []byte, changedMs int64) header {
 	if IsStreamKey(key) {
 		h, _ := metricstream.Split(value)
 		m.senderHash, m.familyHash, m.nameAndStartHash = h.Sender, h.Family, h.Group
-		if m.lastPointMs, m.streamEnded = h.LastMs, h.EndedMs != 0; m.senderHash == 0 {
+		m.lastPointMs = h.LastMs
+		m.streamEnded = h.EndedMs != 0
+		if m.senderHash == 0 {
 			m.lastPointMs = changedMs
 		}
 	}
@@ -299,7 +303,8 @@ func (x *Table) adjustStreamCounts(m *header, n int) {
 	if m.hash == 0 {
 		return
 	}
-	if x.streamCount += n; !m.streamEnded {
+	x.streamCount += n
+	if !m.streamEnded {
 		adjustMapCount(x.activeStreamCountByMinute, m.lastPointMinute(), n)
 	}
 }
@@ -317,7 +322,8 @@ func adjustMapCount[K comparable](counts map[K]int, key K, n int) {
 func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
 	list := lists[name]
 	last := len(list) - 1
-	if list[at] = list[last]; last == 0 {
+	list[at] = list[last]
+	if last == 0 {
 		delete(lists, name)
 	} else {
 		lists[name] = list[:last]

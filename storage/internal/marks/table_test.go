@@ -26,7 +26,8 @@ func TestTable_IndexesMatchARecount(t *testing.T) {
 	for step := range 3000 {
 		key, g := keyOf(r.IntN(12)), groupKey{1 + r.Uint64N(3), 1 + r.Uint32N(2)}
 		var value []byte
-		if delete(model, key); r.IntN(2) == 0 {
+		delete(model, key)
+		if r.IntN(2) == 0 {
 			model[key], value = g, checkpoint(g.senderHash, g.nameAndStartHash, 1)
 			editor.SetSender(metricstream.SenderKey(g.senderHash), []byte("sender"))
 		}

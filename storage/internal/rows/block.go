@@ -38,7 +38,8 @@ func (eb *encodedBlock) maxEncodedSize() int {
 
 func (eb *encodedBlock) append(b []byte, table string, key []byte) []byte {
 	at := len(b)
-	if b = binary.AppendUvarint(b, 2*uint64(eb.recordCount)); eb.isCompressed {
+	b = binary.AppendUvarint(b, 2*uint64(eb.recordCount))
+	if eb.isCompressed {
 		b[at] |= 1
 	}
 	b = binary.AppendUvarint(b, uint64(eb.key.Start)-uint64(eb.previousBlockKey.Start))

@@ -98,7 +98,8 @@ func (e *blockBodyEncoder) encode(records []recordLocation, data []byte, mayComp
 	for _, r := range records {
 		b = append(b, data[r.offset:][:r.sizeBytes]...)
 	}
-	if e.uncompressedBuf = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressibleRecordBytes*len(records), maxDecompressedBodyBytes) {
+	e.uncompressedBuf = b
+	if !mayCompress || len(records) < 2 || len(b) > min(maxCompressibleRecordBytes*len(records), maxDecompressedBodyBytes) {
 		return b, false
 	}
 	if e.compressedBuf = compressor.EncodeAll(b, e.compressedBuf[:0]); len(e.compressedBuf) > len(b)-len(b)/minSavingDivisor {
@@ -130,7 +131,8 @@ func (e *blockBodyEncoder) appendRecordHeaders(b []byte, records []recordLocatio
 		index, _ := slices.BinarySearch(e.nodes, uint32(r.id))
 		position := r.id>>32*uint64(len(e.nodes)) + uint64(index)
 		gap, at := position-next, len(b)
-		if b = append(b, byte(min(gap, longGapMarker))<<headerSizeBits); gap >= longGapMarker {
+		b = append(b, byte(min(gap, longGapMarker))<<headerSizeBits)
+		if gap >= longGapMarker {
 			b = binary.AppendUvarint(b, gap-longGapMarker)
 		}
 		if r.sizeBytes < 1<<headerSizeBits {
@@ -195,7 +197,8 @@ func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (da
 			return nil, false
 		}
 		gap, size := uint64(b[0]>>headerSizeBits), uint64(b[0]&(1<<headerSizeBits-1))
-		if b = b[1:]; gap == longGapMarker {
+		b = b[1:]
+		if gap == longGapMarker {
 			if gap, b = decodeUvarint(b); gap > math.MaxInt64 {
 				return nil, false
 			}
@@ -204,7 +207,8 @@ func decodeRecordHeaders(records []recordLocation, nodes []uint32, b []byte) (da
 		if size == 0 {
 			size, b = decodeUvarint(b)
 		}
-		if index += gap; width == 1 { // saves a division for each recent fleet row
+		index += gap
+		if width == 1 { // saves a division for each recent fleet row
 			metric, index = metric+index, 0
 		} else if index >= width {
 			metric, index = metric+index/width, index%width

@@ -164,13 +164,16 @@ func (d *dictionary) appendRow(b []byte, s *sketch.Split, data []byte, size int)
 	if !ok {
 		return nil
 	}
-	if b = append(b, set...); len(s.Counts) == 0 {
+	b = append(b, set...)
+	if len(s.Counts) == 0 {
 		return append(b, s.Sum...)
 	}
-	if b = append(b, explicitTag, explicitFlags|s.PrecisionShift, byte(len(s.Sum))); len(s.Sum) > 0 {
+	b = append(b, explicitTag, explicitFlags|s.PrecisionShift, byte(len(s.Sum)))
+	if len(s.Sum) > 0 {
 		b = append(append(b, byte(s.SumPosition)), s.Sum...)
 	}
-	if b = append(b, 0, s.RangeFlags); len(s.Extremes) > 0 {
+	b = append(b, 0, s.RangeFlags)
+	if len(s.Extremes) > 0 {
 		b = append(b, s.Extremes...)
 	}
 
@@ -211,7 +214,8 @@ var edgeUnits = [16]float64{1, 1e-1, 1e-2, 1e-3, 1e-4, 1e-5, 1e-6, 1e-7, 1e-8, 1
 // readShortUvarint reads a uvarint of up to 8 bytes in its shortest form. For other input, next exceeds len(b).
 func readShortUvarint(b []byte, at int) (v uint64, next int) {
 	for shift := 0; at < len(b) && shift < maxCountBits && (shift == 0 || b[at] != 0); at, shift = at+1, shift+7 {
-		if v |= uint64(b[at]&0x7f) << (shift & 63); b[at] < 0x80 {
+		v |= uint64(b[at]&0x7f) << (shift & 63)
+		if b[at] < 0x80 {
 			return v, at + 1
 		}
 	}
@@ -221,9 +225,12 @@ func readShortUvarint(b []byte, at int) (v uint64, next int) {
 // readEdge reads the edge at an offset. If edge.append could not reproduce it, next exceeds len(b).
 func readEdge(b []byte, at int) (e edge, next int) {
 	e.code, next = readShortUvarint(b, at)
-	switch digits := int64(e.code>>5) ^ -int64(e.code>>4&1); {
+	digits := int64(e.code>>5) ^ -int64(e.code>>4&1)
+	switch {
 	case e.code == floatEdge:
-		if e.value, next = math.Float64frombits(loadWord(b, next)), next+8; e.value == 0 || math.IsNaN(e.value) {
+		e.value = math.Float64frombits(loadWord(b, next))
+		next += 8
+		if e.value == 0 || math.IsNaN(e.value) {
 			next = len(b) + 1
 		}
 	case e.code%16 == infiniteEdge:

@@ -112,7 +112,8 @@ func TestDictionary_IsLossless(t *testing.T) {
 			if r.IntN(4) == 0 {
 				v[r.IntN(len(v))] ^= 1 << r.IntN(8)
 			}
-			if values[i] = v; hasSets {
+			values[i] = v
+			if hasSets {
 				values[i] = FleetRow{AppendNodeSet(nil, []uint32{r.Uint32N(9), 300}), v}.Append(nil)
 			}
 		}

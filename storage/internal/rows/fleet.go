@@ -294,7 +294,8 @@ func (c *FleetCursor) Advance(span window.Span) (int64, bool, error) {
 // block, seek instead advances the time past the empty range.
 func (c *FleetCursor) seek() error {
 	f := c.fleet
-	if c.block = nil; f.err != nil {
+	c.block = nil
+	if f.err != nil {
 		return f.err
 	}
 	// The recent table needs a seek for each bucket, so avoid the divisions of tableAndKeyOf there.
@@ -419,7 +420,8 @@ func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRow
 					return
 				}
 			}
-			if span.To = part.From; len(found) > ChunkBuckets {
+			span.To = part.From
+			if len(found) > ChunkBuckets {
 				length /= 2
 			}
 		}

@@ -80,7 +80,8 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 			return moved, false, nil
 		}
 		n, finished, err := f.moveSpanToPackedTable(&p, limit-moved)
-		if moved += n; err != nil || !finished {
+		moved += n
+		if err != nil || !finished {
 			return moved, false, err
 		}
 		p = PackingProgress{Start: p.Start + int64(length)}
@@ -118,7 +119,8 @@ func (f *Fleet) moveSpanToPackedTable(p *PackingProgress, limit int) (moved int,
 		// read all of a metric's rows before writing any, so that corruption cannot leave them
 		// partly packed
 		for i := range heads {
-			if chunk[i].Value = nil; heads[i].Value != nil && heads[i].Metric == metric {
+			chunk[i].Value = nil
+			if heads[i].Value != nil && heads[i].Metric == metric {
 				chunk[i] = heads[i]
 				if err := advance(i, metric+1); err != nil {
 					return moved, false, err

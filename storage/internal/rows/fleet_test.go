@@ -21,7 +21,8 @@ func (m *fleetModel) compare(t *testing.T, r *rand.Rand, f *Fleet, metric uint32
 	var forwards, backwards, inSteps []int64
 	note := func(starts *[]int64, row FleetRowAt, err error) {
 		t.Helper()
-		if *starts = append(*starts, row.Start); err != nil || !bytes.Equal(row.Sketch, m[metric][row.Start]) {
+		*starts = append(*starts, row.Start)
+		if err != nil || !bytes.Equal(row.Sketch, m[metric][row.Start]) {
 			t.Fatalf("metric %d at %d: %d bytes, %v, want %d", metric, row.Start, len(row.Sketch), err, len(m[metric][row.Start]))
 		}
 	}
@@ -59,7 +60,8 @@ func (m *fleetModel) compareByTime(t *testing.T, f *Fleet, span window.Span) {
 		}
 	}
 	for row, err := range f.RowsByTime(span, uint32(len(m))) {
-		if got = append(got, Key{Start: row.Start, Metric: row.Metric}); err != nil {
+		got = append(got, Key{Start: row.Start, Metric: row.Metric})
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -78,7 +80,8 @@ func TestFleet_PackingChangesNoRow(t *testing.T) {
 				f := w.Fleet(testWidth)
 				for range 30 {
 					metric, at := uint32(r.IntN(len(want))), int64(first+r.IntN(length))
-					switch start := testWidth.Floor(at); r.IntN(6) {
+					start := testWidth.Floor(at)
+					switch r.IntN(6) {
 					case 0:
 						closed += int64(r.IntN(300) - 50)
 						if _, _, err := f.Pack(closed-1000, closed, r.IntN(40)); err != nil {

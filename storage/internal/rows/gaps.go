@@ -55,7 +55,8 @@ func ParseGap(key, payload []byte) (Gap, error) {
 	g.Node = uint32(r.Number("node", math.MaxUint32))
 	g.Span.To = int64(binary.BigEndian.Uint64(key[4:]) ^ 1<<63)
 	g.Span.From = g.Span.To - int64(r.Number("length", math.MaxUint32))
-	if g.Sketch = r.Rest; g.Span.Empty() {
+	g.Sketch = r.Rest
+	if g.Span.Empty() {
 		r.Fail("gap is empty")
 	}
 	return g, r.Err

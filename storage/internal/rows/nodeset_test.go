@@ -64,7 +64,8 @@ func TestNodeSet_AgreesWithMap(t *testing.T) {
 		var set NodeSet
 		want := make(map[uint32]bool)
 		for _, op := range rapid.SliceOfN(rapid.IntRange(0, 30), 0, 200).Draw(t, "ops") {
-			switch n := number.Draw(t, "n"); {
+			n := number.Draw(t, "n")
+			switch {
 			case op == 30:
 				set.Reset()
 				clear(want)

@@ -129,7 +129,8 @@ func (eb *encodedBlock) decodeAndExpand() (b block, err error) {
 func (b *block) search(id uint64) (at int, ok bool) {
 	low, high := 0, len(b.records)
 	if h := b.searchHint; h <= high && (h == 0 || b.records[h-1].id < id) {
-		if low = h; h == high || id <= b.records[h].id {
+		low = h
+		if h == high || id <= b.records[h].id {
 			high = h
 		} else if h+1 == high || id <= b.records[h+1].id {
 			low, high = h+1, h+1
@@ -164,7 +165,8 @@ func (t *Table) findStoredBlock(k Key) (encodedBlock, error) {
 		t.keyBuf = k.Append(t.keyBuf[:0])
 		key, value = t.cursor.Seek(t.keyBuf)
 	}
-	if t.hasBlockAtCursor = false; key == nil {
+	t.hasBlockAtCursor = false
+	if key == nil {
 		return encodedBlock{}, errBlockMissing
 	}
 	eb, err := parseEncodedBlock(t.name, key, value)
@@ -323,10 +325,13 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 			b, err = eb.decodeAndExpand()
 		}
 		follows := !known || eb.previousBlockKey == previous
-		if previous, known = eb.key, err == nil; err == nil && !follows {
+		previous = eb.key
+		known = err == nil
+		if err == nil && !follows {
 			err = errors.New("the previous block is missing")
 		}
-		if digest += digestTerm(value); err != nil {
+		digest += digestTerm(value)
+		if err != nil {
 			isIntact = false
 			return damaged(key, err)
 		}

@@ -39,8 +39,10 @@ func (t *Table) Put(k Key, value []byte) {
 		b.records = slices.Insert(b.records, at, r)
 	}
 	b.searchHint, b.dirty = at+1, true
-	if t.recordChangeCount++; len(b.data) >= maxCachedBlockBytes {
-		if t.evictBlock(b); !b.isShared {
+	t.recordChangeCount++
+	if len(b.data) >= maxCachedBlockBytes {
+		t.evictBlock(b)
+		if !b.isShared {
 			t.spareData = b.data[:0]
 		}
 	}
@@ -92,7 +94,8 @@ func (t *Table) createBlock(b *block) bool {
 
 func (t *Table) putEncodedBlock(eb encodedBlock) {
 	w := t.writer
-	if t.hasBlockAtCursor = false; w.Err != nil {
+	t.hasBlockAtCursor = false
+	if w.Err != nil {
 		return
 	}
 	t.keyBuf = eb.key.Append(t.keyBuf[:0])
@@ -102,7 +105,8 @@ func (t *Table) putEncodedBlock(eb encodedBlock) {
 // evictBlock evicts a cached block, storing it first if it has changed.
 func (t *Table) evictBlock(b *block) {
 	delete(t.cachedBlocks, b.start)
-	if t.lastUsedBlock = nil; !b.dirty {
+	t.lastUsedBlock = nil
+	if !b.dirty {
 		return
 	}
 	b.dirty = false

@@ -98,7 +98,8 @@ func (w *Writer) Put(table string, key, payload []byte) {
 
 // Insert is a faster Put for a key that the table does not have. It copies the payload.
 func (w *Writer) Insert(table string, key, payload []byte) {
-	if t := w.Table(table); w.Err == nil {
+	t := w.Table(table)
+	if w.Err == nil {
 		value := w.slab.commit(AppendChecksum(table, key, append(w.slab.reserve(len(payload)+checksumSize), payload...)))
 		w.setFirstError(table, replaceValue(t, key, nil, value))
 	}
@@ -108,7 +109,8 @@ func (w *Writer) Insert(table string, key, payload []byte) {
 // transaction ends. It must not be modified, and must not point into the file's own mapping, which
 // may move when the file grows.
 func (w *Writer) PutSealed(table string, key, value []byte) {
-	if t := w.Table(table); w.Err == nil {
+	t := w.Table(table)
+	if w.Err == nil {
 		w.setFirstError(table, setValue(t, key, value))
 	}
 }
@@ -133,7 +135,8 @@ func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 
 // Delete removes a value, if it exists.
 func (w *Writer) Delete(table string, key []byte) {
-	if t := w.Table(table); w.Err == nil {
+	t := w.Table(table)
+	if w.Err == nil {
 		w.setFirstError(table, setValue(t, key, nil))
 	}
 }

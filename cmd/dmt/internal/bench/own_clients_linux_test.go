@@ -194,7 +194,8 @@ func (s *nodeSimulation) sendBucket(ctx context.Context, n *simulatedNode, conn 
 	s.acked.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.err = cmp.Or(s.err, err); n.round > 0 {
+	s.err = cmp.Or(s.err, err)
+	if n.round > 0 {
 		s.maxLag = max(s.maxLag, time.Since(bucketEnd))
 	}
 	if n.round++; n.round == s.rounds || err != nil {

@@ -47,7 +47,8 @@ func (r *resultPrinter) addResult(result benchResult) {
 		err = errors.Join(err, werr)
 	case "csv":
 		t := cli.Table{Rows: [][]string{{result.Scenario, result.Figure, strconv.FormatFloat(result.Value, 'g', -1, 64), result.Unit, result.Note}}}
-		if t.Header = []string{"scenario", "figure", "value", "unit", "note"}; first {
+		t.Header = []string{"scenario", "figure", "value", "unit", "note"}
+		if first {
 			err = t.WriteCSV(r.streams.Out)
 		} else {
 			err = t.WriteRows(r.streams.Out)

@@ -139,7 +139,9 @@ func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error
 	ctx, response := api.WithRawResponse(ctx)
 	err := cl.Reach(ctx)
 	status, _ := (*response).(*dmtv1.StatusResponse)
-	if c.memberResponded, c.isGateway = err == nil, status.GetGateway() != nil; err != nil {
+	c.memberResponded = err == nil
+	c.isGateway = status.GetGateway() != nil
+	if err != nil {
 		return err
 	}
 	return c.refuseChange(ctx, cl)

@@ -69,7 +69,8 @@ func (t *Token) Secret() (string, error) {
 // configure sets the token in the client options o. For a token file it sets the path, so that the
 // client can reload the file. For a token from a pipe or the environment it sets the secret itself.
 func (t *Token) configure(o *client.Options) (err error) {
-	if o.Token, err = t.Secret(); t.File != "" && t.secretReadFromPipe == "" {
+	o.Token, err = t.Secret()
+	if t.File != "" && t.secretReadFromPipe == "" {
 		o.Token, o.TokenFile = "", t.File
 	}
 	return err

@@ -66,13 +66,15 @@ func splitLogLine(cells []string, line string, columns []string) []string {
 		field, _ = trimEnclosing(field, '"', '"')
 		switch name {
 		case logTimeColumn:
-			if field, _ = trimEnclosing(field, '[', ']'); next == logZoneColumn {
+			field, _ = trimEnclosing(field, '[', ']')
+			if next == logZoneColumn {
 				date, zone, _ := strings.Cut(field, " ")
 				cells, field = append(cells, date), zone
 			}
 		case logMethodColumn:
 			method, target, _ := strings.Cut(field, " ")
-			if field = ""; strings.Contains(target, " HTTP/") {
+			field = ""
+			if strings.Contains(target, " HTTP/") {
 				field = target[strings.LastIndex(target, " HTTP/")+1:]
 			}
 			path, _, _ := strings.Cut(strings.TrimSuffix(target, " "+field), "?")
@@ -105,7 +107,8 @@ func logColumnsOf(line string) []string {
 			if len(columns) == 3 {
 				columns = []string{"remote_addr", "ident", "remote_user"}
 			}
-			if columns = append(columns, logTimeColumn); strings.Contains(inner, " ") {
+			columns = append(columns, logTimeColumn)
+			if strings.Contains(inner, " ") {
 				columns = append(columns, logZoneColumn)
 			}
 		case expected == nil && logRequestPattern.MatchString(field):

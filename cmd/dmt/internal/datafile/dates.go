@@ -58,7 +58,8 @@ func (d *parsedDate) toTime(order string) (time.Time, error) {
 	for i := range 3 {
 		switch order[i] {
 		case 'y':
-			if year = d.dateNumbers[i]; d.digitCounts[i] <= 2 {
+			year = d.dateNumbers[i]
+			if d.digitCounts[i] <= 2 {
 				year += 2000
 				if d.dateNumbers[i] >= 70 {
 					year -= 100
@@ -278,7 +279,8 @@ func (p *dateScanner) scanTimeOfDay(d *parsedDate) error {
 func (p *dateScanner) scanZone(d *parsedDate) error {
 	if word := p.scanWord(); word != "" {
 		if u := strings.ToUpper(word); u != "Z" && u != "UTC" && u != "GMT" {
-			if d.zoneName = word; strings.HasPrefix(p.rest, "/") {
+			d.zoneName = word
+			if strings.HasPrefix(p.rest, "/") {
 				d.zoneName, p.rest = word+p.rest, ""
 			}
 			return nil

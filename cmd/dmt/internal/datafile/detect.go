@@ -172,7 +172,8 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 		// A delimiter that does not occur in the file yields a single column, which may look valid.
 		// Accept such a format only if no delimiter yields more columns.
 		single := found[:1]
-		if found = slices.DeleteFunc(slices.Clone(found), func(f fileFormat) bool { return f.fieldCount == 1 }); mostFields <= 1 {
+		found = slices.DeleteFunc(slices.Clone(found), func(f fileFormat) bool { return f.fieldCount == 1 })
+		if mostFields <= 1 {
 			found = single
 		}
 	}

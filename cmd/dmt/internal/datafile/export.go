@@ -83,12 +83,14 @@ func appendNumber(b []byte, n sketch.Number) []byte {
 // appendBounds appends a lower and an upper bound under the given JSON keys, and marks each
 // unbounded end.
 func appendBounds(b []byte, lowerKey string, lower sketch.Number, upperKey string, upper sketch.Number, openBelow, openAbove bool) []byte {
-	if b = append(b, lowerKey...); openBelow {
+	b = append(b, lowerKey...)
+	if openBelow {
 		b = append(b, `"-inf","open_below":true`...)
 	} else {
 		b = appendNumber(b, lower)
 	}
-	if b = append(b, upperKey...); openAbove {
+	b = append(b, upperKey...)
+	if openAbove {
 		return append(b, `"inf","open_above":true`...)
 	}
 	return appendNumber(b, upper)

@@ -80,7 +80,8 @@ func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
 			s.conditions = append(s.conditions, whereCondition{columnNameOrNumber: columnNameOrNumber(header, column), columnIndex: column, wasValueSeen: map[string]bool{}})
 		}
 		c := &s.conditions[i]
-		if c.wasValueSeen[value] = false; negated {
+		c.wasValueSeen[value] = false
+		if negated {
 			c.excludedValues = append(c.excludedValues, value)
 		} else {
 			c.wantedValues = append(c.wantedValues, value)

@@ -321,7 +321,8 @@ func (g *columnGuesser) isExtraTimestampColumn(i int) bool {
 	for _, r := range g.rows {
 		at, err := times.parseTime(g.timeText(r.cells))
 		n, ok := parseDecimal(normaliseCell(r.cells[i]))
-		if other := n.toSeconds(unitsPerSecond[inferUnixUnit(n.integerPart)]); err == nil && ok {
+		other := n.toSeconds(unitsPerSecond[inferUnixUnit(n.integerPart)])
+		if err == nil && ok {
 			if other < at-year || other > at+year {
 				return false
 			}

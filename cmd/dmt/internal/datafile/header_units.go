@@ -233,7 +233,8 @@ func (l *columnLayout) findUnitColumn(rows []sampleRow) int {
 	if l.valueColumn < 0 {
 		return -1
 	}
-	if next := l.valueColumn + 1; l.columnNames == nil || isDigits(l.columnNames[l.valueColumn]) {
+	next := l.valueColumn + 1
+	if l.columnNames == nil || isDigits(l.columnNames[l.valueColumn]) {
 		if next == l.fieldCount || next == l.nodeColumn {
 			return -1
 		}

@@ -26,7 +26,8 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	data := make([]sampleRow, 0, len(rows))
 	for _, r := range rows {
 		if r.lineNumber >= f.firstDataLine && f.alignRowToHeader(&r.cells) && (f.delimiter == 0 || !isCommentRow(r)) {
-			if data = append(data, r); filter.conditions != nil && filter.matches(r.cells) {
+			data = append(data, r)
+			if filter.conditions != nil && filter.matches(r.cells) {
 				matching = append(matching, r)
 			}
 		}

@@ -90,7 +90,8 @@ func (r *jsonCellReader) readCells(line string) ([]string, error) {
 	}
 	walkObject(object, "", func(path string, _ bool, value gjson.Result) bool {
 		if i, ok := r.columnByKey[path]; ok {
-			if r.cells[i] = value.Raw; value.Type == gjson.String || value.Type == gjson.Null {
+			r.cells[i] = value.Raw
+			if value.Type == gjson.String || value.Type == gjson.Null {
 				r.cells[i] = value.Str
 			}
 		}

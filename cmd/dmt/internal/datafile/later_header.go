@@ -38,7 +38,8 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 		h.headerWords[strings.ToLower(word)] = true
 	}
 	for i, node := range l.nodeByColumn {
-		if h.isNodeColumn[l.columnNames[i]] = node != ""; node != "" {
+		h.isNodeColumn[l.columnNames[i]] = node != ""
+		if node != "" {
 			h.exampleNodeName = l.columnNames[i]
 		}
 	}

@@ -209,7 +209,8 @@ func TestRead_AnyMixOfCellsAndFlags(t *testing.T) {
 		}
 		o := Options{Metric: "m_ms", TimeColumn: refs.Draw(t, "time"), NodeColumn: refs.Draw(t, "node"), ValueColumn: refs.Draw(t, "value")}
 		flags := rapid.IntRange(0, 15).Draw(t, "flags")
-		if o.Wide = flags&3 == 3; flags&1 != 0 {
+		o.Wide = flags&3 == 3
+		if flags&1 != 0 {
 			o.Node = "n"
 		}
 		if flags&4 != 0 {

@@ -133,7 +133,8 @@ func (r *Reader) readRow() (Row, error) {
 			continue
 		}
 		if r.isAfterHeader && !r.isCommentLine() {
-			if r.isAfterHeader = false; r.tryUnitsRow() {
+			r.isAfterHeader = false
+			if r.tryUnitsRow() {
 				continue
 			}
 			if r.format.isAwaitingUnitsRow {

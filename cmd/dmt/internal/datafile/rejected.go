@@ -194,7 +194,8 @@ func (n *originalFileFormat) applyToOptions(o Options, sameDelimiter bool) (_ Op
 		o.LabelColumns = v["label-column"]
 	}
 	if zone := v.Get("tz"); zone != "" && o.Location == nil {
-		if o.Location = time.Local; zone != time.Local.String() {
+		o.Location = time.Local
+		if zone != time.Local.String() {
 			o.Location, err = api.LoadZone(zone)
 		}
 	}

@@ -228,7 +228,8 @@ func (r *rowSplitter) splitLeniently(line string) (cells []string) {
 			cell, _, _ = strings.Cut(line, string(r.delimiter))
 			after = line[len(cell):]
 		}
-		if cells = append(cells, cell); after == "" {
+		cells = append(cells, cell)
+		if after == "" {
 			return cells
 		}
 		line = after[1:]

@@ -15,7 +15,8 @@ func TestRead_Units(t *testing.T) {
 			text += "1795428000,a," + cell + "\n"
 		}
 		for i, w := range want {
-			if want[i] = "1795428000 a " + w; w == "" {
+			want[i] = "1795428000 a " + w
+			if w == "" {
 				want[i] = fmt.Sprintf("rejected %d", i+2)
 			}
 		}

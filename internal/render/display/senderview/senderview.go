@@ -62,7 +62,8 @@ func New(res *dmtv1.SendersResponse, all bool, formatTime func(unix int64) strin
 	}
 	for _, key := range keys {
 		row := newRow(sums[key], formatTime)
-		if row.Remedy = ""; names[key] > 1 {
+		row.Remedy = ""
+		if names[key] > 1 {
 			row.Name, row.Title, row.Example = "", fmt.Sprintf("(%d names)", names[key]), row.Name
 		}
 		s.Rows = append(s.Rows, row)

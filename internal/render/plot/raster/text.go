@@ -47,7 +47,8 @@ func (c *canvas) drawText(e *svgElement, text string) error {
 		return err
 	}
 	x := fixed.Int26_6(e.numberAttr("x", 0) * pixelRatio * 64)
-	switch wide := font.MeasureString(face, text); e.attr("text-anchor", "start") {
+	wide := font.MeasureString(face, text)
+	switch e.attr("text-anchor", "start") {
 	case "middle":
 		x -= wide / 2
 	case "end":

@@ -14,7 +14,8 @@ func submessages(b []byte, field protowire.Number) (list [][]byte) {
 	for len(b) > 0 {
 		number, _, n := protowire.ConsumeTag(b)
 		value, m := protowire.ConsumeBytes(b[n:])
-		if b = b[n+m:]; number == field {
+		b = b[n+m:]
+		if number == field {
 			list = append(list, value)
 		}
 	}
@@ -44,7 +45,8 @@ func TestFleet_SendsClassicHistogramsOverShards(t *testing.T) {
 					names, labels[name] = append(names, name), string(submessages(l, 2)[0])
 				}
 				bits, _ := protowire.ConsumeFixed64(submessages(series, 2)[0][1:])
-				switch id := [3]string{labels["pod"], labels["route"], labels["status"]}; {
+				id := [3]string{labels["pod"], labels["route"], labels["status"]}
+				switch {
 				case !slices.IsSorted(names):
 					t.Fatalf("labels %v are not sorted", names)
 				case labels["le"] != "+Inf":

@@ -33,7 +33,8 @@ func TestFleet_HasFewValuesInMostPoints(t *testing.T) {
 		f.Scrape(at, at+15)
 		for i, p := range f.pods {
 			for k, h := range p.series {
-				if n := h.count - before[i].series[k].count; h.count > 0 {
+				n := h.count - before[i].series[k].count
+				if h.count > 0 {
 					size, _ := slices.BinarySearch([]uint64{0, 10, 100}, n)
 					sizes[size]++
 					points++
@@ -59,7 +60,8 @@ func TestFleet_DependsOnlyOnItsConfig(t *testing.T) {
 	if !bytes.Equal(first, scrape(c)) {
 		t.Error("one config gives different requests")
 	}
-	if c.Seed++; bytes.Equal(first, scrape(c)) {
+	c.Seed++
+	if bytes.Equal(first, scrape(c)) {
 		t.Error("another seed gives the same requests")
 	}
 }
