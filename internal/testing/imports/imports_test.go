@@ -10,14 +10,17 @@ import (
 	"testing"
 )
 
-const module = "github.com/distributed-median-tracker/dmt/"
+const (
+	module = "github.com/distributed-median-tracker/dmt/"
+	root   = "../../.."
+)
 
 // deps runs go list with args, and returns the direct imports of each listed package, ignoring
 // tests. With -deps, indirect dependencies are listed too.
 func deps(t *testing.T, args ...string) map[string][]string {
 	t.Helper()
 	cmd := exec.Command("go", append([]string{"list", "-f", "{{.ImportPath}} {{join .Imports \" \"}} {{if .Standard}}std{{end}}"}, args...)...)
-	cmd.Dir = "../../.."
+	cmd.Dir = root
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("go list %v: %v", args, err)
@@ -31,7 +34,8 @@ func deps(t *testing.T, args ...string) map[string][]string {
 	return imports
 }
 
-func TestImports_PointOneWay(t *testing.T) {
+// These rules are stricter than the layers.
+func TestImports_StayInTheirPackages(t *testing.T) {
 	all := deps(t, "./...")
 	only := func(library string, allowed ...string) {
 		for pkg, imports := range all {
@@ -49,9 +53,8 @@ func TestImports_PointOneWay(t *testing.T) {
 		"internal/promql", "internal/promql/", "internal/server/promapi")
 	only("github.com/guptarohit/asciigraph", "internal/render/plot")
 	only("go.opentelemetry.io/", "internal/ingest/otlp")
-	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")
 	only(module+"internal/api", "internal/", "client", "cmd/")
-	only(module+"raftfsm", "raftfsm", "raftfsm/internal/", "internal/server", "internal/server/", "client/clustertest", "cmd/")
+	only(module+"internal/testing/", "internal/testing/", "internal/server/nodetest", "client/clustertest", "cmd/dmt/internal/bench")
 
 	for pkg, imports := range deps(t, "./window/...") {
 		for _, i := range imports {
@@ -70,11 +73,6 @@ func TestImports_PointOneWay(t *testing.T) {
 			t.Errorf("internal/ingest/otlp reaches %s; dmt speaks gRPC without it", pkg)
 		}
 	}
-	for pkg := range deps(t, "-deps", "./internal/query/evaluate") {
-		if matches(pkg, []string{"storage", "go.etcd.io/bbolt"}) {
-			t.Errorf("internal/query/evaluate reaches %s; it must evaluate sketches of any origin", pkg)
-		}
-	}
 	for pkg := range deps(t, "-deps", "./client") {
 		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "go.etcd.io/bbolt", "golang.org/x/", "github.com/hashicorp/", "github.com/prometheus/"}) {
 			t.Errorf("client reaches %s", pkg)
@@ -86,7 +84,7 @@ func TestImports_PointOneWay(t *testing.T) {
 func modulesOf(t *testing.T, pkg string) []string {
 	t.Helper()
 	cmd := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}", pkg)
-	cmd.Dir = "../../.."
+	cmd.Dir = root
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("go list %s: %v", pkg, err)

@@ -1,0 +1,122 @@
+package imports
+
+import (
+	"go/parser"
+	"go/token"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+)
+
+const architecture = "docs/architecture.md"
+
+// layers maps the directories in the table of docs/architecture.md to their layers.
+type layers map[string]int
+
+func readLayers(t *testing.T) layers {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, architecture))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	l := make(layers)
+	row := regexp.MustCompile("(?m)^\\| (\\d+) \\| `([a-z/]+)` \\|")
+	for _, cells := range row.FindAllStringSubmatch(string(text), -1) {
+		l[cells[2]], err = strconv.Atoi(cells[1])
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return l
+}
+
+// directoryOf returns the innermost listed directory that contains pkg, or "" if none does.
+func (l layers) directoryOf(pkg string) string {
+	for dir := pkg; dir != "."; dir = path.Dir(dir) {
+		if _, ok := l[dir]; ok {
+			return dir
+		}
+	}
+	return ""
+}
+
+func (l layers) allowsImport(importer, imported string) bool {
+	from, to := l.directoryOf(importer), l.directoryOf(imported)
+	return from == to || l[from] > l[to]
+}
+
+// ownImports returns the packages of this module that a file imports.
+func ownImports(t *testing.T, file string) []string {
+	t.Helper()
+	syntax, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, file), nil, parser.ImportsOnly)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var packages []string
+	for _, spec := range syntax.Imports {
+		if pkg, ok := strings.CutPrefix(strings.Trim(spec.Path.Value, `"`), module); ok {
+			packages = append(packages, pkg)
+		}
+	}
+	return packages
+}
+
+// The test reads the files itself, so it sees all build tags. A change of any file then also
+// invalidates the cached results of this package, which running go list would not.
+func TestImports_FollowTheLayers(t *testing.T) {
+	l := readLayers(t)
+	for _, file := range testenv.GoFiles(t, root) {
+		pkg := path.Dir(file)
+		if l.directoryOf(pkg) == "" {
+			t.Errorf("%s is in no layer of %s", file, architecture)
+			continue
+		}
+		// A test may start a whole cluster to check a part of it.
+		if strings.HasSuffix(file, "_test.go") {
+			continue
+		}
+
+		for _, imported := range ownImports(t, file) {
+			if !l.allowsImport(pkg, imported) {
+				t.Errorf("%s imports %s, which is not in a lower layer of %s", file, imported, architecture)
+			}
+		}
+	}
+}
+
+func TestLayers_NameExistingDirectories(t *testing.T) {
+	for dir := range readLayers(t) {
+		if _, err := os.Stat(filepath.Join(root, dir)); err != nil {
+			t.Errorf("%s: %v", architecture, err)
+		}
+	}
+}
+
+func TestLayers_AllowOnlyImportsDownwards(t *testing.T) {
+	l := readLayers(t)
+	for _, c := range []struct {
+		importer, imported string
+		want               bool
+	}{
+		{"storage", "internal/ingest/stream", true},
+		{"internal/ingest/stream", "storage", false},
+		{"internal/ingest/otlp", "internal/ingest/stream", true},
+		{"storage", "internal/api", false},
+		{"internal/api", "storage", false},
+		{"client/clustertest", "internal/server", true},
+		{"client/spool", "internal/server", false},
+		{"client", "client/clustertest", false},
+	} {
+		if got := l.allowsImport(c.importer, c.imported); got != c.want {
+			t.Errorf("allowsImport(%s, %s) = %v, want %v", c.importer, c.imported, got, c.want)
+		}
+	}
+}
