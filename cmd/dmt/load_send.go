@@ -103,7 +103,7 @@ func (l *loader) adviseAfterFailure(err error) string {
 	return "Repeat the command within a week to resume."
 }
 
-// reportSkippedValues says what became of the values that earlier loads of the file have sent.
+// reportSkippedValues prints the outcome of the values that earlier loads of the file have sent.
 func (l *loader) reportSkippedValues(ctx context.Context, f *loadFile, plan loadPlan, say func(string, ...any)) {
 	t := &f.tally
 	if t.unverified > 0 || t.inDoubt > 0 {
