@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -56,9 +57,13 @@ func (c *testCluster) awaitStoredAddresses() {
 	})
 }
 
-// skipUnderRaceDetector skips a test in which a leader changes the address of a peer.
+// skipUnderRaceDetector skips a test in which a leader changes the address of a peer, unless .ci/run
+// has removed the race from hashicorp/raft.
 func skipUnderRaceDetector(t *testing.T) {
 	t.Helper()
+	if os.Getenv("DMT_TEST_PATCHED_RAFT") == "1" {
+		return
+	}
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("hashicorp/raft reads a peer's ID without a lock (updateLastAppended) while a change of address rewrites it with the same value")
 	}
