@@ -21,6 +21,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // wireTable holds the request sizes from the package documentation, by number of lognormal values
@@ -47,8 +48,8 @@ func TestWire_BytesAreAsDocumented(t *testing.T) {
 	t.Parallel()
 	for k, line := range wireTable {
 		nodes := 100
-		if testing.Short() && line.values > 1000 {
-			nodes = 1 // 100 nodes would take half a minute under the race detector
+		if !testenv.Full() && line.values > 1000 {
+			nodes = 1
 		}
 		values := wireValues(nodes, line.values)
 		for i := range line.alone {

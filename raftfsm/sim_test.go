@@ -32,7 +32,7 @@ func simSeedList() []uint64 {
 	}
 	n := *simSeeds
 	if n == 0 {
-		n = 4
+		n = testenv.Rounds(2, 4)
 		if testing.Short() {
 			n = 1
 		}

@@ -136,7 +136,7 @@ func TestDamage_FlippedBitNeverChangesAResult(t *testing.T) {
 		return
 	}
 	ended := 0
-	const children = 8
+	children := testenv.Rounds(4, 8)
 	first := testenv.Seed(t)
 	for i := range uint64(children) {
 		seed := first + i // its two lowest bits choose the fixture

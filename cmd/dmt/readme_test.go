@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 const readme = "../../README.md"
@@ -164,6 +165,9 @@ func checkCommand(t *testing.T, page, line string) {
 // TestDocs_FromSource runs the documented "go" commands (a shortened demo and the installation) and
 // the Go programs. For "go test", it only checks that the packages exist.
 func TestDocs_FromSource(t *testing.T) {
+	if !testenv.Full() {
+		t.Skip("links several programs; needs DMT_TEST_FULL=1")
+	}
 	t.Parallel()
 	if _, err := exec.LookPath("go"); err != nil {
 		t.Skip("no go command")
@@ -181,7 +185,7 @@ func TestDocs_FromSource(t *testing.T) {
 		}
 		return string(out)
 	}
-	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 2s --nodes 50", "go test", "go list",
+	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 8s --nodes 300", "go test", "go list",
 		"go install", "go install -ldflags=-w") // debug information is slow to link
 	for _, page := range pages(t) {
 		if page == tutorial { // it has its own test

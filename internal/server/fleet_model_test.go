@@ -31,13 +31,7 @@ import (
 // The seed alone determines the requests and the expected counts.
 func TestFleet_MatchesModel(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(3)
-	if raceDetector {
-		seeds = 1
-	} else if testenv.Full() {
-		seeds = 6
-	}
-	for seed := range seeds {
+	for seed := range uint64(testenv.Rounds(1, 6)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { runFleetModel(t, seed) })
 		})

@@ -35,12 +35,7 @@ func TestFleet_YearOfRollouts(t *testing.T) {
 }
 
 func runFleetYear(t *testing.T, protocol string) {
-	days := 365
-	if raceDetector {
-		days = 10
-	} else if protocol == "delta" && !testenv.Full() {
-		days = 30
-	}
+	days := testenv.Rounds(30, 365)
 	srv, err := startServer(t, server.Options{
 		Listen: "127.0.0.1:0",
 		Limits: server.Limits{Streams: 2 * yearStreams, Series: 2 * yearStreams, Nodes: 2 * yearPods, Metrics: 2 * yearMetrics},

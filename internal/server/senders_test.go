@@ -100,7 +100,9 @@ func TestSenders_ProblemsAppearOnEveryMember(t *testing.T) {
 			f("/", "Continuing loss", want)
 			f("/metrics", "\ndmt_senders_continuing_loss 1\n", want)
 			f("/senders", "send in order", true)
-			time.Sleep(15 * time.Minute)
+			if want {
+				time.Sleep(15 * time.Minute)
+			}
 		}
 	})
 }

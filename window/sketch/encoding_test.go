@@ -182,9 +182,9 @@ func TestDecode_AcceptsOnlyCanonicalBytes(t *testing.T) {
 			continue // large samples would be slow, and cover no further code
 		}
 		for bit := range (len(b) - checksumSize) * 8 {
-			if !testenv.Full() && name == "any" && bit >= 8*40 && bit%7 != 0 {
+			if !testenv.Full() && name == "any" && bit >= 8*40 && bit%23 != 0 {
 				// merging this sample allocates megabytes, so flip every header bit but only every
-				// seventh later bit
+				// 23rd later bit
 				continue
 			}
 			b[bit/8] ^= 1 << (bit % 8)

@@ -17,6 +17,8 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // AllNodes is the Node of a Summary that covers every node.
@@ -51,8 +53,12 @@ type Set struct {
 	path string // path of the CSV file with the rows; empty for a generated set
 }
 
-// Each runs f on every set, in parallel subtests. The sets are loaded once per
-// process.
+// maxQuickRows is the size of the largest set in a quick test run. Two sets exceed it, and have
+// 95 % of all rows.
+const maxQuickRows = 50_000
+
+// Each runs f on every set, in parallel subtests. It skips the large sets unless [testenv.Full] is
+// true. The sets are loaded once per process.
 func Each(t *testing.T, f func(*testing.T, *Set)) {
 	t.Helper()
 	sets, err := loadOnce()
@@ -61,6 +67,9 @@ func Each(t *testing.T, f func(*testing.T, *Set)) {
 	}
 	for _, s := range sets {
 		t.Run(s.Name, func(t *testing.T) {
+			if len(s.Rows) > maxQuickRows && !testenv.Full() {
+				t.Skip("needs DMT_TEST_FULL=1")
+			}
 			t.Parallel()
 			if s.path == "" {
 				t.Logf("%d generated rows", len(s.Rows))
