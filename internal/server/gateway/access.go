@@ -36,17 +36,24 @@ func (g *Clusters) Authorize(ctx context.Context, permission route.Permission) e
 	if permission == route.Monitor {
 		req.Permission = dmtv1.IdentifyRequest_MONITOR
 	}
+
 	errs := inParallel(g.all, func(c *cluster) error {
 		began := time.Now()
 		_, err := c.identify(ctx, probeTimeout, req)
 		g.observe(c, began, 0, err)
 		return err
 	})
-	isDenied := slices.ContainsFunc(errs, func(err error) bool { return stateOf(err) == api.ClusterDenied })
+
+	isDenied := slices.ContainsFunc(errs, func(err error) bool {
+		return stateOf(err) == api.ClusterDenied
+	})
 	isGranted := !isDenied && slices.Contains(errs, nil)
 	if permission == route.Monitor {
-		isGranted = g.grants.update(auth.CredentialsOf(ctx).Fingerprint(), isGranted, isDenied)
+		// Scrapes must go on while no cluster responds, so the last decision stands.
+		caller := auth.CredentialsOf(ctx).Fingerprint()
+		isGranted = g.grants.update(caller, isGranted, isDenied)
 	}
+
 	if isGranted {
 		return nil
 	}
@@ -57,12 +64,13 @@ func (g *Clusters) Authorize(ctx context.Context, permission route.Permission) e
 func (c *grantCache) update(caller [sha256.Size]byte, isGranted, isDenied bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch {
 	case isDenied:
 		delete(c.granted, caller)
 	case isGranted && len(c.granted) > 0 && len(c.granted) < maxGrants:
 		c.granted[caller] = true
-	case isGranted:
+	case isGranted: // the cache is empty or full, so it starts anew
 		c.granted = map[[sha256.Size]byte]bool{caller: true}
 	}
 	return c.granted[caller]
@@ -70,8 +78,11 @@ func (c *grantCache) update(caller [sha256.Size]byte, isGranted, isDenied bool) 
 
 // CheckLogin returns an error unless every available cluster grants read access to a secret.
 func (g *Clusters) CheckLogin(r *http.Request, secret string) error {
-	ctx := auth.WithCredentials(r.Context(), auth.CredentialsOf(r.Context()).WithSecret(secret))
-	_, err := g.newSession(ctx, query.Request{Partial: true}).CatchUp(ctx, window.Stale.String(), time.UTC)
+	credentials := auth.CredentialsOf(r.Context()).WithSecret(secret)
+	ctx := auth.WithCredentials(r.Context(), credentials)
+
+	s := g.newSession(ctx, query.Request{Partial: true})
+	_, err := s.CatchUp(ctx, window.Stale.String(), time.UTC)
 	return err
 }
 
@@ -85,18 +96,24 @@ type readinessCache struct {
 // CheckAnyReady returns an error unless a member of some cluster has been ready within the last second.
 func (g *Clusters) CheckAnyReady(ctx context.Context) error {
 	c := &g.readiness
+
 	c.mu.Lock()
-	isReady, isDue := c.isReady, time.Since(c.checkedAt) >= time.Second
+	isReady := c.isReady
+	isDue := time.Since(c.checkedAt) >= time.Second
 	if isDue {
 		c.checkedAt = time.Now()
 	}
 	c.mu.Unlock()
+
 	if isDue {
+		// Other callers share the result, so this one must not cancel the probe.
 		isReady = g.probeMembers(context.WithoutCancel(ctx))
+
 		c.mu.Lock()
 		c.isReady = isReady
 		c.mu.Unlock()
 	}
+
 	if !isReady {
 		return errors.New(`no cluster is ready; "dmt status" shows why`)
 	}
@@ -105,14 +122,18 @@ func (g *Clusters) CheckAnyReady(ctx context.Context) error {
 
 // probeMembers reports whether any member is ready. It returns at the first one.
 func (g *Clusters) probeMembers(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(auth.WithCredentials(ctx, auth.Credentials{}), probeTimeout)
+	ctx = auth.WithCredentials(ctx, auth.Credentials{})
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	var members []*member
 	for _, c := range g.all {
 		members = append(members, c.members...)
 	}
-	return slices.Contains(inParallel(members, func(m *member) bool {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.url.JoinPath("readyz").String(), nil)
+
+	isReady := inParallel(members, func(m *member) bool {
+		url := m.url.JoinPath("readyz").String()
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 		if err != nil {
 			return false
 		}
@@ -120,11 +141,17 @@ func (g *Clusters) probeMembers(ctx context.Context) bool {
 		if err != nil {
 			return false
 		}
-		_, err = io.Copy(io.Discard, io.LimitReader(res.Body, 1<<10)) // lets the connection serve another call
-		if errors.Join(err, res.Body.Close()) != nil || res.StatusCode != http.StatusOK {
+
+		// Reading the body lets the connection serve another call.
+		_, readErr := io.Copy(io.Discard, io.LimitReader(res.Body, 1<<10))
+		closeErr := res.Body.Close()
+		if readErr != nil || closeErr != nil || res.StatusCode != http.StatusOK {
 			return false
 		}
-		time.AfterFunc(probeTimeout/10, cancel) // cancelling at once would close the connections of healthy members
+
+		// Cancelling at once would close the connections of healthy members.
+		time.AfterFunc(probeTimeout/10, cancel)
 		return true
-	}), true)
+	})
+	return slices.Contains(isReady, true)
 }

@@ -26,30 +26,49 @@ func (s *session) readAligned(ctx context.Context, clusters []*participant, req 
 		if err != nil {
 			return nil, err
 		}
+
 		var grid federation.Grid
 		var examined, values window.Span
 		for _, st := range f.streams {
-			grid = grid.Union(parts.GridFromProto(st.head.GetGrid()))
-			if st.head.GetUnknown() == "" {
-				examined = spanset.Enclosing(examined, parts.SpanFromProto(st.head.GetExamined()))
-				values = spanset.Enclosing(values, parts.SpanFromProto(st.head.GetValues()))
+			head := st.head
+			grid = grid.Union(parts.GridFromProto(head.GetGrid()))
+			if head.GetUnknown() == "" {
+				examined = spanset.Enclosing(examined, parts.SpanFromProto(head.GetExamined()))
+				values = spanset.Enclosing(values, parts.SpanFromProto(head.GetValues()))
 			}
 		}
+
 		deviates := func(st *stream) bool {
-			own := parts.SpanFromProto(st.head.GetValues())
-			return st.head.GetUnknown() == "" && (own != values || !parts.GridFromProto(st.head.GetGrid()).AgreesWith(grid, examined))
+			if st.head.GetUnknown() != "" {
+				return false
+			}
+			if parts.SpanFromProto(st.head.GetValues()) != values {
+				return true
+			}
+			own := parts.GridFromProto(st.head.GetGrid())
+			return !own.AgreesWith(grid, examined)
 		}
 		if examined.Empty() || !slices.ContainsFunc(f.streams, deviates) {
 			return f, nil
 		}
 		f.close()
+
 		// The windows can grow by a bucket at each end, and the previous window by as much again.
-		margin := 4 * int64(max(window.Day, s.tiers[len(s.tiers)-1].Width))
-		near := grid.Near(window.Span{From: examined.From - margin, To: examined.To + margin})
-		req.Grid, req.Partials.AllTime = parts.GridToProto(s.retained.Union(near)), parts.SpanToProto(values)
+		widest := s.tiers[len(s.tiers)-1].Width
+		margin := 4 * int64(max(window.Day, widest))
+		near := grid.Near(window.Span{
+			From: examined.From - margin,
+			To:   examined.To + margin,
+		})
+		req.Grid = parts.GridToProto(s.retained.Union(near))
+		req.Partials.AllTime = parts.SpanToProto(values)
 	}
-	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonTimeout, RetryAfterMs: api.ShortRetryMs},
-		"the clusters did not agree on the windows in %d rounds, because deletes or coarse values keep changing them: retry", maxRounds)
+
+	detail := api.ErrorDetail{Reason: api.ReasonTimeout, RetryAfterMs: api.ShortRetryMs}
+	return nil, api.Error(connect.CodeUnavailable, detail,
+		"the clusters did not agree on the windows in %d rounds, "+
+			"because deletes or coarse values keep changing them: retry",
+		maxRounds)
 }
 
 // plan returns the head of a cluster that knows the metric, or nil. After readAligned, all such heads have

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -45,16 +46,25 @@ type member struct {
 
 // parseAddress converts host:port or a URL to a base URL.
 func parseAddress(address string, secure bool) (*url.URL, error) {
-	full := address
-	if !strings.Contains(address, "://") && secure {
+	hasScheme := strings.Contains(address, "://")
+	var full string
+	switch {
+	case hasScheme:
+		full = address
+	case secure:
 		full = "https://" + address
-	} else if !strings.Contains(address, "://") {
+	default:
 		full = "http://" + address
 	}
-	u, err := url.Parse(full)
-	if err == nil {
-		if port, _ := strconv.ParseUint(u.Port(), 10, 16); (port > 0 || u.Port() == "" && full == address) && u.Hostname() != "" &&
-			(u.Scheme == "http" || u.Scheme == "https") && u.User == nil && u.RawQuery == "" && u.Fragment == "" {
+
+	if u, err := url.Parse(full); err == nil {
+		port, _ := strconv.ParseUint(u.Port(), 10, 16)
+		usesDefaultPort := hasScheme && u.Port() == ""
+		hasEndpoint := u.Hostname() != "" && (port > 0 || usesDefaultPort)
+		isHTTP := u.Scheme == "http" || u.Scheme == "https"
+		hasExtras := u.User != nil || u.RawQuery != "" || u.Fragment != ""
+
+		if hasEndpoint && isHTTP && !hasExtras {
 			u.Path = strings.TrimRight(u.Path, "/")
 			return u, nil
 		}
@@ -79,12 +89,22 @@ type readTransport struct{ credentialTransport }
 func (t readTransport) Do(r *http.Request) (*http.Response, error) {
 	for {
 		var wasPooled atomic.Bool
-		trace := &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { wasPooled.Store(c.Reused) }}
-		res, err := t.credentialTransport.Do(r.Clone(httptrace.WithClientTrace(r.Context(), trace)))
-		if err == nil || !wasPooled.Load() || r.GetBody == nil || r.Context().Err() != nil {
+		ctx := httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{
+			GotConn: func(c httptrace.GotConnInfo) {
+				wasPooled.Store(c.Reused)
+			},
+		})
+
+		res, err := t.credentialTransport.Do(r.Clone(ctx))
+		if err == nil {
+			return res, nil
+		}
+		if !wasPooled.Load() || r.GetBody == nil || r.Context().Err() != nil {
 			return res, err
 		}
-		if r.Body, err = r.GetBody(); err != nil {
+
+		r.Body, err = r.GetBody()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -93,7 +113,7 @@ func (t readTransport) Do(r *http.Request) (*http.Response, error) {
 // rotation returns the members in the order in which to call them.
 func (c *cluster) rotation() []*member {
 	first := int(c.preferred.Load())
-	return append(append([]*member(nil), c.members[first:]...), c.members[:first]...)
+	return slices.Concat(c.members[first:], c.members[:first])
 }
 
 func (c *cluster) indexOf(m *member) (i int64) {
@@ -103,12 +123,15 @@ func (c *cluster) indexOf(m *member) (i int64) {
 	return i
 }
 
-func (c *cluster) prefer(m *member) { c.preferred.Store(c.indexOf(m)) }
+func (c *cluster) prefer(m *member) {
+	c.preferred.Store(c.indexOf(m))
+}
 
 // avoid makes the next member the preferred one, if m is.
 func (c *cluster) avoid(m *member) {
 	i := c.indexOf(m)
-	c.preferred.CompareAndSwap(i, (i+1)%int64(len(c.members)))
+	next := (i + 1) % int64(len(c.members))
+	c.preferred.CompareAndSwap(i, next)
 }
 
 type rpcFunc[Q, R any] = func(context.Context, *connect.Request[Q]) (*connect.Response[R], error)
@@ -117,39 +140,56 @@ type rpcFunc[Q, R any] = func(context.Context, *connect.Request[Q]) (*connect.Re
 // hedgeDelay. A response that isGood rejects serves only if no member has a better one within the timeout.
 // Errors are *clusterErrors, or that of ctx.
 func hedge[Q, R any](
-	ctx context.Context, c *cluster, timeout time.Duration, req *Q, isGood func(*R) bool, method func(*member) rpcFunc[Q, R],
+	ctx context.Context,
+	c *cluster,
+	timeout time.Duration,
+	req *Q,
+	isGood func(*R) bool,
+	method func(*member) rpcFunc[Q, R],
 ) (*R, error) {
 	type outcome struct {
 		member *member
 		res    *connect.Response[R]
 		err    error
 	}
+
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	callCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	rest, outcomes := c.rotation(), make(chan outcome, len(c.members))
+
+	// Even a short timeout must leave time to call every member.
+	delay := min(hedgeDelay, timeout/time.Duration(len(c.members)+1))
+	uncalled := c.rotation()
+	outcomes := make(chan outcome, len(c.members))
+	pending := 0
+
 	var fallback *R
 	var failure *clusterError
-	for pending := 0; pending > 0 || len(rest) > 0; {
+	for pending > 0 || len(uncalled) > 0 {
 		var next <-chan time.Time
-		if len(rest) > 0 {
-			m := rest[0]
-			rest, pending, next = rest[1:], pending+1, time.After(min(hedgeDelay, timeout/time.Duration(len(c.members)+1)))
+		if len(uncalled) > 0 {
+			m := uncalled[0]
+			uncalled = uncalled[1:]
+			pending++
+			next = time.After(delay)
 			calls.Go(func() {
 				res, err := method(m)(callCtx, connect.NewRequest(req))
 				outcomes <- outcome{m, res, err}
 			})
 		}
+
 		select {
 		case <-next:
 		case o := <-outcomes:
 			pending--
 			switch {
 			case o.err != nil:
-				if e := c.classify(o.member, o.err, timeout); !e.isMemberSpecific() {
+				e := c.classify(o.member, o.err, timeout)
+				if !e.isMemberSpecific() {
 					return nil, e
-				} else if failure == nil || e.rank() > failure.rank() {
+				}
+				if failure == nil || e.rank() > failure.rank() {
 					failure = e
 				}
 			case isGood == nil || isGood(o.res.Msg):
@@ -160,41 +200,63 @@ func hedge[Q, R any](
 			}
 		}
 	}
-	switch {
-	case fallback != nil:
+
+	if fallback != nil {
 		return fallback, nil
-	case errors.Is(ctx.Err(), context.Canceled):
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil, ctx.Err()
 	}
 	return nil, failure
 }
 
-func (c *cluster) identify(ctx context.Context, timeout time.Duration, req *dmtv1.IdentifyRequest) (*dmtv1.IdentifyResponse, error) {
-	isGood := func(r *dmtv1.IdentifyResponse) bool { return !req.GetWithStatus() || r.GetStatus().GetLeaderId() != "" }
-	method := func(m *member) rpcFunc[dmtv1.IdentifyRequest, dmtv1.IdentifyResponse] { return m.federation.Identify }
+func (c *cluster) identify(
+	ctx context.Context,
+	timeout time.Duration,
+	req *dmtv1.IdentifyRequest,
+) (*dmtv1.IdentifyResponse, error) {
+	isGood := func(r *dmtv1.IdentifyResponse) bool {
+		return !req.GetWithStatus() || r.GetStatus().GetLeaderId() != ""
+	}
+	method := func(m *member) rpcFunc[dmtv1.IdentifyRequest, dmtv1.IdentifyResponse] {
+		return m.federation.Identify
+	}
 	return hedge(ctx, c, timeout, req, isGood, method)
 }
 
 // verifyID checks that all addresses lead to the cluster with this ID. Otherwise a failover would change the
 // results. It calls the members only when the ID is new, and ignores those that do not respond.
 func (c *cluster) verifyID(ctx context.Context, id string) error {
-	if known := c.verifiedID.Load(); len(c.members) == 1 || known != nil && *known == id {
+	if len(c.members) == 1 {
 		return nil
 	}
+	if known := c.verifiedID.Load(); known != nil && *known == id {
+		return nil
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, hedgeDelay)
 	defer cancel()
 	ids := inParallel(c.members, func(m *member) string {
-		if res, err := m.federation.Identify(ctx, connect.NewRequest(new(dmtv1.IdentifyRequest))); err == nil {
-			return res.Msg.GetClusterId()
+		req := connect.NewRequest(new(dmtv1.IdentifyRequest))
+		res, err := m.federation.Identify(ctx, req)
+		if err != nil {
+			return ""
 		}
-		return ""
+		return res.Msg.GetClusterId()
 	})
+
 	for i, other := range ids {
 		if other != "" && other != id {
-			return &clusterError{name: c.name, state: api.ClusterIncompatible, text: fmt.Sprintf(
-				"its addresses lead to different clusters: %s has the ID %s, another has %s; correct --cluster", c.members[i].address, other, id)}
+			return &clusterError{
+				name:  c.name,
+				state: api.ClusterIncompatible,
+				text: fmt.Sprintf(
+					"its addresses lead to different clusters: %s has the ID %s, another has %s; correct --cluster",
+					c.members[i].address, other, id),
+			}
 		}
 	}
+
 	c.verifiedID.Store(&id)
 	return nil
 }
@@ -204,7 +266,9 @@ func inParallel[T, R any](list []T, f func(T) R) []R {
 	results := make([]R, len(list))
 	var calls sync.WaitGroup
 	for i, element := range list {
-		calls.Go(func() { results[i] = f(element) })
+		calls.Go(func() {
+			results[i] = f(element)
+		})
 	}
 	calls.Wait()
 	return results
@@ -218,32 +282,47 @@ type writeTransport struct {
 }
 
 // Do implements connect.HTTPClient.
-func (t writeTransport) Do(r *http.Request) (*http.Response, error) { return t.RoundTrip(r) }
+func (t writeTransport) Do(r *http.Request) (*http.Response, error) {
+	return t.RoundTrip(r)
+}
 
 // RoundTrip implements http.RoundTripper. It uses only the path and the query of the request's URL. The
 // request must have a body, and GetBody.
 func (t writeTransport) RoundTrip(r *http.Request) (res *http.Response, err error) {
-	if c := t.cluster; len(c.members) > 1 && c.verifiedID.Load() == nil {
+	ctx := r.Context()
+	c := t.cluster
+
+	if len(c.members) > 1 && c.verifiedID.Load() == nil {
 		// If no member identifies the cluster, the write reports the cause.
-		if own, err := c.identify(r.Context(), 2*hedgeDelay, new(dmtv1.IdentifyRequest)); err == nil {
-			if err := c.verifyID(r.Context(), own.GetClusterId()); err != nil {
+		own, err := c.identify(ctx, 2*hedgeDelay, new(dmtv1.IdentifyRequest))
+		if err == nil {
+			if err := c.verifyID(ctx, own.GetClusterId()); err != nil {
 				return nil, errors.Join(err, r.Body.Close())
 			}
 		}
 	}
-	for i, m := range t.cluster.rotation() {
-		out := r.Clone(r.Context())
-		out.URL.Scheme, out.URL.Host, out.URL.Path, out.Host = m.url.Scheme, m.url.Host, m.url.Path+r.URL.Path, ""
-		if i > 0 && r.GetBody != nil {
-			if out.Body, err = r.GetBody(); err != nil {
+
+	for i, m := range c.rotation() {
+		out := r.Clone(ctx)
+		out.URL.Scheme = m.url.Scheme
+		out.URL.Host = m.url.Host
+		out.URL.Path = m.url.Path + r.URL.Path
+		out.Host = ""
+		if i > 0 && r.GetBody != nil { // the previous attempt has closed the body
+			out.Body, err = r.GetBody()
+			if err != nil {
 				return nil, err
 			}
 		}
+
 		res, err = t.client.Do(out)
 		if err != nil || res.StatusCode == http.StatusServiceUnavailable {
-			t.cluster.avoid(m)
+			c.avoid(m)
 		}
-		if op, ok := errors.AsType[*net.OpError](err); !ok || op.Op != "dial" || r.Context().Err() != nil {
+
+		op, ok := errors.AsType[*net.OpError](err)
+		isDialError := ok && op.Op == "dial"
+		if !isDialError || ctx.Err() != nil {
 			break
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -34,12 +33,13 @@ func (e *clusterError) Error() string {
 
 // stateOf returns the state of a cluster after a call with this result.
 func stateOf(err error) string {
+	if err == nil {
+		return api.ClusterOK
+	}
 	if e, ok := errors.AsType[*clusterError](err); ok {
 		return e.state
-	} else if err != nil {
-		return api.ClusterUnavailable
 	}
-	return api.ClusterOK
+	return api.ClusterUnavailable
 }
 
 // isMemberSpecific reports whether another member of the cluster may succeed. A partial read does without
@@ -50,7 +50,14 @@ func (e *clusterError) isMemberSpecific() bool {
 
 // rank orders the failures of a cluster's members by how much they tell.
 func (e *clusterError) rank() int {
-	return slices.Index([]bool{e.wire == nil, e.state == api.ClusterOutdated, true}, true)
+	switch {
+	case e.wire == nil:
+		return 0
+	case e.state == api.ClusterOutdated:
+		return 1
+	default:
+		return 2
+	}
 }
 
 // errSilent ends a call to a member that has sent nothing for too long.
@@ -58,27 +65,44 @@ var errSilent = errors.New("the member is silent")
 
 // classify converts the error of a call to a member, which had the given timeout.
 func (c *cluster) classify(m *member, err error, timeout time.Duration) *clusterError {
-	e := &clusterError{name: c.name, state: api.ClusterUnavailable, text: err.Error()}
+	e := &clusterError{
+		name:  c.name,
+		state: api.ClusterUnavailable,
+		text:  err.Error(),
+	}
 	wire, isConnect := errors.AsType[*connect.Error](err)
 	if isConnect {
 		e.text = wire.Message()
 	}
-	detail, hasDetail := api.FromError(err)
 	if connect.IsWireError(err) {
 		e.wire = wire
 	}
-	switch code := connect.CodeOf(err); {
+
+	code := connect.CodeOf(err)
+	detail, hasDetail := api.FromError(err)
+	isTimeout := errors.Is(err, errSilent) ||
+		errors.Is(err, context.DeadlineExceeded) ||
+		code == connect.CodeDeadlineExceeded
+
+	switch {
 	case code == connect.CodeUnimplemented:
-		e.state, e.text = api.ClusterOutdated, fmt.Sprintf("%s cannot serve this gateway: upgrade its members to the gateway's release", m.address)
-	case e.wire == nil && (errors.Is(err, errSilent) || errors.Is(err, context.DeadlineExceeded) || code == connect.CodeDeadlineExceeded):
+		e.state = api.ClusterOutdated
+		e.text = fmt.Sprintf("%s cannot serve this gateway: upgrade its members to the gateway's release", m.address)
+	case e.wire == nil && isTimeout:
 		e.text = fmt.Sprintf("%s did not respond within %v", m.address, timeout.Round(time.Millisecond))
 	case !hasDetail:
 		e.text = m.address + ": " + e.text
-	case code == connect.CodeUnauthenticated, code == connect.CodePermissionDenied:
+	case code == connect.CodeUnauthenticated,
+		code == connect.CodePermissionDenied:
 		e.state = api.ClusterDenied
-	case detail.GetReason() == api.ReasonClusterID, detail.GetReason() == api.ReasonGateway:
-		e.state, e.text = api.ClusterIncompatible, m.address+": "+e.text
-	case code == connect.CodeInvalidArgument, code == connect.CodeOutOfRange, code == connect.CodeFailedPrecondition, code == connect.CodeNotFound:
+	case detail.GetReason() == api.ReasonClusterID,
+		detail.GetReason() == api.ReasonGateway:
+		e.state = api.ClusterIncompatible
+		e.text = m.address + ": " + e.text
+	case code == connect.CodeInvalidArgument,
+		code == connect.CodeOutOfRange,
+		code == connect.CodeFailedPrecondition,
+		code == connect.CodeNotFound:
 		e.state = stateRejected
 	}
 	return e
@@ -88,12 +112,18 @@ func (c *cluster) classify(m *member, err error, timeout time.Duration) *cluster
 // would send its further queries to that one cluster.
 func relay(wire *connect.Error, message string) *connect.Error {
 	d, _ := api.FromError(wire) // nil if there is no detail
-	detail := api.ErrorDetail{Reason: d.GetReason(), Field: d.GetField(), Limit: d.GetLimit(), RetryAfterMs: d.GetRetryAfterMs()}
+	detail := api.ErrorDetail{
+		Reason:       d.GetReason(),
+		Field:        d.GetField(),
+		Limit:        d.GetLimit(),
+		RetryAfterMs: d.GetRetryAfterMs(),
+	}
 	return api.Error(wire.Code(), detail, "%s", message)
 }
 
 var reasonByState = map[string]string{
-	api.ClusterOutdated: api.ReasonClusterOutdated, api.ClusterDuplicate: api.ReasonClusterDuplicate,
+	api.ClusterOutdated:     api.ReasonClusterOutdated,
+	api.ClusterDuplicate:    api.ReasonClusterDuplicate,
 	api.ClusterIncompatible: api.ReasonClusterIncompatible,
 }
 
@@ -103,15 +133,28 @@ func joinFailures(errs ...error) error {
 	byState := make(map[string][]*clusterError)
 	var other error
 	for _, err := range errs {
+		if err == nil {
+			continue
+		}
 		if e, ok := errors.AsType[*clusterError](err); ok {
 			byState[e.state] = append(byState[e.state], e)
-		} else if err != nil && (other == nil || errors.Is(other, context.Canceled)) {
+			continue
+		}
+		// One failure cancels the other calls, so a cancellation is rarely the cause.
+		if other == nil || errors.Is(other, context.Canceled) {
 			other = err
 		}
 	}
-	for _, state := range []string{
-		api.ClusterDenied, api.ClusterDuplicate, api.ClusterIncompatible, stateRejected, api.ClusterUnavailable, api.ClusterOutdated,
-	} {
+
+	gravestFirst := []string{
+		api.ClusterDenied,
+		api.ClusterDuplicate,
+		api.ClusterIncompatible,
+		stateRejected,
+		api.ClusterUnavailable,
+		api.ClusterOutdated,
+	}
+	for _, state := range gravestFirst {
 		failed := byState[state]
 		if len(failed) == 0 {
 			continue
@@ -119,24 +162,35 @@ func joinFailures(errs ...error) error {
 		if state == api.ClusterUnavailable {
 			failed = append(failed, byState[api.ClusterOutdated]...)
 		}
+
+		first := failed[0]
+		if state == stateRejected {
+			return relay(first.wire, first.text)
+		}
+		isExhausted := first.wire != nil && first.wire.Code() == connect.CodeResourceExhausted
+		if state == api.ClusterDenied || isExhausted {
+			return relay(first.wire, first.Error())
+		}
+
 		var names, texts []string
 		for _, e := range failed {
-			names, texts = append(names, e.name), append(texts, e.Error())
+			names = append(names, e.name)
+			texts = append(texts, e.Error())
 		}
-		if len(failed) > 1 { // a long message is truncated
-			texts[0] = fmt.Sprintf("the clusters %s failed: %s", strings.Join(names, ", "), texts[0])
+		nameList := strings.Join(names, ", ")
+		message := strings.Join(texts, "; ")
+		if len(failed) > 1 {
+			// A long message is truncated, so all names come first.
+			message = fmt.Sprintf("the clusters %s failed: %s", nameList, message)
 		}
-		first, detail := failed[0], api.Detail(reasonByState[state], "", strings.Join(names, ", "))
-		switch {
-		case state == stateRejected:
-			return relay(first.wire, first.text)
-		case state == api.ClusterDenied, first.wire != nil && first.wire.Code() == connect.CodeResourceExhausted:
-			return relay(first.wire, first.Error())
-		case state == api.ClusterUnavailable:
-			detail.Reason, detail.RetryAfterMs = api.ReasonClusterUnavailable, api.ShortRetryMs
-			return api.Error(connect.CodeUnavailable, detail, "%s", strings.Join(texts, "; "))
+
+		detail := api.Detail(reasonByState[state], "", nameList)
+		if state == api.ClusterUnavailable {
+			detail.Reason = api.ReasonClusterUnavailable
+			detail.RetryAfterMs = api.ShortRetryMs
+			return api.Error(connect.CodeUnavailable, detail, "%s", message)
 		}
-		return api.Error(connect.CodeFailedPrecondition, detail, "%s", strings.Join(texts, "; "))
+		return api.Error(connect.CodeFailedPrecondition, detail, "%s", message)
 	}
 	return other
 }

@@ -22,7 +22,12 @@ const exportPartBytes = 256 << 10
 
 // Sketches implements query.Source. It interleaves the rows of the clusters, and merges those of one series
 // and time. Rows with coarse values keep their width.
-func (s *session) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (uint64, error) {
+func (s *session) Sketches(
+	ctx context.Context,
+	q window.Query,
+	now time.Time,
+	send func([]storage.Row) error,
+) (uint64, error) {
 	t, err := s.resolve(ctx, q, now)
 	if err != nil {
 		return 0, err
@@ -32,39 +37,64 @@ func (s *session) Sketches(ctx context.Context, q window.Query, now time.Time, s
 		return 0, err
 	}
 	defer f.close()
-	if err := cmp.Or(s.unknownMetricError(f, t.sent.Metric), f.memory.Need(querymem.Results, 2, exportPartBytes)); err != nil {
+
+	unknownErr := s.unknownMetricError(f, t.sent.Metric)
+	memoryErr := f.memory.Need(querymem.Results, 2, exportPartBytes)
+	if err := cmp.Or(unknownErr, memoryErr); err != nil {
 		return 0, err
 	}
+
 	var pending []storage.Row
 	sizeBytes := 0
 	flush := func() error {
 		part := pending
-		pending, sizeBytes = nil, 0
+		pending = nil
+		sizeBytes = 0
 		return send(part)
 	}
+
 	var sources []func() (*dmtv1.Row, error)
 	for _, st := range f.streams {
-		st.onKeepAlive, sources = flush, append(sources, st.next)
+		st.onKeepAlive = flush
+		sources = append(sources, st.next)
 	}
 	compare := func(a, b *dmtv1.Row) int {
-		return cmp.Or(cmp.Compare(a.GetText(), b.GetText()), cmp.Compare(a.GetFrom(), b.GetFrom()), cmp.Compare(a.GetNode(), b.GetNode()))
+		return cmp.Or(
+			cmp.Compare(a.GetText(), b.GetText()),
+			cmp.Compare(a.GetFrom(), b.GetFrom()),
+			cmp.Compare(a.GetNode(), b.GetNode()),
+		)
 	}
 	rows, err := newMerger(compare, sources...)
-	for err == nil && rows.peek() != nil {
-		first := rows.peek()
+	if err != nil {
+		return 0, err
+	}
+
+	for first := rows.peek(); first != nil; first = rows.peek() {
 		var equal []*dmtv1.Row
-		err = rows.popWhile(func(r *dmtv1.Row) bool { return compare(r, first) == 0 }, func(r *dmtv1.Row) error {
+		isEqual := func(r *dmtv1.Row) bool {
+			return compare(r, first) == 0
+		}
+		err := rows.popWhile(isEqual, func(r *dmtv1.Row) error {
 			equal = append(equal, r)
 			return nil
 		})
-		row, mergeErr := mergeRows(equal, s.precision)
-		pending, sizeBytes = append(pending, row), sizeBytes+decodedRowBytes+len(row.Sketch)
-		if err = cmp.Or(err, mergeErr); err == nil && sizeBytes >= exportPartBytes {
-			err = flush()
+		if err != nil {
+			return 0, err
 		}
-	}
-	if err != nil {
-		return 0, err
+
+		row, err := mergeRows(equal, s.precision)
+		if err != nil {
+			return 0, err
+		}
+
+		pending = append(pending, row)
+		sizeBytes += decodedRowBytes + len(row.Sketch)
+		if sizeBytes >= exportPartBytes {
+			if err := flush(); err != nil {
+				return 0, err
+			}
+		}
 	}
 	return f.appliedIndex(), flush()
 }
@@ -72,33 +102,54 @@ func (s *session) Sketches(ctx context.Context, q window.Query, now time.Time, s
 // mergeRows merges the rows of one series and start, at a precision.
 func mergeRows(rows []*dmtv1.Row, precision int) (storage.Row, error) {
 	first := rows[0]
-	row := storage.Row{Metric: window.Metric(first.GetText()), Node: first.GetNode(), Sketch: first.GetSketch()}
-	row.Bucket = window.Bucket{Start: first.GetFrom(), Width: window.Width(spanOf(first).Seconds())}
-	if h, err := sketch.ReadHeader(row.Sketch); err == nil && h.Precision == precision && len(rows) == 1 {
+	row := storage.Row{
+		Metric: window.Metric(first.GetText()),
+		Node:   first.GetNode(),
+		Bucket: window.Bucket{
+			Start: first.GetFrom(),
+			Width: window.Width(spanOf(first).Seconds()),
+		},
+		Sketch: first.GetSketch(),
+	}
+
+	// A single row that has the right precision needs no decoding.
+	h, err := sketch.ReadHeader(row.Sketch)
+	if err == nil && h.Precision == precision && len(rows) == 1 {
 		return row, nil
 	}
+
 	all := sketch.New(precision)
 	for _, r := range rows {
 		var one sketch.Sketch
 		if err := one.UnmarshalBinary(r.GetSketch()); err != nil {
-			return row, fmt.Errorf("decode the sketch of %s, node %s, at %s: %w", row.Metric, row.Node, window.FormatTime(r.GetFrom()), err)
+			at := window.FormatTime(r.GetFrom())
+			return row, fmt.Errorf("decode the sketch of %s, node %s, at %s: %w", row.Metric, row.Node, at, err)
 		}
 		one.Coarsen(precision)
 		all.Merge(&one)
-		row.Bucket.Width = max(row.Bucket.Width, window.Width(spanOf(r).Seconds()))
+
+		width := window.Width(spanOf(r).Seconds())
+		row.Bucket.Width = max(row.Bucket.Width, width)
 	}
+
 	row.Sketch, _ = all.AppendBinary(nil) // encoding never fails
 	return row, nil
 }
 
 // EachSeries implements query.Source. It does not merge the series of different clusters.
-func (s *session) EachSeries(ctx context.Context, q window.Query, now time.Time, visit func(explain.Series) error) (window.Answer, error) {
+func (s *session) EachSeries(
+	ctx context.Context,
+	q window.Query,
+	now time.Time,
+	visit func(explain.Series) error,
+) (window.Answer, error) {
 	began := time.Now()
 	q.ByNode = true
 	t, err := s.resolve(ctx, q, now)
 	if err != nil {
 		return window.Answer{}, err
 	}
+
 	req := t.request(dmtv1.ReadRequest_PARTIALS)
 	req.Partials = &dmtv1.PartialsOptions{ByMetric: true}
 	f, err := s.readAligned(ctx, t.clusters, req)
@@ -106,27 +157,44 @@ func (s *session) EachSeries(ctx context.Context, q window.Query, now time.Time,
 		return window.Answer{}, err
 	}
 	defer f.close()
+
 	if err := s.unknownMetricError(f, t.sent.Metric); err != nil {
 		return window.Answer{}, err
 	}
+
 	merged := 0
 	for _, st := range f.streams {
 		cluster := window.Label{Name: api.ClusterLabel, Value: st.name}
-		row, err := st.next()
-		for ; row != nil && err == nil; row, err = st.next() {
-			metric := window.Metric(strings.Join(row.GetLabels(), ""))
-			if err := visit(explain.Series{Metric: metric, Node: row.GetNode(), Cluster: cluster, Sketch: row.GetSketch()}); err != nil {
+		for {
+			row, err := st.next()
+			if err != nil {
+				return window.Answer{}, err
+			}
+			if row == nil {
+				break
+			}
+
+			series := explain.Series{
+				Metric:  window.Metric(strings.Join(row.GetLabels(), "")),
+				Node:    row.GetNode(),
+				Cluster: cluster,
+				Sketch:  row.GetSketch(),
+			}
+			if err := visit(series); err != nil {
 				return window.Answer{}, err
 			}
 		}
 		merged += int(st.head.GetRowsMerged())
-		if err != nil {
-			return window.Answer{}, err
-		}
 	}
 	s.gateway.cfg.ObserveQuery(q.Read, merged, time.Since(began))
+
+	notes := f.notesOn(t.sent.Metric.Name())
 	return window.Answer{
-		Metric: t.query.Metric, Asked: t.query.Span, Span: parts.SpanFromProto(f.plan().GetResultSpan()), Unmatched: f.unmatched(),
-		Warnings: append(t.warnings, f.notesOn(t.sent.Metric.Name()).GetWarnings()...), MissingClusters: s.notices.MissingClusters,
+		Metric:          t.query.Metric,
+		Asked:           t.query.Span,
+		Span:            parts.SpanFromProto(f.plan().GetResultSpan()),
+		Unmatched:       f.unmatched(),
+		Warnings:        append(t.warnings, notes.GetWarnings()...),
+		MissingClusters: s.notices.MissingClusters,
 	}, nil
 }

@@ -55,34 +55,45 @@ var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 // Check validates the clusters and WriteTo. It returns a *window.InputError.
 func (cfg Config) Check() error {
 	invalid := func(field, format string, args ...any) error {
-		return &window.InputError{Field: field, Reason: window.ReasonConflict, Message: fmt.Sprintf(format, args...)}
+		return &window.InputError{
+			Field:   field,
+			Reason:  window.ReasonConflict,
+			Message: fmt.Sprintf(format, args...),
+		}
 	}
 	if len(cfg.Clusters) == 0 {
 		return invalid("cluster", "a gateway needs at least one, such as eu=eu1:7171,eu2:7171")
 	}
+
 	var names []string
-	owners := make(map[string]string)
+	owners := make(map[string]string) // cluster names by base URL
 	for _, c := range cfg.Clusters {
 		switch {
 		case !clusterName.MatchString(c.Name):
-			return invalid("cluster", "%.80q is not a name of up to 63 letters, digits and the characters _ . -", c.Name)
+			return invalid("cluster",
+				"%.80q is not a name of up to 63 letters, digits and the characters _ . -", c.Name)
 		case slices.Contains(names, c.Name):
 			return invalid("cluster", "the name %s is given twice", c.Name)
 		case len(c.Addresses) == 0:
 			return invalid("cluster", "%s has no address", c.Name)
 		}
+
 		for _, address := range c.Addresses {
 			u, err := parseAddress(address, cfg.CA != nil)
 			if err != nil {
 				return invalid("cluster", "%s: %v", c.Name, err)
 			}
-			if owner, ok := owners[u.String()]; ok && owner != c.Name {
-				return invalid("cluster", "%s and %s both have the address %s, so its values would count twice", owner, c.Name, address)
+
+			url := u.String()
+			if owner, ok := owners[url]; ok && owner != c.Name {
+				return invalid("cluster", "%s and %s both have the address %s, so its values would count twice",
+					owner, c.Name, address)
 			}
-			owners[u.String()] = c.Name
+			owners[url] = c.Name
 		}
 		names = append(names, c.Name)
 	}
+
 	if cfg.WriteTo != "" && !slices.Contains(names, cfg.WriteTo) {
 		return invalid("write-to", "%.80q is not one of the clusters %s", cfg.WriteTo, strings.Join(names, ", "))
 	}
@@ -106,38 +117,58 @@ func New(cfg Config) (*Clusters, error) {
 	if err := cfg.Check(); err != nil {
 		return nil, err
 	}
+
 	// HTTP/1.1 closes a connection when a call times out. HTTP/2 would keep using a dead one.
-	g := &Clusters{cfg: cfg, transport: &http.Transport{
-		DialContext:         func(ctx context.Context, _, address string) (net.Conn, error) { return cfg.Dial(ctx, address) },
+	transport := &http.Transport{
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			return cfg.Dial(ctx, address)
+		},
 		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS12},
-		TLSHandshakeTimeout: cfg.Timeout, MaxIdleConnsPerHost: 128, IdleConnTimeout: time.Minute, DisableCompression: true,
-	}}
+		TLSHandshakeTimeout: cfg.Timeout,
+		MaxIdleConnsPerHost: 128,
+		IdleConnTimeout:     time.Minute,
+		DisableCompression:  true,
+	}
 	if cfg.CA != nil { // Dial reloads the CA when its file changes
 		dial := cfg.CA.Dial(cfg.Dial)
-		g.transport.DialTLSContext = func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) }
+		transport.DialTLSContext = func(ctx context.Context, _, address string) (net.Conn, error) {
+			return dial(ctx, address)
+		}
 	}
-	client, limit := credentialTransport{g.transport}, connect.WithReadMaxBytes(api.MaxResponseBytes)
+
+	g := &Clusters{cfg: cfg, transport: transport}
+	client := credentialTransport{transport}
+	reader := readTransport{client}
+	limit := connect.WithReadMaxBytes(api.MaxResponseBytes)
+
 	for _, settings := range cfg.Clusters {
 		c := &cluster{name: settings.Name, addresses: settings.Addresses}
 		for _, address := range settings.Addresses {
 			u, _ := parseAddress(address, cfg.CA != nil) // Check has validated it
 			c.members = append(c.members, &member{
-				address: address, url: u,
-				federation: dmtv1connect.NewFederationClient(readTransport{client}, u.String(), limit),
-				tracker:    dmtv1connect.NewTrackerClient(readTransport{client}, u.String(), limit),
+				address:    address,
+				url:        u,
+				federation: dmtv1connect.NewFederationClient(reader, u.String(), limit),
+				tracker:    dmtv1connect.NewTrackerClient(reader, u.String(), limit),
 			})
 		}
-		c.preferred.Store(rand.Int64N(int64(len(c.members)))) // several gateways spread over the members
+
+		// A random start spreads several gateways over the members.
+		c.preferred.Store(rand.Int64N(int64(len(c.members))))
 		g.all = append(g.all, c)
+
 		if c.name == cfg.WriteTo {
-			g.writeTo, g.writer = c, dmtv1connect.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
+			g.writeTo = c
+			g.writer = dmtv1connect.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, limit)
 		}
 	}
 	return g, nil
 }
 
 // Close closes the idle connections.
-func (g *Clusters) Close() { g.transport.CloseIdleConnections() }
+func (g *Clusters) Close() {
+	g.transport.CloseIdleConnections()
+}
 
 // HasTokens reports whether any cluster has been seen to require tokens.
 func (g *Clusters) HasTokens() bool { return g.hasTokens.Load() }
@@ -152,8 +183,12 @@ func (g *Clusters) Now() time.Time { return time.Now() }
 
 func (g *Clusters) newSession(ctx context.Context, r query.Request) *session {
 	return &session{
-		gateway: g, request: r, credentials: auth.CredentialsOf(ctx),
-		names: make(map[string]namesResult), notes: make(map[string]*dmtv1.NameNotes), liveUntil: make(map[string]map[string]int64),
+		gateway:     g,
+		request:     r,
+		credentials: auth.CredentialsOf(ctx),
+		names:       make(map[string]namesResult),
+		notes:       make(map[string]*dmtv1.NameNotes),
+		liveUntil:   make(map[string]map[string]int64),
 	}
 }
 
@@ -167,10 +202,11 @@ func timeoutWithin(ctx context.Context, timeout time.Duration) time.Duration {
 
 // observe records the outcome of a call that began at the given time.
 func (g *Clusters) observe(c *cluster, began time.Time, receivedBytes int, err error) {
-	state := stateOf(err)
 	if errors.Is(err, context.Canceled) || errors.Is(err, querymem.ErrExhausted) {
 		return // the gateway has ended the call
 	}
+
+	state := stateOf(err)
 	if state == api.ClusterDenied {
 		g.hasTokens.Store(true)
 	}

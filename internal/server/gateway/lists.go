@@ -27,28 +27,43 @@ import (
 
 // collect runs a read, and visits all its rows. It returns the closed read.
 func (s *session) collect(
-	ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, visit func(*stream, *dmtv1.Row),
+	ctx context.Context,
+	clusters []*participant,
+	req *dmtv1.ReadRequest,
+	visit func(*stream, *dmtv1.Row),
 ) (*fanOut, error) {
 	f, err := s.read(ctx, clusters, req)
 	if err != nil {
 		return nil, err
 	}
 	defer f.close()
+
 	return f, f.eachRow(math.MaxInt, visit)
 }
 
 // list is collect for the clusters and series of a filter.
-func (s *session) list(ctx context.Context, f storage.Filter, req *dmtv1.ReadRequest, visit func(*stream, *dmtv1.Row)) (err error) {
-	var clusters []*participant
-	clusters, f.Labels = s.selected(f.Labels)
-	if req.Filter, err = parts.FilterToProto(f); err == nil {
-		_, err = s.collect(ctx, clusters, req, visit)
+func (s *session) list(
+	ctx context.Context,
+	f storage.Filter,
+	req *dmtv1.ReadRequest,
+	visit func(*stream, *dmtv1.Row),
+) (err error) {
+	clusters, conditions := s.selected(f.Labels)
+	f.Labels = conditions
+	req.Filter, err = parts.FilterToProto(f)
+	if err != nil {
+		return err
 	}
+
+	_, err = s.collect(ctx, clusters, req, visit)
 	return err
 }
 
-func (s *session) listTexts(ctx context.Context, f storage.Filter, req *dmtv1.ReadRequest) (texts []string, _ error) {
-	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) { texts = append(texts, r.GetText()) })
+func (s *session) listTexts(ctx context.Context, f storage.Filter, req *dmtv1.ReadRequest) ([]string, error) {
+	var texts []string
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
+		texts = append(texts, r.GetText())
+	})
 	return sortedSet(texts), err
 }
 
@@ -56,29 +71,37 @@ func (s *session) listTexts(ctx context.Context, f storage.Filter, req *dmtv1.Re
 type namesResult map[string][]string
 
 // Names reuses the results for filters without conditions, which PromQL requests for every selector.
-func (s *session) Names(ctx context.Context, f storage.Filter) (_ map[string][]string, err error) {
+func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
 	key := strings.Join(f.Names, ",")
 	isPlain := len(f.Names) > 0 && len(f.Labels) == 0 && f.Span == window.Span{}
+
 	s.mu.Lock()
-	names, isKnown := s.names[key]
+	cached, isKnown := s.names[key]
 	s.mu.Unlock()
 	if isPlain && isKnown {
-		return maps.Clone(names), nil
+		return maps.Clone(cached), nil
 	}
+
 	clusters, conditions := s.selected(f.Labels)
-	req, names := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES}, make(namesResult)
 	f.Labels = conditions
-	if req.Filter, err = parts.FilterToProto(f); err != nil {
+	filter, err := parts.FilterToProto(f)
+	if err != nil {
 		return nil, err
 	}
+
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Filter: filter}
+	names := make(namesResult)
 	read, err := s.collect(ctx, clusters, req, func(_ *stream, r *dmtv1.Row) {
-		names[r.GetText()] = sortedSet(append(names[r.GetText()], r.GetUnits()...))
+		name := r.GetText()
+		names[name] = sortedSet(append(names[name], r.GetUnits()...))
 	})
 	if err != nil || !isPlain {
 		return names, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, name := range f.Names {
 		s.notes[name] = read.notesOn(name)
 	}
@@ -126,37 +149,61 @@ func (s *session) ExplainUnknown(ctx context.Context, name string) string {
 
 // Exclusions needs a call of Names with the name, which PromQL makes to resolve a selector.
 func (s *session) Exclusions(name string) []storage.Quarantine {
-	return lists.Map(s.knownNotes(name).GetExclusions(), func(m *dmtv1.QuarantineInfo) storage.Quarantine {
+	exclusions := s.knownNotes(name).GetExclusions()
+	return lists.Map(exclusions, func(m *dmtv1.QuarantineInfo) storage.Quarantine {
 		span := window.Span{From: window.MinTime, To: window.MaxTime}
-		if m.GetFrom() != nil {
-			span.From = m.GetFrom().GetSeconds()
+		if from := m.GetFrom(); from != nil {
+			span.From = from.GetSeconds()
 		}
-		if m.GetTo() != nil {
-			span.To = m.GetTo().GetSeconds()
+		if to := m.GetTo(); to != nil {
+			span.To = to.GetSeconds()
 		}
-		return storage.Quarantine{Deletion: storage.Deletion{Metric: m.GetMetric(), Nodes: m.GetNodes(), Span: span}, Release: m.GetRelease()}
+
+		return storage.Quarantine{
+			Deletion: storage.Deletion{
+				Metric: m.GetMetric(),
+				Nodes:  m.GetNodes(),
+				Span:   span,
+			},
+			Release: m.GetRelease(),
+		}
 	})
 }
 
 func (s *session) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {
-	names, err := s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LABEL_NAMES})
-	names = slices.DeleteFunc(names, func(name string) bool { return name == api.ClusterLabel })
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LABEL_NAMES}
+	names, err := s.listTexts(ctx, f, req)
+	names = slices.DeleteFunc(names, func(name string) bool {
+		return name == api.ClusterLabel
+	})
 	if err != nil || s.request.HidesClusterLabel {
 		return names, err
 	}
-	if len(names) == 0 { // metrics without labels have this one too
-		if found, err := s.Names(ctx, f); err != nil || len(found) == 0 {
+
+	// Metrics without labels have the cluster label too, so it depends on whether any metric matches.
+	if len(names) == 0 {
+		found, err := s.Names(ctx, f)
+		if err != nil || len(found) == 0 {
 			return nil, err
 		}
 	}
 	return sortedSet(append(names, api.ClusterLabel)), nil
 }
 
-func (s *session) LabelValues(ctx context.Context, f storage.Filter, label string) (values []string, _ error) {
+func (s *session) LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error) {
 	if label != api.ClusterLabel {
-		return s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LABEL_VALUES, Labels: []string{label}})
+		return s.listTexts(ctx, f, &dmtv1.ReadRequest{
+			Kind:   dmtv1.ReadRequest_LABEL_VALUES,
+			Labels: []string{label},
+		})
 	}
-	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES}, func(st *stream, _ *dmtv1.Row) { values = append(values, st.name) })
+
+	// The values are the clusters in which any metric matches.
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES}
+	var values []string
+	err := s.list(ctx, f, req, func(st *stream, _ *dmtv1.Row) {
+		values = append(values, st.name)
+	})
 	return sortedSet(values), err
 }
 
@@ -165,22 +212,38 @@ func (s *session) NodeIDs(ctx context.Context, f storage.Filter) ([]string, erro
 }
 
 func (s *session) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
-	ids, err := s.listTexts(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_SOME_NODE_IDS, Limit: uint32(limit)})
+	ids, err := s.listTexts(ctx, f, &dmtv1.ReadRequest{
+		Kind:  dmtv1.ReadRequest_SOME_NODE_IDS,
+		Limit: uint32(limit),
+	})
 	return ids[:min(len(ids), limit)], err
 }
 
 func seriesOf(r *dmtv1.Row) storage.Series {
-	return storage.Series{Metric: window.Metric(r.GetText()), Node: r.GetNode()}
+	return storage.Series{
+		Metric: window.Metric(r.GetText()),
+		Node:   r.GetNode(),
+	}
 }
 
 func compareSeries(a, b storage.Series) int {
-	return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
+	return cmp.Or(
+		cmp.Compare(a.Metric, b.Metric),
+		cmp.Compare(a.Node, b.Node),
+	)
 }
 
 // FirstSeries adds api.ClusterLabel to each metric if f has a condition on it.
-func (s *session) FirstSeries(ctx context.Context, f storage.Filter, limit int) (series []storage.Series, _ error) {
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_SERIES, Limit: uint32(limit)}
-	showsCluster := slices.ContainsFunc(f.Labels, func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel })
+func (s *session) FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error) {
+	showsCluster := slices.ContainsFunc(f.Labels, func(l storage.LabelCondition) bool {
+		return l.Label() == api.ClusterLabel
+	})
+	req := &dmtv1.ReadRequest{
+		Kind:  dmtv1.ReadRequest_FIRST_SERIES,
+		Limit: uint32(limit),
+	}
+
+	var series []storage.Series
 	err := s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
 		one := seriesOf(r)
 		if showsCluster {
@@ -188,21 +251,26 @@ func (s *session) FirstSeries(ctx context.Context, f storage.Filter, limit int) 
 		}
 		series = append(series, one)
 	})
+
 	slices.SortFunc(series, compareSeries)
 	series = slices.Compact(series)
 	return series[:min(len(series), limit)], err
 }
 
 func (s *session) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_VALUE}
 	first := window.MaxTime
-	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_VALUE}, func(_ *stream, r *dmtv1.Row) { first = min(first, r.GetFrom()) })
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
+		first = min(first, r.GetFrom())
+	})
 	return first, err
 }
 
 // BucketEdges adds api.ClusterLabel to each metric, unless the request hides it.
 func (s *session) BucketEdges(ctx context.Context, f storage.Filter, fn func(storage.Series, []float64)) error {
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_BUCKET_EDGES}
 	edges := make(map[storage.Series][]float64)
-	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_BUCKET_EDGES}, func(st *stream, r *dmtv1.Row) {
+	err := s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
 		series := seriesOf(r)
 		if !s.request.HidesClusterLabel {
 			series.Metric = withClusterLabel(series.Metric, st.name)
@@ -212,23 +280,39 @@ func (s *session) BucketEdges(ctx context.Context, f storage.Filter, fn func(sto
 	if err != nil {
 		return err
 	}
+
 	for _, series := range slices.SortedFunc(maps.Keys(edges), compareSeries) {
 		fn(series, edges[series])
 	}
 	return nil
 }
 
-func (s *session) LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) (groups []storage.LiveGroup, _ error) {
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_GROUPS, Labels: withoutClusterLabel(groupBy), ByNode: byNode}
-	indexes := make(map[[2]string]int)
+func (s *session) LiveGroups(
+	ctx context.Context,
+	f storage.Filter,
+	groupBy []string,
+	byNode bool,
+) ([]storage.LiveGroup, error) {
+	req := &dmtv1.ReadRequest{
+		Kind:   dmtv1.ReadRequest_LIVE_GROUPS,
+		Labels: withoutClusterLabel(groupBy),
+		ByNode: byNode,
+	}
+
+	var groups []storage.LiveGroup
+	indexes := make(map[[2]string]int) // into groups, by group key and node
 	err := s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
 		labels := st.labelsOf(r, groupBy)
 		key := [2]string{groupKey(labels), r.GetNode()}
 		i, ok := indexes[key]
 		if !ok {
-			i, indexes[key], groups = len(groups), len(groups), append(groups, storage.LiveGroup{Labels: labels, Node: r.GetNode()})
+			i = len(groups)
+			indexes[key] = i
+			groups = append(groups, storage.LiveGroup{Labels: labels, Node: r.GetNode()})
 		}
-		groups[i].Spans = spanset.AddAll(groups[i].Spans, lists.Map(r.GetLive(), parts.SpanFromProto))
+
+		live := lists.Map(r.GetLive(), parts.SpanFromProto)
+		groups[i].Spans = spanset.AddAll(groups[i].Spans, live)
 	})
 	return groups, err
 }
@@ -241,26 +325,34 @@ func (s *session) LiveUntil(ctx context.Context, f storage.Filter, since int64) 
 		return nil, err
 	}
 	key := fmt.Sprint(filter, since)
+
 	s.mu.Lock()
-	until, isKnown := s.liveUntil[key]
+	cached, isKnown := s.liveUntil[key]
 	s.mu.Unlock()
-	if !isKnown {
-		until = make(map[string]int64)
-		err = s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Time: since}, func(_ *stream, r *dmtv1.Row) {
-			until[r.GetNode()] = max(r.GetTo(), cmp.Or(until[r.GetNode()], window.MinTime))
-		})
-		if err != nil {
-			return nil, err
-		}
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.liveUntil[key] = until
+	if isKnown {
+		return maps.Clone(cached), nil
 	}
+
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_LIVE_UNTIL, Time: since}
+	until := make(map[string]int64)
+	err = s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
+		node := r.GetNode()
+		latest := cmp.Or(until[node], window.MinTime)
+		until[node] = max(latest, r.GetTo())
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.liveUntil[key] = until
 	return maps.Clone(until), nil
 }
 
 // FindLag implements promql.Remote. A sender is not behind if it has continued in another cluster.
-func (s *session) FindLag(ctx context.Context, q promql.LagQuery) (lag promql.Lag, _ error) {
+func (s *session) FindLag(ctx context.Context, q promql.LagQuery) (promql.Lag, error) {
 	f := storage.Filter{Names: []string{q.Name}, Span: q.Span}
 	for _, c := range q.Conditions {
 		f.Labels = append(f.Labels, c)
@@ -269,30 +361,63 @@ func (s *session) FindLag(ctx context.Context, q promql.LagQuery) (lag promql.La
 	if q.ByJob {
 		req.Labels = []string{"job"}
 	}
+
 	var lags []promql.Lag
 	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
-		lags = append(lags, promql.Lag{Node: r.GetNode(), IntervalSeconds: int64(r.GetCount()), Until: r.GetTo()})
+		lags = append(lags, promql.Lag{
+			Node:            r.GetNode(),
+			IntervalSeconds: int64(r.GetCount()),
+			Until:           r.GetTo(),
+		})
 	})
 	if err != nil || len(lags) == 0 {
-		return lag, err
+		return promql.Lag{}, err
 	}
-	nodes := match.In(match.Node, lists.Map(lags, func(l promql.Lag) string { return l.Node })...)
-	until, err := s.LiveUntil(ctx, storage.Filter{Names: f.Names, Labels: append(coverage.OnTarget(f.Labels), nodes)}, window.MaxTime)
-	if lags = slices.DeleteFunc(lags, func(l promql.Lag) bool { return until[l.Node] > l.Until }); err != nil || len(lags) == 0 {
-		return lag, err
+
+	// Each cluster has judged on its own, so ask all of them how far these senders have reported.
+	nodes := lists.Map(lags, func(l promql.Lag) string { return l.Node })
+	lagging := storage.Filter{
+		Names:  f.Names,
+		Labels: append(coverage.OnTarget(f.Labels), match.In(match.Node, nodes...)),
 	}
-	return slices.MinFunc(lags, func(a, b promql.Lag) int { return cmp.Or(cmp.Compare(a.Until, b.Until), cmp.Compare(a.Node, b.Node)) }), nil
+	until, err := s.LiveUntil(ctx, lagging, window.MaxTime)
+	if err != nil {
+		return promql.Lag{}, err
+	}
+	lags = slices.DeleteFunc(lags, func(l promql.Lag) bool {
+		return until[l.Node] > l.Until
+	})
+	if len(lags) == 0 {
+		return promql.Lag{}, nil
+	}
+
+	furthestBehind := slices.MinFunc(lags, func(a, b promql.Lag) int {
+		return cmp.Or(
+			cmp.Compare(a.Until, b.Until),
+			cmp.Compare(a.Node, b.Node),
+		)
+	})
+	return furthestBehind, nil
 }
 
-func (s *session) Metrics(ctx context.Context, f query.Freshness, sel *window.Selector) ([]query.MetricInfo, uint64, error) {
+func (s *session) Metrics(
+	ctx context.Context,
+	f query.Freshness,
+	sel *window.Selector,
+) ([]query.MetricInfo, uint64, error) {
 	list, _, index, err := s.listMetrics(ctx, f, query.Search{Selector: sel}, 0)
 	return list, index, err
 }
 
 // SearchMetrics counts too few matches of a name if a cluster has more than the limit, and the clusters have
 // different ones.
-func (s *session) SearchMetrics(ctx context.Context, search query.Search, limit int) ([]query.MetricInfo, map[string]int, error) {
+func (s *session) SearchMetrics(
+	ctx context.Context,
+	search query.Search,
+	limit int,
+) ([]query.MetricInfo, map[string]int, error) {
 	list, most, _, err := s.listMetrics(ctx, query.Stale, search, limit)
+
 	counts := make(map[string]int)
 	for _, m := range list {
 		counts[m.Metric.Name()]++
@@ -300,70 +425,109 @@ func (s *session) SearchMetrics(ctx context.Context, search query.Search, limit 
 	for name, n := range most {
 		counts[name] = max(counts[name], n)
 	}
-	if limit > 0 {
-		list = list[:min(len(list), limit)]
+
+	if limit > 0 && len(list) > limit {
+		list = list[:limit]
 	}
 	return list, counts, err
 }
 
 // listMetrics also returns the most matches of each name in any one cluster, and the applied index.
 func (s *session) listMetrics(
-	ctx context.Context, f query.Freshness, search query.Search, limit int,
+	ctx context.Context,
+	f query.Freshness,
+	search query.Search,
+	limit int,
 ) (list []query.MetricInfo, most map[string]int, index uint64, _ error) {
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_METRICS, Limit: uint32(limit), Search: &dmtv1.MetricSearch{Name: search.Name, Words: search.Words}}
+	req := &dmtv1.ReadRequest{
+		Kind:   dmtv1.ReadRequest_METRICS,
+		Limit:  uint32(limit),
+		Search: &dmtv1.MetricSearch{Name: search.Name, Words: search.Words},
+	}
 	var onCluster []storage.LabelCondition
 	if search.Selector != nil {
 		var rest window.Metric
 		rest, onCluster = splitSelector(*search.Selector)
 		req.Search.Selector = string(rest)
 	}
+
 	if err := s.beginOnce(ctx, onCluster, f); err != nil {
 		return nil, nil, 0, err
 	}
 	clusters, _ := s.selected(onCluster)
-	infos, most := make(map[string]query.MetricInfo), make(map[string]int)
+
+	infos := make(map[string]query.MetricInfo)
+	most = make(map[string]int)
 	read, err := s.collect(ctx, clusters, req, func(_ *stream, r *dmtv1.Row) {
+		// A row with a label holds the number of matches of that name.
 		if name := strings.Join(r.GetLabels(), ""); name != "" {
 			most[name] = max(most[name], int(r.GetCount()))
 			return
 		}
-		m, isShared := infos[r.GetText()]
-		m.Metric, m.NodesUpperBound, m.Nodes = window.Metric(r.GetText()), isShared, m.Nodes+int(r.GetNodes())
+
+		metric := r.GetText()
+		m, isShared := infos[metric]
+		m.Metric = window.Metric(metric)
+		m.Nodes += int(r.GetNodes())
+		m.NodesUpperBound = isShared // a node may have values in several clusters
 		s.addCounters(&m.Span, &m.Count, &m.Buckets, r)
-		infos[r.GetText()] = m
+		infos[metric] = m
 	})
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	byMetric := func(a, b query.MetricInfo) int { return cmp.Compare(a.Metric, b.Metric) }
-	return slices.SortedFunc(maps.Values(infos), byMetric), most, read.appliedIndex(), nil
+
+	list = slices.SortedFunc(maps.Values(infos), func(a, b query.MetricInfo) int {
+		return cmp.Compare(a.Metric, b.Metric)
+	})
+	return list, most, read.appliedIndex(), nil
 }
 
 // addCounters adds the counters of a row. The clusters may have counted the same buckets.
 func (s *session) addCounters(span *window.Span, count, buckets *uint64, r *dmtv1.Row) {
-	*span, *count = spanset.Enclosing(*span, spanOf(r)), *count+r.GetCount()
-	*buckets = min(*buckets+r.GetBuckets(), uint64(span.Seconds()/int64(s.tiers.Base())))
+	*span = spanset.Enclosing(*span, spanOf(r))
+	*count += r.GetCount()
+
+	maxBuckets := uint64(span.Seconds() / int64(s.tiers.Base()))
+	*buckets = min(*buckets+r.GetBuckets(), maxBuckets)
 }
 
-func spanOf(r *dmtv1.Row) window.Span { return window.Span{From: r.GetFrom(), To: r.GetTo()} }
+func spanOf(r *dmtv1.Row) window.Span {
+	return window.Span{From: r.GetFrom(), To: r.GetTo()}
+}
 
-func (s *session) Nodes(ctx context.Context, f query.Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
-	t, err := s.resolve(ctx, window.Query{Metric: metric, Read: f.Level, MaxStaleness: f.MaxStaleness}, s.Now())
+func (s *session) Nodes(
+	ctx context.Context,
+	f query.Freshness,
+	metric window.Metric,
+) ([]storage.NodeInfo, uint64, error) {
+	q := window.Query{
+		Metric:       metric,
+		Read:         f.Level,
+		MaxStaleness: f.MaxStaleness,
+	}
+	t, err := s.resolve(ctx, q, s.Now())
 	if err != nil {
 		return nil, 0, err
 	}
+
+	req := t.request(dmtv1.ReadRequest_NODES)
 	infos := make(map[string]storage.NodeInfo)
-	read, err := s.collect(ctx, t.clusters, t.request(dmtv1.ReadRequest_NODES), func(_ *stream, r *dmtv1.Row) {
+	read, err := s.collect(ctx, t.clusters, req, func(_ *stream, r *dmtv1.Row) {
 		n := infos[r.GetNode()]
 		n.Node = r.GetNode()
 		s.addCounters(&n.Span, &n.Count, &n.Buckets, r)
 		infos[n.Node] = n
 	})
-	if err == nil {
-		err = s.unknownMetricError(read, t.sent.Metric)
-	}
 	if err != nil {
 		return nil, 0, err
 	}
-	return slices.SortedFunc(maps.Values(infos), func(a, b storage.NodeInfo) int { return cmp.Compare(a.Node, b.Node) }), read.appliedIndex(), nil
+	if err := s.unknownMetricError(read, t.sent.Metric); err != nil {
+		return nil, 0, err
+	}
+
+	list := slices.SortedFunc(maps.Values(infos), func(a, b storage.NodeInfo) int {
+		return cmp.Compare(a.Node, b.Node)
+	})
+	return list, read.appliedIndex(), nil
 }

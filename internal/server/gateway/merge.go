@@ -46,18 +46,35 @@ type mergeRun struct {
 // startMerge sends a request for partials. o.Query is the query as the caller sees it. The caller must close
 // the result.
 func (s *session) startMerge(
-	ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, o evaluate.Options, groupKey func([]window.Label) string,
-) (_ *mergeRun, err error) {
-	r := &mergeRun{session: s, ctx: ctx, request: req, options: o, groupKey: groupKey}
-	if r.fanOut, err = s.readAligned(ctx, clusters, req); err != nil {
+	ctx context.Context,
+	clusters []*participant,
+	req *dmtv1.ReadRequest,
+	o evaluate.Options,
+	groupKey func([]window.Label) string,
+) (*mergeRun, error) {
+	f, err := s.readAligned(ctx, clusters, req)
+	if err != nil {
 		return nil, err
 	}
-	o.Precision, o.Memory = s.precision, r.memory
-	r.evaluator = evaluate.New(r, o)
-	if err = s.unknownMetricError(r.fanOut, window.Metric(req.GetQuery().GetMetric())); err == nil {
-		err = r.orderPartials()
+
+	r := &mergeRun{
+		fanOut:   f,
+		session:  s,
+		ctx:      ctx,
+		request:  req,
+		options:  o,
+		groupKey: groupKey,
 	}
-	if err != nil {
+	o.Precision = s.precision
+	o.Memory = f.memory
+	r.evaluator = evaluate.New(r, o)
+
+	metric := window.Metric(req.GetQuery().GetMetric())
+	if err := s.unknownMetricError(f, metric); err != nil {
+		r.close()
+		return nil, err
+	}
+	if err := r.orderPartials(); err != nil {
 		r.close()
 		return nil, err
 	}
@@ -74,25 +91,41 @@ func (r *mergeRun) Aborted() error { return r.ctx.Err() }
 
 // RowError implements evaluate.Source.
 func (r *mergeRun) RowError(row evaluate.Row, cause error) error {
-	return joinFailures(&clusterError{name: row.Metric, state: api.ClusterUnavailable, text: fmt.Sprintf("it sent an invalid sketch: %v", cause)})
+	return joinFailures(&clusterError{
+		name:  row.Metric, // partial.row puts the cluster there
+		state: api.ClusterUnavailable,
+		text:  fmt.Sprintf("it sent an invalid sketch: %v", cause),
+	})
 }
 
 func (r *mergeRun) partialOf(st *stream, row *dmtv1.Row) *partial {
-	return &partial{evaluate.Partial{
-		Labels: st.labelsOf(row, r.options.Query.GroupBy), Node: row.GetNode(), Span: spanOf(row),
-		Count: row.GetCount(), Nodes: int(row.GetNodes()), Sketch: row.GetSketch(),
-	}, st.name}
+	return &partial{
+		Partial: evaluate.Partial{
+			Labels: st.labelsOf(row, r.options.Query.GroupBy),
+			Node:   row.GetNode(),
+			Span:   spanOf(row),
+			Count:  row.GetCount(),
+			Nodes:  int(row.GetNodes()),
+			Sketch: row.GetSketch(),
+		},
+		cluster: st.name,
+	}
 }
 
-func (p *partial) row() evaluate.Row { return evaluate.Row{Sketch: p.Sketch, Metric: p.cluster} }
+func (p *partial) row() evaluate.Row {
+	return evaluate.Row{Sketch: p.Sketch, Metric: p.cluster}
+}
 
 // orderPartials merges the sorted streams. Groups that share a key are not adjacent in them, so with a key
 // function all partials are read first.
 func (r *mergeRun) orderPartials() (err error) {
 	order := evaluate.ComparePartials(r.options.Query)
-	compare := func(a, b *partial) int { return order(a.Partial, b.Partial) }
-	var sources []func() (*partial, error)
+	compare := func(a, b *partial) int {
+		return order(a.Partial, b.Partial)
+	}
+
 	if r.groupKey == nil {
+		var sources []func() (*partial, error)
 		for _, st := range r.streams {
 			sources = append(sources, func() (*partial, error) {
 				row, err := st.next()
@@ -105,29 +138,37 @@ func (r *mergeRun) orderPartials() (err error) {
 		r.partials, err = newMerger(compare, sources...)
 		return err
 	}
+
+	// All groups with one key take the labels of the first, so that they sort together.
 	var all []*partial
 	labelsByKey := make(map[string][]window.Label)
 	err = r.eachRow(maxRelabelledBytes, func(st *stream, row *dmtv1.Row) {
 		p := r.partialOf(st, row)
 		if row.GetSameSeries() {
 			p.Labels = all[len(all)-1].Labels
-		} else if key := r.groupKey(p.Labels); labelsByKey[key] != nil {
-			p.Labels = labelsByKey[key]
 		} else {
-			labelsByKey[key] = p.Labels
+			key := r.groupKey(p.Labels)
+			if labelsByKey[key] == nil {
+				labelsByKey[key] = p.Labels
+			}
+			p.Labels = labelsByKey[key]
 		}
 		all = append(all, p)
 	})
 	if errors.Is(err, errTooManyRows) {
 		return evaluate.LimitError("query", maxRelabelledBytes>>20, "MiB of sketches to relabel in the gateway")
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	slices.SortFunc(all, compare)
-	r.partials, err = newMerger(compare, func() (next *partial, _ error) {
-		if len(all) > 0 {
-			next, all = all[0], all[1:]
+	r.partials, err = newMerger(compare, func() (*partial, error) {
+		if len(all) == 0 {
+			return nil, nil
 		}
+		next := all[0]
+		all = all[1:]
 		return next, nil
 	})
 	return err
@@ -136,57 +177,89 @@ func (r *mergeRun) orderPartials() (err error) {
 // evaluate computes the results, and calls afterSeries whenever those of a series are complete.
 func (r *mergeRun) evaluate(afterSeries func(labels []window.Label, node string) error) error {
 	for first := r.partials.peek(); first != nil; first = r.partials.peek() {
-		if r.groupCount == 0 || evaluate.CompareGroups(first.Labels, r.lastLabels) != 0 {
-			r.groupCount, r.lastLabels = r.groupCount+1, first.Labels
+		isNewGroup := r.groupCount == 0 || evaluate.CompareGroups(first.Labels, r.lastLabels) != 0
+		if isNewGroup {
+			r.groupCount++
+			r.lastLabels = first.Labels
 			if r.groupCount > window.MaxGroups {
 				return evaluate.LimitError("group_by", window.MaxGroups, "groups")
 			}
 		}
-		merge := r.mergeSeries
+
+		var err error
 		if r.options.Query.Weighs() {
-			merge = r.weighWindow
+			err = r.weighWindow(first)
+		} else {
+			err = r.mergeSeries(first)
 		}
-		if err := merge(first); err != nil {
+		if err != nil {
 			return err
 		}
-		if err := cmp.Or(afterSeries(first.Labels, first.Node), r.Aborted()); err != nil {
+
+		if err := afterSeries(first.Labels, first.Node); err != nil {
+			return err
+		}
+		if err := r.Aborted(); err != nil {
 			return err
 		}
 	}
+
+	// Without any partial, nothing has looked for missing nodes yet.
 	_, err := r.finish()
 	return err
 }
 
 // mergeSeries computes the results of one group and node.
 func (r *mergeRun) mergeSeries(first *partial) error {
-	e, q := r.evaluator, &r.options.Query
+	e := r.evaluator
+	q := &r.options.Query
 	inSeries := func(p *partial) bool {
 		return p.Node == first.Node && evaluate.CompareGroups(p.Labels, first.Labels) == 0
 	}
-	evaluation, before := e.Start(first.Labels, []string{first.Node}), len(e.Results)
-	var isSum []bool // for each result
+
+	evaluation := e.Start(first.Labels, []string{first.Node})
+	firstResult := len(e.Results)
+	var isSum []bool // for each result: its nodes were counted in several clusters
+
 	for next := first; next != nil && inSeries(next); next = r.partials.peek() {
-		sum, clusters := window.Result{Labels: first.Labels, Node: first.Node, Span: next.Span}, 0
-		err := r.partials.popWhile(func(p *partial) bool { return p.Span == sum.Span && inSeries(p) }, func(p *partial) error {
-			sum.Count, sum.Nodes, clusters = sum.Count+p.Count, sum.Nodes+p.Nodes, clusters+1
+		sum := window.Result{
+			Labels: first.Labels,
+			Node:   first.Node,
+			Span:   next.Span,
+		}
+		clusters := 0
+		inWindow := func(p *partial) bool {
+			return p.Span == sum.Span && inSeries(p)
+		}
+		err := r.partials.popWhile(inWindow, func(p *partial) error {
+			sum.Count += p.Count
+			sum.Nodes += p.Nodes
+			clusters++
+
 			if r.options.CountsOnly {
 				return nil
 			}
 			return evaluation.Add(0, p.row())
 		})
-		switch isSum = append(isSum, clusters > 1 && !q.ByNode); {
-		case err != nil:
-		case q.Step != 0 && len(isSum) > window.MaxPoints:
-			err = evaluate.LimitError("step", window.MaxPoints, "points")
-		case r.options.CountsOnly:
-			e.Results = append(e.Results, sum)
-		default:
-			err = evaluation.End(evaluate.Boundary{Window: sum.Span, Nodes: sum.Nodes})
-		}
 		if err != nil {
 			return err
 		}
+
+		isSum = append(isSum, clusters > 1 && !q.ByNode)
+		if q.Step != 0 && len(isSum) > window.MaxPoints {
+			return evaluate.LimitError("step", window.MaxPoints, "points")
+		}
+
+		if r.options.CountsOnly {
+			e.Results = append(e.Results, sum)
+			continue
+		}
+		boundary := evaluate.Boundary{Window: sum.Span, Nodes: sum.Nodes}
+		if err := evaluation.End(boundary); err != nil {
+			return err
+		}
 	}
+
 	missing, err := r.finish()
 	if len(r.request.GetPartials().GetWindows()) > 0 { // listed windows only name the missing nodes
 		missing = nil
@@ -194,8 +267,10 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 	if err == nil {
 		err = evaluation.Finish(missing)
 	}
-	for i := range min(len(isSum), len(e.Results)-before) {
-		e.Results[before+i].NodesUpperBound = isSum[i]
+
+	added := len(e.Results) - firstResult
+	for i := range min(len(isSum), added) {
+		e.Results[firstResult+i].NodesUpperBound = isSum[i]
 	}
 	return err
 }
@@ -203,13 +278,20 @@ func (r *mergeRun) mergeSeries(first *partial) error {
 // popNodes removes the next partials, which must ascend by node, and lists their distinct nodes. It stops before
 // a partial that wants rejects, unless that would split a node. wants also receives the number of nodes so far.
 func (r *mergeRun) popNodes(wants func(nodes int, p *partial) bool) (nodes []string, list []*partial, err error) {
-	isSame := func(p *partial) bool { return len(list) > 0 && r.partials.compare(p, list[len(list)-1]) == 0 }
+	isSameNode := func(p *partial) bool {
+		return len(list) > 0 && r.partials.compare(p, list[len(list)-1]) == 0
+	}
+	belongs := func(p *partial) bool {
+		return isSameNode(p) || wants(len(nodes), p)
+	}
+
 	sizeBytes := 0
-	err = r.partials.popWhile(func(p *partial) bool { return isSame(p) || wants(len(nodes), p) }, func(p *partial) error {
-		if !isSame(p) {
+	err = r.partials.popWhile(belongs, func(p *partial) error {
+		if !isSameNode(p) {
 			nodes = append(nodes, p.Node)
 		}
-		list, sizeBytes = append(list, p), sizeBytes+decodedRowBytes+len(p.Sketch)
+		list = append(list, p)
+		sizeBytes += decodedRowBytes + len(p.Sketch)
 		return r.memory.Need(querymem.LabelSets, 1, sizeBytes)
 	})
 	return nodes, list, err
@@ -238,10 +320,12 @@ func (r *mergeRun) weighWindow(first *partial) error {
 	if err != nil {
 		return err
 	}
+
 	evaluation := r.evaluator.Start(first.Labels, nodes)
 	if err := addByNode(evaluation, list, first.Span); err != nil {
 		return err
 	}
+
 	missing, err := r.finish()
 	if err != nil {
 		return err
@@ -257,24 +341,29 @@ func (r *mergeRun) finish() (_ *window.Completeness, err error) {
 	if r.partials.peek() != nil || r.hasFinished {
 		return nil, nil
 	}
+
 	r.hasFinished = true
 	r.completeness, err = r.findMissingNodes()
 	return r.completeness, err
 }
 
 // conflictingUnits returns the sorted units that differ within a group.
-func (r *mergeRun) conflictingUnits() (conflicts []string) {
+func (r *mergeRun) conflictingUnits() []string {
 	keyOf := r.groupKey
 	if keyOf == nil {
 		keyOf = groupKey
 	}
+
 	byGroup := make(map[string][]string)
 	for _, st := range r.streams {
 		for _, row := range st.head.GetUnits() {
-			key := keyOf(st.labelsOf(row, r.options.Query.GroupBy))
+			labels := st.labelsOf(row, r.options.Query.GroupBy)
+			key := keyOf(labels)
 			byGroup[key] = sortedSet(append(byGroup[key], row.GetUnits()...))
 		}
 	}
+
+	var conflicts []string
 	for _, units := range byGroup {
 		if len(units) > 1 {
 			conflicts = append(conflicts, units...)
@@ -285,13 +374,26 @@ func (r *mergeRun) conflictingUnits() (conflicts []string) {
 
 // answer returns the results so far, with the metadata of the query.
 func (r *mergeRun) answer() window.Answer {
-	q, plan := &r.options.Query, r.plan()
+	q := &r.options.Query
+	plan := r.plan()
 	a := window.Answer{
-		Metric: q.Metric, Asked: q.Span, Span: parts.SpanFromProto(plan.GetResultSpan()), Read: q.Read, Method: q.Method, Vote: q.Vote,
-		MaxShare: q.MaxShare, AppliedIndex: r.appliedIndex(), Results: r.evaluator.Results, Completeness: r.completeness,
-		Zone: cmp.Or(plan.GetTz(), q.Steps(nil).Zone.Name), UTCUntil: plan.GetUtcDaysUntil(), Units: r.conflictingUnits(),
-		Warnings: slices.Clone(r.warnings), MissingClusters: r.session.notices.MissingClusters,
+		Metric:          q.Metric,
+		Asked:           q.Span,
+		Span:            parts.SpanFromProto(plan.GetResultSpan()),
+		Read:            q.Read,
+		Method:          q.Method,
+		Vote:            q.Vote,
+		MaxShare:        q.MaxShare,
+		AppliedIndex:    r.appliedIndex(),
+		Results:         r.evaluator.Results,
+		Completeness:    r.completeness,
+		Zone:            cmp.Or(plan.GetTz(), q.Steps(nil).Zone.Name),
+		UTCUntil:        plan.GetUtcDaysUntil(),
+		Units:           r.conflictingUnits(),
+		Warnings:        slices.Clone(r.warnings),
+		MissingClusters: r.session.notices.MissingClusters,
 	}
+
 	for _, st := range r.streams {
 		a.BucketsMerged += int(st.head.GetRowsMerged() + st.end.GetRowsMerged())
 		a.Quarantines += int(st.head.GetQuarantines())

@@ -26,10 +26,14 @@ func newMerger[T any](compare func(a, b *T) int, sources ...func() (*T, error)) 
 // advance reads the next element of a source that has no cursor.
 func (m *merger[T]) advance(next func() (*T, error)) error {
 	element, err := next()
-	if element != nil {
-		at, _ := slices.BinarySearchFunc(m.cursors, element, func(c cursor[T], e *T) int { return m.compare(e, c.current) })
-		m.cursors = slices.Insert(m.cursors, at, cursor[T]{element, next})
+	if element == nil {
+		return err
 	}
+
+	at, _ := slices.BinarySearchFunc(m.cursors, element, func(c cursor[T], e *T) int {
+		return m.compare(e, c.current)
+	})
+	m.cursors = slices.Insert(m.cursors, at, cursor[T]{element, next})
 	return err
 }
 
@@ -44,8 +48,10 @@ func (m *merger[T]) peek() *T {
 // popWhile removes the least elements as long as they meet a condition, and passes each to visit.
 func (m *merger[T]) popWhile(meets func(*T) bool, visit func(*T) error) error {
 	for m.peek() != nil && meets(m.peek()) {
-		least := m.cursors[len(m.cursors)-1]
-		m.cursors = m.cursors[:len(m.cursors)-1]
+		last := len(m.cursors) - 1
+		least := m.cursors[last]
+		m.cursors = m.cursors[:last]
+
 		if err := visit(least.current); err != nil {
 			return err
 		}

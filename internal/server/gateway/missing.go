@@ -21,9 +21,14 @@ const maxSuspectBytes = 2 << 20
 // misses may have moved to another, so it asks all of them about such nodes. It returns nil if the query reports
 // no missing nodes.
 func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
-	var c window.Completeness
-	var known []*participant
-	missing, sizeBytes, withNodes := make(map[string]int64), 0, 0 // the time at which each was last seen
+	var (
+		c         window.Completeness
+		known     []*participant // the clusters that know the metric
+		withNodes int            // the number of clusters that have counted nodes
+		sizeBytes int            // of the names of the missing nodes
+	)
+	missing := make(map[string]int64) // the time at which each was last seen
+
 	for _, st := range r.streams {
 		if st.head.GetUnknown() != "" {
 			continue
@@ -33,44 +38,67 @@ func (r *mergeRun) findMissingNodes() (*window.Completeness, error) {
 			r.warnings = st.end.GetWarnings()
 			return nil, nil
 		}
-		known, c.Before = append(known, st.participant), parts.SpanFromProto(a.GetBefore())
-		c.Reported, c.Expected = c.Reported+int(a.GetReported()), c.Expected+int(a.GetExpected())
+
+		known = append(known, st.participant)
+		c.Before = parts.SpanFromProto(a.GetBefore())
+		c.Reported += int(a.GetReported())
+		c.Expected += int(a.GetExpected())
 		if a.GetReported()+a.GetExpected() > 0 {
 			withNodes++
 		}
+
 		for _, n := range a.GetSilent() {
-			missing[n.GetNode()], sizeBytes = 0, sizeBytes+len(n.GetNode())
+			missing[n.GetNode()] = 0 // examineSuspects sets the time
+			sizeBytes += len(n.GetNode())
 		}
 	}
 	c.NodesUpperBound = withNodes > 1
+
 	switch {
 	case len(known) == 0:
 		return nil, nil
 	case len(missing) == 0:
 		return &c, nil
 	case sizeBytes > maxSuspectBytes:
-		r.warnings = []string{"missing nodes were not looked for, because the clusters miss too many: select fewer nodes"}
+		r.warnings = []string{
+			"missing nodes were not looked for, because the clusters miss too many: select fewer nodes",
+		}
 		return nil, nil
 	}
+
 	if ok, err := r.examineSuspects(known, &c, missing); !ok {
 		return nil, err
 	}
+
 	c.Missing = len(missing)
-	for _, node := range slices.Sorted(maps.Keys(missing))[:min(c.Missing, window.MaxMissingNamed)] {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: node, LastSeen: missing[node]})
+	nodes := slices.Sorted(maps.Keys(missing))
+	for _, node := range nodes[:min(c.Missing, window.MaxMissingNamed)] {
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{
+			Node:     node,
+			LastSeen: missing[node],
+		})
 	}
 	return &c, nil
 }
 
 // examineSuspects removes the nodes that are present in any cluster, or have ended in the one that saw them last.
 // It sets the details of the others.
-func (r *mergeRun) examineSuspects(clusters []*participant, c *window.Completeness, lastSeen map[string]int64) (ok bool, _ error) {
+func (r *mergeRun) examineSuspects(
+	clusters []*participant,
+	c *window.Completeness,
+	lastSeen map[string]int64,
+) (ok bool, _ error) {
 	req := proto.CloneOf(r.request)
-	req.Partials.Suspects, req.Partials.CountsOnly, req.Partials.Gaps = slices.Collect(maps.Keys(lastSeen)), true, false
+	req.Partials.Suspects = slices.Collect(maps.Keys(lastSeen))
+	req.Partials.CountsOnly = true
+	req.Partials.Gaps = false
+
+	// Only the ends of the streams matter.
 	f, err := r.session.collect(r.ctx, clusters, req, func(*stream, *dmtv1.Row) {})
 	if err != nil {
 		return false, err
 	}
+
 	for _, st := range f.streams {
 		if warnings := st.end.GetWarnings(); len(warnings) > 0 {
 			r.warnings = warnings
@@ -80,21 +108,28 @@ func (r *mergeRun) examineSuspects(clusters []*participant, c *window.Completene
 			delete(lastSeen, node)
 		}
 	}
-	counts, endedAt, countedSeconds := make(map[string]uint64), make(map[string]int64), int64(0)
+
+	counts := make(map[string]uint64)
+	endedAt := make(map[string]int64)
+	var countedSeconds int64
 	for _, st := range f.streams {
 		a := st.end.GetAbsence()
 		ended := sortedSet(a.GetEnded())
 		countedSeconds = max(countedSeconds, a.GetCountedS())
+
 		for _, n := range a.GetSilent() {
 			node := n.GetNode()
 			if at, isMissing := lastSeen[node]; isMissing {
-				counts[node], lastSeen[node] = counts[node]+n.GetCount(), max(n.GetTo(), cmp.Or(at, window.MinTime))
+				counts[node] += n.GetCount()
+				lastSeen[node] = max(n.GetTo(), cmp.Or(at, window.MinTime))
 			}
 			if _, hasEnded := slices.BinarySearch(ended, node); hasEnded {
 				endedAt[node] = max(n.GetTo(), cmp.Or(endedAt[node], window.MinTime))
 			}
 		}
 	}
+
+	// A node that has ended in one cluster is still missing if another has seen it since.
 	var count uint64
 	for node, at := range lastSeen {
 		if end, hasEnded := endedAt[node]; hasEnded && end >= at {
@@ -103,11 +138,16 @@ func (r *mergeRun) examineSuspects(clusters []*participant, c *window.Completene
 			count += counts[node]
 		}
 	}
-	if len(lastSeen) == 0 || len(req.GetPartials().GetWindows()) > 0 { // listed windows only name the missing nodes
+
+	// Listed windows only name the missing nodes.
+	if len(lastSeen) == 0 || len(req.GetPartials().GetWindows()) > 0 {
 		return true, nil
 	}
-	if c.Unknown = countedSeconds <= 0; !c.Unknown {
-		c.Estimated = evaluate.ScaleCount(count, big.NewRat(parts.SpanFromProto(r.plan().GetSpan()).Seconds(), countedSeconds))
+
+	c.Unknown = countedSeconds <= 0
+	if !c.Unknown {
+		span := parts.SpanFromProto(r.plan().GetSpan())
+		c.Estimated = evaluate.ScaleCount(count, big.NewRat(span.Seconds(), countedSeconds))
 	}
 	return true, nil
 }

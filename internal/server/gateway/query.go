@@ -27,26 +27,39 @@ const (
 )
 
 // startQuery starts to merge the partials of a query, and returns its metadata so far.
-func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time, inParts bool) (*mergeRun, func() window.Answer, error) {
+func (s *session) startQuery(
+	ctx context.Context,
+	q window.Query,
+	now time.Time,
+	inParts bool,
+) (*mergeRun, func() window.Answer, error) {
 	began := time.Now()
 	t, err := s.resolve(ctx, q, now)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	req := t.request(dmtv1.ReadRequest_PARTIALS)
 	req.Partials = new(dmtv1.PartialsOptions)
-	r, err := s.startMerge(ctx, t.clusters, req, evaluate.Options{Query: t.query, InParts: inParts}, nil)
+	o := evaluate.Options{Query: t.query, InParts: inParts}
+	r, err := s.startMerge(ctx, t.clusters, req, o, nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	return r, func() window.Answer {
+
+	answer := func() window.Answer {
 		a := r.answer()
-		a.Unmatched, a.Warnings = r.unmatched(), slices.Concat(t.warnings, a.Warnings, r.notesOn(t.sent.Metric.Name()).GetWarnings())
+		a.Unmatched = r.unmatched()
+		notes := r.notesOn(t.sent.Metric.Name())
+		a.Warnings = slices.Concat(t.warnings, a.Warnings, notes.GetWarnings())
+
+		// A streamed query also asks for its metadata before it is complete.
 		if r.partials.peek() == nil {
 			s.gateway.cfg.ObserveQuery(q.Read, a.BucketsMerged, time.Since(began))
 		}
 		return a
-	}, nil
+	}
+	return r, answer, nil
 }
 
 func (s *session) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
@@ -55,41 +68,60 @@ func (s *session) Query(ctx context.Context, q window.Query, now time.Time) (win
 		return window.Answer{}, err
 	}
 	defer r.close()
-	if err := r.evaluate(func([]window.Label, string) error { return nil }); err != nil {
+
+	err = r.evaluate(func([]window.Label, string) error { return nil })
+	if err != nil {
 		return window.Answer{}, err
 	}
 	return answer(), nil
 }
 
-func (s *session) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
+func (s *session) QueryStream(
+	ctx context.Context,
+	q window.Query,
+	now time.Time,
+	send func(window.Query, window.Answer) error,
+) error {
 	r, answer, err := s.startQuery(ctx, q, now, q.ByNode)
 	if err != nil {
 		return err
 	}
 	defer r.close()
 	q = r.options.Query
+
+	// The first part has only the metadata, which all later parts repeat.
 	var head *window.Answer
-	sendResults := func(part window.Answer) error {
+	sendResults := func(metadata window.Answer) error {
 		results := r.evaluator.Results
 		r.evaluator.Results = nil
+
 		if head == nil {
-			head, part.Results = &part, nil
-			if err := send(q, part); err != nil {
+			metadata.Results = nil
+			head = &metadata
+			if err := send(q, metadata); err != nil {
 				return err
 			}
 		}
-		if len(results) > 0 {
-			part := *head
-			part.Results = results
-			return send(q, part)
-		}
-		return nil
-	}
-	// Only a query by node has all its metadata before its last result.
-	err = r.evaluate(func([]window.Label, string) error {
-		if !q.ByNode || len(r.evaluator.Results)*q.Estimates() < estimatesPerPart || r.partials.peek() == nil {
+		if len(results) == 0 {
 			return nil
-		} else if head != nil {
+		}
+
+		part := *head
+		part.Results = results
+		return send(q, part)
+	}
+
+	err = r.evaluate(func([]window.Label, string) error {
+		// Only a query by node has all its metadata before its last result.
+		if !q.ByNode {
+			return nil
+		}
+		estimates := len(r.evaluator.Results) * q.Estimates()
+		if estimates < estimatesPerPart || r.partials.peek() == nil {
+			return nil
+		}
+
+		if head != nil {
 			return sendResults(*head)
 		}
 		return sendResults(answer())
@@ -108,57 +140,102 @@ func (s *session) RankNodes(ctx context.Context, q window.OutliersQuery, now tim
 	return s.rankNodes(ctx, q, now, math.MaxInt)
 }
 
-func (s *session) rankNodes(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (window.Outliers, error) {
+func (s *session) rankNodes(
+	ctx context.Context,
+	q window.OutliersQuery,
+	now time.Time,
+	minTop int,
+) (window.Outliers, error) {
 	valid, err := q.Check(now, 1) // startQuery checks the alignment
 	if err != nil {
 		return window.Outliers{}, err
 	}
-	valid.Top, q.ByNode = max(valid.Top, minTop), true
+	valid.Top = max(valid.Top, minTop)
+
+	q.ByNode = true
 	r, answer, err := s.startQuery(ctx, q.Query, now, true)
 	if err != nil {
 		return window.Outliers{}, err
 	}
 	defer r.close()
+
 	collected := r.evaluator.NewOutliers()
 	for r.partials.peek() != nil {
-		nodes, list, err := r.popNodes(func(nodes int, _ *partial) bool { return nodes < outlierBatch })
+		nodes, list, err := r.popNodes(func(nodes int, _ *partial) bool {
+			return nodes < outlierBatch
+		})
 		if err != nil {
 			return window.Outliers{}, err
 		}
+
 		collected.SetNodes(nodes)
 		if err := addByNode(collected, list, window.Span{}); err != nil {
 			return window.Outliers{}, err
 		}
 	}
 	o, err := collected.Rank(valid)
+
 	a := answer()
-	o.Metric, o.Asked, o.Span, o.Read, o.AppliedIndex, o.BucketsMerged = a.Metric, a.Asked, a.Span, a.Read, a.AppliedIndex, a.BucketsMerged
-	o.Units, o.Warnings, o.Unmatched, o.MissingClusters = a.Units, a.Warnings, a.Unmatched, a.MissingClusters
+	o.Metric = a.Metric
+	o.Asked = a.Asked
+	o.Span = a.Span
+	o.Read = a.Read
+	o.AppliedIndex = a.AppliedIndex
+	o.BucketsMerged = a.BucketsMerged
+	o.Units = a.Units
+	o.Warnings = a.Warnings
+	o.Unmatched = a.Unmatched
+	o.MissingClusters = a.MissingClusters
 	return o, err
 }
 
 // startWindows starts to merge the partials of listed windows. It returns nil if q selects no cluster.
-func (s *session) startWindows(ctx context.Context, q storage.WindowsQuery, n *evaluate.Numbers) (_ *mergeRun, err error) {
+func (s *session) startWindows(
+	ctx context.Context,
+	q storage.WindowsQuery,
+	n *evaluate.Numbers,
+) (_ *mergeRun, err error) {
 	clusters, conditions := s.selected(q.Labels)
 	if len(q.Windows) == 0 || len(clusters) == 0 {
 		return nil, nil
 	}
-	o := evaluate.Options{Query: q.Query, Numbers: n, InParts: true, CountsOnly: q.Query.Estimates() == 0 && (n == nil || !n.Extremes)}
-	o.Query.Metric, o.Query.Step, o.Query.Range = window.Metric(q.Name+"{*}"), 0, 0
-	if o.Query, err = o.Query.Check(time.Time{}, s.tiers.Base()); err != nil {
+
+	needsExtremes := n != nil && n.Extremes
+	o := evaluate.Options{
+		Query:      q.Query,
+		Numbers:    n,
+		InParts:    true,
+		CountsOnly: q.Query.Estimates() == 0 && !needsExtremes,
+	}
+	o.Query.Metric = window.Metric(q.Name + "{*}")
+	o.Query.Step = 0
+	o.Query.Range = 0
+	o.Query, err = o.Query.Check(time.Time{}, s.tiers.Base())
+	if err != nil {
 		return nil, err
 	}
+
 	sent := o.Query
 	sent.GroupBy = withoutClusterLabel(sent.GroupBy)
 	if len(q.Query.Quantiles) == 0 {
 		o.Query.Quantiles = nil // remove the default median that Check added
 	}
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_PARTIALS, Query: api.QueryToProto(sent), Partials: &dmtv1.PartialsOptions{
-		Windows: lists.Map(q.Windows, parts.SpanToProto), CountsOnly: o.CountsOnly, Gaps: q.OnGap != nil,
-		Numbers: n != nil, InnerWindows: n != nil && n.InnerWindows,
-	}}
-	if req.Filter, err = parts.FilterToProto(storage.Filter{Labels: conditions, Node: q.Node}); err != nil {
+
+	filter, err := parts.FilterToProto(storage.Filter{Labels: conditions, Node: q.Node})
+	if err != nil {
 		return nil, err
+	}
+	req := &dmtv1.ReadRequest{
+		Kind:   dmtv1.ReadRequest_PARTIALS,
+		Query:  api.QueryToProto(sent),
+		Filter: filter,
+		Partials: &dmtv1.PartialsOptions{
+			Windows:      lists.Map(q.Windows, parts.SpanToProto),
+			CountsOnly:   o.CountsOnly,
+			Gaps:         q.OnGap != nil,
+			Numbers:      n != nil,
+			InnerWindows: n != nil && n.InnerWindows,
+		},
 	}
 	return s.startMerge(ctx, clusters, req, o, q.GroupKey)
 }
@@ -166,49 +243,74 @@ func (s *session) startWindows(ctx context.Context, q storage.WindowsQuery, n *e
 // storedWindows returns the common windows. One has expired if it has in any cluster.
 func (r *mergeRun) storedWindows() []storage.StoredWindow {
 	windows := lists.Map(r.plan().GetWindows(), func(w *dmtv1.AlignedWindow) storage.StoredWindow {
-		return storage.StoredWindow{Outer: parts.SpanFromProto(w.GetOuter()), Inner: parts.SpanFromProto(w.GetInner())}
+		return storage.StoredWindow{
+			Outer: parts.SpanFromProto(w.GetOuter()),
+			Inner: parts.SpanFromProto(w.GetInner()),
+		}
 	})
+
 	for _, st := range r.streams {
-		for i, w := range st.head.GetWindows()[:min(len(windows), len(st.head.GetWindows()))] {
-			windows[i].Expired = windows[i].Expired || w.GetExpired()
+		own := st.head.GetWindows()
+		for i := range min(len(windows), len(own)) {
+			if own[i].GetExpired() {
+				windows[i].Expired = true
+			}
 		}
 	}
 	return windows
 }
 
-func (s *session) QueryWindows(ctx context.Context, q storage.WindowsQuery, send func(storage.WindowsPart) error) error {
+func (s *session) QueryWindows(
+	ctx context.Context,
+	q storage.WindowsQuery,
+	send func(storage.WindowsPart) error,
+) error {
 	r, err := s.startWindows(ctx, q, nil)
 	if err != nil {
 		return err
-	} else if r == nil {
+	}
+	if r == nil {
 		return send(storage.WindowsPart{})
 	}
 	defer r.close()
+
 	windows := r.storedWindows()
 	err = r.evaluate(func([]window.Label, string) error {
-		defer func() { r.evaluator.Results = r.evaluator.Results[:0] }()
-		return send(storage.WindowsPart{Answer: window.Answer{Results: r.evaluator.Results}, Windows: windows})
+		err := send(storage.WindowsPart{
+			Answer:  window.Answer{Results: r.evaluator.Results},
+			Windows: windows,
+		})
+		r.evaluator.Results = r.evaluator.Results[:0]
+		return err
 	})
-	if err == nil {
-		err = r.evaluateGaps(q.OnGap)
-	}
 	if err != nil {
+		return err
+	}
+
+	if err := r.evaluateGaps(q.OnGap); err != nil {
 		return err
 	}
 	return send(storage.WindowsPart{Answer: r.answer(), Windows: windows})
 }
 
-func (s *session) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n evaluate.Numbers) (part storage.WindowsPart, _ error) {
+func (s *session) QueryNumbers(
+	ctx context.Context,
+	q storage.WindowsQuery,
+	n evaluate.Numbers,
+) (storage.WindowsPart, error) {
 	began := time.Now()
 	r, err := s.startWindows(ctx, q, &n)
 	if r == nil {
-		return part, err
+		return storage.WindowsPart{}, err
 	}
 	defer r.close()
-	part.Windows = r.storedWindows()
-	table := r.evaluator.NewTable(n.DistinctWindows(len(part.Windows), func(i int) (outer, inner window.Span) {
-		return part.Windows[i].Outer, part.Windows[i].Inner
-	}))
+
+	windows := r.storedWindows()
+	spansOf := func(i int) (outer, inner window.Span) {
+		return windows[i].Outer, windows[i].Inner
+	}
+	table := r.evaluator.NewTable(n.DistinctWindows(len(windows), spansOf))
+
 	err = r.evaluate(func(labels []window.Label, node string) error {
 		if err := table.Begin(labels, []string{node}); err != nil {
 			return err
@@ -219,15 +321,21 @@ func (s *session) QueryNumbers(ctx context.Context, q storage.WindowsQuery, n ev
 	if err == nil {
 		err = r.evaluateGaps(q.OnGap)
 	}
-	part.Answer = r.answer()
-	if err == nil {
-		s.gateway.cfg.ObserveQuery(window.Stale, part.BucketsMerged, time.Since(began))
+
+	part := storage.WindowsPart{Answer: r.answer(), Windows: windows}
+	if err != nil {
+		return part, err
 	}
-	return part, err
+	s.gateway.cfg.ObserveQuery(window.Stale, part.BucketsMerged, time.Since(began))
+	return part, nil
 }
 
 // evaluateGaps merges the gaps of the ended streams, in the order of storage.
 func (r *mergeRun) evaluateGaps(onGap func(*window.Result) error) error {
+	if onGap == nil {
+		return nil
+	}
+
 	var gaps []*partial
 	for _, st := range r.streams {
 		for _, row := range st.gaps {
@@ -235,17 +343,33 @@ func (r *mergeRun) evaluateGaps(onGap func(*window.Result) error) error {
 		}
 	}
 	compare := func(a, b *partial) int {
-		return cmp.Or(cmp.Compare(a.Span.To, b.Span.To), cmp.Compare(a.Span.From, b.Span.From),
-			evaluate.CompareGroups(a.Labels, b.Labels), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(
+			cmp.Compare(a.Span.To, b.Span.To),
+			cmp.Compare(a.Span.From, b.Span.From),
+			evaluate.CompareGroups(a.Labels, b.Labels),
+			cmp.Compare(a.Node, b.Node),
+		)
 	}
 	slices.SortFunc(gaps, compare)
-	for len(gaps) > 0 && onGap != nil {
-		first, n := gaps[0], 0
-		result := window.Result{Labels: first.Labels, Node: first.Node, Span: first.Span}
-		var sketches [][]byte
-		for ; n < len(gaps) && compare(gaps[n], first) == 0; n++ {
-			result.Count, sketches = result.Count+gaps[n].Count, append(sketches, gaps[n].Sketch)
+
+	for len(gaps) > 0 {
+		first := gaps[0]
+		result := window.Result{
+			Labels: first.Labels,
+			Node:   first.Node,
+			Span:   first.Span,
 		}
+
+		// Several clusters may have the same gap.
+		var sketches [][]byte
+		for _, gap := range gaps {
+			if compare(gap, first) != 0 {
+				break
+			}
+			result.Count += gap.Count
+			sketches = append(sketches, gap.Sketch)
+		}
+
 		if !r.options.CountsOnly {
 			if i, err := r.evaluator.Describe(&result, sketches); err != nil {
 				return r.RowError(gaps[i].row(), err)
@@ -254,7 +378,7 @@ func (r *mergeRun) evaluateGaps(onGap func(*window.Result) error) error {
 		if err := onGap(&result); err != nil {
 			return err
 		}
-		gaps = gaps[n:]
+		gaps = gaps[len(sketches):]
 	}
 	return nil
 }

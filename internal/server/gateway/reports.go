@@ -21,49 +21,71 @@ import (
 
 // callEach begins a session in all clusters, and then calls a Tracker RPC in each.
 func callEach[Q, R any](
-	ctx context.Context, s *session, f query.Freshness, req *Q, method func(*member) rpcFunc[Q, R], visit func(name string, res *R),
+	ctx context.Context,
+	s *session,
+	f query.Freshness,
+	req *Q,
+	method func(*member) rpcFunc[Q, R],
+	visit func(name string, res *R),
 ) error {
 	if err := s.beginOnce(ctx, nil, f); err != nil {
 		return err
 	}
+
 	responses := make([]*R, len(s.participants))
-	err := joinFailures(inParallel(s.participants, func(p *participant) (err error) {
-		responses[slices.Index(s.participants, p)], err = hedge(ctx, p.cluster, timeoutWithin(ctx, s.gateway.cfg.Timeout), req, nil, method)
+	errs := inParallel(s.participants, func(p *participant) error {
+		timeout := timeoutWithin(ctx, s.gateway.cfg.Timeout)
+		res, err := hedge(ctx, p.cluster, timeout, req, nil, method)
+		responses[slices.Index(s.participants, p)] = res
 		return err
-	})...)
-	for i := 0; err == nil && i < len(responses); i++ {
-		visit(s.participants[i].name, responses[i])
+	})
+	if err := joinFailures(errs...); err != nil {
+		return err
 	}
-	return err
+
+	for i, p := range s.participants {
+		visit(p.name, responses[i])
+	}
+	return nil
 }
 
 // Quarantines lists the rules of all clusters.
 func (g *Clusters) Quarantines(
-	ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest],
-) (_ *connect.Response[dmtv1.QuarantinesResponse], err error) {
-	var f query.Freshness
-	if f.Level, f.MaxStaleness, err = api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness()); err != nil {
+	ctx context.Context,
+	req *connect.Request[dmtv1.QuarantinesRequest],
+) (*connect.Response[dmtv1.QuarantinesResponse], error) {
+	level, maxStaleness, err := api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness())
+	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
 	}
-	s, all := g.newSession(ctx, query.Request{Partial: req.Msg.GetPartial()}), new(dmtv1.QuarantinesResponse)
+	f := query.Freshness{Level: level, MaxStaleness: maxStaleness}
+
+	s := g.newSession(ctx, query.Request{Partial: req.Msg.GetPartial()})
 	method := func(m *member) rpcFunc[dmtv1.QuarantinesRequest, dmtv1.QuarantinesResponse] {
 		return m.tracker.Quarantines
 	}
+
+	all := new(dmtv1.QuarantinesResponse)
 	err = callEach(ctx, s, f, req.Msg, method, func(name string, res *dmtv1.QuarantinesResponse) {
 		for _, q := range res.GetQuarantines() {
 			q.Cluster = &name
 		}
-		all.AppliedIndex, all.Quarantines = all.AppliedIndex+res.GetAppliedIndex(), append(all.Quarantines, res.GetQuarantines()...)
+		all.Quarantines = append(all.Quarantines, res.GetQuarantines()...)
+		all.AppliedIndex += res.GetAppliedIndex()
 	})
-	all.MissingClusters = api.StringsToProto(s.notices.MissingClusters)
 	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
 	}
+
+	all.MissingClusters = api.StringsToProto(s.notices.MissingClusters)
 	return connect.NewResponse(all), nil
 }
 
 // Senders lists the outcomes of points, summed over the clusters.
-func (g *Clusters) Senders(ctx context.Context, req *connect.Request[dmtv1.SendersRequest]) (*connect.Response[dmtv1.SendersResponse], error) {
+func (g *Clusters) Senders(
+	ctx context.Context,
+	req *connect.Request[dmtv1.SendersRequest],
+) (*connect.Response[dmtv1.SendersResponse], error) {
 	res, err := g.ListSenders(ctx, req.Msg)
 	if err != nil {
 		return nil, g.cfg.Errors.Map(err)
@@ -73,15 +95,22 @@ func (g *Clusters) Senders(ctx context.Context, req *connect.Request[dmtv1.Sende
 
 // ListSenders implements Senders. The ID of each member begins with the name of its cluster.
 func (g *Clusters) ListSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
-	s, all := g.newSession(ctx, query.Request{Partial: req.GetPartial()}), new(dmtv1.SendersResponse)
-	method := func(m *member) rpcFunc[dmtv1.SendersRequest, dmtv1.SendersResponse] { return m.tracker.Senders }
+	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
+	method := func(m *member) rpcFunc[dmtv1.SendersRequest, dmtv1.SendersResponse] {
+		return m.tracker.Senders
+	}
+
+	all := new(dmtv1.SendersResponse)
 	err := callEach(ctx, s, query.Stale, req, method, func(name string, res *dmtv1.SendersResponse) {
 		for _, m := range res.GetMembers() {
 			m.Id = name + "/" + m.GetId()
 		}
-		all.Members, all.Outcomes = append(all.Members, res.GetMembers()...), append(all.Outcomes, res.GetOutcomes()...)
+		all.Members = append(all.Members, res.GetMembers()...)
+		all.Outcomes = append(all.Outcomes, res.GetOutcomes()...)
 	})
-	all.Outcomes, all.MissingClusters = senders.Merge(all.Outcomes), api.StringsToProto(s.notices.MissingClusters)
+
+	all.Outcomes = senders.Merge(all.Outcomes)
+	all.MissingClusters = api.StringsToProto(s.notices.MissingClusters)
 	return all, err
 }
 
@@ -93,12 +122,14 @@ const (
 	maxSharedSeries = 1000
 
 	// The series of up to maxSharedNodes nodes are compared, and up to maxComparedSeries of each cluster.
-	maxSharedNodes, maxComparedSeries = 5000, 100_000
+	maxSharedNodes    = 5000
+	maxComparedSeries = 100_000
 )
 
 // SharedSeries lists the series that were recently live in several clusters.
 func (g *Clusters) SharedSeries(
-	ctx context.Context, _ *connect.Request[dmtv1.SharedSeriesRequest],
+	ctx context.Context,
+	_ *connect.Request[dmtv1.SharedSeriesRequest],
 ) (*connect.Response[dmtv1.SharedSeriesResponse], error) {
 	res, err := querymem.Run(ctx, func(ctx context.Context) (*dmtv1.SharedSeriesResponse, error) {
 		return g.newSession(ctx, query.Request{}).findSharedSeries(ctx)
@@ -113,26 +144,62 @@ func (s *session) findSharedSeries(ctx context.Context) (*dmtv1.SharedSeriesResp
 	if err := s.beginOnce(ctx, nil, query.Freshness{}); err != nil {
 		return nil, err
 	}
-	f := storage.Filter{Span: window.Span{From: s.Now().Add(-sharedWithin).Unix(), To: window.MaxTime}}
-	res, clustersOfNode := &dmtv1.SharedSeriesResponse{Since: api.TimeToProto(f.Span.From)}, make(map[string]int)
-	err := s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NODE_IDS}, func(_ *stream, r *dmtv1.Row) { clustersOfNode[r.GetText()]++ })
-	maps.DeleteFunc(clustersOfNode, func(_ string, n int) bool { return n < 2 })
+	since := s.Now().Add(-sharedWithin).Unix()
+	f := storage.Filter{Span: window.Span{From: since, To: window.MaxTime}}
+	res := &dmtv1.SharedSeriesResponse{Since: api.TimeToProto(since)}
+
+	// Only a shared node can have a shared series, and there are far fewer nodes to list.
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NODE_IDS}
+	clustersOfNode := make(map[string]int)
+	err := s.list(ctx, f, req, func(_ *stream, r *dmtv1.Row) {
+		clustersOfNode[r.GetText()]++
+	})
+	maps.DeleteFunc(clustersOfNode, func(_ string, n int) bool {
+		return n < 2
+	})
 	if err != nil || len(clustersOfNode) == 0 {
 		return res, err
 	}
+
 	nodes := slices.Sorted(maps.Keys(clustersOfNode))
-	f.Labels = []storage.LabelCondition{match.In(match.Node, nodes[:min(len(nodes), maxSharedNodes)]...)}
-	clustersOf, listed := make(map[storage.Series][]string), make(map[string]int)
-	err = s.list(ctx, f, &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_FIRST_SERIES, Limit: maxComparedSeries}, func(st *stream, r *dmtv1.Row) {
-		clustersOf[seriesOf(r)] = append(clustersOf[seriesOf(r)], st.name)
+	if len(nodes) > maxSharedNodes {
+		nodes = nodes[:maxSharedNodes]
+		res.Truncated = true
+	}
+	f.Labels = []storage.LabelCondition{match.In(match.Node, nodes...)}
+
+	req = &dmtv1.ReadRequest{
+		Kind:  dmtv1.ReadRequest_FIRST_SERIES,
+		Limit: maxComparedSeries,
+	}
+	clustersOf := make(map[storage.Series][]string)
+	listed := make(map[string]int) // the number of series, by cluster
+	err = s.list(ctx, f, req, func(st *stream, r *dmtv1.Row) {
+		series := seriesOf(r)
+		clustersOf[series] = append(clustersOf[series], st.name)
 		listed[st.name]++
 	})
-	maps.DeleteFunc(clustersOf, func(_ storage.Series, names []string) bool { return len(names) < 2 })
+	for _, n := range listed {
+		if n == maxComparedSeries {
+			res.Truncated = true
+		}
+	}
+
+	maps.DeleteFunc(clustersOf, func(_ storage.Series, names []string) bool {
+		return len(names) < 2
+	})
 	shared := slices.SortedFunc(maps.Keys(clustersOf), compareSeries)
-	res.Truncated = len(nodes) > maxSharedNodes || len(shared) > maxSharedSeries ||
-		slices.Contains(slices.Collect(maps.Values(listed)), maxComparedSeries)
-	res.Series = lists.Map(shared[:min(len(shared), maxSharedSeries)], func(series storage.Series) *dmtv1.SharedSeries {
-		return &dmtv1.SharedSeries{Metric: string(series.Metric), Node: series.Node, Clusters: clustersOf[series]}
+	if len(shared) > maxSharedSeries {
+		shared = shared[:maxSharedSeries]
+		res.Truncated = true
+	}
+
+	res.Series = lists.Map(shared, func(series storage.Series) *dmtv1.SharedSeries {
+		return &dmtv1.SharedSeries{
+			Metric:   string(series.Metric),
+			Node:     series.Node,
+			Clusters: clustersOf[series],
+		}
 	})
 	return res, err
 }

@@ -52,7 +52,12 @@ type participant struct {
 
 // isSelected reports whether the conditions on api.ClusterLabel accept c.
 func (c *cluster) isSelected(conditions []storage.LabelCondition) bool {
-	return !slices.ContainsFunc(conditions, func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel && !l.Match(c.name) })
+	for _, l := range conditions {
+		if l.Label() == api.ClusterLabel && !l.Match(c.name) {
+			return false
+		}
+	}
+	return true
 }
 
 // Names returns the names of all clusters, in the order of the settings.
@@ -66,7 +71,13 @@ func (g *Clusters) Names() []string {
 
 // selectClusters returns the clusters that any selector accepts.
 func (g *Clusters) selectClusters(selectors ...[]storage.LabelCondition) []*cluster {
-	return slices.DeleteFunc(slices.Clone(g.all), func(c *cluster) bool { return selectors != nil && !slices.ContainsFunc(selectors, c.isSelected) })
+	clusters := slices.Clone(g.all)
+	if selectors == nil {
+		return clusters
+	}
+	return slices.DeleteFunc(clusters, func(c *cluster) bool {
+		return !slices.ContainsFunc(selectors, c.isSelected)
+	})
 }
 
 // CatchUp implements query.Source. If it fails only because some clusters are missing, Notices names
@@ -75,15 +86,22 @@ func (s *session) CatchUp(ctx context.Context, level string, zone *time.Location
 	if _, err := window.ParseRead(level); err != nil {
 		return "", err
 	}
+
 	clusters := s.gateway.selectClusters(s.request.Selectors...)
 	if len(clusters) == 0 { // the results are empty, but the caller must still be authorised
 		clusters = s.gateway.all
 	}
-	err = s.begin(ctx, clusters, &dmtv1.BeginRequest{Read: level, MayBeStale: level == "", Tz: zone.String()})
+	err = s.begin(ctx, clusters, &dmtv1.BeginRequest{
+		Read:       level,
+		MayBeStale: level == "",
+		Tz:         zone.String(),
+	})
+
 	var notices []string
 	for _, p := range s.participants {
 		if text := p.GetStaleNotice(); text != "" {
-			notices = append(notices, strings.Replace(text, ": ", ": cluster "+p.name+": ", 1))
+			text = strings.Replace(text, ": ", ": cluster "+p.name+": ", 1)
+			notices = append(notices, text)
 		}
 	}
 	return strings.Join(notices, "; "), err
@@ -94,10 +112,13 @@ func (s *session) beginOnce(ctx context.Context, conditions []storage.LabelCondi
 	if s.hasBegun {
 		return nil
 	}
-	clusters := s.gateway.selectClusters(append(slices.Clip(s.request.Selectors), conditions)...)
+
+	selectors := append(slices.Clip(s.request.Selectors), conditions)
+	clusters := s.gateway.selectClusters(selectors...)
 	if len(clusters) == 0 {
 		return s.noClusterError()
 	}
+
 	req := &dmtv1.BeginRequest{Read: f.Level.String()}
 	if f.MaxStaleness > 0 {
 		req.MaxStaleness = window.FormatDuration(f.MaxStaleness)
@@ -110,12 +131,17 @@ func (s *session) beginOnce(ctx context.Context, conditions []storage.LabelCondi
 func (s *session) noClusterError() error {
 	list := strings.Join(s.gateway.Names(), ", ")
 	return &window.InputError{
-		Field: "metric", Reason: window.ReasonUnknown, Limit: list, Message: api.ClusterLabel + " selects none of the clusters " + list,
+		Field:   "metric",
+		Reason:  window.ReasonUnknown,
+		Limit:   list,
+		Message: api.ClusterLabel + " selects none of the clusters " + list,
 	}
 }
 
 func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.BeginRequest) error {
-	ctx, timeout := auth.WithCredentials(ctx, s.credentials), timeoutWithin(ctx, s.gateway.cfg.Timeout)
+	ctx = auth.WithCredentials(ctx, s.credentials)
+	timeout := timeoutWithin(ctx, s.gateway.cfg.Timeout)
+
 	type outcome struct {
 		*participant
 		err error
@@ -123,6 +149,7 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 	outcomes := inParallel(clusters, func(c *cluster) outcome {
 		began := time.Now()
 		p, err := c.begin(ctx, timeout, req)
+
 		size := 0
 		if err == nil {
 			size = proto.Size(p.BeginResponse)
@@ -130,15 +157,19 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 		s.gateway.observe(c, began, size, err)
 		return outcome{p, err}
 	})
-	var ready []*participant
-	var missing []string
-	var errs []error
-	isFatal := false
+
+	var (
+		ready   []*participant
+		missing []string
+		errs    []error
+		isFatal bool // even for a partial read
+	)
 	for _, o := range outcomes {
 		if o.err == nil {
 			ready = append(ready, o.participant)
 			continue
 		}
+
 		errs = append(errs, o.err)
 		if e, ok := errors.AsType[*clusterError](o.err); ok && e.isMemberSpecific() {
 			missing = append(missing, e.name)
@@ -146,16 +177,23 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 			isFatal = true
 		}
 	}
+
 	for i, p := range ready {
 		if err := p.findConflict(ready[:i]); err != nil {
-			errs, isFatal = append(errs, err), true
+			errs = append(errs, err)
+			isFatal = true
 		}
 	}
 	if isFatal || len(ready) == 0 {
 		return joinFailures(errs...)
 	}
-	s.hasBegun, s.participants, s.notices.MissingClusters = true, ready, missing
+
+	// The session begins even if missing clusters fail the request; see CatchUp.
+	s.hasBegun = true
+	s.participants = ready
+	s.notices.MissingClusters = missing
 	s.agreeOnSettings()
+
 	if s.request.Partial {
 		return nil
 	}
@@ -163,70 +201,103 @@ func (s *session) begin(ctx context.Context, clusters []*cluster, req *dmtv1.Beg
 }
 
 func (c *cluster) begin(ctx context.Context, timeout time.Duration, req *dmtv1.BeginRequest) (*participant, error) {
-	isCurrent := func(r *dmtv1.BeginResponse) bool { return r.GetStaleNotice() == "" }
-	method := func(m *member) rpcFunc[dmtv1.BeginRequest, dmtv1.BeginResponse] { return m.federation.Begin }
-	res, err := hedge(ctx, c, timeout, req, isCurrent, method)
-	if err == nil {
-		err = c.verifyID(ctx, res.GetClusterId())
+	isCurrent := func(r *dmtv1.BeginResponse) bool {
+		return r.GetStaleNotice() == ""
 	}
+	method := func(m *member) rpcFunc[dmtv1.BeginRequest, dmtv1.BeginResponse] {
+		return m.federation.Begin
+	}
+	res, err := hedge(ctx, c, timeout, req, isCurrent, method)
 	if err != nil {
 		return nil, err
 	}
+	if err := c.verifyID(ctx, res.GetClusterId()); err != nil {
+		return nil, err
+	}
+
 	p := &participant{cluster: c, BeginResponse: res}
 	if req.GetRead() != window.Stale.String() && isCurrent(res) {
+		// Later reads may go to another member, which must not be behind this one.
 		p.minIndex = res.GetAppliedIndex()
 	}
-	if p.tiers, err = window.ParseTiers(res.GetTiers()); err == nil {
+
+	p.tiers, err = window.ParseTiers(res.GetTiers())
+	if err == nil {
 		err = parts.GridFromProto(res.GetRetained()).Check(p.tiers)
 	}
-	if err != nil || res.GetPrecision() < sketch.MinPrecision || res.GetPrecision() > sketch.MaxPrecision {
-		return nil, &clusterError{name: c.name, state: api.ClusterIncompatible, text: "the gateway cannot use its settings: upgrade the gateway"}
+	precision := res.GetPrecision()
+	if err != nil || precision < sketch.MinPrecision || precision > sketch.MaxPrecision {
+		return nil, &clusterError{
+			name:  c.name,
+			state: api.ClusterIncompatible,
+			text:  "the gateway cannot use its settings: upgrade the gateway",
+		}
 	}
 	return p, nil
 }
 
 // duplicateError returns an error if two cluster IDs stand for the same values.
 func duplicateError(name, id, otherName, otherID string) error {
-	switch {
-	case id == "" || federation.Origin(id) != federation.Origin(otherID):
+	if id == "" || federation.Origin(id) != federation.Origin(otherID) {
 		return nil
-	case id == otherID:
-		return &clusterError{name: name, state: api.ClusterDuplicate, text: fmt.Sprintf(
-			"it is the cluster %s or its restored copy (ID %s), so values would count twice: remove one of them from --cluster", otherName, id)}
 	}
-	return &clusterError{name: name, state: api.ClusterDuplicate, text: fmt.Sprintf(
-		"it has the same origin as %s, through a restore (IDs %s and %s), so values would count twice: remove one of them from --cluster",
-		otherName, id, otherID)}
+
+	var cause string
+	if id == otherID {
+		cause = fmt.Sprintf("it is the cluster %s or its restored copy (ID %s)", otherName, id)
+	} else {
+		cause = fmt.Sprintf("it has the same origin as %s, through a restore (IDs %s and %s)", otherName, id, otherID)
+	}
+	return &clusterError{
+		name:  name,
+		state: api.ClusterDuplicate,
+		text:  cause + ", so values would count twice: remove one of them from --cluster",
+	}
 }
 
 // findConflict returns an error if p cannot be merged with one of the others.
 func (p *participant) findConflict(others []*participant) error {
 	for _, other := range others {
-		switch err := duplicateError(p.name, p.GetClusterId(), other.name, other.GetClusterId()); {
-		case err != nil:
+		err := duplicateError(p.name, p.GetClusterId(), other.name, other.GetClusterId())
+		if err != nil {
 			return err
-		case !p.tiers.SameWidths(other.tiers):
+		}
+		if !p.tiers.SameWidths(other.tiers) {
 			return widthsError(p.name, other.name)
-		case !slices.Equal(p.GetMetricPatterns(), other.GetMetricPatterns()):
-			return &clusterError{name: p.name, state: api.ClusterIncompatible, text: fmt.Sprintf(
-				"the token may read other metrics than in %s, which would hide a part of the values: give it the same limits in both", other.name)}
+		}
+		if !slices.Equal(p.GetMetricPatterns(), other.GetMetricPatterns()) {
+			return &clusterError{
+				name:  p.name,
+				state: api.ClusterIncompatible,
+				text: fmt.Sprintf("the token may read other metrics than in %s, "+
+					"which would hide a part of the values: give it the same limits in both", other.name),
+			}
 		}
 	}
 	return nil
 }
 
 func widthsError(name, other string) error {
-	return &clusterError{name: name, state: api.ClusterIncompatible, text: fmt.Sprintf(
-		"its tiers have other bucket widths than those of %s, so their windows cannot be merged", other)}
+	return &clusterError{
+		name:  name,
+		state: api.ClusterIncompatible,
+		text: fmt.Sprintf(
+			"its tiers have other bucket widths than those of %s, so their windows cannot be merged", other),
+	}
 }
 
 // agreeOnSettings adopts the lowest precision and the shortest retention.
 func (s *session) agreeOnSettings() {
-	s.precision, s.tiers = sketch.MaxPrecision, s.participants[0].tiers
+	s.precision = sketch.MaxPrecision
+	s.tiers = s.participants[0].tiers
+
 	var settings []clusterSettings
 	for _, p := range s.participants {
-		s.precision, s.retained = min(s.precision, int(p.GetPrecision())), s.retained.Union(parts.GridFromProto(p.GetRetained()))
-		settings = append(settings, clusterSettings{p.name, int(p.GetPrecision()), p.tiers})
+		precision := int(p.GetPrecision())
+		s.precision = min(s.precision, precision)
+		s.retained = s.retained.Union(parts.GridFromProto(p.GetRetained()))
+		settings = append(settings, clusterSettings{p.name, precision, p.tiers})
+
 		if p.GetHasTokens() {
 			s.gateway.hasTokens.Store(true)
 		}
@@ -241,39 +312,54 @@ type clusterSettings struct {
 }
 
 // describeDifferences names the clusters whose settings limit the results. All must have equal widths.
-func describeDifferences(list []clusterSettings) (notes []string) {
-	isShorter := func(a, b int64) bool { return a != 0 && (b == 0 || a < b) }
-	keepsLess := func(a, b clusterSettings) bool {
-		return !slices.EqualFunc(a.tiers, b.tiers, func(x, y window.Tier) bool {
-			return !isShorter(x.KeepNode, y.KeepNode) && !isShorter(x.KeepFleet, y.KeepFleet)
-		})
+func describeDifferences(list []clusterSettings) []string {
+	isShorter := func(a, b int64) bool {
+		return a != 0 && (b == 0 || a < b) // 0 means forever
 	}
+	keepsAsLong := func(a, b window.Tier) bool {
+		return !isShorter(a.KeepNode, b.KeepNode) && !isShorter(a.KeepFleet, b.KeepFleet)
+	}
+
 	lowest := sketch.MaxPrecision
 	for _, c := range list {
 		lowest = min(lowest, c.precision)
 	}
+
 	var coarse, short []string
 	for _, c := range list {
 		if c.precision == lowest {
 			coarse = append(coarse, c.name)
 		}
-		if slices.ContainsFunc(list, func(o clusterSettings) bool { return keepsLess(c, o) }) {
+		keepsLess := slices.ContainsFunc(list, func(other clusterSettings) bool {
+			return !slices.EqualFunc(c.tiers, other.tiers, keepsAsLong)
+		})
+		if keepsLess {
 			short = append(short, c.name)
 		}
 	}
+
+	var notes []string
 	if len(coarse) < len(list) {
-		notes = append(notes, fmt.Sprintf("the clusters differ in precision, so results have the precision %d of %s", lowest, strings.Join(coarse, ", ")))
+		notes = append(notes, fmt.Sprintf(
+			"the clusters differ in precision, so results have the precision %d of %s",
+			lowest, strings.Join(coarse, ", ")))
 	}
 	if len(short) > 0 {
-		notes = append(notes, "the clusters differ in retention, so results have the shorter retention of "+strings.Join(short, ", "))
+		names := strings.Join(short, ", ")
+		notes = append(notes, "the clusters differ in retention, so results have the shorter retention of "+names)
 	}
 	return notes
 }
 
 // selected returns the participants that the conditions on api.ClusterLabel accept, and the other conditions.
 func (s *session) selected(conditions []storage.LabelCondition) ([]*participant, []storage.LabelCondition) {
-	return slices.DeleteFunc(slices.Clone(s.participants), func(p *participant) bool { return !p.isSelected(conditions) }),
-		slices.DeleteFunc(slices.Clone(conditions), func(l storage.LabelCondition) bool { return l.Label() == api.ClusterLabel })
+	clusters := slices.DeleteFunc(slices.Clone(s.participants), func(p *participant) bool {
+		return !p.isSelected(conditions)
+	})
+	others := slices.DeleteFunc(slices.Clone(conditions), func(l storage.LabelCondition) bool {
+		return l.Label() == api.ClusterLabel
+	})
+	return clusters, others
 }
 
 var errNotBegun = errors.New("the read has not begun in any cluster")
@@ -292,9 +378,21 @@ func (s *session) Tiers() (window.Tiers, error) {
 // MayReadAll implements query.Source. Neither a selector nor an outage may leave the decision to a cluster that
 // is more open than the others.
 func (s *session) MayReadAll(context.Context) bool {
+	if !s.hasBegun {
+		return false
+	}
+
+	asked := len(s.participants) + len(s.notices.MissingClusters)
+	if asked != len(s.gateway.all) {
+		return false
+	}
+
+	// If only open clusters have responded, none has checked the token that a missing one requires.
 	isOpen := !slices.ContainsFunc(s.participants, (*participant).GetHasTokens)
-	return s.hasBegun && len(s.participants)+len(s.notices.MissingClusters) == len(s.gateway.all) && (!isOpen || !s.gateway.HasTokens()) &&
-		!slices.ContainsFunc(s.participants, (*participant).GetLimited)
+	if isOpen && s.gateway.HasTokens() {
+		return false
+	}
+	return !slices.ContainsFunc(s.participants, (*participant).GetLimited)
 }
 
 // Notices implements query.Source.

@@ -26,34 +26,65 @@ const gatewayID = "gateway"
 // the status is not nil but incomplete.
 func (g *Clusters) Describe(ctx context.Context, contact string) (*dmtv1.StatusResponse, error) {
 	res := &dmtv1.StatusResponse{
-		Id: gatewayID, ClusterId: gatewayID, LeaderId: gatewayID, Precision: sketch.DefaultPrecision, Clock: timestamppb.Now(),
-		Tiers: api.TiersToProto(window.ForeverTiers()), Gateway: new(dmtv1.GatewayStatus),
+		Id:        gatewayID,
+		ClusterId: gatewayID,
+		LeaderId:  gatewayID,
+		Precision: sketch.DefaultPrecision,
+		Clock:     timestamppb.Now(),
+		Tiers:     api.TiersToProto(window.ForeverTiers()),
+		Gateway:   new(dmtv1.GatewayStatus),
 	}
-	if !slices.Contains([]string{"", api.ContactAll, api.ContactWrites, api.ContactNone}, contact) {
-		return res, &window.InputError{Field: "clusters", Reason: window.ReasonUnknown, Message: `must be "all", "writes" or "none"`}
-	}
+
 	// A cluster that is not contacted cannot authorise the caller, and so is not listed.
-	contacted := slices.DeleteFunc(slices.Clone(g.all), func(c *cluster) bool {
-		return contact == api.ContactNone || contact == api.ContactWrites && c != g.writeTo
-	})
+	var contacted []*cluster
+	switch contact {
+	case "", api.ContactAll:
+		contacted = g.all
+	case api.ContactWrites:
+		if g.writeTo != nil {
+			contacted = []*cluster{g.writeTo}
+		}
+	case api.ContactNone:
+	default:
+		return res, &window.InputError{
+			Field:   "clusters",
+			Reason:  window.ReasonUnknown,
+			Message: `must be "all", "writes" or "none"`,
+		}
+	}
+
 	errs := make([]error, len(contacted))
 	list := inParallel(contacted, func(c *cluster) *dmtv1.ClusterStatus {
-		own := &dmtv1.ClusterStatus{Name: c.name, Addresses: c.addresses, Writes: c == g.writeTo}
-		own.Status, errs[slices.Index(contacted, c)] = g.statusOf(ctx, c)
-		return own
-	})
-	res.Gateway.Clusters, res.Warnings = list, compareClusters(list, errs)
-	isGranted := slices.ContainsFunc(list, func(c *dmtv1.ClusterStatus) bool { return c.GetStatus() != nil })
-	for i, c := range list {
-		c.State = stateOf(errs[i])
-		if errs[i] != nil {
-			c.Error = errs[i].Error()
+		status, err := g.statusOf(ctx, c)
+		errs[slices.Index(contacted, c)] = err
+		return &dmtv1.ClusterStatus{
+			Name:      c.name,
+			Addresses: c.addresses,
+			Writes:    c == g.writeTo,
+			Status:    status,
 		}
-		switch {
-		case c.State == api.ClusterDenied && (c.GetWrites() || !isGranted):
-			res.Gateway.Clusters = nil
-			return res, joinFailures(errs[i])
-		case c.State != api.ClusterDenied && c.State != api.ClusterOK:
+	})
+	res.Gateway.Clusters = list
+	res.Warnings = compareClusters(list, errs)
+
+	isGranted := slices.ContainsFunc(list, func(c *dmtv1.ClusterStatus) bool {
+		return c.GetStatus() != nil
+	})
+	for i, c := range list {
+		err := errs[i]
+		c.State = stateOf(err)
+		if err != nil {
+			c.Error = err.Error()
+		}
+
+		switch c.State {
+		case api.ClusterOK:
+		case api.ClusterDenied:
+			if c.GetWrites() || !isGranted {
+				res.Gateway.Clusters = nil
+				return res, joinFailures(err)
+			}
+		default:
 			RaiseAlarm(res, "cluster_"+c.State, c.Error)
 		}
 		summarise(res, c)
@@ -62,34 +93,56 @@ func (g *Clusters) Describe(ctx context.Context, contact string) (*dmtv1.StatusR
 }
 
 func (g *Clusters) statusOf(ctx context.Context, c *cluster) (*dmtv1.StatusResponse, error) {
-	res, err := c.identify(ctx, timeoutWithin(ctx, min(g.cfg.Timeout, statusTimeout)), &dmtv1.IdentifyRequest{WithStatus: true})
+	timeout := timeoutWithin(ctx, min(g.cfg.Timeout, statusTimeout))
+	res, err := c.identify(ctx, timeout, &dmtv1.IdentifyRequest{WithStatus: true})
 	if err != nil {
 		return nil, err
 	}
-	if res.GetStatus().GetLeaderId() == "" {
-		return res.GetStatus(), &clusterError{name: c.name, state: api.ClusterUnavailable, text: "it has no leader"}
+
+	status := res.GetStatus()
+	if status.GetLeaderId() == "" {
+		return status, &clusterError{
+			name:  c.name,
+			state: api.ClusterUnavailable,
+			text:  "it has no leader",
+		}
 	}
-	return res.GetStatus(), c.verifyID(ctx, res.GetClusterId())
+	return status, c.verifyID(ctx, res.GetClusterId())
 }
 
 // compareClusters sets the errors of the clusters that cannot be merged, and describes unequal settings.
 func compareClusters(list []*dmtv1.ClusterStatus, errs []error) []string {
 	var settings []clusterSettings
 	for i, c := range list {
+		name := c.GetName()
+		status := c.GetStatus()
+
 		for _, other := range list[:i] {
-			errs[i] = cmp.Or(errs[i], duplicateError(c.GetName(), c.GetStatus().GetClusterId(), other.GetName(), other.GetStatus().GetClusterId()))
+			otherID := other.GetStatus().GetClusterId()
+			err := duplicateError(name, status.GetClusterId(), other.GetName(), otherID)
+			errs[i] = cmp.Or(errs[i], err)
 		}
+
 		text := ""
-		for _, t := range c.GetStatus().GetTiers() {
-			text += fmt.Sprintf("%s node=%s fleet=%s\n", t.GetWidth(), cmp.Or(t.GetKeepNode(), "forever"), cmp.Or(t.GetKeepFleet(), "forever"))
+		for _, t := range status.GetTiers() {
+			keepNode := cmp.Or(t.GetKeepNode(), "forever")
+			keepFleet := cmp.Or(t.GetKeepFleet(), "forever")
+			text += fmt.Sprintf("%s node=%s fleet=%s\n", t.GetWidth(), keepNode, keepFleet)
 		}
-		switch tiers, err := window.ParseTiers(text); {
-		case err != nil: // the cluster has not responded
-		case len(settings) > 0 && !tiers.SameWidths(settings[0].tiers):
-			errs[i] = cmp.Or(errs[i], widthsError(c.GetName(), settings[0].name))
-		default:
-			settings = append(settings, clusterSettings{c.GetName(), int(c.GetStatus().GetPrecision()), tiers})
+		tiers, err := window.ParseTiers(text)
+		if err != nil {
+			continue // the cluster has not responded
 		}
+
+		if len(settings) > 0 && !tiers.SameWidths(settings[0].tiers) {
+			errs[i] = cmp.Or(errs[i], widthsError(name, settings[0].name))
+			continue
+		}
+		settings = append(settings, clusterSettings{
+			name:      name,
+			precision: int(status.GetPrecision()),
+			tiers:     tiers,
+		})
 	}
 	return describeDifferences(settings)
 }
@@ -99,11 +152,21 @@ func compareClusters(list []*dmtv1.ClusterStatus, errs []error) []string {
 func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 	own := c.GetStatus()
 	if c.GetWrites() {
-		res.ClusterId, res.History, res.LeaderId, res.Term = own.GetClusterId(), own.GetHistory(), own.GetLeaderId(), own.GetTerm()
-		res.Precision, res.Tiers, res.Clock, res.ClusterFormat = own.GetPrecision(), own.GetTiers(), own.GetClock(), own.GetClusterFormat()
+		res.ClusterId = own.GetClusterId()
+		res.History = own.GetHistory()
+		res.LeaderId = own.GetLeaderId()
+		res.Term = own.GetTerm()
+		res.Precision = own.GetPrecision()
+		res.Tiers = own.GetTiers()
+		res.Clock = own.GetClock()
+		res.ClusterFormat = own.GetClusterFormat()
 	}
-	res.AppliedIndex, res.CommitIndex = res.AppliedIndex+own.GetAppliedIndex(), res.CommitIndex+own.GetCommitIndex()
-	res.Quarantines, res.ContinuingLoss = res.Quarantines+own.GetQuarantines(), sortedSet(append(res.ContinuingLoss, own.GetContinuingLoss()...))
+
+	res.AppliedIndex += own.GetAppliedIndex()
+	res.CommitIndex += own.GetCommitIndex()
+	res.Quarantines += own.GetQuarantines()
+	res.ContinuingLoss = sortedSet(append(res.ContinuingLoss, own.GetContinuingLoss()...))
+
 	for _, alarm := range own.GetAlarms() {
 		RaiseAlarm(res, alarm, "in cluster "+c.GetName())
 	}

@@ -59,24 +59,35 @@ func (s *session) read(ctx context.Context, clusters []*participant, req *dmtv1.
 	if !s.hasBegun {
 		return nil, errNotBegun
 	}
+
 	req.Precision = uint32(s.precision)
 	if req.Grid == nil {
 		req.Grid = parts.GridToProto(s.retained)
 	}
+
 	f := &fanOut{gateway: s.gateway, memory: querymem.From(ctx)}
-	ctx, f.cancel = context.WithCancel(auth.WithCredentials(ctx, s.credentials))
+	ctx = auth.WithCredentials(ctx, s.credentials)
+	ctx, f.cancel = context.WithCancel(ctx)
 	for _, p := range clusters {
-		f.streams = append(f.streams, &stream{participant: p, fanOut: f, began: time.Now()})
+		f.streams = append(f.streams, &stream{
+			participant: p,
+			fanOut:      f,
+			began:       time.Now(),
+		})
 	}
-	err := joinFailures(inParallel(f.streams, func(st *stream) error {
+
+	errs := inParallel(f.streams, func(st *stream) error {
 		own := proto.CloneOf(req)
-		own.ClusterId, own.MinIndex = st.GetClusterId(), st.minIndex
-		if st.err = st.open(ctx, own); st.err != nil {
-			f.cancel()
+		own.ClusterId = st.GetClusterId()
+		own.MinIndex = st.minIndex
+
+		st.err = st.open(ctx, own)
+		if st.err != nil {
+			f.cancel() // the read has failed, so do not wait for the other clusters
 		}
 		return st.err
-	})...)
-	if err != nil {
+	})
+	if err := joinFailures(errs...); err != nil {
 		f.close()
 		return nil, err
 	}
@@ -101,16 +112,19 @@ func (f *fanOut) appliedIndex() (sum uint64) {
 
 // open tries one member after another, until one sends the head.
 func (st *stream) open(ctx context.Context, req *dmtv1.ReadRequest) (err error) {
-	for _, st.member = range st.rotation() {
-		st.close()
+	for _, m := range st.rotation() {
+		st.close() // the previous attempt
+		st.member = m
 		st.ctx, st.cancel = context.WithCancelCause(ctx)
+
 		err = st.await(func() (err error) {
-			st.rpc, err = st.member.federation.Read(st.ctx, connect.NewRequest(req))
+			st.rpc, err = m.federation.Read(st.ctx, connect.NewRequest(req))
 			return err
 		})
-		for err == nil && st.head == nil {
+		for err == nil && st.head == nil { // keep-alives may precede the head
 			err = st.receive()
 		}
+
 		if e, ok := errors.AsType[*clusterError](err); !ok || !e.isMemberSpecific() {
 			break
 		}
@@ -131,18 +145,23 @@ func (st *stream) close() {
 // await runs a call that blocks on the member, and ends it if the member is silent for too long.
 func (st *stream) await(call func() error) error {
 	timeout := timeoutWithin(st.ctx, st.fanOut.gateway.cfg.Timeout)
-	cancel := st.cancel
-	timer := time.AfterFunc(timeout, func() { cancel(errSilent) })
+	cancel := st.cancel // a late timer must not cancel the next attempt
+	timer := time.AfterFunc(timeout, func() {
+		cancel(errSilent)
+	})
 	err := call()
 	timer.Stop()
 	if err == nil {
 		return nil
 	}
-	if cause := context.Cause(st.ctx); errors.Is(cause, errSilent) {
+
+	if cause := context.Cause(st.ctx); cause != nil {
+		if !errors.Is(cause, errSilent) {
+			return cause // the member is not at fault
+		}
 		err = cause
-	} else if cause != nil {
-		return cause
 	}
+
 	e := st.classify(st.member, err, timeout)
 	if e.isMemberSpecific() {
 		st.avoid(st.member)
@@ -157,7 +176,8 @@ func (st *stream) receive() error {
 		if !st.rpc.Receive() {
 			return cmp.Or(st.rpc.Err(), errors.New("the response ended early"))
 		}
-		if m = st.rpc.Msg(); m.GetEnd() != nil {
+		m = st.rpc.Msg()
+		if m.GetEnd() != nil {
 			st.rpc.Receive() // the end of the body lets the connection serve another call
 		}
 		return nil
@@ -165,40 +185,59 @@ func (st *stream) receive() error {
 	if err != nil {
 		return err
 	}
+
 	size := proto.Size(m)
 	st.receivedBytes += size
-	if size == 0 && st.onKeepAlive != nil {
+	isKeepAlive := size == 0
+	if isKeepAlive && st.onKeepAlive != nil {
 		return st.onKeepAlive()
 	}
+
 	if st.head == nil {
 		st.head = m.GetHead()
 	}
-	st.rows, st.gaps, st.end = m.GetRows(), append(st.gaps, m.GetGaps()...), m.GetEnd()
-	if st.head == nil && size > 0 {
-		return &clusterError{name: st.name, state: api.ClusterIncompatible, text: "its response has no head"}
-	}
-	for i, r := range st.rows {
-		if r.GetSameSeries() && i > 0 {
-			r.Labels, r.Node = st.rows[i-1].GetLabels(), st.rows[i-1].GetNode()
+	st.rows = m.GetRows()
+	st.gaps = append(st.gaps, m.GetGaps()...)
+	st.end = m.GetEnd()
+	if st.head == nil && !isKeepAlive {
+		return &clusterError{
+			name:  st.name,
+			state: api.ClusterIncompatible,
+			text:  "its response has no head",
 		}
 	}
-	f, held := st.fanOut, size+decodedRowBytes*(len(st.rows)+len(st.gaps))
+
+	// Within a message, only the first row of a series has its labels and node.
+	for i, r := range st.rows {
+		if r.GetSameSeries() && i > 0 {
+			previous := st.rows[i-1]
+			r.Labels = previous.GetLabels()
+			r.Node = previous.GetNode()
+		}
+	}
+
+	held := size + decodedRowBytes*(len(st.rows)+len(st.gaps))
+	f := st.fanOut
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.heldBytes, st.heldBytes = f.heldBytes+held-st.heldBytes, held
+
+	f.heldBytes += held - st.heldBytes
+	st.heldBytes = held
 	return f.memory.Need(querymem.Scan, 1, f.heldBytes)
 }
 
 // next returns the next row, or nil after the last.
 func (st *stream) next() (*dmtv1.Row, error) {
 	for len(st.rows) == 0 && st.end == nil {
-		if st.err = st.receive(); st.err != nil {
+		st.err = st.receive()
+		if st.err != nil {
 			return nil, joinFailures(st.err)
 		}
 	}
 	if len(st.rows) == 0 {
 		return nil, nil
 	}
+
 	row := st.rows[0]
 	st.rows = st.rows[1:]
 	return row, nil
@@ -215,11 +254,14 @@ func (f *fanOut) eachRow(maxBytes int, visit func(*stream, *dmtv1.Row)) error {
 			row, err := st.next()
 			if err != nil {
 				return err
-			} else if row == nil {
+			}
+			if row == nil {
 				break
 			}
 			visit(st, row)
-			if sizeBytes += decodedRowBytes + proto.Size(row); sizeBytes > maxBytes {
+
+			sizeBytes += decodedRowBytes + proto.Size(row)
+			if sizeBytes > maxBytes {
 				return errTooManyRows
 			}
 			if err := f.memory.Need(querymem.List, 1, sizeBytes); err != nil {

@@ -34,18 +34,24 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 		return nil, err
 	}
 	rest, onCluster := splitSelector(sel)
-	if err := s.beginOnce(ctx, onCluster, query.Freshness{Level: q.Read, MaxStaleness: q.MaxStaleness}); err != nil {
+
+	freshness := query.Freshness{Level: q.Read, MaxStaleness: q.MaxStaleness}
+	if err := s.beginOnce(ctx, onCluster, freshness); err != nil {
 		return nil, err
 	}
-	t := new(target)
-	if t.clusters, _ = s.selected(onCluster); len(t.clusters) == 0 {
+	clusters, _ := s.selected(onCluster)
+	if len(clusters) == 0 {
 		return nil, s.noClusterError()
 	}
-	if t.query, err = q.Check(now, s.tiers.Base()); err != nil {
+
+	valid, err := q.Check(now, s.tiers.Base())
+	if err != nil {
 		return nil, err
 	}
-	t.sent = t.query
-	t.sent.Metric, t.sent.GroupBy = rest, withoutClusterLabel(q.GroupBy)
+
+	t := &target{clusters: clusters, query: valid, sent: valid}
+	t.sent.Metric = rest
+	t.sent.GroupBy = withoutClusterLabel(q.GroupBy)
 	t.warnings = query.ResolveOldSpellings(ctx, s, &t.sent, now)
 	if len(onCluster) == 0 {
 		t.query.Metric = t.sent.Metric
@@ -55,20 +61,39 @@ func (s *session) resolve(ctx context.Context, q window.Query, now time.Time) (*
 
 // resolveNodeNames decides for all clusters at once whether a text such as worker[1] is a name or a pattern.
 func (s *session) resolveNodeNames(ctx context.Context, t *target) error {
-	q, isKnown := &t.sent, make(map[string]bool)
-	if q.NodeSyntax != window.AutoNodes || !slices.ContainsFunc(slices.Concat(q.Nodes, q.Exclude), window.AmbiguousNode) {
+	q := &t.sent
+	hasAmbiguous := func(texts []string) bool {
+		return slices.ContainsFunc(texts, window.AmbiguousNode)
+	}
+	if q.NodeSyntax != window.AutoNodes {
 		return nil
 	}
+	if !hasAmbiguous(q.Nodes) && !hasAmbiguous(q.Exclude) {
+		return nil
+	}
+
+	isKnown := make(map[string]bool)
 	for _, texts := range []*[]string{&q.Nodes, &q.Exclude} {
-		if !slices.ContainsFunc(*texts, window.AmbiguousNode) {
+		if !hasAmbiguous(*texts) {
 			continue
 		}
-		req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_KNOWN_NODES, Query: api.QueryToProto(window.Query{Metric: q.Metric, Nodes: *texts})}
-		if _, err := s.collect(ctx, t.clusters, req, func(_ *stream, r *dmtv1.Row) { isKnown[r.GetNode()] = true }); err != nil {
+
+		req := &dmtv1.ReadRequest{
+			Kind:  dmtv1.ReadRequest_KNOWN_NODES,
+			Query: api.QueryToProto(window.Query{Metric: q.Metric, Nodes: *texts}),
+		}
+		_, err := s.collect(ctx, t.clusters, req, func(_ *stream, r *dmtv1.Row) {
+			isKnown[r.GetNode()] = true
+		})
+		if err != nil {
 			return err
 		}
-		*texts = window.AutoNodes.Patterns(*texts, func(id string) bool { return isKnown[id] })
+
+		*texts = window.AutoNodes.Patterns(*texts, func(id string) bool {
+			return isKnown[id]
+		})
 	}
+
 	q.NodeSyntax = window.PatternNodes
 	return nil
 }
@@ -78,11 +103,13 @@ func splitSelector(sel window.Selector) (rest window.Metric, onCluster []storage
 	if metric, isSingle := sel.Metric(); isSingle {
 		for _, l := range metric.Labels() {
 			if l.Name == api.ClusterLabel {
-				return withClusterLabel(metric), []storage.LabelCondition{match.In(l.Name, l.Value)}
+				onCluster = []storage.LabelCondition{match.In(l.Name, l.Value)}
+				return withClusterLabel(metric), onCluster
 			}
 		}
 		return metric, nil
 	}
+
 	var others []string
 	for _, c := range sel.Conditions() {
 		if c.Label() == api.ClusterLabel {
@@ -94,24 +121,34 @@ func splitSelector(sel window.Selector) (rest window.Metric, onCluster []storage
 	if len(onCluster) == 0 {
 		return window.Metric(sel.String()), nil
 	}
-	return window.Metric(sel.Name() + "{" + strings.Join(append(others, "*"), ",") + "}"), onCluster
+
+	// Without the star, the remaining conditions could name a single metric.
+	others = append(others, "*")
+	rest = window.Metric(sel.Name() + "{" + strings.Join(others, ",") + "}")
+	return rest, onCluster
 }
 
 func withoutClusterLabel(names []string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == api.ClusterLabel })
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return name == api.ClusterLabel
+	})
 }
 
 // withClusterLabel replaces api.ClusterLabel in m by the given value, or removes it if there is none. It returns
 // m unchanged if that has no room for another label.
 func withClusterLabel(m window.Metric, value ...string) window.Metric {
-	labels := slices.DeleteFunc(m.Labels(), func(l window.Label) bool { return l.Name == api.ClusterLabel })
+	labels := slices.DeleteFunc(m.Labels(), func(l window.Label) bool {
+		return l.Name == api.ClusterLabel
+	})
 	for _, v := range value {
 		labels = append(labels, window.Label{Name: api.ClusterLabel, Value: v})
 	}
-	if labelled, err := window.NewMetric(m.Name(), labels...); err == nil {
-		return labelled
+
+	labelled, err := window.NewMetric(m.Name(), labels...)
+	if err != nil {
+		return m
 	}
-	return m
+	return labelled
 }
 
 // labelsOf returns the labels of a row's group. groupBy may include api.ClusterLabel, which the row lacks.
@@ -122,7 +159,8 @@ func (c *cluster) labelsOf(r *dmtv1.Row, groupBy []string) (labels []window.Labe
 		if name == api.ClusterLabel {
 			l.Value = c.name
 		} else if len(values) > 0 {
-			l.Value, values = values[0], values[1:]
+			l.Value = values[0]
+			values = values[1:]
 		}
 		labels = append(labels, l)
 	}
@@ -146,10 +184,12 @@ func (s *session) unknownMetricError(f *fanOut, metric window.Metric) error {
 		text := st.head.GetUnknown()
 		if text == "" || len(s.notices.MissingClusters) > 0 {
 			return nil
-		} else if len(text) > len(subject) { // a longer text has advice
+		}
+		if len(text) > len(subject) { // a longer text has advice
 			subject = text
 		}
 	}
+
 	if quote := f.notesOn(metric.Name()).GetExplanation(); quote != "" {
 		subject += "; " + quote
 	}
@@ -163,9 +203,13 @@ func (f *fanOut) unmatched() (list []window.NodeMatch) {
 		if i == 0 {
 			list = slices.Clone(own)
 		}
-		list = slices.DeleteFunc(list, func(m window.NodeMatch) bool {
-			return !slices.ContainsFunc(own, func(o window.NodeMatch) bool { return o.Text == m.Text && o.Exclude == m.Exclude })
-		})
+
+		matchesHere := func(m window.NodeMatch) bool {
+			return !slices.ContainsFunc(own, func(o window.NodeMatch) bool {
+				return o.Text == m.Text && o.Exclude == m.Exclude
+			})
+		}
+		list = slices.DeleteFunc(list, matchesHere)
 	}
 	return list
 }
@@ -175,6 +219,7 @@ func (s *session) Unmatched(ctx context.Context, q window.Query, _ bool) ([]wind
 	if len(q.Nodes)+len(q.Exclude) == 0 {
 		return nil, nil
 	}
+
 	t, err := s.resolve(ctx, q, s.Now())
 	if err != nil {
 		return nil, err
@@ -184,5 +229,6 @@ func (s *session) Unmatched(ctx context.Context, q window.Query, _ bool) ([]wind
 		return nil, err
 	}
 	defer f.close()
+
 	return f.unmatched(), nil
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -32,25 +33,37 @@ const reportTimeout = 2 * time.Second
 // writeError converts the error of a write. The cluster's own errors keep their code and reason, which tell
 // senders whether to retry.
 func (g *Clusters) writeError(err error) *connect.Error {
+	name := g.writeTo.name
 	if wire, ok := errors.AsType[*connect.Error](err); ok && connect.IsWireError(err) {
-		if _, hasDetail := api.FromError(err); hasDetail || wire.Code() != connect.CodeUnavailable {
-			return relay(wire, "cluster "+g.writeTo.name+": "+wire.Message())
+		_, hasDetail := api.FromError(err)
+		if hasDetail || wire.Code() != connect.CodeUnavailable {
+			return relay(wire, "cluster "+name+": "+wire.Message())
 		}
 	}
-	detail := api.ErrorDetail{Reason: api.ReasonClusterUnavailable, Limit: g.writeTo.name, RetryAfterMs: api.ShortRetryMs}
-	return api.Error(connect.CodeUnavailable, detail, "cluster %s, which receives this gateway's writes, is unavailable: %v", g.writeTo.name, err)
+
+	detail := api.ErrorDetail{
+		Reason:       api.ReasonClusterUnavailable,
+		Limit:        name,
+		RetryAfterMs: api.ShortRetryMs,
+	}
+	return api.Error(connect.CodeUnavailable, detail,
+		"cluster %s, which receives this gateway's writes, is unavailable: %v", name, err)
 }
 
 // forwardRPC repeats an RPC in the cluster that receives the writes.
 func forwardRPC[Q, R any](
-	ctx context.Context, g *Clusters, req *connect.Request[Q],
+	ctx context.Context,
+	g *Clusters,
+	req *connect.Request[Q],
 	method func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Q]) (*connect.Response[R], error),
 ) (*connect.Response[R], error) {
 	if g.writeTo == nil {
 		return nil, api.NoWritesError(connect.CodeUnavailable)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
+
 	res, err := method(g.writer, ctx, connect.NewRequest(req.Msg))
 	if err != nil {
 		return nil, g.writeError(err)
@@ -59,13 +72,17 @@ func forwardRPC[Q, R any](
 }
 
 // Ingest forwards batches of sketches.
-func (g *Clusters) Ingest(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (g *Clusters) Ingest(
+	ctx context.Context,
+	req *connect.Request[dmtv1.IngestRequest],
+) (*connect.Response[dmtv1.IngestResponse], error) {
 	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Ingest)
 }
 
 // AddValues forwards raw numbers.
 func (g *Clusters) AddValues(
-	ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest],
+	ctx context.Context,
+	req *connect.Request[dmtv1.AddValuesRequest],
 ) (*connect.Response[dmtv1.AddValuesResponse], error) {
 	if g.writeTo == nil {
 		return nil, api.NoWritesError(connect.CodeFailedPrecondition)
@@ -74,18 +91,25 @@ func (g *Clusters) AddValues(
 }
 
 // Settled forwards a writer's question about its batches.
-func (g *Clusters) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
+func (g *Clusters) Settled(
+	ctx context.Context,
+	req *connect.Request[dmtv1.SettledRequest],
+) (*connect.Response[dmtv1.SettledResponse], error) {
 	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Settled)
 }
 
 // WriteHandler returns a handler that forwards OTLP and remote write without decoding them. observe has the
 // signature of metrics.Metrics.ObserveRequest.
-func (g *Clusters) WriteHandler(log *slog.Logger, observe func(context.Context, string, bool, time.Duration, error)) http.Handler {
+func (g *Clusters) WriteHandler(
+	log *slog.Logger,
+	observe func(context.Context, string, bool, time.Duration, error),
+) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if g.writeTo == nil {
 			route.Reject(w, r, api.NoWritesError(connect.CodeUnavailable))
 			return
 		}
+
 		// The transport may read the body even after the handler has returned, so it needs a copy.
 		body, err := io.ReadAll(r.Body)
 		if err != nil {
@@ -96,25 +120,40 @@ func (g *Clusters) WriteHandler(log *slog.Logger, observe func(context.Context, 
 			route.Reject(w, r, wire)
 			return
 		}
+		newBody := func() io.ReadCloser {
+			return io.NopCloser(bytes.NewReader(body))
+		}
+
 		ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
 		defer cancel()
+
 		began := time.Now()
+		observeOutcome := func(err error) {
+			protocol := route.FromContext(ctx).Protocol
+			observe(r.Context(), protocol, false, time.Since(began), err)
+		}
+
 		proxy := httputil.ReverseProxy{
 			Rewrite: func(p *httputil.ProxyRequest) {
-				p.Out.Body, p.Out.ContentLength, p.Out.TransferEncoding = io.NopCloser(bytes.NewReader(body)), int64(len(body)), nil
-				p.Out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+				p.Out.Body = newBody()
+				p.Out.ContentLength = int64(len(body))
+				p.Out.TransferEncoding = nil
+				p.Out.GetBody = func() (io.ReadCloser, error) {
+					return newBody(), nil
+				}
 			},
 			Transport: writeTransport{g.writeTo, credentialTransport{g.transport}},
 			ModifyResponse: func(res *http.Response) error {
 				var err error
 				if res.StatusCode >= http.StatusMultipleChoices {
-					err = connect.NewError(codeOfStatus(res.StatusCode), errors.New("cluster "+g.writeTo.name+": "+res.Status))
+					cause := errors.New("cluster " + g.writeTo.name + ": " + res.Status)
+					err = connect.NewError(codeOfStatus(res.StatusCode), cause)
 				}
-				observe(r.Context(), route.FromContext(ctx).Protocol, false, time.Since(began), err)
+				observeOutcome(err)
 				return nil
 			},
 			ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-				observe(r.Context(), route.FromContext(ctx).Protocol, false, time.Since(began), g.writeError(err))
+				observeOutcome(g.writeError(err))
 				route.Reject(w, r, g.writeError(err))
 			},
 			ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
@@ -135,8 +174,10 @@ func (g *Clusters) ReportRejectedBodies(next http.Handler) http.Handler {
 
 		// WriteHandler records the cluster's own rejections without a detail.
 		err := rejection.RecordedError(r.Context())
-		if detail, _ := api.FromError(err); detail.GetReason() == api.ReasonTooLarge || detail.GetField() == "body" {
-			g.reportRejectedBody(r, cmp.Or(detail.GetReason(), connect.CodeOf(err).String()))
+		detail, _ := api.FromError(err)
+		if detail.GetReason() == api.ReasonTooLarge || detail.GetField() == "body" {
+			reason := cmp.Or(detail.GetReason(), connect.CodeOf(err).String())
+			g.reportRejectedBody(r, reason)
 		}
 	})
 }
@@ -153,7 +194,8 @@ func (g *Clusters) reportRejectedBody(r *http.Request, reason string) {
 	report.Header.Set("Content-Type", r.Header.Get("Content-Type"))
 	report.Header.Set(api.RejectedBodyHeader, reason)
 
-	if res, err := (writeTransport{g.writeTo, credentialTransport{g.transport}}).Do(report); err == nil {
+	transport := writeTransport{g.writeTo, credentialTransport{g.transport}}
+	if res, err := transport.Do(report); err == nil {
 		_ = res.Body.Close()
 	}
 }
@@ -170,30 +212,48 @@ func codeOfStatus(status int) connect.Code {
 
 // commandByProcedure names the command behind each RPC that concerns only one cluster.
 var commandByProcedure = map[string]string{
-	dmtv1connect.TrackerDeleteProcedure: "delete", dmtv1connect.TrackerMatchNodesProcedure: "delete|quarantine",
-	dmtv1connect.TrackerQuarantineProcedure: "quarantine|release", dmtv1connect.TrackerHandInStreamsProcedure: "salvage",
-	dmtv1connect.TrackerRetentionProcedure: "retention", dmtv1connect.TrackerSetRetentionProcedure: "retention",
-	dmtv1connect.TrackerClockProcedure: "clock", dmtv1connect.TrackerAcceptClockProcedure: "clock", dmtv1connect.TrackerSetClockProcedure: "clock",
-	dmtv1connect.TrackerJoinProcedure: "join", dmtv1connect.TrackerRemoveProcedure: "remove", dmtv1connect.TrackerTransferProcedure: "transfer",
-	dmtv1connect.TrackerTokensProcedure: "token", dmtv1connect.TrackerSetTokenProcedure: "token", dmtv1connect.TrackerRevokeTokenProcedure: "token",
-	dmtv1connect.TrackerVerifyProcedure: "verify", dmtv1connect.TrackerVerificationProcedure: "verify",
-	dmtv1connect.TrackerCompactProcedure: "compact", dmtv1connect.TrackerBackupProcedure: "backup",
+	dmtv1connect.TrackerDeleteProcedure:        "delete",
+	dmtv1connect.TrackerMatchNodesProcedure:    "delete|quarantine",
+	dmtv1connect.TrackerQuarantineProcedure:    "quarantine|release",
+	dmtv1connect.TrackerHandInStreamsProcedure: "salvage",
+	dmtv1connect.TrackerRetentionProcedure:     "retention",
+	dmtv1connect.TrackerSetRetentionProcedure:  "retention",
+	dmtv1connect.TrackerClockProcedure:         "clock",
+	dmtv1connect.TrackerAcceptClockProcedure:   "clock",
+	dmtv1connect.TrackerSetClockProcedure:      "clock",
+	dmtv1connect.TrackerJoinProcedure:          "join",
+	dmtv1connect.TrackerRemoveProcedure:        "remove",
+	dmtv1connect.TrackerTransferProcedure:      "transfer",
+	dmtv1connect.TrackerTokensProcedure:        "token",
+	dmtv1connect.TrackerSetTokenProcedure:      "token",
+	dmtv1connect.TrackerRevokeTokenProcedure:   "token",
+	dmtv1connect.TrackerVerifyProcedure:        "verify",
+	dmtv1connect.TrackerVerificationProcedure:  "verify",
+	dmtv1connect.TrackerCompactProcedure:       "compact",
+	dmtv1connect.TrackerBackupProcedure:        "backup",
 }
 
 // IsAdministration reports whether a gateway refuses an RPC.
-func IsAdministration(procedure string) bool { return commandByProcedure[procedure] != "" }
+func IsAdministration(procedure string) bool {
+	return commandByProcedure[procedure] != ""
+}
 
 // RefuseAdministration responds with the command to run on each cluster.
 func (g *Clusters) RefuseAdministration(w http.ResponseWriter, r *http.Request) {
-	if _, err := g.Describe(r.Context(), api.ContactAll); err != nil { // the caller may not know the addresses
+	// The response has the clusters' addresses, so they must authorise the caller first.
+	if _, err := g.Describe(r.Context(), api.ContactAll); err != nil {
 		route.Reject(w, r, g.cfg.Errors.ConnectError(err))
 		return
 	}
+
 	command := commandByProcedure[route.FromContext(r.Context()).Pattern]
-	var names, commands []string
+	var commands []string
 	for _, c := range g.all {
-		names, commands = append(names, c.name), append(commands, "dmt "+command+" ... --addr "+c.addresses[0]+" ("+c.name+")")
+		commands = append(commands, fmt.Sprintf("dmt %s ... --addr %s (%s)", command, c.addresses[0], c.name))
 	}
-	route.Reject(w, r, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonGateway, "", strings.Join(names, ", ")),
-		`this is a gateway, which administers no cluster; run the command on each one that "dmt status" lists: %s`, strings.Join(commands, "; ")))
+
+	detail := api.Detail(api.ReasonGateway, "", strings.Join(g.Names(), ", "))
+	route.Reject(w, r, api.Error(connect.CodeFailedPrecondition, detail,
+		`this is a gateway, which administers no cluster; run the command on each one that "dmt status" lists: %s`,
+		strings.Join(commands, "; ")))
 }
