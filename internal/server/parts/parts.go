@@ -40,33 +40,47 @@ func (s *Service) Begin(ctx context.Context, req *dmtv1.BeginRequest) (*dmtv1.Be
 	if err != nil {
 		return nil, err
 	}
-	store, caller := s.Node.Store(), auth.CallerOf(ctx)
+
+	store := s.Node.Store()
 	tiers, cutoffs, _, err := store.Retention(nil)
 	if err != nil {
 		return nil, err
 	}
+	retained := new(dmtv1.Grid)
+	for _, c := range cutoffs {
+		retained.NodeCutoffs = append(retained.NodeCutoffs, c.Node)
+		retained.FleetCutoffs = append(retained.FleetCutoffs, c.Fleet)
+	}
+
 	cluster, _ := store.Cluster() // Retention has succeeded, so it exists
+	caller := auth.CallerOf(ctx)
 	res := &dmtv1.BeginResponse{
-		ClusterId: cluster.ID, Precision: uint32(cluster.Precision), Tiers: tiers.String(), Retained: new(dmtv1.Grid), StaleNotice: notice,
-		HasTokens: len(store.Tokens()) > 0, Limited: caller.Scoped, MetricPatterns: caller.MetricPatterns,
+		ClusterId:      cluster.ID,
+		Precision:      uint32(cluster.Precision),
+		Tiers:          tiers.String(),
+		Retained:       retained,
+		StaleNotice:    notice,
+		HasTokens:      len(store.Tokens()) > 0,
+		Limited:        caller.Scoped,
+		MetricPatterns: caller.MetricPatterns,
 	}
 	res.AppliedIndex, _ = store.Applied()
-	for _, c := range cutoffs {
-		res.Retained.NodeCutoffs = append(res.Retained.NodeCutoffs, c.Node)
-		res.Retained.FleetCutoffs = append(res.Retained.FleetCutoffs, c.Fleet)
-	}
-	if res.Spellings, err = s.visibleSpellings(ctx); err != nil {
+
+	res.Spellings, err = s.visibleSpellings(ctx)
+	if err != nil {
 		return nil, err
 	}
 	return res, caller.Recheck()
 }
 
 func (s *Service) catchUp(ctx context.Context, req *dmtv1.BeginRequest) (notice string, err error) {
-	if deadline, ok := ctx.Deadline(); ok { // respond with the cause before the gateway gives up
+	// Respond with the cause before the gateway gives up.
+	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)*3/4)
 		defer cancel()
 	}
+
 	if req.GetMayBeStale() {
 		zone, err := api.LoadZone(req.GetTz())
 		if err != nil {
@@ -74,19 +88,23 @@ func (s *Service) catchUp(ctx context.Context, req *dmtv1.BeginRequest) (notice 
 		}
 		return s.Reader.CatchUp(ctx, "", zone)
 	}
-	var f query.Freshness
-	if f.Level, f.MaxStaleness, err = api.ReadFromProto(req.GetRead(), req.GetMaxStaleness()); err != nil {
+
+	level, maxStaleness, err := api.ReadFromProto(req.GetRead(), req.GetMaxStaleness())
+	if err != nil {
 		return "", err
 	}
-	if err = s.Reader.Await(ctx, f); errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("%w: no majority confirmed the read in time", raftfsm.ErrNoLeader)
+	err = s.Reader.Await(ctx, query.Freshness{Level: level, MaxStaleness: maxStaleness})
+	if errors.Is(err, context.DeadlineExceeded) {
+		return "", fmt.Errorf("%w: no majority confirmed the read in time", raftfsm.ErrNoLeader)
 	}
 	return "", err
 }
 
 func (s *Service) visibleSpellings(ctx context.Context) (map[string]*dmtv1.Texts, error) {
-	store, visible := s.Node.Store(), make(map[string]*dmtv1.Texts)
+	store := s.Node.Store()
 	all := store.Spellings()
+
+	// A limited token must not learn the names of other metrics and their labels.
 	isHidden := func(string) bool { return false }
 	if len(all) > 0 && auth.CallerOf(ctx).Scoped {
 		labels, err := store.LabelNames(ctx, storage.Filter{})
@@ -97,13 +115,19 @@ func (s *Service) visibleSpellings(ctx context.Context) (map[string]*dmtv1.Texts
 		if err != nil {
 			return nil, err
 		}
+
 		isHidden = func(name string) bool {
-			_, isMetric := names[name]
-			return !isMetric && !slices.Contains(labels, name) && !slices.Contains(labels, window.ResourcePrefix+name)
+			if _, isMetric := names[name]; isMetric {
+				return false
+			}
+			return !slices.Contains(labels, name) && !slices.Contains(labels, window.ResourcePrefix+name)
 		}
 	}
+
+	visible := make(map[string]*dmtv1.Texts)
 	for old, names := range all {
-		if names = slices.DeleteFunc(names, isHidden); len(names) > 0 {
+		names = slices.DeleteFunc(names, isHidden)
+		if len(names) > 0 {
 			visible[old] = &dmtv1.Texts{Texts: names}
 		}
 	}
@@ -116,13 +140,20 @@ func (s *Service) Read(ctx context.Context, req *dmtv1.ReadRequest, send func(*d
 	if err != nil {
 		return err
 	}
-	w := &responseWriter{send: send, head: new(dmtv1.ReadHead), end: new(dmtv1.ReadEnd)}
+
+	w := &responseWriter{
+		send: send,
+		head: new(dmtv1.ReadHead),
+		end:  new(dmtv1.ReadEnd),
+	}
 	w.head.AppliedIndex, _ = s.Node.Store().Applied()
-	if req.GetQuery() != nil {
+
+	switch {
+	case req.GetQuery() != nil:
 		err = s.readQuery(ctx, req, w)
-	} else if req.GetKind() == dmtv1.ReadRequest_METRICS {
+	case req.GetKind() == dmtv1.ReadRequest_METRICS:
 		err = s.listMetrics(ctx, req, w)
-	} else {
+	default:
 		err = s.list(ctx, req, w)
 	}
 	if err != nil {
@@ -138,16 +169,24 @@ func (s *Service) prepare(ctx context.Context, req *dmtv1.ReadRequest) (context.
 		return nil, rpcerr.ErrNotLeader
 	}
 	if cluster.ID != req.GetClusterId() {
-		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, "cluster_id", cluster.ID),
+		detail := api.Detail(api.ReasonClusterID, "cluster_id", cluster.ID)
+		return nil, api.Error(connect.CodeFailedPrecondition, detail,
 			"this member belongs to the cluster %s, and not to %.64s", cluster.ID, req.GetClusterId())
 	}
+
 	grid := GridFromProto(req.GetGrid())
 	if err := grid.Check(cluster.Tiers); err != nil {
 		return nil, err
 	}
 	if p := req.GetPrecision(); p < sketch.MinPrecision || p > sketch.MaxPrecision {
-		return nil, &window.InputError{Field: "precision", Reason: window.ReasonRange, Message: "is not a precision of sketches"}
+		return nil, &window.InputError{
+			Field:   "precision",
+			Reason:  window.ReasonRange,
+			Message: "is not a precision of sketches",
+		}
 	}
+
+	// Another member may have served Begin. If this one is behind it, it would miss acknowledged values.
 	fresh := query.Stale
 	if applied, _ := s.Node.Store().Applied(); applied < req.GetMinIndex() {
 		fresh.Level = window.Linearizable
@@ -162,20 +201,35 @@ func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...str
 		if name == "" { // it would stand for all names
 			continue
 		}
-		n := &dmtv1.NameNotes{Warnings: s.Reader.Warnings(ctx, name), Explanation: s.Reader.ExplainUnknown(ctx, name)}
-		// After an error, the read itself fails too.
-		if values, _ := s.Node.Store().LabelValues(ctx, storage.Filter{Names: []string{name}}, api.ClusterLabel); len(values) > 0 {
-			n.Warnings = append(n.Warnings, name+" has a stored label "+api.ClusterLabel+", which a gateway replaces by the cluster's name: "+
-				"query the cluster itself to use it, or rename it in the sender")
+		n := &dmtv1.NameNotes{
+			Warnings:    s.Reader.Warnings(ctx, name),
+			Explanation: s.Reader.ExplainUnknown(ctx, name),
 		}
+
+		// After an error, the read itself fails too.
+		f := storage.Filter{Names: []string{name}}
+		values, _ := s.Node.Store().LabelValues(ctx, f, api.ClusterLabel)
+		if len(values) > 0 {
+			warning := name + " has a stored label " + api.ClusterLabel +
+				", which a gateway replaces by the cluster's name: " +
+				"query the cluster itself to use it, or rename it in the sender"
+			n.Warnings = append(n.Warnings, warning)
+		}
+
 		if withExclusions {
 			for _, q := range s.Node.Store().Exclusions(name) {
-				m := &dmtv1.QuarantineInfo{Metric: q.Metric, Nodes: q.Nodes, Release: q.Release}
-				m.From, m.To = api.OpenSpanToProto(q.Span)
-				n.Exclusions = append(n.Exclusions, m)
+				from, to := api.OpenSpanToProto(q.Span)
+				n.Exclusions = append(n.Exclusions, &dmtv1.QuarantineInfo{
+					Metric:  q.Metric,
+					Nodes:   q.Nodes,
+					From:    from,
+					To:      to,
+					Release: q.Release,
+				})
 			}
 		}
-		if len(n.Warnings)+len(n.Explanation)+len(n.Exclusions) > 0 {
+
+		if len(n.Warnings) > 0 || n.Explanation != "" || len(n.Exclusions) > 0 {
 			notes[name] = n
 		}
 	}
@@ -184,16 +238,21 @@ func (s *Service) notesOn(ctx context.Context, withExclusions bool, names ...str
 
 // readQuery serves the kinds of read that have a query.
 func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *responseWriter) error {
-	store, now := s.Node.Store(), s.Node.Now()
+	store := s.Node.Store()
+	now := s.Node.Now()
 	cluster, _ := store.Cluster() // prepare has found it
+
 	q, err := api.QueryFromProto(req.GetQuery(), now)
-	if err == nil {
-		q, err = q.Check(now, cluster.Tiers.Base())
-	}
 	if err != nil {
 		return err
 	}
+	q, err = q.Check(now, cluster.Tiers.Base())
+	if err != nil {
+		return err
+	}
+
 	if req.GetKind() == dmtv1.ReadRequest_KNOWN_NODES {
+		// NodePatterns escapes the texts that are names of known nodes.
 		for i, pattern := range store.NodePatterns(ctx, window.AutoNodes, q.Nodes) {
 			if pattern != q.Nodes[i] {
 				w.add(&dmtv1.Row{Node: q.Nodes[i]})
@@ -201,33 +260,56 @@ func (s *Service) readQuery(ctx context.Context, req *dmtv1.ReadRequest, w *resp
 		}
 		return nil
 	}
+
 	unmatched, err := store.UnmatchedNodes(ctx, q)
 	if err != nil {
 		return err
 	}
-	w.head.Unmatched, w.head.Notes = api.NodeMatchesToProto(unmatched), s.notesOn(ctx, false, q.Metric.Name())
+	w.head.Unmatched = api.NodeMatchesToProto(unmatched)
+	w.head.Notes = s.notesOn(ctx, false, q.Metric.Name())
+
 	switch req.GetKind() {
 	case dmtv1.ReadRequest_UNMATCHED:
+		// The head is the whole response.
+
 	case dmtv1.ReadRequest_PARTIALS:
 		err = s.readPartials(ctx, req, q, w)
+
 	case dmtv1.ReadRequest_SKETCHES:
 		w.end.AppliedIndex, err = store.Sketches(ctx, q, func(rows []storage.Row) error {
 			for _, r := range rows {
-				w.add(&dmtv1.Row{Text: string(r.Metric), Node: r.Node, From: r.Bucket.Start, To: r.Bucket.End(), Sketch: r.Sketch})
+				w.add(&dmtv1.Row{
+					Text:   string(r.Metric),
+					Node:   r.Node,
+					From:   r.Bucket.Start,
+					To:     r.Bucket.End(),
+					Sketch: r.Sketch,
+				})
 			}
 			return w.flush()
 		})
+
 	case dmtv1.ReadRequest_NODES:
 		var nodes []storage.NodeInfo
 		nodes, w.end.AppliedIndex, err = store.Nodes(ctx, q.Metric)
 		addRows(w, nodes, func(n storage.NodeInfo) *dmtv1.Row {
-			return &dmtv1.Row{Node: n.Node, From: n.Span.From, To: n.Span.To, Count: n.Count, Buckets: n.Buckets}
+			return &dmtv1.Row{
+				Node:    n.Node,
+				From:    n.Span.From,
+				To:      n.Span.To,
+				Count:   n.Count,
+				Buckets: n.Buckets,
+			}
 		})
+
 	default:
 		err = unknownKindError(req)
 	}
+
+	// Another cluster may know the metric, so the gateway decides whether this is an error.
 	if errors.Is(err, window.ErrUnknownMetric) {
-		w.head.Unknown, err = unknownSubject(err), nil
+		w.head.Unknown = unknownSubject(err)
+		return nil
 	}
 	return err
 }
@@ -238,7 +320,8 @@ func unknownSubject(err error) string {
 }
 
 func unknownKindError(req *dmtv1.ReadRequest) error {
-	return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "kind", ""), "this member has no read of the kind %v", req.GetKind())
+	detail := api.Detail(api.ReasonMemberTooOld, "kind", "")
+	return api.Error(connect.CodeUnimplemented, detail, "this member has no read of the kind %v", req.GetKind())
 }
 
 func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q window.Query, w *responseWriter) error {
@@ -246,39 +329,68 @@ func (s *Service) readPartials(ctx context.Context, req *dmtv1.ReadRequest, q wi
 	if err != nil {
 		return err
 	}
-	began, m := time.Now(), req.GetPartials()
+
+	began := time.Now()
+	m := req.GetPartials()
 	if len(m.GetWindows()) > maxWindows {
-		return &window.InputError{Field: "windows", Reason: window.ReasonTooMany, Message: fmt.Sprintf("at most %d are allowed", maxWindows)}
+		return &window.InputError{
+			Field:   "windows",
+			Reason:  window.ReasonTooMany,
+			Message: fmt.Sprintf("at most %d are allowed", maxWindows),
+		}
 	}
-	listed := storage.WindowsQuery{Name: q.Metric.Name(), Labels: f.Labels, Windows: lists.Map(m.GetWindows(), SpanFromProto), Query: q}
+
+	listed := storage.WindowsQuery{
+		Name:    q.Metric.Name(),
+		Labels:  f.Labels,
+		Windows: lists.Map(m.GetWindows(), SpanFromProto),
+		Query:   q,
+	}
 	o := federation.Options{
-		Precision: int(req.GetPrecision()), CountsOnly: m.GetCountsOnly(), Numbers: m.GetNumbers(), InnerWindows: m.GetInnerWindows(),
-		Gaps: m.GetGaps(), AllTime: SpanFromProto(m.GetAllTime()), Suspects: m.GetSuspects(), ByMetric: m.GetByMetric(),
+		Precision:    int(req.GetPrecision()),
+		CountsOnly:   m.GetCountsOnly(),
+		Numbers:      m.GetNumbers(),
+		InnerWindows: m.GetInnerWindows(),
+		Gaps:         m.GetGaps(),
+		AllTime:      SpanFromProto(m.GetAllTime()),
+		Suspects:     m.GetSuspects(),
+		ByMetric:     m.GetByMetric(),
 	}
+
 	merged := 0
 	err = s.Node.Store().QueryPartials(ctx, listed, o, func(p federation.Part) error {
 		if h := p.Head; h != nil {
 			head := headToProto(h)
-			head.Unmatched, head.Notes = w.head.Unmatched, w.head.Notes
+			head.Unmatched = w.head.Unmatched
+			head.Notes = w.head.Notes
 			if h.Unknown != nil {
 				head.Unknown = unknownSubject(h.Unknown)
 			}
-			w.head, merged = head, h.RowsMerged
+			w.head = head
+			merged = h.RowsMerged
 		}
+
 		if e := p.End; e != nil {
-			w.end = &dmtv1.ReadEnd{RowsMerged: uint64(e.RowsMerged), Warnings: e.Warnings, Absence: absenceToProto(e.Absence)}
+			w.end = &dmtv1.ReadEnd{
+				RowsMerged: uint64(e.RowsMerged),
+				Warnings:   e.Warnings,
+				Absence:    absenceToProto(e.Absence),
+			}
 			merged += e.RowsMerged
 		}
+
 		addRows(w, p.Partials, partialToProto)
 		for _, gap := range p.Gaps {
 			w.addGap(partialToProto(gap))
 		}
 		return w.err
 	})
-	if err == nil {
-		s.Observe(window.Stale, merged, time.Since(began))
+	if err != nil {
+		return err
 	}
-	return err
+
+	s.Observe(window.Stale, merged, time.Since(began))
+	return nil
 }
 
 // maxWindows limits the listed windows of a read. It exceeds the steps that PromQL allows a subquery.
@@ -294,6 +406,7 @@ func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *re
 		}
 		search.Selector = &sel
 	}
+
 	var list []query.MetricInfo
 	var counts map[string]int
 	if search.Name == "" && len(search.Words) == 0 && req.GetLimit() == 0 {
@@ -301,8 +414,16 @@ func (s *Service) listMetrics(ctx context.Context, req *dmtv1.ReadRequest, w *re
 	} else {
 		list, counts, err = s.Reader.SearchMetrics(ctx, search, int(req.GetLimit()))
 	}
+
 	addRows(w, list, func(m query.MetricInfo) *dmtv1.Row {
-		return &dmtv1.Row{Text: string(m.Metric), From: m.Span.From, To: m.Span.To, Count: m.Count, Nodes: uint32(m.Nodes), Buckets: m.Buckets}
+		return &dmtv1.Row{
+			Text:    string(m.Metric),
+			From:    m.Span.From,
+			To:      m.Span.To,
+			Count:   m.Count,
+			Nodes:   uint32(m.Nodes),
+			Buckets: m.Buckets,
+		}
 	})
 	for name, n := range counts {
 		w.add(&dmtv1.Row{Labels: []string{name}, Count: uint64(n)})
@@ -316,53 +437,99 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 	if err != nil {
 		return err
 	}
-	store, limit := s.Node.Store(), int(req.GetLimit())
+
+	store := s.Node.Store()
+	limit := int(req.GetLimit())
 	addTexts := func(texts []string, err error) error {
-		addRows(w, texts, func(text string) *dmtv1.Row { return &dmtv1.Row{Text: text} })
+		addRows(w, texts, func(text string) *dmtv1.Row {
+			return &dmtv1.Row{Text: text}
+		})
 		return err
 	}
+
 	switch req.GetKind() {
 	case dmtv1.ReadRequest_NAMES:
-		w.head.Notes = s.notesOn(ctx, !auth.CallerOf(ctx).Scoped, f.Names...)
+		withExclusions := !auth.CallerOf(ctx).Scoped
+		w.head.Notes = s.notesOn(ctx, withExclusions, f.Names...)
+
 		units, err := store.Names(ctx, f)
-		addRows(w, slices.Collect(maps.Keys(units)), func(name string) *dmtv1.Row { return &dmtv1.Row{Text: name, Units: units[name]} })
+		names := slices.Collect(maps.Keys(units))
+		addRows(w, names, func(name string) *dmtv1.Row {
+			return &dmtv1.Row{Text: name, Units: units[name]}
+		})
 		return err
+
 	case dmtv1.ReadRequest_LABEL_NAMES:
 		return addTexts(store.LabelNames(ctx, f))
+
 	case dmtv1.ReadRequest_LABEL_VALUES:
-		return addTexts(store.LabelValues(ctx, f, strings.Join(req.GetLabels(), "")))
+		label := strings.Join(req.GetLabels(), "")
+		return addTexts(store.LabelValues(ctx, f, label))
+
 	case dmtv1.ReadRequest_NODE_IDS:
 		return addTexts(store.NodeIDs(ctx, f))
+
 	case dmtv1.ReadRequest_SOME_NODE_IDS:
 		return addTexts(store.SomeNodeIDs(ctx, f, limit))
+
 	case dmtv1.ReadRequest_FIRST_SERIES:
 		series, err := store.FirstSeries(ctx, f, limit)
-		addRows(w, series, func(s storage.Series) *dmtv1.Row { return &dmtv1.Row{Text: string(s.Metric), Node: s.Node} })
+		addRows(w, series, func(s storage.Series) *dmtv1.Row {
+			return &dmtv1.Row{Text: string(s.Metric), Node: s.Node}
+		})
 		return err
+
 	case dmtv1.ReadRequest_FIRST_VALUE:
 		first, err := store.FirstValue(ctx, f)
 		w.add(&dmtv1.Row{From: first})
 		return err
+
 	case dmtv1.ReadRequest_BUCKET_EDGES:
 		return store.BucketEdges(ctx, f, func(s storage.Series, edges []float64) {
-			w.add(&dmtv1.Row{Text: string(s.Metric), Node: s.Node, Edges: edges})
+			w.add(&dmtv1.Row{
+				Text:  string(s.Metric),
+				Node:  s.Node,
+				Edges: edges,
+			})
 		})
+
 	case dmtv1.ReadRequest_LIVE_GROUPS:
-		groups, err := store.LiveGroups(ctx, f, req.GetLabels()[:min(len(req.GetLabels()), window.MaxMatchers)], req.GetByNode())
+		groupBy := req.GetLabels()
+		if len(groupBy) > window.MaxMatchers {
+			groupBy = groupBy[:window.MaxMatchers]
+		}
+		groups, err := store.LiveGroups(ctx, f, groupBy, req.GetByNode())
 		addRows(w, groups, func(g storage.LiveGroup) *dmtv1.Row {
-			return &dmtv1.Row{Labels: labelValues(g.Labels), Node: g.Node, Live: lists.Map(g.Spans, SpanToProto)}
+			return &dmtv1.Row{
+				Labels: labelValues(g.Labels),
+				Node:   g.Node,
+				Live:   lists.Map(g.Spans, SpanToProto),
+			}
 		})
 		return err
+
 	case dmtv1.ReadRequest_LIVE_UNTIL:
 		until, err := store.LiveUntil(ctx, f, clampTime(req.GetTime()))
-		addRows(w, slices.Collect(maps.Keys(until)), func(node string) *dmtv1.Row { return &dmtv1.Row{Node: node, To: until[node]} })
+		nodes := slices.Collect(maps.Keys(until))
+		addRows(w, nodes, func(node string) *dmtv1.Row {
+			return &dmtv1.Row{Node: node, To: until[node]}
+		})
 		return err
+
 	case dmtv1.ReadRequest_LAGGING_SENDER:
 		cluster, _ := store.Cluster() // prepare has found it
-		q := promql.LagQuery{Name: strings.Join(f.Names, ""), Conditions: conditions, Span: f.Span, ByJob: len(req.GetLabels()) > 0}
-		lag, err := promql.FindLag(ctx, store, cluster.Tiers, q)
+		lag, err := promql.FindLag(ctx, store, cluster.Tiers, promql.LagQuery{
+			Name:       strings.Join(f.Names, ""),
+			Conditions: conditions,
+			Span:       f.Span,
+			ByJob:      len(req.GetLabels()) > 0,
+		})
 		if lag.Node != "" {
-			w.add(&dmtv1.Row{Node: lag.Node, To: lag.Until, Count: uint64(lag.IntervalSeconds)})
+			w.add(&dmtv1.Row{
+				Node:  lag.Node,
+				To:    lag.Until,
+				Count: uint64(lag.IntervalSeconds),
+			})
 		}
 		return err
 	}

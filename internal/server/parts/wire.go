@@ -24,37 +24,60 @@ func SpanToProto(s window.Span) *dmtv1.TimeSpan {
 
 // SpanFromProto is the inverse of SpanToProto, but clamps times to their valid range.
 func SpanFromProto(m *dmtv1.TimeSpan) window.Span {
-	span := window.Span{From: clampTime(m.GetFrom()), To: clampTime(m.GetTo())}
+	span := window.Span{
+		From: clampTime(m.GetFrom()),
+		To:   clampTime(m.GetTo()),
+	}
 	if m != nil && span == (window.Span{}) {
 		return span.Intersect(span) // empty, and not all time
 	}
 	return span
 }
 
-func clampTime(t int64) int64 { return min(max(t, window.MinTime), window.MaxTime) }
+func clampTime(t int64) int64 {
+	return min(max(t, window.MinTime), window.MaxTime)
+}
 
 // GridToProto converts a grid.
 func GridToProto(g federation.Grid) *dmtv1.Grid {
 	toProto := func(r window.Run) *dmtv1.WideSpan {
-		return &dmtv1.WideSpan{Span: SpanToProto(r.Span), WidthS: int64(r.Width)}
+		return &dmtv1.WideSpan{
+			Span:   SpanToProto(r.Span),
+			WidthS: int64(r.Width),
+		}
 	}
-	return &dmtv1.Grid{NodeCutoffs: g.NodeCutoffs, FleetCutoffs: g.FleetCutoffs, Wide: lists.Map(g.Wide, toProto)}
+	return &dmtv1.Grid{
+		NodeCutoffs:  g.NodeCutoffs,
+		FleetCutoffs: g.FleetCutoffs,
+		Wide:         lists.Map(g.Wide, toProto),
+	}
 }
 
 // GridFromProto is the inverse of GridToProto.
 func GridFromProto(m *dmtv1.Grid) federation.Grid {
 	fromProto := func(w *dmtv1.WideSpan) window.Run {
-		return window.Run{Width: window.Width(w.GetWidthS()), Span: SpanFromProto(w.GetSpan())}
+		return window.Run{
+			Width: window.Width(w.GetWidthS()),
+			Span:  SpanFromProto(w.GetSpan()),
+		}
 	}
-	return federation.Grid{NodeCutoffs: m.GetNodeCutoffs(), FleetCutoffs: m.GetFleetCutoffs(), Wide: lists.Map(m.GetWide(), fromProto)}
+	return federation.Grid{
+		NodeCutoffs:  m.GetNodeCutoffs(),
+		FleetCutoffs: m.GetFleetCutoffs(),
+		Wide:         lists.Map(m.GetWide(), fromProto),
+	}
 }
 
 // FilterToProto converts a filter whose conditions are those of the packages window and match.
 func FilterToProto(f storage.Filter) (*dmtv1.SeriesFilter, error) {
-	m := &dmtv1.SeriesFilter{Span: SpanToProto(f.Span), PendingSince: f.PendingSince}
+	m := &dmtv1.SeriesFilter{
+		Span:         SpanToProto(f.Span),
+		PendingSince: f.PendingSince,
+	}
 	if f.Names != nil {
 		m.Names = &dmtv1.Texts{Texts: f.Names}
 	}
+
 	for _, l := range f.Labels {
 		c, ok := l.(match.Condition)
 		if selected, isOfSelector := l.(window.Condition); isOfSelector {
@@ -63,24 +86,45 @@ func FilterToProto(f storage.Filter) (*dmtv1.SeriesFilter, error) {
 		if !ok || f.Node != nil {
 			return nil, errors.New("a filter with a callback cannot be sent to a cluster")
 		}
-		m.Conditions = append(m.Conditions, &dmtv1.LabelCondition{Name: c.Name, Values: c.Values, Pattern: c.Pattern, Negated: c.Negated})
+
+		m.Conditions = append(m.Conditions, &dmtv1.LabelCondition{
+			Name:    c.Name,
+			Values:  c.Values,
+			Pattern: c.Pattern,
+			Negated: c.Negated,
+		})
 	}
 	return m, nil
 }
 
 // filterFromProto also returns the conditions of the filter with their own type.
 func filterFromProto(m *dmtv1.SeriesFilter) (storage.Filter, []match.Condition, error) {
-	f := storage.Filter{Span: SpanFromProto(m.GetSpan()), PendingSince: clampTime(m.GetPendingSince())}
+	f := storage.Filter{
+		Span:         SpanFromProto(m.GetSpan()),
+		PendingSince: clampTime(m.GetPendingSince()),
+	}
 	if m.GetNames() != nil {
+		// An empty list must not become nil, which selects all names.
 		f.Names = append([]string{}, m.GetNames().GetTexts()...)
 	}
+
 	conditions := lists.Map(m.GetConditions(), func(c *dmtv1.LabelCondition) match.Condition {
 		slices.Sort(c.GetValues())
-		return match.Condition{Name: c.GetName(), Values: c.GetValues(), Pattern: c.GetPattern(), Negated: c.GetNegated()}
+		return match.Condition{
+			Name:    c.GetName(),
+			Values:  c.GetValues(),
+			Pattern: c.GetPattern(),
+			Negated: c.GetNegated(),
+		}
 	})
 	if err := promql.CompilePatterns(conditions); err != nil {
-		return f, nil, &window.InputError{Field: "filter", Reason: window.ReasonBadPattern, Message: err.Error()}
+		return f, nil, &window.InputError{
+			Field:   "filter",
+			Reason:  window.ReasonBadPattern,
+			Message: err.Error(),
+		}
 	}
+
 	for _, c := range conditions {
 		f.Labels = append(f.Labels, c)
 	}
@@ -93,22 +137,43 @@ func labelValues(labels []window.Label) []string {
 
 func headToProto(h *federation.Head) *dmtv1.ReadHead {
 	m := &dmtv1.ReadHead{
-		AppliedIndex: h.Index, Grid: GridToProto(h.Grid), Quarantines: uint32(h.Quarantines), Tz: h.Zone, UtcDaysUntil: h.UTCUntil,
-		Span: SpanToProto(h.Span), ResultSpan: SpanToProto(h.ResultSpan), Examined: SpanToProto(h.Examined), Values: SpanToProto(h.Values),
-		RowsMerged: uint64(h.RowsMerged),
+		AppliedIndex: h.Index,
+		Grid:         GridToProto(h.Grid),
+		Quarantines:  uint32(h.Quarantines),
+		Tz:           h.Zone,
+		UtcDaysUntil: h.UTCUntil,
+		Span:         SpanToProto(h.Span),
+		ResultSpan:   SpanToProto(h.ResultSpan),
+		Examined:     SpanToProto(h.Examined),
+		Values:       SpanToProto(h.Values),
+		RowsMerged:   uint64(h.RowsMerged),
 	}
+
 	for _, w := range h.Windows {
-		m.Windows = append(m.Windows, &dmtv1.AlignedWindow{Outer: SpanToProto(w.Outer), Inner: SpanToProto(w.Inner), Expired: w.Expired})
+		m.Windows = append(m.Windows, &dmtv1.AlignedWindow{
+			Outer:   SpanToProto(w.Outer),
+			Inner:   SpanToProto(w.Inner),
+			Expired: w.Expired,
+		})
 	}
 	for _, u := range h.Units {
-		m.Units = append(m.Units, &dmtv1.Row{Labels: labelValues(u.Labels), Units: u.Units})
+		m.Units = append(m.Units, &dmtv1.Row{
+			Labels: labelValues(u.Labels),
+			Units:  u.Units,
+		})
 	}
 	return m
 }
 
 func partialToProto(p evaluate.Partial) *dmtv1.Row {
 	return &dmtv1.Row{
-		Labels: labelValues(p.Labels), Node: p.Node, From: p.Span.From, To: p.Span.To, Count: p.Count, Nodes: uint32(p.Nodes), Sketch: p.Sketch,
+		Labels: labelValues(p.Labels),
+		Node:   p.Node,
+		From:   p.Span.From,
+		To:     p.Span.To,
+		Count:  p.Count,
+		Nodes:  uint32(p.Nodes),
+		Sketch: p.Sketch,
 	}
 }
 
@@ -116,11 +181,17 @@ func absenceToProto(a *federation.Absence) *dmtv1.Absence {
 	if a == nil {
 		return nil
 	}
+
 	toProto := func(n federation.SilentNode) *dmtv1.Row {
 		return &dmtv1.Row{Node: n.Node, To: n.LastSeen, Count: n.Count}
 	}
 	return &dmtv1.Absence{
-		Before: SpanToProto(a.Before), Reported: uint32(a.Reported), Expected: uint32(a.Expected),
-		Silent: lists.Map(a.Silent, toProto), Present: a.Present, Ended: a.Ended, CountedS: a.CountedSeconds,
+		Before:   SpanToProto(a.Before),
+		Reported: uint32(a.Reported),
+		Expected: uint32(a.Expected),
+		Silent:   lists.Map(a.Silent, toProto),
+		Present:  a.Present,
+		Ended:    a.Ended,
+		CountedS: a.CountedSeconds,
 	}
 }

@@ -23,24 +23,37 @@ type responseWriter struct {
 	end  *dmtv1.ReadEnd
 	err  error
 
-	rows, gaps []*dmtv1.Row
-	sizeBytes  int
-	labels     []string // of the last row
-	node       string
+	// These fields hold the next message.
+	rows      []*dmtv1.Row
+	gaps      []*dmtv1.Row
+	sizeBytes int
+
+	// These fields identify the series of the last row.
+	labels []string
+	node   string
 }
 
 func addRows[T any](w *responseWriter, list []T, convert func(T) *dmtv1.Row) {
-	for i := 0; i < len(list) && w.err == nil; i++ {
-		w.add(convert(list[i]))
+	for _, element := range list {
+		if w.err != nil {
+			return
+		}
+		w.add(convert(element))
 	}
 }
 
 func (w *responseWriter) add(r *dmtv1.Row) {
-	if r.SameSeries = len(w.rows) > 0 && r.Node != "" && r.Node == w.node && slices.Equal(r.Labels, w.labels); r.SameSeries {
-		r.Labels, r.Node = nil, ""
+	// Within a message, only the first row of a series has its labels and node.
+	isSameNode := r.Node != "" && r.Node == w.node
+	r.SameSeries = len(w.rows) > 0 && isSameNode && slices.Equal(r.Labels, w.labels)
+	if r.SameSeries {
+		r.Labels = nil
+		r.Node = ""
 	} else {
-		w.labels, w.node = r.Labels, r.Node
+		w.labels = r.Labels
+		w.node = r.Node
 	}
+
 	w.rows = append(w.rows, r)
 	w.grow(r)
 }
@@ -51,7 +64,8 @@ func (w *responseWriter) addGap(r *dmtv1.Row) {
 }
 
 func (w *responseWriter) grow(r *dmtv1.Row) {
-	if w.sizeBytes += proto.Size(r) + rowOverheadBytes; w.sizeBytes >= messageBytes {
+	w.sizeBytes += proto.Size(r) + rowOverheadBytes
+	if w.sizeBytes >= messageBytes {
 		w.sendMessage(nil)
 	}
 }
@@ -69,7 +83,16 @@ func (w *responseWriter) finish() error {
 
 func (w *responseWriter) sendMessage(end *dmtv1.ReadEnd) {
 	if w.err == nil {
-		w.err = w.send(&dmtv1.ReadResponse{Head: w.head, Rows: w.rows, Gaps: w.gaps, End: end})
+		w.err = w.send(&dmtv1.ReadResponse{
+			Head: w.head,
+			Rows: w.rows,
+			Gaps: w.gaps,
+			End:  end,
+		})
 	}
-	w.head, w.rows, w.gaps, w.sizeBytes = nil, nil, nil, 0
+
+	w.head = nil
+	w.rows = nil
+	w.gaps = nil
+	w.sizeBytes = 0
 }
