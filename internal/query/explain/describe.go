@@ -24,11 +24,35 @@ type partKey struct {
 }
 
 func (t *table) mergeByCauses(causes []candidate) (*partition, error) {
+	var acc *sketch.Accumulator // shared by all parts
+	merge := func(list [][]byte) (*sketch.Sketch, error) {
+		h, err := sketch.ReadHeader(list[0])
+		if err != nil {
+			return nil, err
+		}
+		if acc == nil {
+			acc = sketch.NewAccumulator(h.Precision)
+		}
+
+		for _, encoded := range list {
+			if err := acc.MergeBinary(encoded); err != nil {
+				return nil, err
+			}
+		}
+		merged := acc.Sketch()
+		acc.Reset(h.Precision)
+		return merged, nil
+	}
+
 	p := &partition{table: t}
-	var acc *sketch.Accumulator
 	for w := range p.parts {
 		sketches := make(map[partKey][][]byte)
 		for _, s := range t.series {
+			encoded := s.in[w].sketch
+			if encoded == nil {
+				continue
+			}
+
 			var key partKey
 			for i := range causes {
 				if causes[i].selects(s) {
@@ -38,24 +62,16 @@ func (t *table) mergeByCauses(causes []candidate) (*partition, error) {
 			if t.query.Weighs() {
 				key.node = s.values[nodeColumn]
 			}
-			if s.in[w].sketch != nil {
-				sketches[key] = append(sketches[key], s.in[w].sketch)
-			}
+			sketches[key] = append(sketches[key], encoded)
 		}
+
 		p.parts[w] = make(map[partKey]*sketch.Sketch)
 		for key, list := range sketches {
-			h, err := sketch.ReadHeader(list[0])
-			if err == nil && acc == nil {
-				acc = sketch.NewAccumulator(h.Precision)
-			}
-			for i := 0; i < len(list) && err == nil; i++ {
-				err = acc.MergeBinary(list[i])
-			}
+			merged, err := merge(list)
 			if err != nil {
 				return nil, fmt.Errorf("merge the sketches of a window: %w", err)
 			}
-			p.parts[w][key] = acc.Sketch()
-			acc.Reset(h.Precision)
+			p.parts[w][key] = merged
 		}
 	}
 	return p, nil
@@ -65,25 +81,39 @@ func (t *table) mergeByCauses(causes []candidate) (*partition, error) {
 func (p *partition) describe(includes func(causes uint) bool) (_ window.Comparison, pooled [2]*sketch.Sketch) {
 	var portions [2]window.Portion
 	for w, parts := range p.parts {
-		byNode, total := make(map[int32]*sketch.Sketch), uint64(0)
+		var total uint64
+		byNode := make(map[int32]*sketch.Sketch)
 		pooled[w] = new(sketch.Sketch)
 		for key, part := range parts {
 			total += part.Count()
-			if includes(key.causes) {
-				if byNode[key.node] == nil {
-					byNode[key.node] = new(sketch.Sketch)
-				}
-				byNode[key.node].Merge(part)
-				pooled[w].Merge(part)
+			if !includes(key.causes) {
+				continue
 			}
+
+			if byNode[key.node] == nil {
+				byNode[key.node] = new(sketch.Sketch)
+			}
+			byNode[key.node].Merge(part)
+			pooled[w].Merge(part)
 		}
-		r := window.Result{Estimates: []window.QuantileEstimate{{Estimate: sketch.Estimate{Empty: true}}}}
-		if len(byNode) > 0 && p.query.Weighs() {
-			p.query.Weigh(&r, pooled[w].Precision(), make([]string, len(byNode)), slices.Collect(maps.Values(byNode)))
-		} else if len(byNode) > 0 {
+
+		empty := window.QuantileEstimate{Estimate: sketch.Estimate{Empty: true}}
+		r := window.Result{Estimates: []window.QuantileEstimate{empty}}
+		switch {
+		case len(byNode) == 0:
+		case p.query.Weighs():
+			names := make([]string, len(byNode)) // a portion names no nodes
+			sketches := slices.Collect(maps.Values(byNode))
+			p.query.Weigh(&r, pooled[w].Precision(), names, sketches)
+		default:
 			p.query.Describe(&r, pooled[w])
 		}
-		portions[w] = window.Portion{Count: r.Count, Share: float64(r.Count) / float64(max(1, total)), Quantile: r.Estimates[0].Estimate}
+
+		portions[w] = window.Portion{
+			Count:    r.Count,
+			Share:    float64(r.Count) / float64(max(1, total)),
+			Quantile: r.Estimates[0].Estimate,
+		}
 	}
 	return window.Comparison{Base: portions[base], Current: portions[current]}, pooled
 }
@@ -95,8 +125,12 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 		return err
 	}
 	e.Remainder, _ = p.describe(func(causes uint) bool { return causes == 0 })
+
 	for i, c := range causes {
-		cause := window.Cause{Change: c.change, Aliases: t.aliasesOf(c)}
+		cause := window.Cause{
+			Change:  c.change,
+			Aliases: t.aliasesOf(c),
+		}
 		for _, condition := range c.conditions {
 			l := t.labelOf(condition)
 			if condition.column == nodeColumn {
@@ -105,26 +139,41 @@ func (t *table) describeCauses(e *window.Explanation, causes []candidate) error 
 				cause.Labels = append(cause.Labels, l)
 			}
 		}
-		slices.SortFunc(cause.Labels, func(a, b window.Label) int { return strings.Compare(a.Name, b.Name) })
-		cause.BaseMetric, cause.Metric = narrow(e.Base.Metric, cause.Labels), narrow(e.Current.Metric, cause.Labels)
-		cause.Selected, _ = p.describe(func(causes uint) bool { return causes&(1<<i) != 0 })
-		cause.Others, _ = p.describe(func(causes uint) bool { return causes&(1<<i) == 0 })
+		slices.SortFunc(cause.Labels, func(a, b window.Label) int {
+			return strings.Compare(a.Name, b.Name)
+		})
+		cause.BaseMetric = narrow(e.Base.Metric, cause.Labels)
+		cause.Metric = narrow(e.Current.Metric, cause.Labels)
+
+		bit := uint(1) << i
+		cause.Selected, _ = p.describe(func(causes uint) bool { return causes&bit != 0 })
+		cause.Others, _ = p.describe(func(causes uint) bool { return causes&bit == 0 })
 		e.Causes = append(e.Causes, cause)
 	}
 	return nil
 }
 
 func (t *table) labelOf(c condition) window.Label {
-	return window.Label{Name: t.columns[c.column].name, Value: t.columns[c.column].values[c.value]}
+	column := &t.columns[c.column]
+	return window.Label{Name: column.name, Value: column.values[c.value]}
 }
 
 // aliasesOf returns the other labels that select the same series as c.
 func (t *table) aliasesOf(c candidate) (aliases []window.Label) {
+	// All selected series have the value of an alias, so any one of them gives the labels to try.
 	member := t.series[slices.IndexFunc(t.series, c.selects)]
+
 	for column := nodeColumn + 1; column < len(t.columns); column++ {
 		alias := condition{column, member.values[column]}
-		differs := func(s *series) bool { return (s.values[column] == alias.value) != c.selects(s) }
-		if !slices.Contains(c.conditions, alias) && !slices.ContainsFunc(t.series, differs) {
+		if slices.Contains(c.conditions, alias) {
+			continue
+		}
+
+		differs := func(s *series) bool {
+			hasAlias := s.values[column] == alias.value
+			return hasAlias != c.selects(s)
+		}
+		if !slices.ContainsFunc(t.series, differs) {
 			aliases = append(aliases, t.labelOf(alias))
 		}
 	}
@@ -137,6 +186,7 @@ func narrow(selector window.Metric, labels []window.Label) window.Metric {
 	if err != nil || len(labels) == 0 {
 		return selector
 	}
+
 	conditions := lists.Map(sel.Conditions(), window.Condition.String)
 	metric, isExact := sel.Metric()
 	if isExact {
@@ -144,6 +194,7 @@ func narrow(selector window.Metric, labels []window.Label) window.Metric {
 			conditions = append(conditions, fmt.Sprintf("%s=%q", l.Name, l.Value))
 		}
 	}
+
 	for _, l := range labels {
 		// The metrics of an exact selector differ only in resource labels. It needs their prefix to require absence.
 		if isExact && l.Value == "" && !l.IsResource() {
@@ -154,6 +205,7 @@ func narrow(selector window.Metric, labels []window.Label) window.Metric {
 	if !isExact {
 		conditions = append(conditions, "*")
 	}
+
 	text := sel.Name() + "{" + strings.Join(conditions, ",") + "}"
 	if narrowed, err := window.ParseSelector(text); err == nil {
 		text = narrowed.String()

@@ -11,19 +11,25 @@ import (
 
 const (
 	maxConditions = 3
+
 	// maxExtensions, divided by the number of columns, is the number of selectors of one length that get a further
 	// condition. The time of a search grows in proportion to it.
 	maxExtensions = 3000
+
 	// minShare is the fraction of the change that a cause must account for. A lower one would prune less of
 	// the search, and a higher one would miss an incident on a dozen unrelated nodes.
 	minShare = 0.06
+
 	// minTrafficShare replaces it for a change of traffic, whose evidence does not show that it matters.
 	minTrafficShare = 0.3
+
 	// minScore is the evidence that a cause needs beyond the price of its conditions, in squared standard errors.
 	minScore = 25
+
 	// conditionFactor discounts the evidence for each further condition, so that of two similar selectors the
 	// shorter wins.
 	conditionFactor = 0.9
+
 	// minGroups is the number of values that a label needs to show how noisy it is.
 	minGroups = 5
 )
@@ -45,22 +51,37 @@ type candidate struct {
 	shift  float64 // the change of the level of its series
 }
 
-func (c *candidate) isShift() bool { return c.change == window.Slower || c.change == window.Faster }
+func (c *candidate) isShift() bool {
+	return c.change == window.Slower || c.change == window.Faster
+}
 
 func (c *candidate) selects(s *series) bool {
-	return !slices.ContainsFunc(c.conditions, func(c condition) bool { return s.values[c.column] != c.value })
+	for _, condition := range c.conditions {
+		if s.values[condition.column] != condition.value {
+			return false
+		}
+	}
+	return true
 }
 
 // refines reports whether c has the conditions of another candidate, and more.
 func (c *candidate) refines(o *candidate) bool {
-	isMissing := func(condition condition) bool { return !slices.Contains(c.conditions, condition) }
-	return len(c.conditions) > len(o.conditions) && !slices.ContainsFunc(o.conditions, isMissing)
+	if len(c.conditions) <= len(o.conditions) {
+		return false
+	}
+	for _, condition := range o.conditions {
+		if !slices.Contains(c.conditions, condition) {
+			return false
+		}
+	}
+	return true
 }
 
 func (c *candidate) selected() (members []*pair) {
 	if len(c.conditions) == 0 {
 		return c.members
 	}
+
 	last := c.conditions[len(c.conditions)-1]
 	for _, p := range c.members {
 		if p.values[last.column] == last.value {
@@ -75,25 +96,41 @@ type search struct {
 	*table
 	pairs           []*pair
 	total           evidence
-	direction, sign float64 // of the quantile: over time, and towards the searched window
+	direction       float64 // of the quantile over time
+	sign            float64 // of the quantile towards the searched window
 	hasReplacements bool
 	chance          float64 // see ramp.chance
 
 	// These are the factors by which the variance of each effect exceeds its model.
-	tailNoise, levelNoise, trafficNoise float64
+	tailNoise    float64
+	levelNoise   float64
+	trafficNoise float64
 
 	sums []evidence // by value, for eachGroup
 }
 
 func (t *table) newSearch(r ramp, w int) *search {
-	s := &search{table: t, direction: r.direction, sign: r.direction * float64(2*w-1), chance: r.chance()}
+	s := &search{
+		table:     t,
+		direction: r.direction,
+		sign:      r.direction,
+		chance:    r.chance(),
+	}
+	if w == base {
+		s.sign = -r.direction
+	}
+
 	s.pairs, s.hasReplacements = t.compare(r, w, s.sign)
 	for _, p := range s.pairs {
 		s.total.add(&p.evidence)
 	}
+
+	mostValues := 0
 	for _, c := range t.columns {
-		s.sums = append(s.sums, make([]evidence, max(0, len(c.values)-len(s.sums)))...)
+		mostValues = max(mostValues, len(c.values))
 	}
+	s.sums = make([]evidence, mostValues)
+
 	s.measureNoise()
 	return s
 }
@@ -103,11 +140,13 @@ func (s *search) eachGroup(members []*pair, column int, visit func(value int32, 
 	var values []int32
 	for _, p := range members {
 		value := p.values[column]
-		if s.sums[value].series == 0 {
+		sum := &s.sums[value]
+		if sum.series == 0 {
 			values = append(values, value)
 		}
-		s.sums[value].add(&p.evidence)
+		sum.add(&p.evidence)
 	}
+
 	for _, value := range values {
 		visit(value, &s.sums[value])
 		s.sums[value] = evidence{}
@@ -117,24 +156,34 @@ func (s *search) eachGroup(members []*pair, column int, visit func(value int32, 
 // measureNoise estimates how far series move without an incident. Real series drift and have bursts, often
 // all those of one node or label value together, so it takes the worst of all ways to group them.
 func (s *search) measureNoise() {
-	s.tailNoise, s.levelNoise, s.trafficNoise = 1, 1, 1
+	s.tailNoise = 1
+	s.levelNoise = 1
+	s.trafficNoise = 1
+
 	groups := lists.Map(s.pairs, func(p *pair) evidence { return p.evidence })
 	s.addNoiseOf(groups)
+
 	for column := range s.columns {
 		groups = groups[:0]
-		s.eachGroup(s.pairs, column, func(_ int32, e *evidence) { groups = append(groups, *e) })
+		s.eachGroup(s.pairs, column, func(_ int32, e *evidence) {
+			groups = append(groups, *e)
+		})
 		s.addNoiseOf(groups)
 	}
 }
 
 func (s *search) addNoiseOf(groups []evidence) {
-	// The groups that have moved against the quantile are no part of the incident. They have half of the noise.
-	var tails, levels, compared float64
+	var tailSquares, levelSquares, compared float64
 	var traffic []effect
 	for i := range groups {
 		e := &groups[i]
-		tail, level := min(0, e.tail.z()), min(0, e.level.z())
-		tails, levels = tails+tail*tail, levels+level*level
+
+		// The groups that have moved against the quantile are no part of the incident. They have half of the noise.
+		tail := min(0, e.tail.z())
+		level := min(0, e.level.z())
+		tailSquares += tail * tail
+		levelSquares += level * level
+
 		if e.tail.weight > 0 {
 			compared++
 		}
@@ -142,8 +191,10 @@ func (s *search) addNoiseOf(groups []evidence) {
 			traffic = append(traffic, e.traffic)
 		}
 	}
+
 	if compared >= minGroups {
-		s.tailNoise, s.levelNoise = max(s.tailNoise, 2*tails/compared), max(s.levelNoise, 2*levels/compared)
+		s.tailNoise = max(s.tailNoise, 2*tailSquares/compared)
+		s.levelNoise = max(s.levelNoise, 2*levelSquares/compared)
 	}
 	if len(traffic) >= minGroups {
 		s.trafficNoise = max(s.trafficNoise, noiseOf(traffic))
@@ -151,70 +202,107 @@ func (s *search) addNoiseOf(groups []evidence) {
 }
 
 // noiseOf estimates the factor by which effects vary more than their weights predict. Traffic can move the quantile by
-// rising or by falling, and an incident may have half of the series. So it uses only the densest quarter of the effects.
+// rising or by falling, and an incident may have half of the series. So it uses only the densest quarter of the
+// effects.
 func noiseOf(effects []effect) float64 {
-	n, least := len(effects), math.Inf(1)
-	means, k := slices.Sorted(slices.Values(lists.Map(effects, effect.mean))), max(n/4, min(n/2, 3))
-	for _, usual := range []float64{means[n/4], means[n/2], means[3*n/4]} {
-		squares := lists.Map(effects, func(e effect) float64 { return (e.mean() - usual) * (e.mean() - usual) * e.weight })
+	means := lists.Map(effects, effect.mean)
+	slices.Sort(means)
+
+	n := len(effects)
+	k := max(n/4, min(n/2, 3)) // a quarter, or more of only a few effects
+	quartiles := []float64{means[n/4], means[n/2], means[3*n/4]}
+
+	least := math.Inf(1)
+	for _, usual := range quartiles {
+		squares := lists.Map(effects, func(e effect) float64 {
+			deviation := e.mean() - usual
+			return deviation * deviation * e.weight
+		})
 		slices.Sort(squares)
 		least = min(least, squares[k])
 	}
-	return least / (2 * math.Pow(math.Erfinv(float64(k)/float64(n)), 2)) // the same quantile of a squared normal variable
+
+	// Compare it with the same quantile of a squared normal variable.
+	level := float64(k) / float64(n)
+	expected := 2 * math.Pow(math.Erfinv(level), 2)
+	return least / expected
 }
 
 // judgeWhole returns the verdict on a relevant change that has no cause.
 func (s *search) judgeWhole() (window.Verdict, window.Doubt) {
-	tail, level := s.total.tail.z(), s.total.level.z()
+	tail := s.total.tail.z()
+	level := s.total.level.z()
+	beyondNoise := max(tail/math.Sqrt(s.tailNoise), level/math.Sqrt(s.levelNoise))
+	isDueToTraffic := s.total.busier >= max(0.5, minZ*s.chance)
+
 	switch {
-	case max(tail/math.Sqrt(s.tailNoise), level/math.Sqrt(s.levelNoise)) >= minZ, s.total.busier >= max(0.5, minZ*s.chance):
+	case beyondNoise >= minZ || isDueToTraffic:
 		return window.Everywhere, ""
 	case max(tail, level) >= minZ:
 		return window.Undecided, window.NoisySeries
+	default:
+		return window.Undecided, window.FewValues
 	}
-	return window.Undecided, window.FewValues
 }
 
 // run returns the strongest cause or nil, and adds its work to result. It adds one condition after another, but
 // only to selectors within which some series could account for enough of the change.
 func (s *search) run(result *window.Explanation) *candidate {
 	var byShift, byTraffic []candidate
-	parents, most := []candidate{{members: s.pairs}}, maxExtensions/len(s.columns)
+	most := maxExtensions / len(s.columns)
+	parents := []candidate{{members: s.pairs}}
+
 	for range maxConditions {
 		if len(parents) > most {
 			slices.SortStableFunc(parents, byDescendingScore)
-			parents, result.Narrowed = parents[:most], true
+			parents = parents[:most]
+			result.Narrowed = true
 		}
+
 		var children []candidate
 		for _, parent := range parents {
-			members, first := parent.selected(), 0
+			members := parent.selected()
+
+			// Conditions ascend by column, so that each selector is visited once.
+			first := 0
 			if n := len(parent.conditions); n > 0 {
 				first = parent.conditions[n-1].column + 1
 			}
+
 			for column := first; column < len(s.columns); column++ {
 				s.eachGroup(members, column, func(value int32, e *evidence) {
 					result.Candidates++
 					if e.bound < minShare || e.series == len(members) {
 						return
 					}
-					c := candidate{conditions: append(slices.Clip(parent.conditions), condition{column, value}), members: members}
+
+					c := candidate{
+						conditions: append(slices.Clip(parent.conditions), condition{column, value}),
+						members:    members,
+					}
 					shift, traffic := s.assess(c, e)
-					c.score = max(shift.score, traffic.score)
 					if shift.score > 0 && shift.share >= minShare {
 						byShift = append(byShift, shift)
 					}
 					if traffic.score > 0 && traffic.share >= minTrafficShare {
 						byTraffic = append(byTraffic, traffic)
 					}
+
+					c.score = max(shift.score, traffic.score)
 					children = append(children, c)
 				})
 			}
 		}
 		parents = children
 	}
+
 	// Counts are far more precise than values, so the scores of the two kinds cannot be compared.
-	shift, traffic := s.strongest(byShift, most), s.strongest(byTraffic, most)
-	if shift == nil || traffic != nil && traffic.share > 1.5*shift.share {
+	shift := s.strongest(byShift, most)
+	traffic := s.strongest(byTraffic, most)
+	if shift == nil {
+		return traffic
+	}
+	if traffic != nil && traffic.share > 1.5*shift.share {
 		return traffic
 	}
 	return shift
@@ -223,15 +311,24 @@ func (s *search) run(result *window.Explanation) *candidate {
 // strongest returns the candidate with the highest score that passes the tests, or nil. It tries at most limit.
 func (s *search) strongest(list []candidate, limit int) *candidate {
 	slices.SortStableFunc(list, byDescendingScore)
-	for _, c := range list[:min(len(list), limit)] {
-		if s.holdsAcrossNodes(&c) && (c.isShift() || s.needsEachCondition(&c)) {
+	if len(list) > limit {
+		list = list[:limit]
+	}
+
+	for _, c := range list {
+		if !s.holdsAcrossNodes(&c) {
+			continue
+		}
+		if c.isShift() || s.needsEachCondition(&c) {
 			return &c
 		}
 	}
 	return nil
 }
 
-func byDescendingScore(a, b candidate) int { return cmp.Compare(b.score, a.score) }
+func byDescendingScore(a, b candidate) int {
+	return cmp.Compare(b.score, a.score)
+}
 
 // holdsAcrossNodes reports whether an effect of the candidate is significant if each of its nodes counts as one
 // observation. A zone that happens to have a few slow nodes fails this test.
@@ -242,18 +339,27 @@ func (s *search) holdsAcrossNodes(c *candidate) bool {
 		nodes = append(nodes, *e)
 		all.add(e)
 	})
-	holds := func(of func(*evidence) effect) bool {
-		own, whole, squares := of(&all), of(&s.total), 0.0
+
+	holds := func(effectOf func(*evidence) effect) bool {
+		own := effectOf(&all)
+		whole := effectOf(&s.total)
+		isSignificant := math.Abs(own.against(whole)) >= minZ
+
+		squares := 0.0
 		for i := range nodes {
-			deviation := of(&nodes[i]).sum - own.mean()*of(&nodes[i]).weight
+			node := effectOf(&nodes[i])
+			deviation := node.sum - own.mean()*node.weight
 			squares += deviation * deviation
 		}
-		return math.Abs(own.against(whole)) >= minZ && math.Abs(own.mean()-whole.without(own).mean())*own.weight >= minZ*math.Sqrt(squares)
+		contrast := math.Abs(own.mean() - whole.without(own).mean())
+		return isSignificant && contrast*own.weight >= minZ*math.Sqrt(squares)
 	}
+
 	if !c.isShift() {
 		return holds(func(e *evidence) effect { return e.traffic })
 	}
-	return holds(func(e *evidence) effect { return e.tail }) || holds(func(e *evidence) effect { return e.level })
+	return holds(func(e *evidence) effect { return e.tail }) ||
+		holds(func(e *evidence) effect { return e.level })
 }
 
 // needsEachCondition reports whether the traffic of a candidate stands out within each wider selector. The slow route
@@ -267,10 +373,14 @@ func (s *search) needsEachCondition(c *candidate) bool {
 		}
 		return sum
 	}
+
 	own := trafficOf(*c)
+	againstAll := own.mean() - s.total.traffic.without(own).mean()
 	for i := range c.conditions {
-		wider := trafficOf(candidate{conditions: slices.Delete(slices.Clone(c.conditions), i, i+1)})
-		if (own.mean()-wider.without(own).mean())/(own.mean()-s.total.traffic.without(own).mean()) < 0.5 {
+		others := slices.Delete(slices.Clone(c.conditions), i, i+1)
+		wider := trafficOf(candidate{conditions: others})
+		againstWider := own.mean() - wider.without(own).mean()
+		if againstWider/againstAll < 0.5 {
 			return false
 		}
 	}
@@ -279,22 +389,40 @@ func (s *search) needsEachCondition(c *candidate) bool {
 
 // assess scores a selector by how far its series stand out from all others: in their values, and in their traffic.
 func (s *search) assess(c candidate, e *evidence) (shift, traffic candidate) {
-	factor, price := math.Pow(conditionFactor, float64(len(c.conditions)-1)), float64(minScore)
+	factor := math.Pow(conditionFactor, float64(len(c.conditions)-1))
+
+	// The more alternatives a condition has, the likelier one of them stands out by chance.
+	price := float64(minScore)
 	for _, condition := range c.conditions {
-		price += 2 * math.Log(float64(len(s.columns)*len(s.columns[condition.column].values)))
+		alternatives := len(s.columns) * len(s.columns[condition.column].values)
+		price += 2 * math.Log(float64(alternatives))
 	}
-	tail, level, gain := max(0, e.tail.against(s.total.tail)), max(0, e.level.against(s.total.level)), e.traffic.against(s.total.traffic)
-	shift, traffic = c, c
-	shift.score, shift.share = factor*(tail*tail/s.tailNoise+level*level/s.levelNoise)-price, e.slower
-	shift.shift, shift.change = e.level.mean()*s.direction, window.Slower
+
+	tail := max(0, e.tail.against(s.total.tail))
+	level := max(0, e.level.against(s.total.level))
+	squares := tail*tail/s.tailNoise + level*level/s.levelNoise
+
+	shift = c
+	shift.score = factor*squares - price
+	shift.share = e.slower
+	shift.shift = e.level.mean() * s.direction
 	if s.direction < 0 {
 		shift.change = window.Faster
+	} else {
+		shift.change = window.Slower
 	}
+
 	// busier breaks the tie between one value of a label that gained traffic, and the other that lost it.
-	traffic.score, traffic.share = factor*gain*gain/s.trafficNoise-price+min(e.busier, 1), e.shareOfTraffic(&s.total)
-	traffic.change = window.Busier
+	gain := e.traffic.against(s.total.traffic)
+	tieBreaker := min(e.busier, 1)
+
+	traffic = c
+	traffic.score = factor*gain*gain/s.trafficNoise - price + tieBreaker
+	traffic.share = e.shareOfTraffic(&s.total)
 	if gain*s.sign*s.direction < 0 {
 		traffic.change = window.Quieter
+	} else {
+		traffic.change = window.Busier
 	}
 	return shift, traffic
 }

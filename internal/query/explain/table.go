@@ -28,6 +28,7 @@ type table struct {
 
 const (
 	nodeColumn = 0
+
 	// maxLabels is the number of label names, the most common first, that get a column. Each costs memory for every
 	// series, and the label sets of a name need not have any name in common.
 	maxLabels = 64
@@ -43,7 +44,8 @@ func (c *column) idOf(value string) int32 {
 	id, ok := c.ids[value]
 	if !ok {
 		id = int32(len(c.values))
-		c.ids[value], c.values = id, append(c.values, value)
+		c.ids[value] = id
+		c.values = append(c.values, value)
 	}
 	return id
 }
@@ -57,51 +59,86 @@ type series struct {
 
 // summary describes the values of a series in one window. It is zero if there are none.
 type summary struct {
-	sketch          []byte
-	count, weight   float64   // they differ if the query weights nodes
-	level, variance float64   // of the logarithms of the values
-	blur            float64   // how far the level could move unseen, if most values share a wide bin
-	cells           []float32 // the fraction of the values in each cell
+	sketch   []byte
+	count    float64
+	weight   float64   // differs from count if the query weights nodes
+	level    float64   // the mean of the logarithms of the values
+	variance float64   // of those logarithms
+	blur     float64   // how far the level could move unseen, if most values share a wide bin
+	cells    []float32 // the fraction of the values in each cell
 }
 
 func newTable(q window.Query, before, after []Series) *table {
 	t := &table{query: q, q: q.Quantiles[0]}
-	labelsOf, names, units, cluster := make(map[window.Metric][]window.Label), make(map[string]int), make(map[string]bool), ""
+
+	isSeen := make(map[window.Metric]bool)
+	units := make(map[string]bool)
+	uses := make(map[string]int) // the number of metrics with each label name
+	clusterLabel := ""
 	for _, s := range slices.Concat(before, after) {
-		if _, known := labelsOf[s.Metric]; !known {
-			labelsOf[s.Metric], units[s.Metric.Unit()], cluster = s.Metric.Short().Labels(), true, s.Cluster.Name
-			for _, l := range labelsOf[s.Metric] {
-				names[l.Name]++
-			}
+		if isSeen[s.Metric] {
+			continue
+		}
+		isSeen[s.Metric] = true
+		units[s.Metric.Unit()] = true
+		clusterLabel = s.Cluster.Name
+		for _, l := range s.Metric.Short().Labels() {
+			uses[l.Name]++
 		}
 	}
+
 	delete(units, "")
 	if len(units) > 1 {
 		t.units = slices.Sorted(maps.Keys(units))
 	}
-	delete(names, cluster)
-	common := slices.SortedFunc(maps.Keys(names), func(a, b string) int { return cmp.Or(names[b]-names[a], cmp.Compare(a, b)) })
-	common, t.lacksLabels = common[:min(len(common), maxLabels)], len(common) > maxLabels
-	slices.Sort(common)
-	order := slices.Concat([]string{""}, common, []string{cluster})
-	t.columns = lists.Map(order, func(name string) column { return column{name: name, ids: make(map[string]int32)} })
 
-	rows, valuesOf := make(map[string]*series), make(map[window.Metric][]int32)
-	last, key := len(order)-1, []byte(nil)
+	delete(uses, clusterLabel) // it has a column of its own
+	labels := slices.SortedFunc(maps.Keys(uses), func(a, b string) int {
+		return cmp.Or(uses[b]-uses[a], cmp.Compare(a, b))
+	})
+	if len(labels) > maxLabels {
+		labels = labels[:maxLabels]
+		t.lacksLabels = true
+	}
+	slices.Sort(labels)
+
+	names := slices.Concat([]string{""}, labels, []string{clusterLabel})
+	t.columns = lists.Map(names, func(name string) column {
+		return column{name: name, ids: make(map[string]int32)}
+	})
+	clusterColumn := len(names) - 1
+
+	// Many series share a metric, so its labels are parsed only once.
+	valuesByMetric := make(map[window.Metric][]int32)
+	valuesOf := func(m window.Metric) []int32 {
+		values := valuesByMetric[m]
+		if values == nil {
+			values = make([]int32, len(t.columns))
+			for i, l := range m.Group(names[1:clusterColumn]) {
+				values[1+i] = t.columns[1+i].idOf(l.Value)
+			}
+			valuesByMetric[m] = values
+		}
+		return values
+	}
+
+	rows := make(map[string]*series)
+	var key []byte
 	for w, list := range [2][]Series{before, after} {
 		for _, s := range list {
-			if valuesOf[s.Metric] == nil {
-				valuesOf[s.Metric] = make([]int32, len(order))
-				for i, l := range s.Metric.Group(order[1:last]) {
-					valuesOf[s.Metric][1+i] = t.columns[1+i].idOf(l.Value)
-				}
-			}
-			key = append(append(append(append(append(key[:0], s.Metric...), 0), s.Node...), 0), s.Cluster.Value...)
+			key = append(key[:0], s.Metric...)
+			key = append(key, 0)
+			key = append(key, s.Node...)
+			key = append(key, 0)
+			key = append(key, s.Cluster.Value...)
+
 			row := rows[string(key)]
 			if row == nil {
-				row = &series{values: slices.Clone(valuesOf[s.Metric])}
-				row.values[nodeColumn], row.values[last] = t.columns[nodeColumn].idOf(s.Node), t.columns[last].idOf(s.Cluster.Value)
-				rows[string(key)], t.series = row, append(t.series, row)
+				row = &series{values: slices.Clone(valuesOf(s.Metric))}
+				row.values[nodeColumn] = t.columns[nodeColumn].idOf(s.Node)
+				row.values[clusterColumn] = t.columns[clusterColumn].idOf(s.Cluster.Value)
+				rows[string(key)] = row
+				t.series = append(t.series, row)
 			}
 			row.in[w].sketch = s.Sketch
 		}
@@ -113,39 +150,55 @@ func newTable(q window.Query, before, after []Series) *table {
 // do. That is so if much of the traffic of the series that are in only one window has values that are too. A rare
 // route beside a roll-out has little of it.
 func (t *table) isReplaced(column int) bool {
-	seen := make([][2]bool, len(t.columns[column].values))
+	seen := make([][2]bool, len(t.columns[column].values)) // by value and window
 	for _, s := range t.series {
+		value := s.values[column]
 		for w := range s.in {
-			seen[s.values[column]][w] = seen[s.values[column]][w] || s.in[w].count > 0
+			if s.in[w].count > 0 {
+				seen[value][w] = true
+			}
 		}
 	}
+
+	// These are the shares of each window's traffic whose series, or whose value, the other window lacks.
 	var ofSeries, ofValues [2]float64
 	for _, s := range t.series {
+		value := s.values[column]
 		for w := range s.in {
-			if s.in[1-w].count == 0 {
-				ofSeries[w] += s.in[w].count / t.counts[w]
+			other := 1 - w
+			share := s.in[w].count / t.counts[w]
+			if s.in[other].count == 0 {
+				ofSeries[w] += share
 			}
-			if !seen[s.values[column]][1-w] {
-				ofValues[w] += s.in[w].count / t.counts[w]
+			if !seen[value][other] {
+				ofValues[w] += share
 			}
 		}
 	}
-	return max(ofValues[base], ofValues[current]) > max(ofSeries[base], ofSeries[current])/3
+
+	mostOfSeries := max(ofSeries[base], ofSeries[current])
+	mostOfValues := max(ofValues[base], ofValues[current])
+	return mostOfValues > mostOfSeries/3
 }
 
 // assignStrata groups the series that may replace each other. They may differ in the node and the cluster.
 func (t *table) assignStrata() {
-	for i := nodeColumn + 1; i < len(t.columns)-1; i++ {
-		if t.isReplaced(i) {
+	clusterColumn := len(t.columns) - 1
+	for column := nodeColumn + 1; column < clusterColumn; column++ {
+		if t.isReplaced(column) {
 			continue
 		}
+
+		// Split each stratum by its values in this column.
 		refined := make(map[[2]int32]int32)
 		for _, s := range t.series {
-			key := [2]int32{s.stratum, s.values[i]}
-			if _, ok := refined[key]; !ok {
-				refined[key] = int32(len(refined))
+			key := [2]int32{s.stratum, s.values[column]}
+			stratum, ok := refined[key]
+			if !ok {
+				stratum = int32(len(refined))
+				refined[key] = stratum
 			}
-			s.stratum = refined[key]
+			s.stratum = stratum
 		}
 	}
 }
@@ -153,26 +206,37 @@ func (t *table) assignStrata() {
 // summarise completes the summaries of all series. pooled has the merged values of each window.
 func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 	scale := t.chooseEdges(pooled)
-	t.counts = [2]float64{float64(pooled[base].Count()), float64(pooled[current].Count())}
-	cells := make([]float32, 2*len(t.series)*(len(t.edges)-1))
+	for w, values := range pooled {
+		t.counts[w] = float64(values.Count())
+	}
+
+	// All summaries share one allocation.
+	numCells := len(t.edges) - 1
+	cells := make([]float32, 2*len(t.series)*numCells)
+
 	var decoded sketch.Sketch
 	for i, s := range t.series {
 		if i%1024 == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		for w := range s.in {
 			in := &s.in[w]
-			in.cells, cells = cells[:len(t.edges)-1], cells[len(t.edges)-1:]
+			in.cells = cells[:numCells]
+			cells = cells[numCells:]
 			if in.sketch == nil {
 				continue
 			}
+
 			if err := decoded.UnmarshalBinary(in.sketch); err != nil {
-				return fmt.Errorf("decode a sketch of node %s: %w", t.columns[nodeColumn].values[s.values[nodeColumn]], err)
+				node := t.columns[nodeColumn].values[s.values[nodeColumn]]
+				return fmt.Errorf("decode a sketch of node %s: %w", node, err)
 			}
 			decoded.Coarsen(sketch.MinPrecision) // a quarter of the bins, still narrower than most cells
 			in.fill(&decoded, t.edges, scale)
 		}
 	}
+
 	t.weighNodes()
 	t.assignStrata()
 	return nil
@@ -181,36 +245,63 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch) error {
 // chooseEdges sets edges that are dense around the quantile of each window, and that include the edges of
 // histogram buckets. It returns a magnitude below which values count as near zero.
 func (t *table) chooseEdges(pooled [2]*sketch.Sketch) (scale float64) {
+	// The levels are evenly spaced in their log odds: coarsely around the median, and finely around the quantile.
 	odds := math.Log(t.q / (1 - t.q))
+	levels := []float64{0, 1}
+	for k := -6.0; k <= 6; k++ {
+		coarse := 1 / (1 + math.Exp(-k))
+		fine := 1 / (1 + math.Exp(-odds-k/4))
+		levels = append(levels, coarse, fine)
+	}
+
 	for _, values := range pooled {
-		levels, first := []float64{0, 1}, len(t.edges)
-		for k := -6.0; k <= 6; k++ {
-			levels = append(levels, 1/(1+math.Exp(-k)), 1/(1+math.Exp(-odds-k/4)))
-		}
+		first := len(t.edges)
 		for _, level := range levels {
 			e := values.NearestRank(level)
-			lower, upper := finiteRange(sketch.Bin{Lower: e.Lower, Upper: e.Upper, OpenBelow: e.OpenBelow, OpenAbove: e.OpenAbove})
+			lower, upper := finiteRange(sketch.Bin{
+				Lower:     e.Lower,
+				Upper:     e.Upper,
+				OpenBelow: e.OpenBelow,
+				OpenAbove: e.OpenAbove,
+			})
+
 			// A bin that is wide or has many values, such as those of a timeout, gets a cell of its own.
-			if level == 0 || isRelevant(lower, upper) || slices.Contains(t.edges[first:], upper) {
-				t.edges = append(t.edges, min(lower, math.Nextafter(upper, math.Inf(-1))))
+			hasManyValues := slices.Contains(t.edges[first:], upper)
+			if level == 0 || isRelevant(lower, upper) || hasManyValues {
+				justBelow := math.Nextafter(upper, math.Inf(-1))
+				t.edges = append(t.edges, min(lower, justBelow))
 			}
 			t.edges = append(t.edges, upper)
 		}
 	}
+
 	slices.Sort(t.edges)
 	t.edges = slices.Compact(t.edges)
 	t.edges = slices.Insert(t.edges, 0, t.edges[0]) // the first cell has only the minimum
-	magnitudes := slices.DeleteFunc(lists.Map(t.edges, math.Abs), func(m float64) bool { return m <= math.SmallestNonzeroFloat64 })
-	return slices.Min(append(magnitudes, math.MaxFloat64))
+
+	scale = math.MaxFloat64
+	for _, edge := range t.edges {
+		magnitude := math.Abs(edge)
+		if magnitude <= math.SmallestNonzeroFloat64 {
+			continue
+		}
+		scale = min(scale, magnitude)
+	}
+	return scale
 }
 
 // finiteRange returns the bounds of a bin, with a guess for an open end.
 func finiteRange(b sketch.Bin) (lower, upper float64) {
 	const limit = math.MaxFloat64 / 4 // leaves room for sums and differences
-	if lower, upper = b.Lower.Float64(), b.Upper.Float64(); lower > -limit && upper < limit {
+
+	lower = b.Lower.Float64()
+	upper = b.Upper.Float64()
+	if lower > -limit && upper < limit {
 		return lower, upper
 	}
-	lower, upper = min(max(lower, -limit), limit), min(max(upper, -limit), limit)
+
+	lower = min(max(lower, -limit), limit)
+	upper = min(max(upper, -limit), limit)
 	switch {
 	case b.OpenBelow && b.OpenAbove:
 		return 0, 0
@@ -224,24 +315,43 @@ func finiteRange(b sketch.Bin) (lower, upper float64) {
 
 // fill summarises a sketch. It spreads the values of a bin evenly over its width.
 func (s *summary) fill(values *sketch.Sketch, edges []float64, scale float64) {
-	s.count, s.weight = float64(values.Count()), float64(values.Count())
-	cell, squares := 0, 0.0
+	s.count = float64(values.Count())
+	s.weight = s.count
+
+	lastCell := len(s.cells) - 1
+	cell := 0
+	squares := 0.0
 	for b := range values.Bins() {
 		lower, upper := finiteRange(b)
-		share, level := float64(b.Count)/s.count, logarithm(lower/2+upper/2, scale)
-		s.level, squares = s.level+share*level, squares+share*level*level
+		share := float64(b.Count) / s.count
+
+		level := logarithm(lower/2+upper/2, scale)
+		s.level += share * level
+		squares += share * level * level
 		if share > 0.5 {
-			s.blur = share * share * share * (logarithm(upper, scale) - logarithm(lower, scale))
+			width := logarithm(upper, scale) - logarithm(lower, scale)
+			s.blur = share * share * share * width
 		}
-		for cell < len(s.cells)-1 && (edges[cell+1] < lower || edges[cell+1] == lower && lower < upper) {
+
+		// A cell includes its upper edge. A bin that begins there belongs to it only if it has no width.
+		for cell < lastCell {
+			edge := edges[cell+1]
+			isAbove := edge < lower || (edge == lower && lower < upper)
+			if !isAbove {
+				break
+			}
 			cell++
 		}
+
 		for i := cell; share > 0; i++ {
 			part := share
-			if i < len(s.cells)-1 && edges[i+1] < upper {
-				part, lower = share*(edges[i+1]-lower)/(upper-lower), edges[i+1]
+			if i < lastCell && edges[i+1] < upper {
+				edge := edges[i+1]
+				part = share * (edge - lower) / (upper - lower)
+				lower = edge
 			}
-			s.cells[i], share = s.cells[i]+float32(part), share-part
+			s.cells[i] += float32(part)
+			share -= part
 		}
 	}
 	s.variance = max(0, squares-s.level*s.level)
@@ -250,30 +360,51 @@ func (s *summary) fill(values *sketch.Sketch, edges []float64, scale float64) {
 // logarithm approximates ln(1+|v|/scale) within 0.06, with the sign of v. It reads the exponent and the
 // mantissa as one number, which is several times faster than math.Log.
 func logarithm(v, scale float64) float64 {
-	return math.Copysign(float64(int64(math.Float64bits(1+math.Abs(v)/scale)-math.Float64bits(1)))*(math.Ln2/(1<<52)), v)
+	const perBit = math.Ln2 / (1 << 52) // a doubling adds 1<<52 to the bits
+
+	x := 1 + math.Abs(v)/scale
+	bits := int64(math.Float64bits(x) - math.Float64bits(1))
+	return math.Copysign(float64(bits)*perBit, v)
 }
 
 // weighNodes lowers the weights of the series of each node that would exceed its share of the votes.
 func (t *table) weighNodes() {
-	for w := 0; w < 2 && t.query.Weighs(); w++ {
-		counts, rest := make([]float64, len(t.columns[nodeColumn].values)), 0.0
+	if !t.query.Weighs() {
+		return
+	}
+	share := float64(t.query.MaxShare) / float64(sketch.Whole)
+
+	for _, w := range []int{base, current} {
+		counts := make([]float64, len(t.columns[nodeColumn].values)) // by node
+		total := 0.0
 		for _, s := range t.series {
-			counts[s.values[nodeColumn]], rest = counts[s.values[nodeColumn]]+s.in[w].count, rest+s.in[w].count
+			node := s.values[nodeColumn]
+			counts[node] += s.in[w].count
+			total += s.in[w].count
 		}
+
 		// Cap the largest nodes until the next one has at most its share. Without MaxShare that never happens.
-		share, left, most := float64(t.query.MaxShare)/float64(sketch.Whole), 1.0, 1.0
-		for _, count := range slices.Backward(slices.Sorted(slices.Values(counts))) {
+		most := 1.0   // the weight of a capped node
+		left := 1.0   // the share of the nodes that are not capped
+		rest := total // and their count
+		ascending := slices.Sorted(slices.Values(counts))
+		for _, count := range slices.Backward(ascending) {
 			if count > 0 && left*count <= share*rest {
 				most = share * rest / left
 				break
 			}
-			left, rest = left-share, rest-count
+			left -= share
+			rest -= count
 		}
-		total, weights := 0.0, 0.0
+
+		weights := 0.0
 		for _, s := range t.series {
-			s.in[w].weight *= min(1, most/counts[s.values[nodeColumn]])
-			total, weights = total+s.in[w].count, weights+s.in[w].weight
+			node := s.values[nodeColumn]
+			s.in[w].weight *= min(1, most/counts[node])
+			weights += s.in[w].weight
 		}
+
+		// The weights must still add up to the number of values.
 		for _, s := range t.series {
 			s.in[w].weight *= total / weights
 		}
