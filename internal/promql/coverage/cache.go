@@ -16,13 +16,19 @@ import (
 
 // level is the resolution of a survey. All surveys end at the present.
 type level struct {
-	stepSeconds, steps int64
-	refresh            time.Duration
+	stepSeconds int64
+	steps       int64
+	refresh     time.Duration
 }
 
 // levels reach back 90 minutes, 26 hours, 16 days and 400 days. More steps would place the differences
 // more exactly, and cost both servers more.
-var levels = [...]level{{300, 18, time.Minute}, {3600, 26, 10 * time.Minute}, {12 * 3600, 32, time.Hour}, {10 * 86400, 40, 6 * time.Hour}}
+var levels = [...]level{
+	{stepSeconds: 300, steps: 18, refresh: time.Minute},
+	{stepSeconds: 3600, steps: 26, refresh: 10 * time.Minute},
+	{stepSeconds: 12 * 3600, steps: 32, refresh: time.Hour},
+	{stepSeconds: 10 * 86400, steps: 40, refresh: 6 * time.Hour},
+}
 
 const (
 	// A survey is refreshed in the background. Only after maxAgeFactor times its level's refresh does
@@ -37,7 +43,8 @@ const (
 
 	// A query waits until a survey has run for shortWait. It waits up to longWait if it has no survey
 	// and needs the upstream anyway. Shorter waits give more presumed results after a restart.
-	shortWait, longWait = 3 * time.Second, 10 * time.Second
+	shortWait = 3 * time.Second
+	longWait  = 10 * time.Second
 
 	// maxRunningSurveys leaves most of the upstream client's slots to queries.
 	maxRunningSurveys = 4
@@ -90,36 +97,50 @@ type entry struct {
 
 // NewCache returns an empty cache. The rules are those by which dmt ingests remote write.
 func NewCache(store Store, api API, rules remotewrite.Options) *Cache {
-	c := &Cache{store, &surveySet{
-		upstream: prober{call: api}, rules: rules.WithDefaults(),
-		slots: make(chan struct{}, maxRunningSurveys), entries: make(map[entryKey]*entry),
-	}}
-	c.ctx, c.cancel = context.WithCancel(context.Background())
-	return c
+	ctx, cancel := context.WithCancel(context.Background())
+	return &Cache{
+		store: store,
+		surveySet: &surveySet{
+			upstream: prober{call: api},
+			rules:    rules.WithDefaults(),
+			ctx:      ctx,
+			cancel:   cancel,
+			slots:    make(chan struct{}, maxRunningSurveys),
+			entries:  make(map[entryKey]*entry),
+		},
+	}
 }
 
 // WithStore returns a Cache with the same surveys, which reads the same data through another store. That
 // includes the surveys that its calls start, which outlast them.
-func (c *Cache) WithStore(store Store) *Cache { return &Cache{store, c.surveySet} }
+func (c *Cache) WithStore(store Store) *Cache {
+	return &Cache{store: store, surveySet: c.surveySet}
+}
 
 // Close ends the running surveys and waits for them. It does nothing on a nil Cache.
 func (c *Cache) Close() {
-	if c != nil {
-		c.mu.Lock()
-		c.cancel()
-		c.mu.Unlock()
-		c.running.Wait()
+	if c == nil {
+		return
 	}
+
+	// refresh starts surveys under the lock, so none can start after this.
+	c.mu.Lock()
+	c.cancel()
+	c.mu.Unlock()
+
+	c.running.Wait()
 }
 
 // surveysFor returns the surveys that reach back to the requested time, finest first. The list ends
 // before the first one that is unavailable. The error is that of a failed or unfinished attempt.
 func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey, err error) {
-	if deadline, ok := ctx.Deadline(); ok { // leave most of the time to the query
+	// Leave most of the time to the query.
+	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/4)
 		defer cancel()
 	}
+
 	exclusions := c.store.Exclusions(req.Stored)
 	for _, l := range levels {
 		e, done, wait := c.refresh(entryKey{req.Name, l}, req, exclusions)
@@ -130,13 +151,15 @@ func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey,
 			case <-ctx.Done():
 			}
 		}
+
 		c.mu.Lock()
-		s, attemptErr := e.survey, e.err
+		s := e.survey
+		err = cmp.Or(err, e.err)
 		c.mu.Unlock()
-		err = cmp.Or(err, attemptErr)
 		if s == nil {
 			return surveys, cmp.Or(err, errPending)
 		}
+
 		surveys = append(surveys, s)
 		if s.from <= req.Filter.Span.From {
 			break
@@ -146,35 +169,59 @@ func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey,
 }
 
 // refresh starts a survey if one is due, and returns how long the request should wait for it.
-func (c *Cache) refresh(key entryKey, req Request, exclusions []storage.Quarantine) (e *entry, done <-chan struct{}, wait time.Duration) {
+func (c *Cache) refresh(
+	key entryKey,
+	req Request,
+	exclusions []storage.Quarantine,
+) (e *entry, done <-chan struct{}, wait time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e = c.entries[key]; e == nil || !reflect.DeepEqual(e.exclusions, exclusions) {
+
+	// A survey is void once the deletes and quarantines have changed.
+	e = c.entries[key]
+	if e == nil || !reflect.DeepEqual(e.exclusions, exclusions) {
 		c.remove(key)
 		e = &entry{exclusions: exclusions}
 		c.entries[key] = e
 	}
 	e.usedAt = req.Now
-	maxAge, interval := maxAgeFactor*key.refresh, key.refresh
-	if req.Fresh || e.err != nil {
+
+	maxAge := maxAgeFactor * key.refresh
+	hasFailed := e.err != nil
+	interval := key.refresh
+	if req.Fresh || hasFailed {
 		interval = minAge
 	}
-	interval = max(interval, min(restFactor*e.took, maxAge/2))
-	if e.err != nil {
+	rest := min(restFactor*e.took, maxAge/2)
+	interval = max(interval, rest)
+	if hasFailed {
 		interval = min(interval, key.refresh)
 	} else if req.hasNewNodes && key.level == levels[0] {
 		interval = 0
 	}
-	if e.done == nil && req.Now.Sub(e.triedAt).Abs() >= interval && c.ctx.Err() == nil {
-		e.triedAt, e.startedAt, e.done = req.Now, time.Now(), make(chan struct{})
+
+	isDue := req.Now.Sub(e.triedAt).Abs() >= interval
+	if isDue && e.done == nil && c.ctx.Err() == nil {
+		e.triedAt = req.Now
+		e.startedAt = time.Now()
+		e.done = make(chan struct{})
+
 		byTarget := e.survey != nil && e.survey.byTarget
-		c.running.Go(func() { c.runSurvey(key, e, req.Now, byTarget) })
+		c.running.Go(func() {
+			c.runSurvey(key, e, req.Now, byTarget)
+		})
 	}
+
 	switch {
-	case e.done == nil, e.err != nil && e.took >= shortWait: // do not wait again for an upstream that hangs
+	case e.done == nil:
+		// No survey is running.
+	case hasFailed && e.took >= shortWait:
+		// Do not wait again for an upstream that hangs.
 	case e.survey == nil && req.Fresh:
 		wait = longWait
-	case e.survey == nil || req.Fresh || req.Now.Sub(time.Unix(e.survey.until, 0)) > maxAge:
+	case e.survey == nil || req.Fresh:
+		wait = shortWait
+	case req.Now.Sub(time.Unix(e.survey.until, 0)) > maxAge:
 		wait = shortWait
 	}
 	return e, e.done, wait - time.Since(e.startedAt)
@@ -191,22 +238,32 @@ func (c *Cache) runSurvey(key entryKey, e *entry, now time.Time, byTarget bool) 
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	close(e.done)
-	e.done, e.took, e.err = nil, time.Since(began), err
+	e.done = nil
+	e.took = time.Since(began)
+	e.err = err
 	if err == nil {
 		e.survey = s
 	}
 	if c.entries[key] != e {
+		return // it was evicted or replaced meanwhile
+	}
+
+	size := e.survey.sizeBytes()
+	c.sizeBytes += size - e.sizeBytes
+	e.sizeBytes = size
+	if c.sizeBytes <= maxCacheBytes {
 		return
 	}
-	size := e.survey.sizeBytes()
-	c.sizeBytes, e.sizeBytes = c.sizeBytes+size-e.sizeBytes, size
-	if c.sizeBytes > maxCacheBytes {
-		byUse := func(a, b entryKey) int { return c.entries[a].usedAt.Compare(c.entries[b].usedAt) }
-		for _, k := range slices.SortedFunc(maps.Keys(c.entries), byUse) {
-			if k != key && c.sizeBytes > maxCacheBytes*7/8 {
-				c.remove(k)
-			}
+
+	// Evict more than needed, so that the next survey need not sort the entries again.
+	byUse := func(a, b entryKey) int {
+		return c.entries[a].usedAt.Compare(c.entries[b].usedAt)
+	}
+	for _, k := range slices.SortedFunc(maps.Keys(c.entries), byUse) {
+		if k != key && c.sizeBytes > maxCacheBytes*7/8 {
+			c.remove(k)
 		}
 	}
 }

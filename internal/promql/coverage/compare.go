@@ -35,17 +35,26 @@ func (s *surveyor) pairSeries() map[string]*pair {
 			isStored[name] = true
 		}
 	}
+
 	// A listing may include series from outside its time, so prefer the names of the sampled series.
 	all := slices.Collect(maps.Values(s.scraped))
-	hasSamples := slices.ContainsFunc(all, func(series *scrapedSeries) bool { return len(series.certain) > 0 })
+	isSampled := func(series *scrapedSeries) bool {
+		return len(series.certain) > 0
+	}
+	hasSamples := slices.ContainsFunc(all, isSampled)
 	for _, series := range all {
+		if hasSamples && !isSampled(series) {
+			continue
+		}
 		series.labels.Range(func(l labels.Label) {
-			if isStored[l.Name] && (len(series.certain) > 0 || !hasSamples) {
-				s.sharedNames, isStored[l.Name] = append(s.sharedNames, l.Name), false
+			if isStored[l.Name] {
+				s.sharedNames = append(s.sharedNames, l.Name)
+				isStored[l.Name] = false // add each name once
 			}
 		})
 	}
 	slices.Sort(s.sharedNames)
+
 	pairs := make(map[string]*pair)
 	pairOf := func(l labels.Labels) *pair {
 		if !l.Has(NodeLabel) {
@@ -57,6 +66,7 @@ func (s *surveyor) pairSeries() map[string]*pair {
 		}
 		return pairs[key]
 	}
+
 	for _, series := range all {
 		p := pairOf(series.labels)
 		p.scraped = append(p.scraped, series)
@@ -80,11 +90,14 @@ func (s *surveyor) compare(pairs map[string]*pair) {
 	for _, p := range pairs {
 		s.removeOtherSenders(p)
 		for _, series := range p.stored {
-			first, received = min(first, series.live[0].From), append(received, series)
+			first = min(first, series.live[0].From)
+			received = append(received, series)
+
 			j := s.jobOf(p)
 			j.received = spanset.AddAll(j.received, series.live)
 		}
 	}
+
 	for _, p := range pairs {
 		s.comparePair(p, first)
 	}
@@ -102,20 +115,31 @@ func (s *surveyor) jobOf(p *pair) *job {
 // are live at once, that is the one with the fewest labels.
 func (s *surveyor) removeOtherSenders(p *pair) {
 	slices.SortFunc(p.stored, func(a, b storedSeries) int {
-		return cmp.Or(a.labels.Len()-b.labels.Len(), labels.Compare(a.labels, b.labels))
+		return cmp.Or(
+			a.labels.Len()-b.labels.Len(),
+			labels.Compare(a.labels, b.labels),
+		)
 	})
-	var live spanset.Set
-	var numLabels int
+	isPairedByNode := slices.Contains(s.sharedNames, NodeLabel)
+
+	var live spanset.Set // of the series that are kept
+	var numLabels int    // of the last of them
 	p.stored = slices.DeleteFunc(p.stored, func(series storedSeries) bool {
-		isSecond := spanset.Seconds(spanset.Intersect(series.live, live)) >= min(livenessSlackSeconds, spanset.Seconds(series.live))
-		if isSecond && slices.Contains(s.sharedNames, NodeLabel) || len(p.scraped) == 0 && !s.mayBeUnsampled(series) {
+		overlap := spanset.Seconds(spanset.Intersect(series.live, live))
+		minOverlap := min(livenessSlackSeconds, spanset.Seconds(series.live))
+		isSecond := isPairedByNode && overlap >= minOverlap
+		hasNoPartner := len(p.scraped) == 0 && !s.mayBeUnsampled(series)
+
+		if isSecond || hasNoPartner {
 			if series.labels.Len() == numLabels {
 				s.ambiguous = append(s.ambiguous, series)
 			}
 			s.addOwn(series.labels, series.live)
 			return true
 		}
-		live, numLabels = spanset.AddAll(live, series.live), series.labels.Len()
+
+		live = spanset.AddAll(live, series.live)
+		numLabels = series.labels.Len()
 		return false
 	})
 }
@@ -123,10 +147,14 @@ func (s *surveyor) removeOtherSenders(p *pair) {
 // mayBeUnsampled reports whether the upstream may have had a series between two steps. That is open
 // only in a survey by target, which has no listing.
 func (s *surveyor) mayBeUnsampled(series storedSeries) bool {
-	return s.byTarget && s.jobs[series.labels.Get(jobLabel)] != nil && spanset.Seconds(series.live) <= s.stepSeconds+maxIntervalSeconds
+	if !s.byTarget || s.jobs[series.labels.Get(jobLabel)] == nil {
+		return false
+	}
+	return spanset.Seconds(series.live) <= s.stepSeconds+maxIntervalSeconds
 }
 
 func (s *surveyor) addOwn(l labels.Labels, set spanset.Set) {
+	// The state at the end of the survey is taken to continue.
 	if n := len(set); n > 0 && set[n-1].To > s.until-maxIntervalSeconds {
 		set[n-1].To = window.MaxTime
 	}
@@ -134,42 +162,66 @@ func (s *surveyor) addOwn(l labels.Labels, set spanset.Set) {
 }
 
 func (s *surveyor) comparePair(p *pair, first int64) {
-	var live, certain, possible, collided spanset.Set
+	var live spanset.Set
 	for _, series := range p.stored {
 		live = spanset.AddAll(live, series.live)
 	}
+
 	// dmt cannot have counted two series that lost their distinguishing label.
+	var certain, possible, collided spanset.Set
 	for _, series := range p.scraped {
 		if len(spanset.Intersect(certain, series.certain)) > 0 {
-			collided = spanset.AddAll(collided, spanset.Intersect(possible, series.possible))
+			both := spanset.Intersect(possible, series.possible)
+			collided = spanset.AddAll(collided, both)
 		}
-		certain, possible = spanset.AddAll(certain, series.certain), spanset.AddAll(possible, series.possible)
+		certain = spanset.AddAll(certain, series.certain)
+		possible = spanset.AddAll(possible, series.possible)
 	}
 	s.upstream = spanset.AddAll(s.upstream, possible)
 	live = spanset.Subtract(live, collided)
+
 	var interval int64
 	for _, series := range p.scraped {
 		s.findMissing(series, live, first)
-		if n := len(series.possible); n == 0 || series.possible[n-1].To == window.MaxTime {
+
+		n := len(series.possible)
+		hasEnded := n > 0 && series.possible[n-1].To != window.MaxTime
+		if !hasEnded {
 			interval = max(interval, series.job.intervalSeconds)
 		}
+
+		if len(p.stored) == 0 {
+			continue
+		}
+		stored := p.stored[0].labels
 		series.labels.Range(func(l labels.Label) {
-			if len(p.stored) > 0 && l.Name != NodeLabel && s.external[l.Name] == "" && !p.stored[0].labels.Has(l.Name) {
+			if l.Name != NodeLabel && s.external[l.Name] == "" && !stored.Has(l.Name) {
 				s.dropped[l.Name] = true
 			}
 		})
 	}
+
 	for _, series := range p.stored {
-		if node := series.labels.Get(NodeLabel); interval > s.intervalByNode[node] {
+		node := series.labels.Get(NodeLabel)
+		if interval > s.intervalByNode[node] {
 			s.intervalByNode[node] = interval
 		}
+
 		// The upstream lacks the series if it lacks the whole job, or if that lasts longer than a step.
-		long := slices.DeleteFunc(spanset.Subtract(series.live, certain), func(rest window.Span) bool {
-			return min(rest.To, s.until)-rest.From <= s.stepSeconds+maxIntervalSeconds
+		unconfirmed := spanset.Subtract(series.live, certain)
+		long := slices.DeleteFunc(unconfirmed, func(span window.Span) bool {
+			seconds := min(span.To, s.until) - span.From
+			return seconds <= s.stepSeconds+maxIntervalSeconds
 		})
 		j := s.jobOf(p)
-		own := spanset.AddAll(spanset.Subtract(long, j.present), spanset.Intersect(series.live, j.absent))
-		s.addOwn(series.labels, slices.DeleteFunc(own, func(span window.Span) bool { return span.Seconds() <= livenessSlackSeconds }))
+		withoutSeries := spanset.Subtract(long, j.present)
+		withoutJob := spanset.Intersect(series.live, j.absent)
+
+		own := spanset.AddAll(withoutSeries, withoutJob)
+		own = slices.DeleteFunc(own, func(span window.Span) bool {
+			return span.Seconds() <= livenessSlackSeconds
+		})
+		s.addOwn(series.labels, own)
 	}
 }
 
@@ -177,12 +229,23 @@ func (s *surveyor) comparePair(p *pair, first int64) {
 func (s *surveyor) findMissing(series *scrapedSeries, live spanset.Set, first int64) {
 	excluded := s.excludedTime(series.labels)
 	s.excluded.add(series.labels, spanset.Intersect(excluded, series.possible))
+
+	gaps := spanset.Subtract(series.possible, live)
+	gaps = spanset.Subtract(gaps, excluded)
+
+	// The series may not have existed during a gap, so each one needs further evidence.
 	var missing spanset.Set
-	for _, gap := range spanset.Subtract(spanset.Subtract(series.possible, live), excluded) {
-		withoutJob := spanset.Subtract(spanset.Add(nil, window.Span{From: gap.From, To: min(gap.To, s.until)}), series.job.received)
-		if spanset.Overlaps(series.certain, gap) || gap.From < first || spanset.Seconds(withoutJob) > s.marginSeconds() {
+	for _, gap := range gaps {
+		surveyed := window.Span{From: gap.From, To: min(gap.To, s.until)}
+		withoutJob := spanset.Subtract(spanset.Add(nil, surveyed), series.job.received)
+
+		isCertain := spanset.Overlaps(series.certain, gap)
+		precedesAll := gap.From < first
+		affectsJob := spanset.Seconds(withoutJob) > s.marginSeconds()
+		if isCertain || precedesAll || affectsJob {
 			// The scrape that ends a gap is a baseline, or has the values of the whole gap.
-			missing = spanset.Add(missing, window.Span{From: gap.From, To: min(gap.To+1, window.MaxTime)})
+			gap.To = min(gap.To+1, window.MaxTime)
+			missing = spanset.Add(missing, gap)
 		}
 	}
 	s.missing.add(series.labels, missing)
@@ -190,13 +253,22 @@ func (s *surveyor) findMissing(series *scrapedSeries, live spanset.Set, first in
 
 // findAddedLabels records the labels that only dmt's copies of the upstream's series have.
 func (s *surveyor) findAddedLabels(received []storedSeries) {
+	if len(received) == 0 {
+		return
+	}
+
 	for _, name := range s.storedNames {
 		name = strings.TrimPrefix(name, window.ResourcePrefix)
-		if len(received) == 0 || slices.Contains(s.sharedNames, name) || name == instanceLabel || name == s.cache.rules.NodeLabel {
+		namesNode := name == instanceLabel || name == s.cache.rules.NodeLabel
+		if namesNode || slices.Contains(s.sharedNames, name) {
 			continue
 		}
+
 		value := received[0].labels.Get(name)
-		if slices.ContainsFunc(received, func(series storedSeries) bool { return series.labels.Get(name) != value }) {
+		varies := slices.ContainsFunc(received, func(series storedSeries) bool {
+			return series.labels.Get(name) != value
+		})
+		if varies {
 			s.varying[name] = true
 		} else if value != "" {
 			s.external[name] = value
@@ -212,21 +284,28 @@ type exclusion struct {
 	nodes      window.NodeMatcher
 }
 
-func compileExclusions(list []storage.Quarantine) (compiled []exclusion, err error) {
+func compileExclusions(list []storage.Quarantine) ([]exclusion, error) {
+	var compiled []exclusion
 	for _, q := range list {
-		x := exclusion{Quarantine: q}
-		if x.nodes, err = window.CompileNodes(q.Nodes); err != nil {
+		nodes, err := window.CompileNodes(q.Nodes)
+		if err != nil {
 			return nil, err
 		}
 		sel, err := window.ParseSelector(q.Metric)
 		if err != nil {
 			return nil, err
 		}
-		x.conditions = sel.Conditions()
+
+		x := exclusion{
+			Quarantine: q,
+			conditions: sel.Conditions(),
+			nodes:      nodes,
+		}
 		if metric, ok := sel.Metric(); ok {
 			x.labels = make(map[string]string)
 			for _, l := range metric.Labels() {
-				x.labels[strings.TrimPrefix(l.Name, window.ResourcePrefix)] = l.Value
+				name := strings.TrimPrefix(l.Name, window.ResourcePrefix)
+				x.labels[name] = l.Value
 			}
 		}
 		compiled = append(compiled, x)
@@ -240,17 +319,28 @@ func (s *surveyor) excludedTime(l labels.Labels) (set spanset.Set) {
 		name := strings.TrimPrefix(c.Label(), window.ResourcePrefix)
 		return slices.Contains(s.sharedNames, name) && !c.Match(l.Get(name))
 	}
+
 	for _, x := range s.exclusions {
 		differs := func(name string) bool {
+			if name == NodeLabel || x.labels == nil {
+				return false
+			}
 			value, ok := x.labels[name]
-			isFree := name == NodeLabel || x.labels == nil || !ok && slices.Contains(s.storedNames, window.ResourcePrefix+name)
-			return !isFree && value != l.Get(name)
+			if !ok && slices.Contains(s.storedNames, window.ResourcePrefix+name) {
+				return false // a resource label that the metric does not name may have any value
+			}
+			return value != l.Get(name)
 		}
-		switch {
-		case !x.nodes.Match(nodeOf(l)) || slices.ContainsFunc(s.sharedNames, differs) || slices.ContainsFunc(x.conditions, fails):
-		case x.Release:
+		applies := x.nodes.Match(nodeOf(l)) &&
+			!slices.ContainsFunc(s.sharedNames, differs) &&
+			!slices.ContainsFunc(x.conditions, fails)
+		if !applies {
+			continue
+		}
+
+		if x.Release {
 			set = spanset.Subtract(set, spanset.Set{x.Span})
-		default:
+		} else {
 			set = spanset.Add(set, x.Span)
 		}
 	}

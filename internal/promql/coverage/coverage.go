@@ -79,41 +79,60 @@ type Report struct {
 // Compare returns the difference between the sources. It waits for the upstream only if the cache has
 // no usable survey, and then for a few seconds at most. An error is of the store or of ctx.
 func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
-	r := &Report{External: map[string]string{}, Dropped: map[string]bool{}, Varying: map[string]bool{}}
-	var surveys []*survey
-	surveys, r.Err = c.surveysFor(ctx, req)
+	surveys, surveyErr := c.surveysFor(ctx, req)
+	r := &Report{
+		External: map[string]string{},
+		Dropped:  map[string]bool{},
+		Varying:  map[string]bool{},
+		Err:      surveyErr,
+	}
 	for _, s := range slices.Backward(surveys) {
 		maps.Copy(r.External, s.external)
 		maps.Copy(r.Dropped, s.dropped)
 		maps.Copy(r.Varying, s.varying)
 	}
+
+	// The finest survey of a time applies.
 	rest := req.Filter.Span
-	for _, s := range surveys { // the finest survey of a time applies
+	for _, s := range surveys {
 		within := rest.Intersect(window.Span{From: s.from, To: window.MaxTime})
 		rest.To = min(rest.To, s.from)
-		matchers := slices.DeleteFunc(slices.Clone(req.Matchers), func(m match.Condition) bool { return !s.keepsLabel(m.Name) })
+
+		matchers := slices.DeleteFunc(slices.Clone(req.Matchers), func(m match.Condition) bool {
+			return !s.keepsLabel(m.Name)
+		})
 		r.Missing = s.missing.addSelected(r.Missing, within, matchers, r.External)
 		r.Own = s.own.addSelected(r.Own, within, matchers, nil)
 		r.Excluded = s.excluded.addSelected(r.Excluded, within, matchers, r.External)
-		r.Upstream = spanset.AddAll(r.Upstream, spanset.Intersect(s.upstream, spanset.Add(nil, within)))
+
+		upstream := spanset.Intersect(s.upstream, spanset.Add(nil, within))
+		r.Upstream = spanset.AddAll(r.Upstream, upstream)
 	}
-	if r.IsPresumed = !rest.Empty(); r.IsPresumed || len(r.Excluded) > 0 {
+	r.IsPresumed = !rest.Empty()
+
+	if r.IsPresumed || len(r.Excluded) > 0 {
 		first, err := c.store.FirstValue(ctx, storage.Filter{Names: req.Filter.Names})
 		if err != nil {
 			return nil, err
 		}
+		before := spanset.Add(nil, window.Span{From: window.MinTime, To: first})
+
 		// A quarantine of all time does not hide the history that other series have from before dmt.
-		before, unknown := spanset.Add(nil, window.Span{From: window.MinTime, To: first}), spanset.Add(nil, rest)
-		r.Own = spanset.AddAll(r.Own, spanset.Subtract(r.Excluded, spanset.Intersect(r.Missing, before)))
+		history := spanset.Intersect(r.Missing, before)
+		r.Own = spanset.AddAll(r.Own, spanset.Subtract(r.Excluded, history))
+
 		// Without a survey, presume that only the upstream has the time before dmt's first value.
+		unknown := spanset.Add(nil, rest)
 		r.Missing = spanset.AddAll(r.Missing, spanset.Intersect(unknown, before))
 		r.Own = spanset.AddAll(r.Own, spanset.Subtract(unknown, before))
 	}
 	if len(surveys) == 0 {
 		return r, ctx.Err()
 	}
+
 	hasNewNodes, err := c.checkTargets(ctx, req, surveys[0], r)
 	if hasNewNodes && req.Fresh && !req.hasNewNodes {
+		// Repeat once with a new survey, so that the data of a new sender does not vanish.
 		req.hasNewNodes = true
 		return c.Compare(ctx, req)
 	}
@@ -123,20 +142,29 @@ func (c *Cache) Compare(ctx context.Context, req Request) (*Report, error) {
 // checkTargets covers the time since the newest survey. It ignores the conditions on other
 // labels than the target's: a new series, such as of the first errors, is in no survey yet.
 func (c *Cache) checkTargets(ctx context.Context, req Request, s *survey, r *Report) (hasNewNodes bool, _ error) {
-	f := req.Filter
-	isRecent := f.Span.To >= s.until-maxIntervalSeconds
+	since := s.until - maxIntervalSeconds
+	isRecent := req.Filter.Span.To >= since
 	if !isRecent && !req.Fresh {
 		return false, nil
 	}
-	f.Labels, f.Span = OnTarget(f.Labels), window.Span{}
-	untilByNode, err := c.store.LiveUntil(ctx, f, s.until-maxIntervalSeconds)
+
+	f := req.Filter
+	f.Labels = OnTarget(f.Labels)
+	f.Span = window.Span{}
+	untilByNode, err := c.store.LiveUntil(ctx, f, since)
+
 	for node, until := range untilByNode {
 		interval, isKnown := s.intervalByNode[node]
-		hasNewNodes = hasNewNodes || !isKnown
-		if interval > 0 && until+interval+deliverySeconds <= req.Now.Unix() {
+		if !isKnown {
+			hasNewNodes = true
+		}
+
+		due := until + interval + deliverySeconds
+		if interval > 0 && due <= req.Now.Unix() {
 			r.Behind = spanset.Add(r.Behind, window.Span{From: until, To: window.MaxTime})
 		}
 	}
+
 	r.HasNoTargets = isRecent && len(untilByNode) == 0 && len(s.upstream) > 0
 	return hasNewNodes, err
 }
@@ -149,7 +177,9 @@ func OnTarget(conditions []storage.LabelCondition) []storage.LabelCondition {
 }
 
 // HasExclusions reports whether values of a stored name were deleted or quarantined.
-func (c *Cache) HasExclusions(name string) bool { return len(c.store.Exclusions(name)) > 0 }
+func (c *Cache) HasExclusions(name string) bool {
+	return len(c.store.Exclusions(name)) > 0
+}
 
 // seriesBySpan lists series under spans of time. Many series share a span, as after an outage.
 type seriesBySpan map[window.Span][]labels.Labels
@@ -161,10 +191,22 @@ func (b seriesBySpan) add(series labels.Labels, set spanset.Set) {
 }
 
 // addSelected adds the spans of the selected series to set. defaults stand in for absent labels.
-func (b seriesBySpan) addSelected(set spanset.Set, within window.Span, matchers []match.Condition, defaults map[string]string) spanset.Set {
+func (b seriesBySpan) addSelected(
+	set spanset.Set,
+	within window.Span,
+	matchers []match.Condition,
+	defaults map[string]string,
+) spanset.Set {
 	isSelected := func(l labels.Labels) bool {
-		return !slices.ContainsFunc(matchers, func(m match.Condition) bool { return !m.Match(cmp.Or(l.Get(m.Name), defaults[m.Name])) })
+		for _, m := range matchers {
+			value := cmp.Or(l.Get(m.Name), defaults[m.Name])
+			if !m.Match(value) {
+				return false
+			}
+		}
+		return true
 	}
+
 	for span, list := range b {
 		if span.Overlaps(within) && slices.ContainsFunc(list, isSelected) {
 			set = spanset.Add(set, span.Intersect(within))

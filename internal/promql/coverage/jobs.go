@@ -26,9 +26,13 @@ const (
 
 // job is the state of all series with one value of the label job.
 type job struct {
-	isSampled       map[int64]bool // by step time: the upstream had a series
-	present, absent spanset.Set    // the upstream's state within the refined steps
-	received        spanset.Set    // dmt has one of the upstream's series
+	isSampled map[int64]bool // by step time: the upstream had a series
+
+	// These are the upstream's state within the refined steps.
+	present spanset.Set
+	absent  spanset.Set
+
+	received        spanset.Set // dmt has one of the upstream's series
 	intervalSeconds int64
 }
 
@@ -39,39 +43,59 @@ func (s *surveyor) findOrAddJob(name string) *job {
 	return s.jobs[name]
 }
 
-func (l level) fineStepSeconds() int64 { return max(minIntervalSeconds, l.stepSeconds/fineSteps) }
+func (l level) fineStepSeconds() int64 {
+	return max(minIntervalSeconds, l.stepSeconds/fineSteps)
+}
 
 // marginSeconds is the uncertainty that remains at the beginning and end of a job.
-func (l level) marginSeconds() int64 { return l.fineStepSeconds() + maxIntervalSeconds }
+func (l level) marginSeconds() int64 {
+	return l.fineStepSeconds() + maxIntervalSeconds
+}
 
 // locateJobs samples the steps in which a job begins or ends more finely, the oldest first.
 func (s *surveyor) locateJobs() error {
-	jobsByStep := make(map[int64][]string)
+	jobsByStep := make(map[int64][]string) // by the start of the step
 	for name, j := range s.jobs {
 		for at := range j.isSampled {
-			for _, other := range []int64{at - s.stepSeconds, at + s.stepSeconds} {
-				if !j.isSampled[other] && other >= s.from && other <= s.until {
-					jobsByStep[min(at, other)] = append(jobsByStep[min(at, other)], name)
+			neighbours := []int64{at - s.stepSeconds, at + s.stepSeconds}
+			for _, other := range neighbours {
+				isSurveyed := other >= s.from && other <= s.until
+				if isSurveyed && !j.isSampled[other] {
+					from := min(at, other)
+					jobsByStep[from] = append(jobsByStep[from], name)
 				}
 			}
 		}
 	}
-	for _, from := range slices.Sorted(maps.Keys(jobsByStep))[:min(len(jobsByStep), maxRefinedSteps)] {
+
+	starts := slices.Sorted(maps.Keys(jobsByStep))
+	if len(starts) > maxRefinedSteps {
+		starts = starts[:maxRefinedSteps]
+	}
+
+	c := s.cache
+	fineStep := s.fineStepSeconds()
+	for _, from := range starts {
 		step := window.Span{From: from, To: from + s.stepSeconds}
-		ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(MatchOneOf(jobLabel, jobsByStep[from]...).String()))
-		list, err := s.cache.upstream.sample(s.cache.ctx, ages, step.From, step.To, s.fineStepSeconds())
+		onJobs := MatchOneOf(jobLabel, jobsByStep[from]...)
+		ages := fmt.Sprintf("min by (job) (%s)", s.scrapeAges(onJobs.String()))
+		list, err := c.upstream.sample(c.ctx, ages, step.From, step.To, fineStep)
 		if err != nil {
 			return err
 		}
+
 		for _, sampled := range list {
 			j := s.findOrAddJob(sampled.Metric[jobLabel])
 			for _, p := range sampled.Values {
 				at := scrapeTime(p)
-				j.present = spanset.Add(j.present, window.Span{From: at - s.fineStepSeconds(), To: at + s.marginSeconds()})
+				around := window.Span{From: at - fineStep, To: at + s.marginSeconds()}
+				j.present = spanset.Add(j.present, around)
 			}
-			j.absent = spanset.Subtract(spanset.Add(j.absent, step), j.present)
+			j.absent = spanset.Add(j.absent, step)
+			j.absent = spanset.Subtract(j.absent, j.present)
 		}
 	}
+
 	for _, series := range s.scraped {
 		series.certain = spanset.Subtract(series.certain, series.job.absent)
 		series.possible = spanset.Subtract(series.possible, series.job.absent)
@@ -81,11 +105,17 @@ func (s *surveyor) locateJobs() error {
 
 // MatchOneOf returns a matcher for a list of values. It can only be printed.
 func MatchOneOf(label string, values ...string) *labels.Matcher {
-	patterns := slices.Compact(slices.Sorted(slices.Values(values)))
+	patterns := slices.Sorted(slices.Values(values))
+	patterns = slices.Compact(patterns)
 	for i, value := range patterns {
 		patterns[i] = regexp.QuoteMeta(value)
 	}
-	return &labels.Matcher{Type: labels.MatchRegexp, Name: label, Value: strings.Join(patterns, "|")}
+
+	return &labels.Matcher{
+		Type:  labels.MatchRegexp,
+		Name:  label,
+		Value: strings.Join(patterns, "|"),
+	}
 }
 
 // readIntervals reads the scrape interval of each job. Only the finest survey needs it.
@@ -93,12 +123,17 @@ func (s *surveyor) readIntervals() error {
 	if s.level != levels[0] || len(s.scraped) == 0 {
 		return nil
 	}
-	c, now := s.cache, s.until+settleSeconds
+
+	c := s.cache
+	now := s.until + settleSeconds
 	counts := fmt.Sprintf("max by (job) (count_over_time(%s[%ds]))", s.selector(), maxIntervalSeconds)
 	list, err := c.upstream.sample(c.ctx, counts, now, now, 1)
+
 	for _, sampled := range list {
 		for _, p := range sampled.Values {
-			s.findOrAddJob(sampled.Metric[jobLabel]).intervalSeconds = max(minIntervalSeconds, maxIntervalSeconds/max(1, int64(p.Value)))
+			scrapes := max(1, int64(p.Value))
+			j := s.findOrAddJob(sampled.Metric[jobLabel])
+			j.intervalSeconds = max(minIntervalSeconds, maxIntervalSeconds/scrapes)
 		}
 	}
 	return err

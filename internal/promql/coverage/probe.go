@@ -47,8 +47,9 @@ type sampledSeries struct {
 func fetch[T any](ctx context.Context, call API, path string, span window.Span, form url.Values) (result T, err error) {
 	if !span.Empty() {
 		form.Set("start", strconv.FormatInt(span.From, 10))
-		form.Set("end", strconv.FormatInt(span.To-1, 10))
+		form.Set("end", strconv.FormatInt(span.To-1, 10)) // the API includes the end
 	}
+
 	data, err := call(ctx, path, form)
 	if err != nil {
 		return result, err
@@ -61,14 +62,20 @@ func fetch[T any](ctx context.Context, call API, path string, span window.Span, 
 
 // sample evaluates an expression at from, and at every step up to and including until.
 func (p *prober) sample(ctx context.Context, expression string, from, until, step int64) ([]sampledSeries, error) {
-	form := url.Values{"query": {expression}, "step": {strconv.FormatInt(step, 10)}}
-	form.Set("nocache", "1") // VictoriaMetrics would move the steps
-	data, err := fetch[struct{ Result []sampledSeries }](ctx, p.call, "query_range", window.Span{From: from, To: until + 1}, form)
+	form := url.Values{
+		"query":   {expression},
+		"step":    {strconv.FormatInt(step, 10)},
+		"nocache": {"1"}, // VictoriaMetrics would move the steps
+	}
+	span := window.Span{From: from, To: until + 1}
+
+	data, err := fetch[struct{ Result []sampledSeries }](ctx, p.call, "query_range", span, form)
 	return data.Result, err
 }
 
 func (p *prober) listSeries(ctx context.Context, selector string, span window.Span) ([]map[string]string, error) {
-	return fetch[[]map[string]string](ctx, p.call, "series", span, url.Values{"match[]": {selector}})
+	form := url.Values{"match[]": {selector}}
+	return fetch[[]map[string]string](ctx, p.call, "series", span, form)
 }
 
 // externalLabels returns the last known external labels. Many upstreams do not serve their
@@ -78,21 +85,25 @@ func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]s
 	if last != nil && now.Sub(last.readAt).Abs() < configTTL {
 		return last.Global.ExternalLabels
 	}
+
 	next := &upstreamConfig{readAt: now}
 	data, err := fetch[struct{ YAML string }](ctx, p.call, "status/config", window.Span{}, nil)
 	if err == nil {
 		err = yaml.Unmarshal([]byte(data.YAML), next)
 	}
-	if err != nil && last == nil {
-		return nil
-	} else if err != nil {
+	if err != nil {
+		if last == nil {
+			return nil
+		}
 		next.Global = last.Global
 	}
+
 	p.config.Store(next)
 	return next.Global.ExternalLabels
 }
 
 // Edges returns the values of the label le in the upstream's series. They are not cached.
 func (c *Cache) Edges(ctx context.Context, selector string, span window.Span) ([]string, error) {
-	return fetch[[]string](ctx, c.upstream.call, "label/le/values", span, url.Values{"match[]": {selector}})
+	form := url.Values{"match[]": {selector}}
+	return fetch[[]string](ctx, c.upstream.call, "label/le/values", span, form)
 }

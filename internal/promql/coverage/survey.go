@@ -28,7 +28,8 @@ const (
 
 	// Scrape intervals are clamped to this range. Liveness resolves no shorter ones, and bridges no
 	// longer ones.
-	minIntervalSeconds, maxIntervalSeconds = 10, 120
+	minIntervalSeconds = 10
+	maxIntervalSeconds = 120
 
 	// maxSeries is the number of series from which a survey compares only targets. A larger value
 	// needs more memory, about 2 KiB for each series while the survey runs.
@@ -41,28 +42,37 @@ type survey struct {
 	byTarget    bool
 	keepsLabel  func(name string) bool // the series lack all other labels
 
-	missing, own, excluded seriesBySpan
-	upstream               spanset.Set
-	intervalByNode         map[string]int64 // recent nodes, with a scrape interval if they are the upstream's
+	missing        seriesBySpan
+	own            seriesBySpan
+	excluded       seriesBySpan
+	upstream       spanset.Set
+	intervalByNode map[string]int64 // recent nodes, with a scrape interval if they are the upstream's
 
-	external         map[string]string
-	dropped, varying map[string]bool
+	external map[string]string
+	dropped  map[string]bool
+	varying  map[string]bool
 }
 
 // sizeBytes estimates the memory of a cache entry. s may be nil.
 func (s *survey) sizeBytes() int {
-	const entryBytes, nodeBytes = 2048, 64
+	const (
+		entryBytes = 2048
+		nodeBytes  = 64
+	)
 	if s == nil {
 		return entryBytes
 	}
-	return entryBytes + s.missing.sizeBytes() + s.own.sizeBytes() + s.excluded.sizeBytes() + nodeBytes*len(s.intervalByNode)
+
+	seriesBytes := s.missing.sizeBytes() + s.own.sizeBytes() + s.excluded.sizeBytes()
+	return entryBytes + seriesBytes + nodeBytes*len(s.intervalByNode)
 }
 
 // scrapedSeries is a series of the upstream. Between two steps, it is unknown when it began or ended.
 type scrapedSeries struct {
-	labels            labels.Labels
-	job               *job
-	certain, possible spanset.Set
+	labels   labels.Labels
+	job      *job
+	certain  spanset.Set
+	possible spanset.Set
 }
 
 // storedSeries is a series of dmt.
@@ -87,31 +97,60 @@ type surveyor struct {
 	sharedNames []string // sorted names of the labels by which series are paired
 }
 
-func (c *Cache) takeSurvey(key entryKey, exclusions []storage.Quarantine, now time.Time, byTarget bool) (_ *survey, err error) {
-	until := now.Unix() - settleSeconds
-	s := &surveyor{entryKey: key, cache: c, scraped: map[string]*scrapedSeries{}, jobs: map[string]*job{}, survey: &survey{
-		from: until - key.steps*key.stepSeconds, until: until, byTarget: byTarget,
-		missing: seriesBySpan{}, own: seriesBySpan{}, excluded: seriesBySpan{}, intervalByNode: map[string]int64{},
-		external: map[string]string{}, dropped: map[string]bool{}, varying: map[string]bool{},
-	}}
-	if s.exclusions, err = compileExclusions(exclusions); err != nil {
+func (c *Cache) takeSurvey(
+	key entryKey,
+	exclusions []storage.Quarantine,
+	now time.Time,
+	byTarget bool,
+) (*survey, error) {
+	compiled, err := compileExclusions(exclusions)
+	if err != nil {
 		return nil, err
 	}
-	s.configured = c.upstream.externalLabels(c.ctx, now)
-	span := window.Span{From: s.from - lookbackSeconds, To: now.Unix() + settleSeconds}
+
+	until := now.Unix() - settleSeconds
+	s := &surveyor{
+		survey: &survey{
+			from:           until - key.steps*key.stepSeconds,
+			until:          until,
+			byTarget:       byTarget,
+			missing:        seriesBySpan{},
+			own:            seriesBySpan{},
+			excluded:       seriesBySpan{},
+			intervalByNode: map[string]int64{},
+			external:       map[string]string{},
+			dropped:        map[string]bool{},
+			varying:        map[string]bool{},
+		},
+		entryKey:   key,
+		cache:      c,
+		configured: c.upstream.externalLabels(c.ctx, now),
+		scraped:    map[string]*scrapedSeries{},
+		jobs:       map[string]*job{},
+		exclusions: compiled,
+	}
+
+	span := window.Span{
+		From: s.from - lookbackSeconds,
+		To:   now.Unix() + settleSeconds,
+	}
 	if err := s.readUpstream(span); err != nil {
 		return nil, err
 	}
 	if err := s.readStore(span); err != nil {
 		return nil, err
 	}
+
 	pairs := s.pairSeries()
 	if err := s.locateJobs(); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.locateShortSeries(pairs), s.readIntervals()); err != nil {
+	shortErr := s.locateShortSeries(pairs)
+	intervalsErr := s.readIntervals()
+	if err := cmp.Or(shortErr, intervalsErr); err != nil {
 		return nil, err
 	}
+
 	s.compare(pairs)
 	return s.survey, nil
 }
@@ -121,7 +160,8 @@ func (s *surveyor) selector(matchers ...string) string {
 	if strings.HasSuffix(s.Upstream, "_bucket") {
 		matchers = append(matchers, `le="+Inf"`)
 	}
-	return "{" + strings.Join(append(matchers, fmt.Sprintf("__name__=%q", s.Upstream)), ",") + "}"
+	matchers = append(matchers, fmt.Sprintf("__name__=%q", s.Upstream))
+	return "{" + strings.Join(matchers, ",") + "}"
 }
 
 // scrapeAges returns an expression for the time since each series' last scrape.
@@ -131,8 +171,10 @@ func (s *surveyor) scrapeAges(matchers ...string) string {
 
 // scrapeTime converts a point of scrapeAges. Ingestion dates a scrape just before its timestamp.
 func scrapeTime(p model.SamplePair) int64 {
-	ageMs := min(max(0, int64(p.Value*1000+0.5)), lookbackSeconds*1000)
-	return (int64(p.Timestamp) - ageMs - 1) / 1000
+	ageMs := int64(p.Value*1000 + 0.5)
+	ageMs = min(max(0, ageMs), lookbackSeconds*1000)
+	scrapedAtMs := int64(p.Timestamp) - ageMs
+	return (scrapedAtMs - 1) / 1000
 }
 
 // readUpstream reads the time of each series' last scrape before each step, which is far cheaper for
@@ -140,15 +182,24 @@ func scrapeTime(p model.SamplePair) int64 {
 func (s *surveyor) readUpstream(span window.Span) error {
 	c := s.cache
 	ages := s.scrapeAges()
-	removed := slices.Concat(c.rules.MergeRules.LabelsOf(s.Stored), c.rules.ReplicaLabels, []string{"__name__", "le"})
-	var kept []string
+	merged := c.rules.MergeRules.LabelsOf(s.Stored)
+	removed := slices.Concat(merged, c.rules.ReplicaLabels, []string{"__name__", "le"})
+
+	var kept []string // nil keeps all labels that are not removed
 	if s.byTarget {
-		kept = slices.AppendSeq([]string{jobLabel, instanceLabel, c.rules.NodeLabel, NodeLabel}, maps.Keys(s.configured))
-		ages = fmt.Sprintf("min by (%s) (%s)", strings.Join(slices.Concat(kept, c.rules.MergeRules.LabelsOf(s.Stored)), ","), ages)
+		kept = []string{jobLabel, instanceLabel, c.rules.NodeLabel, NodeLabel}
+		kept = slices.AppendSeq(kept, maps.Keys(s.configured))
+
+		groupBy := strings.Join(slices.Concat(kept, merged), ",")
+		ages = fmt.Sprintf("min by (%s) (%s)", groupBy, ages)
 	}
 	s.keepsLabel = func(name string) bool {
-		return !slices.Contains(removed, name) && (kept == nil || slices.Contains(kept, name))
+		if slices.Contains(removed, name) {
+			return false
+		}
+		return kept == nil || slices.Contains(kept, name)
 	}
+
 	list, err := c.upstream.sample(c.ctx, ages, s.from, s.until, s.stepSeconds)
 	if err != nil {
 		return err
@@ -159,6 +210,7 @@ func (s *surveyor) readUpstream(span window.Span) error {
 	if s.byTarget {
 		return nil
 	}
+
 	listed, err := c.upstream.listSeries(c.ctx, s.selector(), span)
 	if len(listed) > maxSeries {
 		return ErrTooLarge
@@ -166,119 +218,158 @@ func (s *surveyor) readUpstream(span window.Span) error {
 	for _, metric := range listed {
 		s.findOrAddScraped(metric)
 	}
-	if len(s.scraped) == 0 { // all of dmt's series are its own, so there is no need to tell them apart
+
+	if len(s.scraped) == 0 {
+		// All of dmt's series are its own, so there is no need to tell them apart.
 		s.keepsLabel = func(string) bool { return false }
 	}
 	return err
 }
 
 func (s *surveyor) addSamples(sampled sampledSeries) {
-	series, step := s.findOrAddScraped(sampled.Metric), s.stepSeconds
+	series := s.findOrAddScraped(sampled.Metric)
+	step := s.stepSeconds
+
 	var previous, runStart int64
 	for i, p := range sampled.Values {
-		at, scrapedAt := p.Timestamp.Unix(), scrapeTime(p)
+		at := p.Timestamp.Unix()
+		scrapedAt := scrapeTime(p)
 		series.job.isSampled[at] = true
+
 		if i == 0 || at-previous > 2*step { // one absence may be a single failed scrape
 			runStart = scrapedAt
 		}
-		possible := window.Span{From: at - step, To: at + step}
 		previous = at
+		certain := window.Span{From: runStart, To: scrapedAt + 1}
+		series.certain = spanset.Add(series.certain, certain)
+
+		possible := window.Span{From: at - step, To: at + step}
 		if possible.To > s.until {
 			possible.To = window.MaxTime
 		}
-		series.certain = spanset.Add(series.certain, window.Span{From: runStart, To: scrapedAt + 1})
 		series.possible = spanset.Add(series.possible, possible)
 	}
 }
 
 // findOrAddScraped maps the labels of an upstream series as remote write and ingestion do.
 func (s *surveyor) findOrAddScraped(metric map[string]string) *scrapedSeries {
-	rules, mapped := &s.cache.rules, make(map[string]string, len(metric)+len(s.configured)+1)
+	rules := &s.cache.rules
+	mapped := make(map[string]string, len(metric)+len(s.configured)+1)
 	for name, value := range metric {
 		if name == "__name__" || name == "le" || slices.Contains(rules.ReplicaLabels, name) {
 			continue
 		}
-		if stored, _ := intake.LabelName(name); s.keepsLabel(stored) { // ingestion rejects a series with an invalid name
+
+		stored, _ := intake.LabelName(name) // ingestion rejects a series with an invalid name
+		if s.keepsLabel(stored) {
 			mapped[stored] = intake.RepairLabelValue(value)
 		} else {
 			s.dropped[name] = true
 		}
 	}
+
+	// Remote write adds an external label only to the series that lack it.
 	for name, value := range s.configured {
 		if mapped[name] == "" && value != "" && s.keepsLabel(name) {
-			mapped[name], s.external[name] = value, value
+			mapped[name] = value
+			s.external[name] = value
 		}
 	}
-	if node := cmp.Or(metric[rules.NodeLabel], s.configured[rules.NodeLabel], metric[instanceLabel]); node != "" {
+
+	node := cmp.Or(metric[rules.NodeLabel], s.configured[rules.NodeLabel], metric[instanceLabel])
+	if node != "" {
 		mapped[NodeLabel] = intake.RepairLabelValue(node)
 	}
 	delete(mapped, instanceLabel)
 	delete(mapped, rules.NodeLabel)
+
 	l := labels.FromMap(mapped)
 	key := string(l.Bytes(nil))
 	if s.scraped[key] == nil {
-		s.scraped[key] = &scrapedSeries{labels: l, job: s.findOrAddJob(metric[jobLabel])}
+		s.scraped[key] = &scrapedSeries{
+			labels: l,
+			job:    s.findOrAddJob(metric[jobLabel]),
+		}
 	}
 	return s.scraped[key]
 }
 
 func (s *surveyor) readStore(span window.Span) (err error) {
-	c, f := s.cache, storage.Filter{Names: []string{s.Stored}, Span: span}
-	if s.storedNames, err = c.store.LabelNames(c.ctx, f); err != nil {
+	c := s.cache
+	f := storage.Filter{Names: []string{s.Stored}, Span: span}
+	s.storedNames, err = c.store.LabelNames(c.ctx, f)
+	if err != nil {
 		return err
 	}
+
 	recent, err := c.store.LiveUntil(c.ctx, storage.Filter{Names: f.Names}, s.until)
 	if err != nil {
 		return err
 	}
 	for node := range recent {
-		s.intervalByNode[node] = 0
+		s.intervalByNode[node] = 0 // comparePair sets it for the upstream's nodes
 	}
+
 	var groupBy []string
 	for _, name := range s.storedNames {
-		if name = strings.TrimPrefix(name, window.ResourcePrefix); s.keepsLabel(name) && !slices.Contains(groupBy, name) {
+		name = strings.TrimPrefix(name, window.ResourcePrefix)
+		if s.keepsLabel(name) && !slices.Contains(groupBy, name) {
 			groupBy = append(groupBy, name)
 		}
 	}
 	groups, err := c.store.LiveGroups(c.ctx, f, groupBy, s.keepsLabel(NodeLabel))
-	if _, tooMany := errors.AsType[*window.InputError](err); tooMany || len(groups) > maxSeries && !s.byTarget {
+	if _, tooMany := errors.AsType[*window.InputError](err); tooMany {
 		return ErrTooLarge
 	}
+	if len(groups) > maxSeries && !s.byTarget {
+		return ErrTooLarge
+	}
+
 	b := labels.NewBuilder(labels.EmptyLabels())
 	for _, g := range groups {
 		b.Reset(labels.EmptyLabels())
 		for _, l := range g.Labels {
 			b.Set(l.Name, l.Value)
 		}
-		s.stored = append(s.stored, storedSeries{b.Set(NodeLabel, g.Node).Labels(), g.Spans})
+		b.Set(NodeLabel, g.Node)
+		s.stored = append(s.stored, storedSeries{labels: b.Labels(), live: g.Spans})
 	}
 	return err
 }
 
 // locateShortSeries finds the times of the series that dmt lacks, and that no step has sampled.
 func (s *surveyor) locateShortSeries(pairs map[string]*pair) error {
-	short := make(map[*scrapedSeries]bool)
+	isShort := make(map[*scrapedSeries]bool)
 	var nodes []string
 	for _, p := range pairs {
 		for _, series := range p.scraped {
 			if len(p.stored) == 0 && len(series.certain) == 0 {
-				short[series], nodes = true, append(nodes, series.labels.Get(NodeLabel))
+				isShort[series] = true
+				nodes = append(nodes, series.labels.Get(NodeLabel))
 			}
 		}
 	}
-	if len(short) == 0 {
+	if len(isShort) == 0 {
 		return nil
 	}
+
 	c := s.cache
-	counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(MatchOneOf(c.rules.NodeLabel, nodes...).String()), s.stepSeconds)
-	list, err := c.upstream.sample(c.ctx, counts, s.from+s.stepSeconds, s.until, s.stepSeconds)
+	step := s.stepSeconds
+	onNodes := MatchOneOf(c.rules.NodeLabel, nodes...)
+	counts := fmt.Sprintf("count_over_time(%s[%ds])", s.selector(onNodes.String()), step)
+	list, err := c.upstream.sample(c.ctx, counts, s.from+step, s.until, step)
+
 	for _, sampled := range list {
-		if series := s.findOrAddScraped(sampled.Metric); short[series] {
-			for _, p := range sampled.Values {
-				series.certain = spanset.Add(series.certain, window.Span{From: p.Timestamp.Unix() - s.stepSeconds, To: p.Timestamp.Unix()})
-			}
-			series.possible = series.certain
+		series := s.findOrAddScraped(sampled.Metric)
+		if !isShort[series] {
+			continue
 		}
+
+		for _, p := range sampled.Values {
+			at := p.Timestamp.Unix()
+			series.certain = spanset.Add(series.certain, window.Span{From: at - step, To: at})
+		}
+		series.possible = series.certain
 	}
 	return err
 }
