@@ -59,11 +59,21 @@ type GatewayOptions struct {
 
 // Check validates the settings of the clusters. It returns a *window.InputError.
 func (o *GatewayOptions) Check() error {
-	if o.ClusterTimeout != 0 && (o.ClusterTimeout < minClusterTimeout || o.ClusterTimeout > time.Minute) {
-		message := fmt.Sprintf("%v is not between %v and 1m", o.ClusterTimeout, minClusterTimeout)
-		return &window.InputError{Field: "cluster-timeout", Reason: window.ReasonRange, Message: message}
+	timeout := o.ClusterTimeout
+	if timeout != 0 && (timeout < minClusterTimeout || timeout > time.Minute) {
+		return &window.InputError{
+			Field:   "cluster-timeout",
+			Reason:  window.ReasonRange,
+			Message: fmt.Sprintf("%v is not between %v and 1m", timeout, minClusterTimeout),
+		}
 	}
-	return gateway.Config{Clusters: o.Clusters, WriteTo: o.WriteTo, CA: o.ClusterCA}.Check()
+
+	cfg := gateway.Config{
+		Clusters: o.Clusters,
+		WriteTo:  o.WriteTo,
+		CA:       o.ClusterCA,
+	}
+	return cfg.Check()
 }
 
 // Gateway is a running gateway. All methods are safe for concurrent use.
@@ -89,39 +99,74 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 	if err := o.Check(); err != nil {
 		return nil, err
 	}
+
+	o.Listen = cmp.Or(o.Listen, DefaultGatewayListen)
+
 	// The defaults of a member would dial with its certificate.
 	certificates := o.Certificates
-	o.Listen, o.Certificates, o.MemberSecret, o.PlainText = cmp.Or(o.Listen, DefaultGatewayListen), nil, nil, PlainRefused
+	o.Certificates = nil
+	o.MemberSecret = nil
+	o.PlainText = PlainRefused
 	o.setDefaults()
 	o.Certificates = certificates
+
 	front, port, err := newFrontend(o.Options, metrics.NewGateway())
 	if err != nil {
 		return nil, err
 	}
-	g := &Gateway{frontend: front, version: o.Version, certificates: certificates, served: make(chan struct{}), failed: make(chan struct{})}
-	g.errMapper = rpcerr.Mapper{Log: g.log, Leader: func() (id, address string) { return "", "" }}
+	g := &Gateway{
+		frontend:     front,
+		version:      o.Version,
+		certificates: certificates,
+		served:       make(chan struct{}),
+		failed:       make(chan struct{}),
+	}
+	g.errMapper = rpcerr.Mapper{
+		Log:    g.log,
+		Leader: func() (id, address string) { return "", "" },
+	}
+
 	g.Clusters, err = gateway.New(gateway.Config{
-		Clusters: o.Clusters, WriteTo: o.WriteTo, CA: o.ClusterCA, Timeout: cmp.Or(o.ClusterTimeout, DefaultClusterTimeout), Dial: o.Dial,
-		Errors: g.errMapper, ObserveCall: g.metrics.RegisterClusterCalls(), ObserveQuery: g.metrics.ObserveQuery,
+		Clusters:     o.Clusters,
+		WriteTo:      o.WriteTo,
+		CA:           o.ClusterCA,
+		Timeout:      cmp.Or(o.ClusterTimeout, DefaultClusterTimeout),
+		Dial:         o.Dial,
+		Errors:       g.errMapper,
+		ObserveCall:  g.metrics.RegisterClusterCalls(),
+		ObserveQuery: g.metrics.ObserveQuery,
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	port.IsGateway = true
-	if g.listener, err = listener.Listen(ctx, port); err != nil {
+	g.listener, err = listener.Listen(ctx, port)
+	if err != nil {
 		return nil, err
 	}
+
 	g.shutdownCtx, g.beginShutdown = context.WithCancel(context.Background())
 	g.metrics.RegisterGatewayState(o.Version, g.listener.Stats, certificates)
 	g.prepareReads(g.shutdownCtx, o.Options, nil) // each request brings its own store
-	g.readService = &readService{sources: g.Clusters, errors: g.errMapper, streamsCtx: g.shutdownCtx}
+	g.readService = &readService{
+		sources:    g.Clusters,
+		errors:     g.errMapper,
+		streamsCtx: g.shutdownCtx,
+	}
+
 	relay := auth.Relay(auth.RelayConfig{
-		Errors: g.errMapper, Audit: o.Audit, Authorize: g.Authorize,
-		RequireTLS: certificates != nil, AnyHost: o.allowsRemoteConnections(), Hosts: g.acceptedHosts(o.Options),
+		Errors:     g.errMapper,
+		Audit:      o.Audit,
+		Authorize:  g.Authorize,
+		RequireTLS: certificates != nil,
+		AnyHost:    o.allowsRemoteConnections(),
+		Hosts:      g.acceptedHosts(o.Options),
 	})
 	g.httpServer = g.newHTTPServer(o.Options, g.routes(o.Options), func(next http.Handler) http.Handler {
 		return relay(g.ReportRejectedBodies(next))
 	})
+
 	go func() {
 		defer close(g.served)
 		if err := g.httpServer.Serve(g.listener); !errors.Is(err, http.ErrServerClosed) {
@@ -149,31 +194,54 @@ type unimplementedRPCs struct {
 func (g *Gateway) routes(o Options) []route.Route {
 	tracker := trackerRoutes(gatewayTracker{Gateway: g}, g.handlerOptions())
 	for i := range tracker {
-		if rt := &tracker[i]; gateway.IsAdministration(rt.Pattern) {
-			rt.Permission, rt.Handler = route.AnyRole, http.HandlerFunc(g.RefuseAdministration)
+		rt := &tracker[i]
+		if gateway.IsAdministration(rt.Pattern) {
+			rt.Permission = route.AnyRole
+			rt.Handler = http.HandlerFunc(g.RefuseAdministration)
 		}
 	}
-	// auth.Relay rejects the calls of another gateway. Without these routes, this one would pass for an outdated member.
-	for _, procedure := range []string{dmtv1connect.FederationIdentifyProcedure, dmtv1connect.FederationBeginProcedure} {
-		tracker = append(tracker, route.Route{Pattern: procedure, Permission: route.AnyRole, Handler: http.NotFoundHandler()})
+
+	// auth.Relay rejects the calls of another gateway. Without these routes, this one would pass for an
+	// outdated member.
+	procedures := []string{
+		dmtv1connect.FederationIdentifyProcedure,
+		dmtv1connect.FederationBeginProcedure,
 	}
+	for _, procedure := range procedures {
+		tracker = append(tracker, route.Route{
+			Pattern:    procedure,
+			Permission: route.AnyRole,
+			Handler:    http.NotFoundHandler(),
+		})
+	}
+
 	ui := &webui.UI{
-		Sources: g.Clusters, Auth: g.Clusters, Errors: g.errMapper, Senders: g.ListSenders, Version: g.version, IsGateway: true,
+		Sources:      g.Clusters,
+		Auth:         g.Clusters,
+		Errors:       g.errMapper,
+		Senders:      g.ListSenders,
+		Version:      g.version,
+		IsGateway:    true,
 		ClusterNames: g.Clusters.Names(),
 		Status: func(ctx context.Context) *dmtv1.StatusResponse {
 			res, _ := g.status(ctx, api.ContactAll) // after a denial, the page's own read fails too
 			return res
 		},
 	}
+
 	forward := g.WriteHandler(g.log, g.metrics.ObserveRequest)
 	return slices.Concat(
-		withProtocol("api", tracker), protocolRoutes(forward, forward, forward),
+		withProtocol("api", tracker),
+		protocolRoutes(forward, forward, forward),
 		g.sharedRoutes(o, ui, healthService{g.Err, g.checkReady}),
 	)
 }
 
 // Status describes the gateway and its clusters.
-func (g *Gateway) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
+func (g *Gateway) Status(
+	ctx context.Context,
+	req *connect.Request[dmtv1.StatusRequest],
+) (*connect.Response[dmtv1.StatusResponse], error) {
 	res, err := g.status(ctx, req.Msg.GetClusters())
 	if err != nil {
 		return nil, g.errMapper.Map(err)
@@ -188,9 +256,11 @@ func (g *Gateway) status(ctx context.Context, contact string) (*dmtv1.StatusResp
 	if g.certificates == nil {
 		return res, err
 	}
+
 	res.CertificateEnds = timestamppb.New(g.certificates.Expiry())
 	if problem := g.certificates.Err(); problem != nil {
-		gateway.RaiseAlarm(res, alarmCertificate, "the gateway keeps its old certificate, as the new one cannot be used: "+problem.Error())
+		text := "the gateway keeps its old certificate, as the new one cannot be used: " + problem.Error()
+		gateway.RaiseAlarm(res, alarmCertificate, text)
 	}
 	if text := describeChainExpiry(g.certificates.Chain(), time.Now()); text != "" {
 		gateway.RaiseAlarm(res, alarmExpiry, "the gateway "+text)
@@ -229,10 +299,12 @@ func (g *Gateway) Err() error {
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	g.stopOnce.Do(func() {
 		g.beginShutdown()
+
 		ctx, cancel := context.WithTimeout(ctx, defaultShutdownTimeout)
 		defer cancel()
 		g.stopErr = g.drain(ctx)
 		<-g.served
+
 		g.upstream.Close()
 		g.coverage.Close()
 		g.Close()
