@@ -3,6 +3,7 @@ package raftshim
 import (
 	"errors"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -269,39 +270,59 @@ func (t *Transport) updateFollower(id raft.ServerID, update func(*followerState)
 // also counts responses to requests from before the call. After a network delay or a process pause,
 // such a response could confirm a deposed leader.
 //
-// A peer gets no new probe until its previous probe has returned, so that probes do not pile up.
+// A peer gets no new probe until its previous probe has returned, so that probes do not pile up. If
+// that happens during the call, the peer is probed then, because the peers that were ready may hang.
 // After a successful call, a quorum of peers is ready for the next probe. After a failed call too
 // few may be ready; the next call then fails too, and the read is retried.
 func (t *Transport) ConfirmLeader(term uint64, others []raft.Server, timeout time.Duration) bool {
 	need := (len(others) + 1) / 2 // confirmations needed from other voters
-	header := newHeader(t, t.cfg.LocalID, t.LocalAddr())
 	acks := make(chan bool, len(others))
-	pending := 0
-	for _, s := range others {
-		probe := func() {
-			var resp raft.AppendEntriesResponse
-			err := t.send(s.ID, s.Address, &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, &resp)
-			t.updateFollower(s.ID, func(p *followerState) { p.probeInFlight = false })
-			acks <- err == nil && resp.Success && resp.Term == term
+	unprobed := slices.Clone(others)
+	responses := 0
+
+	for expired := time.After(timeout); need > 0; {
+		unprobed = slices.DeleteFunc(unprobed, func(s raft.Server) bool { return t.startProbe(term, s, acks) })
+		if responses == len(others)-len(unprobed) {
+			return false
 		}
-		t.updateFollower(s.ID, func(p *followerState) {
-			if !p.probeInFlight && t.cfg.Member.Go(probe) {
-				p.probeInFlight = true
-				pending++
-			}
-		})
-	}
-	for expired := time.After(timeout); need > 0 && pending > 0; pending-- {
+
 		select {
 		case yes := <-acks:
+			responses++
 			if yes {
 				need--
 			}
+		case <-t.probeReturned:
 		case <-expired:
 			return false
 		case <-t.cfg.Stopping:
 			return false
 		}
 	}
-	return need == 0
+	return true
+}
+
+// startProbe sends a probe in the background, and passes its outcome to acks. It returns false if the
+// peer's previous probe has not returned, or the member is stopping.
+func (t *Transport) startProbe(term uint64, s raft.Server, acks chan<- bool) (isStarted bool) {
+	probe := func() {
+		req := &raft.AppendEntriesRequest{RPCHeader: newHeader(t, t.cfg.LocalID, t.LocalAddr()), Term: term}
+		var resp raft.AppendEntriesResponse
+		err := t.send(s.ID, s.Address, req, &resp)
+
+		t.updateFollower(s.ID, func(p *followerState) { p.probeInFlight = false })
+		acks <- err == nil && resp.Success && resp.Term == term
+		select {
+		case t.probeReturned <- struct{}{}:
+		default:
+		}
+	}
+
+	t.updateFollower(s.ID, func(p *followerState) {
+		if !p.probeInFlight && t.cfg.Member.Go(probe) {
+			p.probeInFlight = true
+			isStarted = true
+		}
+	})
+	return isStarted
 }

@@ -78,13 +78,18 @@ type Transport struct {
 	raft    Raft
 	started atomic.Bool // set once raft is assigned; Raft may call the transport before that
 
+	probeReturned chan struct{} // wakes ConfirmLeader when a peer is ready for another probe
+
 	mu           sync.Mutex // guards followerByID and its values; held while calling Member.Go
 	followerByID map[raft.ServerID]*followerState
 }
 
 // NewTransport wraps network. Raft receives no request until Start is called.
 func NewTransport(network Network, cfg Config) *Transport {
-	return &Transport{Network: network, cfg: cfg, inbox: newInbox(network, cfg), followerByID: make(map[raft.ServerID]*followerState)}
+	return &Transport{
+		Network: network, cfg: cfg, inbox: newInbox(network, cfg),
+		probeReturned: make(chan struct{}, 1), followerByID: make(map[raft.ServerID]*followerState),
+	}
 }
 
 // Start passes requests to r until stop is called. Raft needs requests until it has shut down.
