@@ -155,7 +155,9 @@ func (n *Node) isInitialised() bool {
 	return ok
 }
 
-// Store returns the local state machine, for tests and verification.
+// Store returns the local state machine. Reading it takes no read barrier, so on any member, even the
+// leader, it may lack acknowledged writes. A caller that serves a read must first call CatchUp with the
+// requested level. Only Raft may apply entries to it.
 func (n *Node) Store() *storage.DB { return n.db }
 
 // Now returns the wall-clock time of this member.
