@@ -227,6 +227,8 @@ func rpcErrorToClientError(err error) error {
 
 // Outliers ranks nodes by how much they shift the overall median, and returns the median without
 // each of them. Retries and errors are as for Query, including ErrNoData.
+//
+// It ignores these fields of q: Zone, Quarantined and Method.
 func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return window.Outliers{}, newRefusedError(err, "")
@@ -250,6 +252,8 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 // Explain names the labels that account for the change of a quantile between a base and a window.
 // Retries and errors are as for Query. If either side has no data, it returns ErrNoData with an
 // explanation that describes the other.
+//
+// It ignores these fields of q: Zone, Quarantined, Align and Method.
 func (c *Client) Explain(ctx context.Context, q window.ExplainQuery) (window.Explanation, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
 		return window.Explanation{}, newRefusedError(err, "")

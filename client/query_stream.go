@@ -172,8 +172,9 @@ type StoredSketch struct {
 
 // Sketches yields the stored sketches in parts, sorted by metric, time and node. Use it to export
 // data or to work with the bins; Load.AddSketch imports the sketches again. It uses only these
-// fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. All
-// sketches come from one snapshot, and are never held in memory together.
+// fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. It
+// ignores all others, so it never exports quarantined values. All sketches come from one snapshot,
+// and are never held in memory together.
 //
 // An error ends the sequence and means that sketches are missing. The errors are the same as for
 // QueryStream. The cluster aborts the export if the caller keeps consuming fewer than 1,000

@@ -12,8 +12,9 @@ import (
 // Without any Base field, the base is the preceding window of the same length.
 type ExplainQuery struct {
 	// Query selects the metrics, the window, the nodes, their weighting and the consistency level. It
-	// has at most one quantile. Align, Method and Quarantined are ignored. Check rejects groups, steps,
-	// counts, statistics and histograms.
+	// has at most one quantile. A cluster ignores Zone, Quarantined, Align and Method, so it always
+	// compares the values that are not quarantined. Check rejects groups, steps, counts, statistics and
+	// histograms.
 	Query
 	// BaseOffset moves the window into the past to give the base. BaseSpan gives the base a window of
 	// its own instead.

@@ -20,8 +20,10 @@ const (
 
 // OutliersQuery requests the nodes that shift the overall median the most.
 type OutliersQuery struct {
-	// Query selects the metric, the window, the nodes to compare, and the consistency level. Its
-	// other fields must be zero.
+	// Query selects the metric, the window, the nodes to compare, and the consistency level. A
+	// cluster ignores Zone, Quarantined and Method, so it always ranks the values that are not
+	// quarantined. Check rejects quantiles, weighting, groups, steps, counts, statistics and
+	// histograms.
 	Query
 	// Top is the number of nodes to return. Zero means DefaultOutliers.
 	Top int
