@@ -68,8 +68,15 @@ func GridFromProto(m *dmtv1.Grid) federation.Grid {
 	}
 }
 
-// FilterToProto converts a filter whose conditions are those of the packages window and match.
+var errCallback = errors.New("a filter with a callback cannot be sent to a cluster")
+
+// FilterToProto converts a filter whose conditions are those of the packages window and match. It
+// rejects any other condition, and a Node function.
 func FilterToProto(f storage.Filter) (*dmtv1.SeriesFilter, error) {
+	if f.Node != nil {
+		return nil, errCallback
+	}
+
 	m := &dmtv1.SeriesFilter{
 		Span:         SpanToProto(f.Span),
 		PendingSince: f.PendingSince,
@@ -83,8 +90,8 @@ func FilterToProto(f storage.Filter) (*dmtv1.SeriesFilter, error) {
 		if selected, isOfSelector := l.(window.Condition); isOfSelector {
 			c, ok = match.FromSelector(selected), true
 		}
-		if !ok || f.Node != nil {
-			return nil, errors.New("a filter with a callback cannot be sent to a cluster")
+		if !ok {
+			return nil, errCallback
 		}
 
 		m.Conditions = append(m.Conditions, &dmtv1.LabelCondition{
