@@ -12,8 +12,11 @@ import (
 )
 
 // SyncDir makes the creation, removal and renaming of files in dir durable.
-func SyncDir(dir string) error {
-	d, err := os.Open(dir)
+func SyncDir(dir string) error { return SyncDirWith(dir, os.OpenFile) }
+
+// SyncDirWith is SyncDir with a replacement for os.OpenFile, through which tests inject faults.
+func SyncDirWith(dir string, open func(string, int, fs.FileMode) (*os.File, error)) error {
+	d, err := open(dir, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}

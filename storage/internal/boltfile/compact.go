@@ -88,7 +88,7 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 	if err != nil {
 		return nil, errors.Join(err, into.Close(), os.Remove(temporary))
 	}
-	if err := fileops.SyncDir(filepath.Dir(path)); err != nil {
+	if err := fileops.SyncDirWith(filepath.Dir(path), open); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrUnknownFile, err), into.Close())
 	}
 	return into, nil
