@@ -61,8 +61,21 @@ func checkRebuild(t rapid.TB, path string, want map[logicalRow]string) []Loss {
 	if slices.ContainsFunc(losses, func(l Loss) bool { return l.Kind == LossOfName }) {
 		return losses
 	}
+
+	// A coarsened bucket keeps its values at its start. If a part of the bucket is listed as lost, values
+	// may have moved into or out of that part, so the counts of the other parts need not agree either.
+	listed := slices.Clone(losses)
+	for i, l := range losses {
+		adjoinsLostValues := slices.ContainsFunc(losses, func(o Loss) bool {
+			return o.Kind == LossOfValues && o.Metric == l.Metric && (o.Span.From == l.Span.To || o.Span.To == l.Span.From)
+		})
+		if l.Kind == LossOfResolution && adjoinsLostValues {
+			listed[i].Kind = LossOfValues
+		}
+	}
+
 	isListed := func(id logicalRow, kind LossKind) bool {
-		return slices.ContainsFunc(losses, func(l Loss) bool {
+		return slices.ContainsFunc(listed, func(l Loss) bool {
 			return l.Kind == kind && l.Metric == id.metric && l.Span.Overlaps(window.Span{From: id.bucket.Start, To: id.bucket.End()})
 		})
 	}
