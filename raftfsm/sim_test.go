@@ -21,7 +21,7 @@ import (
 
 var (
 	simSeed  = flag.Uint64("dmt.seed", 0, "simulate this seed only, and print its plan")
-	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 4, or 1 with -short")
+	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 2, 4 with DMT_TEST_FULL=1, or 1 with -short")
 	simFrom  = flag.Uint64("dmt.from", 1, "the first of these seeds")
 )
 

@@ -314,7 +314,7 @@ func (tx *rowTx) mergeWithStoredSketch(stored []byte, sketches [][]byte) (merged
 func (tx *rowTx) writeNodeRows(p *bucketWrite) error {
 	deltas := p.pendingBuckets[0].deltas
 	if len(p.storedNodes) == 1 {
-		k := (rows.Key{Start: p.start, Metric: p.metric.number, Node: p.storedNodes[0]})
+		k := rows.Key{Start: p.start, Metric: p.metric.number, Node: p.storedNodes[0]}
 		if p.omitsNodeRow {
 			tx.nodeRows(p.tier).Delete(k) // it exists if the bucket was written in an earlier cluster format
 		} else {

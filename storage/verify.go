@@ -464,8 +464,8 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 			v.countNodeRow(rows.Key{Start: k.Start, Metric: k.Metric, Node: node}, count)
 		}
 	}
-	// A total skips the checks below. It is compared with the metrics that it includes.
 	v.addToTotalChecks(k, count)
+	// A total skips the checks below. It is compared with the metrics that it includes.
 	if k.Metric >= rows.FirstTotal {
 		return nil
 	}

@@ -68,7 +68,7 @@ func (e *slotExtremes) add(o *slotExtremes) {
 // and gives only counts.
 func (v *Vectors) Reset(slots, precision int, countsOnly bool) {
 	if len(v.counts) != slots+1 || v.countsOnly != countsOnly {
-		*v = (Vectors{counts: make([]uint64, slots+1), countsOnly: countsOnly})
+		*v = Vectors{counts: make([]uint64, slots+1), countsOnly: countsOnly}
 		if !countsOnly {
 			v.sums, v.extremes = make([]shortSum, slots+1), make([]slotExtremes, 2*(slots+1))
 		}
@@ -122,7 +122,7 @@ func (v *Vectors) AddSplit(slot int, s *Split) bool {
 	sum, fits := s.shortSum()
 	low, high, ok := v.addBuckets(slot, s)
 	e := slotExtremes{rangeExtreme{low, s.RangeFlags&rangesMinExact != 0}, rangeExtreme{high, s.RangeFlags&rangesMaxExact != 0}, true}
-	in := (byteReader{unread: s.Extremes})
+	in := byteReader{unread: s.Extremes}
 	if s.RangeFlags != 0 {
 		v.hasExtremes = true
 		if s.RangeFlags&rangesMinWritten != 0 {

@@ -80,7 +80,7 @@ func (st *Stream) adoptIfSameProcess(m Ref, p Point) (bool, error) {
 			return false, err
 		}
 	}
-	st.oldCheckpointRemoval = (&Write{Key: m.Key, Before: stored})
+	st.oldCheckpointRemoval = &Write{Key: m.Key, Before: stored}
 	if isRelayed {
 		st.previousSender = &other.senderRecord
 	}

@@ -442,8 +442,8 @@ func (r *decoder) readCount(left *uint64) uint64 {
 
 func (r *decoder) readBins(left *uint64) []sketch.ExponentialBin {
 	n := r.Uvarint("count")
-	r.failUnless(n <= uint64(len(r.Rest)))
-	if r.Err != nil || n == 0 { // each bin takes at least one byte
+	r.failUnless(n <= uint64(len(r.Rest))) // each bin takes at least one byte
+	if r.Err != nil || n == 0 {
 		return nil
 	}
 	bins := r.binBuffer.allocBins(int(n))

@@ -99,7 +99,7 @@ func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
 		d = decision{move: rebase, verdict: Baseline}
 	case !grew && s.mayBeFromLaggingReplica(p):
 		next.countsDecreasedAt, next.startedAt, next.lastHistogram = cmp.Or(s.countsDecreasedAt, p.At), s.startedAt, s.lastHistogram
-		d = (decision{verdict: Late, reason: &ReasonSuperseded})
+		d = decision{verdict: Late, reason: &ReasonSuperseded}
 		if p.Classic {
 			next.waitingForNativeSince = s.waitingForNativeSince
 		}

@@ -142,7 +142,7 @@ func (m *merger) mergeEach(parts []part, want func(*part) bool, done func(int, *
 // idle, and they help with a large part.
 func (m *merger) merge(w *worker, p *part, share bool) error {
 	rows, shares := *p, 1
-	*p = (part{})
+	*p = part{}
 	if rows.earlier != nil {
 		w.acc.Merge(rows.earlier)
 	}
