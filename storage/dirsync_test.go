@@ -2,52 +2,56 @@ package storage
 
 import (
 	"errors"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
-// failingDir is a directory whose syncs fail while isFailing is set.
-type failingDir struct {
-	path      string
-	isFailing bool
+// failDirSyncs fails the syncs of dir itself, but not of its files, until stop is called.
+func failDirSyncs(dir string) (stop func()) {
+	return fileops.ObserveSyncs(dir, func(path string) error {
+		if path == dir {
+			return testenv.ErrSync
+		}
+		return nil
+	})
 }
 
-func (d *failingDir) openFile(name string, flag int, perm fs.FileMode) (*os.File, error) {
-	f, err := os.OpenFile(name, flag, perm)
-	if err == nil && name == d.path && d.isFailing {
-		err = f.Close()
-	}
-	return f, err
-}
-
-func (d *failingDir) openDB(t *testing.T) (*DB, error) {
-	db, err := openWithFileOpener(filepath.Join(d.path, "state.db"), Options{FlushEvery: -1, OnFatal: func(error) {}}, d.openFile)
+// openInDir opens a DB that the test may stop with a fatal error.
+func openInDir(t *testing.T, dir string) (*DB, error) {
+	db, err := Open(filepath.Join(dir, "state.db"), Options{FlushEvery: -1, OnFatal: func(error) {}})
 	if err == nil {
 		t.Cleanup(func() { _ = db.Kill() })
 	}
 	return db, err
 }
 
-func (d *failingDir) isSyncError(err error) bool {
-	pathErr, ok := errors.AsType[*fs.PathError](err)
-	return ok && pathErr.Op == "sync" && pathErr.Path == d.path
+func newFlushedDBInDir(t *testing.T, dir string) *DB {
+	t.Helper()
+	db, err := openInDir(t, dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	mustApply(t, db, initEntry())
+	mustFlush(t, db)
+	return db
 }
 
 // A power failure could remove a new file whose directory was not synced, with all its flushes.
 func TestOpen_SyncsTheDirectory(t *testing.T) {
-	dir := &failingDir{path: testenv.MemoryDir(t), isFailing: true}
+	dir := testenv.MemoryDir(t)
+	stop := failDirSyncs(dir)
 	for _, file := range []string{"new", "existing"} {
-		if _, err := dir.openDB(t); !dir.isSyncError(err) {
+		if _, err := openInDir(t, dir); !errors.Is(err, testenv.ErrSync) {
 			t.Fatalf("Open of the %s file = %v, want the failed sync of the directory", file, err)
 		}
 	}
 
-	dir.isFailing = false
-	if _, err := dir.openDB(t); err != nil {
+	stop()
+	if _, err := openInDir(t, dir); err != nil {
 		t.Errorf("Open with a working directory = %v, want nil", err)
 	}
 }
@@ -59,20 +63,14 @@ func TestFatal_FailedDirectorySyncAfterARename(t *testing.T) {
 		"Compact": func(_ *testing.T, db *DB) error { return db.Compact(ctx) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := &failingDir{path: testenv.MemoryDir(t)}
-			db, err := dir.openDB(t)
-			if err != nil {
-				t.Fatal(err)
-			}
-			mustApply(t, db, initEntry())
-			mustFlush(t, db)
-
+			dir := testenv.MemoryDir(t)
+			db := newFlushedDBInDir(t, dir)
 			if err := replaceFile(t, db); err != nil {
 				t.Fatalf("%s with a working directory = %v, want nil", name, err)
 			}
 
-			dir.isFailing = true
-			if err := replaceFile(t, db); !errors.Is(err, ErrFailed) || !dir.isSyncError(err) {
+			t.Cleanup(failDirSyncs(dir))
+			if err := replaceFile(t, db); !errors.Is(err, ErrFailed) || !errors.Is(err, testenv.ErrSync) {
 				t.Errorf("%s = %v, want ErrFailed for the sync of the directory", name, err)
 			}
 			if _, err := db.Apply(&Entry{Index: 2, Term: 1, Kind: KindTick}); !errors.Is(err, ErrFailed) {

@@ -22,9 +22,7 @@ func openFailingDB(t *testing.T) (db *DB, fail func(device string), fatal chan e
 		FlushEvery: -1, OnFatal: func(err error) { fatal <- err },
 	}, func(name string, flag int, perm os.FileMode) (*os.File, error) {
 		f, err := os.OpenFile(name, flag, perm)
-		if filepath.Base(name) == "state.db" {
-			file = f
-		}
+		file = f
 		return f, err
 	})
 	if err != nil {

@@ -177,7 +177,7 @@ func (db *DB) Replace(path string) error {
 	}
 	l, err := loadFile(file)
 	if err == nil {
-		err = file.Disk.Sync()
+		err = fileops.Sync(file.Disk)
 	}
 	kept := db.path + damagedSuffix
 	if err == nil && db.Health().Damage != nil {
@@ -190,7 +190,7 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), file.Close())
 	}
-	if err := fileops.SyncDirWith(filepath.Dir(db.path), db.openFile); err != nil {
+	if err := fileops.SyncDir(filepath.Dir(db.path)); err != nil {
 		// The rename may not be durable, so a restart could find either file.
 		return errors.Join(db.fail(err), file.Close())
 	}

@@ -94,7 +94,7 @@ func (db *DB) openAndLoad() error {
 	}
 	l, err := loadFile(file)
 	if err == nil {
-		err = fileops.SyncDirWith(filepath.Dir(db.path), db.openFile)
+		err = fileops.SyncDir(filepath.Dir(db.path))
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("open %s: %w", db.path, err), file.Close())

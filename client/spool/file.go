@@ -145,7 +145,7 @@ func (f *spoolFile) writeTempFile(all []record.Record) (*bolt.DB, error) {
 		if err := putInChunks(db, all); err != nil {
 			return err
 		}
-		return db.Sync()
+		return fileops.SyncBolt(db)
 	})
 	if err != nil {
 		_ = fileops.Guard(db.Close) // the write error is the one to report

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 )
@@ -56,7 +57,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 	}
 	if file != nil {
 		_, writeErr := fmt.Fprintln(file, secret)
-		err = errors.Join(err, writeErr, file.Sync(), file.Close())
+		err = errors.Join(err, writeErr, fileops.Sync(file), file.Close())
 	}
 	err = errors.Join(err, o.show(s, name, secret))
 	if err == nil {

@@ -6,9 +6,7 @@ import (
 	"syscall"
 )
 
-// Datasync makes the data of f durable. Unlike f.Sync, it does not wait for the
-// timestamps to be written.
-func Datasync(f *os.File) error {
+func datasync(f *os.File) error {
 	for {
 		err := syscall.Fdatasync(int(f.Fd()))
 		if err == nil {

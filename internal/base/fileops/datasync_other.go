@@ -4,5 +4,4 @@ package fileops
 
 import "os"
 
-// Datasync makes the data of f durable.
-func Datasync(f *os.File) error { return f.Sync() }
+func datasync(f *os.File) error { return f.Sync() }

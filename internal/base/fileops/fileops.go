@@ -11,18 +11,6 @@ import (
 	"os"
 )
 
-// SyncDir makes the creation, removal and renaming of files in dir durable.
-func SyncDir(dir string) error { return SyncDirWith(dir, os.OpenFile) }
-
-// SyncDirWith is SyncDir with a replacement for os.OpenFile, through which tests inject faults.
-func SyncDirWith(dir string, open func(string, int, fs.FileMode) (*os.File, error)) error {
-	d, err := open(dir, os.O_RDONLY, 0)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
-
 // Size returns the size of a file in bytes, or 0 if it is missing or inaccessible.
 func Size(path string) int64 {
 	info, err := os.Stat(path)
@@ -45,7 +33,7 @@ func Replace(path string, perm fs.FileMode, write func(*os.File) error) error {
 	if err != nil {
 		return err
 	}
-	if err = errors.Join(write(f), f.Sync(), f.Close()); err == nil {
+	if err = errors.Join(write(f), Sync(f), f.Close()); err == nil {
 		err = os.Rename(temp, path)
 	}
 	if err != nil {

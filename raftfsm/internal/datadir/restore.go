@@ -400,5 +400,5 @@ func writeFile(path string, in io.Reader) error {
 		return err
 	}
 	_, err = io.Copy(out, in)
-	return errors.Join(err, out.Sync(), out.Close())
+	return errors.Join(err, fileops.Sync(out), out.Close())
 }

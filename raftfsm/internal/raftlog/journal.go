@@ -82,7 +82,7 @@ func openJournal(path string, o Options) (*journal, error) {
 		// Write the blocks instead of only allocating them. Otherwise each fdatasync
 		// would also wait for file system metadata.
 		if _, err = file.WriteAt(make([]byte, journalSize-size), size); err == nil {
-			err = file.Sync()
+			err = fileops.Sync(file)
 		}
 	}
 	if err = errors.Join(err, j.reset(journalMagic)); err != nil {

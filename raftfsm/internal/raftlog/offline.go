@@ -79,7 +79,7 @@ func Compact(dir string) error {
 			return errors.Join(err, readOnly.Close(from))
 		}
 		err = fileops.Guard(func() error { return bbolt.Compact(into, from, 16<<20) })
-		return errors.Join(err, into.Sync(), into.Close(), readOnly.Close(from))
+		return errors.Join(err, fileops.SyncBolt(into), into.Close(), readOnly.Close(from))
 	})
 	if err != nil {
 		return err

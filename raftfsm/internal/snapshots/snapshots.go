@@ -280,7 +280,7 @@ func (s *snapshotSink) Close() error {
 		}
 		return nil
 	}
-	if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
+	if err := errors.Join(fileops.Sync(s.file), s.file.Close()); err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: receive snapshot: %w", err), os.Remove(s.file.Name()))
 	}
 	if err := s.migrateAndVerify(s.file.Name()); err != nil {

@@ -36,8 +36,7 @@ const (
 // address space, not memory.
 var mmapSizes = []int64{1 << 40, 64 << 30, 8 << 30, 0}
 
-// OpenFunc opens the underlying file for bbolt, or its directory for a sync. Tests use it to inject
-// disk failures.
+// OpenFunc opens the underlying file for bbolt. Tests use it to inject disk failures.
 type OpenFunc func(name string, flag int, perm fs.FileMode) (*os.File, error)
 
 // ErrLocked means that another process has the file open.

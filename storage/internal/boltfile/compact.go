@@ -80,7 +80,7 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 	err = fileops.Guard(func() error { return fill(into) })
 	if err == nil {
 		into.NoSync = false
-		err = into.Sync()
+		err = fileops.SyncBolt(into)
 	}
 	if err == nil {
 		err = os.Rename(temporary, path)
@@ -88,7 +88,7 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 	if err != nil {
 		return nil, errors.Join(err, into.Close(), os.Remove(temporary))
 	}
-	if err := fileops.SyncDirWith(filepath.Dir(path), open); err != nil {
+	if err := fileops.SyncDir(filepath.Dir(path)); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrUnknownFile, err), into.Close())
 	}
 	return into, nil

@@ -7,6 +7,8 @@ import (
 	"os/signal"
 	"sync"
 	"syscall"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
 // AuditLog is a file with one JSON line per admin action and denied request. It is reopened on
@@ -64,5 +66,5 @@ func (l *AuditLog) Close() error {
 	signal.Stop(l.hup)
 	close(l.hup)
 	l.done.Wait()
-	return errors.Join(l.file.Sync(), l.file.Close())
+	return errors.Join(fileops.Sync(l.file), l.file.Close())
 }

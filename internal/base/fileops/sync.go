@@ -1,0 +1,81 @@
+package fileops
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+)
+
+// Sync makes the data and metadata of f durable. Use it instead of f.Sync, which tests cannot observe.
+func Sync(f *os.File) error {
+	if err := notifyObserver(f.Name()); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
+// Datasync makes the data of f durable. Unlike Sync, it need not wait for the timestamps to be
+// written.
+func Datasync(f *os.File) error {
+	if err := notifyObserver(f.Name()); err != nil {
+		return err
+	}
+	return datasync(f)
+}
+
+// BoltDB is the part of *bbolt.DB that SyncBolt uses.
+type BoltDB interface {
+	Path() string
+	Sync() error
+}
+
+// SyncBolt makes all commits of db durable, including those that were made with NoSync.
+func SyncBolt(db BoltDB) error {
+	if err := notifyObserver(db.Path()); err != nil {
+		return err
+	}
+	return db.Sync()
+}
+
+// SyncDir makes the creation, removal and renaming of files in dir durable.
+func SyncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(Sync(d), d.Close())
+}
+
+var (
+	hasObservers   atomic.Bool // spares the search of observersByDir outside tests
+	observersByDir sync.Map    // of func(path string) error
+)
+
+// ObserveSyncs is for tests. Until stop is called, observer runs before each sync of dir or of a path
+// below it, on the goroutine of that sync. If it returns an error, the sync fails with that error.
+// The syncs within a bbolt commit are not observed. A directory has at most one observer.
+func ObserveSyncs(dir string, observer func(path string) error) (stop func()) {
+	dir = filepath.Clean(dir)
+	observersByDir.Store(dir, observer)
+	hasObservers.Store(true)
+	return func() { observersByDir.Delete(dir) }
+}
+
+// notifyObserver calls the innermost observer that covers path, if there is one.
+func notifyObserver(path string) error {
+	if !hasObservers.Load() {
+		return nil
+	}
+
+	path = filepath.Clean(path)
+	for dir := path; ; dir = filepath.Dir(dir) {
+		if observer, ok := observersByDir.Load(dir); ok {
+			return observer.(func(string) error)(path)
+		}
+		if dir == filepath.Dir(dir) {
+			return nil
+		}
+	}
+}
