@@ -1,0 +1,56 @@
+package datadir
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+func TestMemberFile_SyncsAroundTheRename(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		f, err := OpenMemberFile(dir, "a", storage.FlushedState{})
+		must(t, err)
+		return func() error { return f.BindToCluster("c", "") }
+	}, "member.json.N.partial", "./ [member.json]")
+}
+
+// ResumeRestore acts on the location of member.json, so each stage must be durable before that file
+// appears or moves.
+func TestRestore_SyncsEachStageBeforeTheNext(t *testing.T) {
+	const files = "raft.db raft.journal-0 raft.journal-1 state.db"
+	backup := writeBackup(t, 5)
+
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		return func() error {
+			_, err := Restore(t.Context(), backup, filepath.Join(dir, "data"), RestoreOptions{ID: "a"})
+			return err
+		}
+	},
+		"data/ [restoring]",
+		"./ [data]",
+		"data/restoring/state.db",
+
+		// The log is created, receives its entry, and is closed.
+		"data/restoring/raft.journal-0",
+		"data/restoring/raft.journal-0",
+		"data/restoring/raft.journal-1",
+		"data/restoring/raft.journal-1",
+		"data/restoring/ [lock "+files+"]",
+		"data/restoring/raft.journal-0",
+		"data/restoring/raft.journal-0",
+		"data/restoring/raft.journal-0",
+		"data/restoring/raft.journal-1",
+
+		"data/restoring/ ["+files+"]",
+		"data/restoring/member.json.N.partial",
+		"data/restoring/ [member.json "+files+"]",
+		"data/ [group-0]",
+		"data/group-0/ ["+files+"]",
+		"data/ [group-0 member.json]",
+
+		// bbolt syncs the commit that sets the cluster ID.
+		"data/restoring/state.db changed after sync",
+	)
+}
