@@ -1,0 +1,34 @@
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+)
+
+// Backups and saved exports are written this way.
+func TestWriteFileAtomic_SyncsAroundTheRename(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		return func() error {
+			return writeFileAtomic(filepath.Join(dir, "backup.db"), func(f *os.File) error {
+				_, err := f.WriteString("content")
+				return err
+			})
+		}
+	}, "backup.db.N.partial", "./ [backup.db]")
+}
+
+// The file is the only copy of the secret.
+func TestSecretOutput_SyncsTheSavedSecret(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		o := &secretOutput{savePath: filepath.Join(dir, "token")}
+		s := cli.Streams{Out: io.Discard, Err: io.Discard}
+		return func() error {
+			return o.createAndWrite(s, "name", func(string) (string, error) { return "secret", nil })
+		}
+	}, "token")
+}
