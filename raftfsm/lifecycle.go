@@ -60,6 +60,9 @@ func (n *Node) open() error {
 	if err := datadir.ResumeRestore(n.o.Dir); err != nil {
 		return err
 	}
+	if err := fileops.MkdirAll(n.o.Dir, 0o700); err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
 	if err := os.MkdirAll(n.dir, 0o700); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}

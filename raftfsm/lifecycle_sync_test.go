@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"path/filepath"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
@@ -24,17 +25,18 @@ func TestOpen_SyncsAllFilesOfANewMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		m := newInmemCluster(t, 1, nil).members[0]
 		testenv.CheckSyncs(t, func(dir string) func() error {
-			return func() error { return openLonelyMember(t, m, dir) }
+			return func() error { return openLonelyMember(t, m, filepath.Join(dir, "data")) }
 		},
-			"group-0/ [state.db]",
-			"member.json.N.partial",
-			"./ [group-0 member.json]",
-			"group-0/raft.journal-0",
-			"group-0/raft.journal-0",
-			"group-0/raft.journal-1",
-			"group-0/raft.journal-1",
-			"group-0/ [raft.db raft.journal-0 raft.journal-1 state.db]",
-			"./ [group-0 member.json]",
+			"./ [data]",
+			"data/group-0/ [state.db]",
+			"data/member.json.N.partial",
+			"data/ [group-0 member.json]",
+			"data/group-0/raft.journal-0",
+			"data/group-0/raft.journal-0",
+			"data/group-0/raft.journal-1",
+			"data/group-0/raft.journal-1",
+			"data/group-0/ [raft.db raft.journal-0 raft.journal-1 state.db]",
+			"data/ [group-0 member.json]",
 		)
 	})
 }

@@ -280,7 +280,7 @@ func (a *localArgs) loadAddresses() (savedAddresses, error) {
 }
 
 func (a *localArgs) saveAddresses(p savedAddresses) error {
-	if err := os.MkdirAll(a.dir, 0o700); err != nil {
+	if err := fileops.MkdirAll(a.dir, 0o700); err != nil {
 		return err
 	}
 	b, err := json.Marshal(p)

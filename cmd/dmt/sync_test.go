@@ -22,6 +22,14 @@ func TestWriteFileAtomic_SyncsAroundTheRename(t *testing.T) {
 	}, "backup.db.N.partial", "./ [backup.db]")
 }
 
+// The members of "dmt local" find this directory in place, so they do not sync its parent.
+func TestLocal_SyncsANewDirectory(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		a := &localArgs{dir: filepath.Join(dir, "data")}
+		return func() error { return a.saveAddresses(savedAddresses{}) }
+	}, "./ [data]")
+}
+
 // The file is the only copy of the secret.
 func TestSecretOutput_SyncsTheSavedSecret(t *testing.T) {
 	testenv.CheckSyncs(t, func(dir string) func() error {

@@ -2,6 +2,7 @@ package fileops
 
 import (
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
@@ -46,6 +47,29 @@ func SyncDir(dir string) error {
 		return err
 	}
 	return errors.Join(Sync(d), d.Close())
+}
+
+// MkdirAll is os.MkdirAll, and also syncs the parent of each directory that it creates. It skips a
+// parent that the process may write but not read, since that cannot be opened for a sync.
+func MkdirAll(dir string, perm fs.FileMode) error {
+	var parents []string
+	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
+		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		parents = append(parents, filepath.Dir(d))
+	}
+
+	if err := os.MkdirAll(dir, perm); err != nil {
+		return err
+	}
+
+	for _, parent := range parents {
+		if err := SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) {
+			return err
+		}
+	}
+	return nil
 }
 
 var (

@@ -2,6 +2,7 @@ package fileops_test
 
 import (
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,6 +21,27 @@ func TestReplace_SyncsBeforeTheRename(t *testing.T) {
 			})
 		}
 	}, "file.N.partial")
+}
+
+func TestMkdirAll_SyncsTheParentOfEachNewDirectory(t *testing.T) {
+	f := func(suffix string, want ...string) {
+		t.Helper()
+		testenv.CheckSyncs(t, func(dir string) func() error {
+			return func() error { return fileops.MkdirAll(dir+suffix, 0o700) }
+		}, want...)
+	}
+	f("")
+	f("/a", "./ [a]")
+	f("/a/b/", "a/ [b]", "./ [a]")
+}
+
+// Permissions would not stop a test that runs as root.
+func TestMkdirAll_SkipsAnUnreadableParent(t *testing.T) {
+	dir := testenv.MemoryDir(t)
+	t.Cleanup(fileops.ObserveSyncs(dir, func(string) error { return fs.ErrPermission }))
+	if err := fileops.MkdirAll(filepath.Join(dir, "a"), 0o700); err != nil {
+		t.Errorf("MkdirAll = %v, want nil", err)
+	}
 }
 
 func TestObserveSyncs_CoversOneTreeUntilStopped(t *testing.T) {
