@@ -39,7 +39,7 @@ func (f *spoolFile) path(name string) string { return filepath.Join(f.dir, name)
 // openSpoolFile reads the spool in dir and copies its valid records to a new file. The old file is only
 // read, so the file that receives commits is always intact and compact.
 func openSpoolFile(dir string) (*spoolFile, record.Contents, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fileops.MkdirAll(dir, 0o700); err != nil {
 		return nil, record.Contents{}, fmt.Errorf("spool: %w", err)
 	}
 	f := &spoolFile{dir: dir}

@@ -1,10 +1,23 @@
 package spool
 
 import (
+	"path/filepath"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
+
+func TestOpen_SyncsANewDirectory(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		return func() error {
+			f, _, err := openSpoolFile(filepath.Join(dir, "spool"))
+			if err != nil {
+				return err
+			}
+			return f.Close()
+		}
+	}, "./ [spool]", "spool/spool.db.new", "spool/ [spool.db]")
+}
 
 func TestRewrite_SyncsAroundTheRename(t *testing.T) {
 	testenv.CheckSyncs(t, func(dir string) func() error {
