@@ -38,5 +38,5 @@ func TestSecretOutput_SyncsTheSavedSecret(t *testing.T) {
 		return func() error {
 			return o.createAndWrite(s, "name", func(string) (string, error) { return "secret", nil })
 		}
-	}, "token")
+	}, "token", "./ [token]")
 }
