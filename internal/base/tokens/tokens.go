@@ -115,13 +115,17 @@ func RequestReset(dir, name, secret string) error {
 	if err != nil {
 		return err
 	}
-	return fileops.Replace(resetPath(dir), 0o600, func(f *os.File) error {
+	err = fileops.Replace(resetPath(dir), 0o600, func(f *os.File) error {
 		if _, err := f.Write(append(text, '\n')); err != nil {
 			return err
 		}
 		// The member may run as another user, so override the umask. The hash is not confidential.
 		return f.Chmod(0o644)
 	})
+	if err != nil {
+		return err
+	}
+	return fileops.SyncDir(dir)
 }
 
 // PendingReset returns the reset request in a data directory, or nil if there is none.
@@ -140,5 +144,11 @@ func PendingReset(dir string) (*Reset, error) {
 	return r, nil
 }
 
-// EndReset removes the reset request after it has been executed.
-func EndReset(dir string) error { return os.Remove(resetPath(dir)) }
+// EndReset removes the reset request after it has been executed. The removal is durable, because a
+// request that returned would restore the token even after its rotation or revocation.
+func EndReset(dir string) error {
+	if err := os.Remove(resetPath(dir)); err != nil {
+		return err
+	}
+	return fileops.SyncDir(dir)
+}
