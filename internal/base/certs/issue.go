@@ -32,7 +32,7 @@ const caValidityYears = 10
 // CreateCA creates a CA, and writes its certificate and key into dir. It fails if dir already
 // contains a CA.
 func CreateCA(dir, name string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := fileops.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	if _, err := os.Lstat(filepath.Join(dir, AuthorityKey)); !errors.Is(err, os.ErrNotExist) {
@@ -129,9 +129,13 @@ func writeKeyPair(dir, name string, template *x509.Certificate, ca *tls.Certific
 	return replacePEMFile(filepath.Join(dir, name+".crt"), "CERTIFICATE", der, 0o644)
 }
 
-// replacePEMFile atomically writes a file with one PEM block.
+// replacePEMFile atomically and durably writes a file with one PEM block.
 func replacePEMFile(path, kind string, der []byte, mode os.FileMode) error {
-	return fileops.Replace(path, mode, func(f *os.File) error {
+	err := fileops.Replace(path, mode, func(f *os.File) error {
 		return pem.Encode(f, &pem.Block{Type: kind, Bytes: der})
 	})
+	if err != nil {
+		return err
+	}
+	return fileops.SyncDir(filepath.Dir(path))
 }
