@@ -373,7 +373,10 @@ func finishRestore(dir string) error {
 	if !pathExists(filepath.Join(group, identityFile)) {
 		return nil
 	}
-	err := errors.Join(fileops.SyncDir(dir), os.RemoveAll(filepath.Join(dir, replacedDirName)))
+	err := fileops.SyncDir(dir)
+	if err == nil {
+		err = os.RemoveAll(filepath.Join(dir, replacedDirName))
+	}
 	if err == nil {
 		err = os.Rename(filepath.Join(group, identityFile), filepath.Join(dir, identityFile))
 	}

@@ -1,9 +1,12 @@
 package datadir
 
 import (
+	"errors"
+	"os"
 	"path/filepath"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -53,4 +56,23 @@ func TestRestore_SyncsEachStageBeforeTheNext(t *testing.T) {
 		// bbolt syncs the commit that sets the cluster ID.
 		"data/restoring/state.db changed after sync",
 	)
+}
+
+// Until the rename of the new files is durable, a power failure could bring the old ones back.
+func TestRestore_KeepsTheOldFilesAfterAFailedSync(t *testing.T) {
+	dir := testenv.MemoryDir(t)
+	old := filepath.Join(dir, replacedDirName)
+	must(t, os.Mkdir(old, 0o700), os.Mkdir(GroupDir(dir), 0o700))
+	must(t, os.WriteFile(filepath.Join(GroupDir(dir), identityFile), nil, 0o600))
+
+	stop := fileops.ObserveSyncs(dir, func(string) error { return testenv.ErrSync })
+	err := finishRestore(dir)
+	stop()
+	if !errors.Is(err, testenv.ErrSync) || !pathExists(old) {
+		t.Errorf("finishRestore = %v, and the old files exist: %v, want %v and true", err, pathExists(old), testenv.ErrSync)
+	}
+
+	if err := finishRestore(dir); err != nil || pathExists(old) {
+		t.Errorf("finishRestore again = %v, and the old files exist: %v, want nil and false", err, pathExists(old))
+	}
 }
