@@ -168,7 +168,14 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 		r.createdDir = d
 	}
 	lock := filepath.Join(r.stagingDir(), restoreLockName)
-	err := errors.Join(os.MkdirAll(r.stagingDir(), 0o700), fileops.SyncDir(r.dir), fileops.SyncDir(filepath.Dir(r.dir)), os.WriteFile(lock, nil, 0o600))
+	parent := filepath.Dir(filepath.Clean(r.dir))
+	err := errors.Join(
+		fileops.MkdirAll(parent, 0o700),
+		os.MkdirAll(r.stagingDir(), 0o700),
+		fileops.SyncDir(r.dir),
+		fileops.SyncDir(parent),
+		os.WriteFile(lock, nil, 0o600),
+	)
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}

@@ -76,3 +76,20 @@ func TestRestore_KeepsTheOldFilesAfterAFailedSync(t *testing.T) {
 		t.Errorf("finishRestore again = %v, and the old files exist: %v, want nil and false", err, pathExists(old))
 	}
 }
+
+func TestRestore_SyncsEveryDirectoryThatItCreates(t *testing.T) {
+	f := func(suffix string, want ...string) {
+		t.Helper()
+		testenv.CheckSyncs(t, func(dir string) func() error {
+			r := &restoreJob{dir: dir + suffix}
+			return func() error {
+				if err := r.createStagingDir(t.Context()); err != nil {
+					return err
+				}
+				return r.unlock()
+			}
+		}, want...)
+	}
+	f("/data/", "data/ [restoring]", "./ [data]")
+	f("/a/data", "./ [a]", "a/data/ [restoring]", "a/ [data]")
+}
