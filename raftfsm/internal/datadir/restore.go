@@ -306,6 +306,9 @@ func (r *restoreJob) writeRaftFiles(path string) error {
 // clearStagingDir removes the files of an interrupted restore, starting with member.json.
 func (r *restoreJob) clearStagingDir() error {
 	err := os.Remove(filepath.Join(r.stagingDir(), identityFile))
+	if err == nil {
+		err = fileops.SyncDir(r.stagingDir())
+	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -93,3 +93,16 @@ func TestRestore_SyncsEveryDirectoryThatItCreates(t *testing.T) {
 	f("/data/", "data/ [restoring]", "./ [data]")
 	f("/a/data", "./ [a]", "a/data/ [restoring]", "a/ [data]")
 }
+
+// The member.json of an interrupted restore declares the other files complete, so it must not
+// outlive them.
+func TestRestore_SyncsTheRemovalOfAStagedMemberFile(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		r := &restoreJob{dir: dir}
+		must(t, os.Mkdir(r.stagingDir(), 0o700))
+		for _, name := range []string{identityFile, "state.db"} {
+			must(t, os.WriteFile(filepath.Join(r.stagingDir(), name), nil, 0o600))
+		}
+		return r.clearStagingDir
+	}, "restoring/ [state.db]")
+}
