@@ -58,7 +58,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 	}
 	if file != nil {
 		_, writeErr := fmt.Fprintln(file, secret)
-		err = errors.Join(err, writeErr, fileops.Sync(file), file.Close(), fileops.SyncDir(filepath.Dir(o.savePath)))
+		err = errors.Join(err, writeErr, fileops.Sync(file), file.Close(), fileops.SyncDirIfSupported(filepath.Dir(o.savePath)))
 	}
 	err = errors.Join(err, o.show(s, name, secret))
 	if err == nil {

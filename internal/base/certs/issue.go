@@ -137,5 +137,5 @@ func replacePEMFile(path, kind string, der []byte, mode os.FileMode) error {
 	if err != nil {
 		return err
 	}
-	return fileops.SyncDir(filepath.Dir(path))
+	return fileops.SyncDirIfSupported(filepath.Dir(path))
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 )
 
 // Sync makes the data and metadata of f durable. Use it instead of f.Sync, which tests cannot observe.
@@ -49,8 +50,17 @@ func SyncDir(dir string) error {
 	return errors.Join(Sync(d), d.Close())
 }
 
-// MkdirAll is os.MkdirAll, and also syncs the parent of each directory that it creates. It skips a
-// parent that the process may write but not read, since that cannot be opened for a sync.
+// SyncDirIfSupported is SyncDir for a directory that dmt does not own. It skips one that the process may
+// write but not read, and one whose file system cannot sync directories.
+func SyncDirIfSupported(dir string) error {
+	err := SyncDir(dir)
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// MkdirAll is os.MkdirAll, followed by SyncDirIfSupported for the parent of each new directory.
 func MkdirAll(dir string, perm fs.FileMode) error {
 	var parents []string
 	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
@@ -65,7 +75,7 @@ func MkdirAll(dir string, perm fs.FileMode) error {
 	}
 
 	for _, parent := range parents {
-		if err := SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) {
+		if err := SyncDirIfSupported(parent); err != nil {
 			return err
 		}
 	}

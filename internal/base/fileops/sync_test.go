@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -41,6 +42,26 @@ func TestMkdirAll_SkipsAnUnreadableParent(t *testing.T) {
 	t.Cleanup(fileops.ObserveSyncs(dir, func(string) error { return fs.ErrPermission }))
 	if err := fileops.MkdirAll(filepath.Join(dir, "a"), 0o700); err != nil {
 		t.Errorf("MkdirAll = %v, want nil", err)
+	}
+}
+
+func TestSyncDirIfSupported_ReturnsOnlyRealFailures(t *testing.T) {
+	for cause, want := range map[error]error{
+		syscall.EACCES:  nil,
+		syscall.EINVAL:  nil,
+		syscall.ENOTSUP: nil,
+		syscall.EIO:     syscall.EIO,
+		syscall.ENOSPC:  syscall.ENOSPC,
+	} {
+		dir := testenv.MemoryDir(t)
+		t.Cleanup(fileops.ObserveSyncs(dir, func(string) error { return cause }))
+
+		if err := fileops.SyncDirIfSupported(dir); !errors.Is(err, want) {
+			t.Errorf("SyncDirIfSupported = %v after %v, want %v", err, cause, want)
+		}
+		if err := fileops.SyncDir(dir); !errors.Is(err, cause) {
+			t.Errorf("SyncDir = %v, want %v", err, cause)
+		}
 	}
 }
 

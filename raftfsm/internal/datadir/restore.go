@@ -173,7 +173,7 @@ func (r *restoreJob) createStagingDir(context.Context) error {
 		fileops.MkdirAll(parent, 0o700),
 		os.MkdirAll(r.stagingDir(), 0o700),
 		fileops.SyncDir(r.dir),
-		fileops.SyncDir(parent),
+		fileops.SyncDirIfSupported(parent),
 		os.WriteFile(lock, nil, 0o600),
 	)
 	if err != nil {
