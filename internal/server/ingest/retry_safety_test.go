@@ -1,0 +1,97 @@
+package ingest
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+func reasonOf(err error) string {
+	detail, _ := api.FromError(err)
+	return detail.GetReason()
+}
+
+// Before an upgrade, a request ID is stored as a producer. The table of request IDs does not know it.
+func TestAddValues_RetryAfterAnUpgradeIsADuplicate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		request := func(id string) *dmtv1.AddValuesRequest {
+			return &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: id}
+		}
+		if _, err := in.addValuesWithSequenceNumber(t.Context(), request("old"), storage.Batch{SeenMs: in.raftNode.ClockMs()}); err != nil {
+			t.Fatal(err)
+		}
+
+		for id, want := range map[string]bool{"old": true, "new": false} {
+			res, err := in.addWithIdempotencyKey(t.Context(), request(id))
+			if err != nil || res.GetDuplicate() != want {
+				t.Errorf("addWithIdempotencyKey(%s) = %v, %v; want a duplicate: %v", id, res, err, want)
+			}
+		}
+	})
+}
+
+// An old member ignores the field, and would count a repeated call twice once it leads.
+func TestAddValues_CallerNeedsEveryMemberToKnowIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old := new(oldPeer)
+		old.up.Store(true)
+		in := newUpgradingIngester(t, old)
+		in.forwarder = forward.New(in.raftNode, nil, nodetest.Errors, func() {})
+		defer in.forwarder.Close()
+		time.Sleep(5 * time.Second) // for a heartbeat
+
+		req := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, Caller: "job", Number: 1}
+		if _, err := in.AddValues(t.Context(), connect.NewRequest(req)); reasonOf(err) != api.ReasonMemberTooOld {
+			t.Errorf("AddValues with a caller = %v, want the reason %s", err, api.ReasonMemberTooOld)
+		}
+	})
+}
+
+// One node must not fill the table of request IDs that all nodes share.
+func TestAddValues_LimitsTheRequestIDsOfANode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		f := func(node, id string, want connect.Code) {
+			t.Helper()
+			_, err := in.addWithIdempotencyKey(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: node, Values: []int64{1}, RequestId: id})
+			if (err == nil) != (want == 0) || err != nil && connect.CodeOf(err) != want {
+				t.Errorf("addWithIdempotencyKey(%s, %s) = %v, want %v", node, id, err, want)
+			}
+		}
+
+		f("busy", "first", 0)
+		for range maxIDsPerNode {
+			in.requestIDQuota.allow("busy", in.raftNode.ClockMs())
+		}
+		f("busy", "second", connect.CodeResourceExhausted)
+		f("busy", "first", 0) // a retry needs no new slot
+		f("quiet", "second", 0)
+	})
+}
+
+// The reason tells a client whether its values may have been counted.
+func TestOutcomeErrors_AcknowledgeOnlyStoredValues(t *testing.T) {
+	for status, want := range map[storage.Status]string{
+		storage.Applied:             "",
+		storage.Duplicate:           "",
+		storage.Conflict:            api.ReasonConflict,
+		storage.TooOldToDeduplicate: api.ReasonTooOldToDeduplicate,
+		storage.SeqWindow:           api.ReasonWindow,
+		storage.TotalOverflow:       api.ReasonTotalOverflow,
+	} {
+		o := storage.Outcome{Status: status}
+		if err := errorForOutcome(o, "field"); reasonOf(err) != want || (err == nil) != (want == "") {
+			t.Errorf("errorForOutcome(%v) = %v, want the reason %q", status, err, want)
+		}
+	}
+}
