@@ -20,6 +20,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // testTimeout is how long a test waits for an expected event. It is far longer than any step takes
@@ -55,6 +56,7 @@ func TestScripts(t *testing.T) {
 		Dir:                 "testdata/script",
 		RequireExplicitExec: true,
 		Setup:               setupScript,
+		Condition:           scriptCondition,
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"alarm":     scriptAlarm,
 			"cluster":   scriptCluster,
@@ -71,6 +73,14 @@ func TestScripts(t *testing.T) {
 			"up":        scriptUp,
 		},
 	})
+}
+
+// scriptCondition defines the condition [full], which holds with DMT_TEST_FULL=1.
+func scriptCondition(name string) (bool, error) {
+	if name != "full" {
+		return false, fmt.Errorf("unknown condition %q", name)
+	}
+	return testenv.Full(), nil
 }
 
 // setupScript sets generous timeouts for a script, and sets $GONE to an address with no listener.
