@@ -68,11 +68,27 @@ func initEntry() *Entry {
 
 func mustApply(t testing.TB, db *DB, e *Entry) []Outcome {
 	t.Helper()
+	before, _ := db.Cluster()
 	out, err := db.Apply(e)
 	if err != nil {
 		t.Fatalf("Apply(%d): %v", e.Index, err)
 	}
+
+	if e.Kind == KindFormat && e.Format > before.Format {
+		if err := awaitBackgroundFlush(db, e.Index); err != nil {
+			t.Fatalf("wait for the flush of entry %d: %v", e.Index, err)
+		}
+	}
 	return out
+}
+
+// awaitBackgroundFlush waits for the end of the flush that a new cluster format starts, even with
+// manualFlush. That flush reads the hooks and limits that tests set without a lock.
+func awaitBackgroundFlush(db *DB, index uint64) error {
+	if err := db.waitUntil(ctx, func(db *DB) bool { return db.flushedState.index >= index }); err != nil {
+		return err
+	}
+	return db.Flush(ctx) // returns only after the other flush has ended
 }
 
 func mustFlush(t testing.TB, db *DB) {

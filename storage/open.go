@@ -26,8 +26,8 @@ type Options struct {
 	// Logger receives messages for operators. Nil discards them.
 	Logger *slog.Logger
 	// FlushEvery is the interval between background flushes. 0 means 5 s. With a negative value,
-	// only HeadLimit and calls of Flush trigger a flush. A flush may be deferred for up to twelve
-	// intervals while there are many streams with few points each.
+	// only HeadLimit, calls of Flush, and changes of the tokens or the cluster format trigger a flush.
+	// Flushes may be up to 36 intervals apart while there are many streams with few points each.
 	FlushEvery time.Duration
 	// Stagger is the time until the first background flush, so that the members of
 	// a cluster do not flush at once. 0 means FlushEvery.

@@ -272,12 +272,8 @@ func (m *tierMachine) begin(format ClusterFormat) {
 		}
 		m.append(&Entry{Kind: KindFormat, Format: format}, 0)
 		m.format = format
-		// The entry starts a flush in the background, which must not overlap the model's steps.
-		if err := m.db.waitUntil(ctx, func(db *DB) bool { return db.flushedState.index >= m.index }); err != nil {
+		if err := awaitBackgroundFlush(m.db, m.index); err != nil {
 			m.t.Fatalf("wait for the flush: %v", err)
-		}
-		if err := m.db.Flush(ctx); err != nil { // returns only after that flush has ended
-			m.t.Fatalf("Flush: %v", err)
 		}
 	}
 }
