@@ -87,7 +87,23 @@ func withCorruptRow(path string, file []byte) ([]byte, error) {
 func TestRepair_WaitsUntilTheDamageIsConfirmed(t *testing.T) {
 	runRepairTest(t, func(t *testing.T, r *repairTest) {
 		n := r.followers()[0].running()
-		err := n.repairer.attempt(storage.Health{Unconfirmed: true})
+
+		// The state of the member's own repairer belongs to its goroutine.
+		second := &repairer{
+			tasks:      n.repairer.tasks,
+			o:          n.repairer.o,
+			dir:        n.repairer.dir,
+			log:        n.repairer.log,
+			db:         n.repairer.db,
+			fsm:        n.repairer.fsm,
+			memberFile: n.repairer.memberFile,
+			view:       n.repairer.view,
+			changed:    n.repairer.changed,
+			differs:    n.repairer.differs,
+			onFatal:    n.repairer.onFatal,
+		}
+
+		err := second.attempt(storage.Health{Unconfirmed: true})
 		if err == nil || !strings.Contains(err.Error(), "verified again") || n.fsm.suspended.Load() {
 			t.Errorf("attempt = %v, suspended: %v; want it to wait for the verification", err, n.fsm.suspended.Load())
 		}
