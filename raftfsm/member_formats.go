@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"

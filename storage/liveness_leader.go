@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )

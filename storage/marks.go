@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )

@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/query/federation"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"

@@ -7,7 +7,7 @@ import (
 
 	prom "github.com/prometheus/prometheus/promql"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

@@ -3,7 +3,7 @@ package promql
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/promql/spelling"
-	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"

@@ -17,8 +17,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite/writetest"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

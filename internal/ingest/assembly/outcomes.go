@@ -7,7 +7,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // This file gives an outcome to each scrape that does not become a point: a discarded scrape, a

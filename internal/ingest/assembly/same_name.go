@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // The first point of a histogram is ingested only if its label set is new: it must have appeared

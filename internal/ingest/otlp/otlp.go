@@ -19,7 +19,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

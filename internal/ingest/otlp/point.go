@@ -6,7 +6,7 @@ import (
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

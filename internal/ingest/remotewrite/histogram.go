@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

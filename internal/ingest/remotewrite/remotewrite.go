@@ -17,7 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // Options controls how series are decoded. The zero value selects the defaults.

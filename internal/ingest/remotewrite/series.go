@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

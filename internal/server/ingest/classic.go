@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )

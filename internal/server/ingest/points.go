@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

@@ -14,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -22,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // Protocol describes an ingest protocol of another system, such as OTLP. Admission, forwarding,

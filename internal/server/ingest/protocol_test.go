@@ -17,9 +17,9 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

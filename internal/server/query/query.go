@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"

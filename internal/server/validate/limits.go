@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"

@@ -106,9 +106,9 @@ func TestLayers_AllowOnlyImportsDownwards(t *testing.T) {
 		importer, imported string
 		want               bool
 	}{
-		{"storage", "internal/ingest/stream", true},
-		{"internal/ingest/stream", "storage", false},
-		{"internal/ingest/otlp", "internal/ingest/stream", true},
+		{"storage", "internal/stream", true},
+		{"internal/stream", "storage", false},
+		{"internal/ingest/otlp", "internal/stream", true},
 		{"storage", "internal/api", false},
 		{"internal/api", "storage", false},
 		{"client/clustertest", "internal/server", true},

@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/query/federation"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
 )

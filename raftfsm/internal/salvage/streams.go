@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

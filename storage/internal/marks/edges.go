@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // Checkpoints and layout records contain lists of bucket edges, of which a fleet has few. The file

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/ingest/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
