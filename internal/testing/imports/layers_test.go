@@ -16,8 +16,11 @@ import (
 
 const architecture = "docs/architecture.md"
 
-// layers maps the directories in the table of docs/architecture.md to their layers.
-type layers map[string]int
+// place is a row of the table in docs/architecture.md. Several rows may share a layer.
+type place struct{ layer, row int }
+
+// layers maps the directories in that table to their rows.
+type layers map[string]place
 
 func readLayers(t *testing.T) layers {
 	t.Helper()
@@ -27,11 +30,14 @@ func readLayers(t *testing.T) layers {
 	}
 
 	l := make(layers)
-	row := regexp.MustCompile("(?m)^\\| (\\d+) \\| `([a-z/]+)` \\|")
-	for _, cells := range row.FindAllStringSubmatch(string(text), -1) {
-		l[cells[2]], err = strconv.Atoi(cells[1])
+	rows := regexp.MustCompile(`(?m)^\| (\d+) \| ([^|]+) \|`).FindAllStringSubmatch(string(text), -1)
+	for row, cells := range rows {
+		layer, err := strconv.Atoi(cells[1])
 		if err != nil {
 			t.Fatal(err)
+		}
+		for dir := range strings.SplitSeq(cells[2], ", ") {
+			l[strings.Trim(dir, "`")] = place{layer, row}
 		}
 	}
 	return l
@@ -48,8 +54,8 @@ func (l layers) directoryOf(pkg string) string {
 }
 
 func (l layers) allowsImport(importer, imported string) bool {
-	from, to := l.directoryOf(importer), l.directoryOf(imported)
-	return from == to || l[from] > l[to]
+	from, to := l[l.directoryOf(importer)], l[l.directoryOf(imported)]
+	return from == to || from.layer > to.layer
 }
 
 // ownImports returns the packages of this module that a file imports.
