@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -138,5 +140,29 @@ func TestRead_RejectsRowsBeforeTheHead(t *testing.T) {
 
 		f("a keep-alive", new(dmtv1.ReadResponse), true)
 		f("a row", &dmtv1.ReadResponse{Rows: []*dmtv1.Row{{Text: "lost"}}}, false)
+	})
+}
+
+func TestRead_RejectsAFirstRowThatContinuesASeries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, member := startScriptedCluster(t)
+		s := g.newSession(t.Context(), query.Request{})
+		if err := s.begin(t.Context(), g.all, new(dmtv1.BeginRequest)); err != nil {
+			t.Fatal(err)
+		}
+		member.messages = []*dmtv1.ReadResponse{{
+			Head: new(dmtv1.ReadHead),
+			Rows: []*dmtv1.Row{{SameSeries: true}},
+			End:  new(dmtv1.ReadEnd),
+		}}
+
+		run, err := s.startMerge(t.Context(), s.participants, new(dmtv1.ReadRequest), evaluate.Options{}, groupKey)
+		if err == nil {
+			run.close()
+		}
+		const want = "begins with a row that continues a series"
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("startMerge = %v, want an error with %q", err, want)
+		}
 	})
 }

@@ -145,7 +145,7 @@ func (r *mergeRun) orderPartials() (err error) {
 	err = r.eachRow(maxRelabelledBytes, func(st *stream, row *dmtv1.Row) {
 		p := r.partialOf(st, row)
 		if row.GetSameSeries() {
-			p.Labels = all[len(all)-1].Labels
+			p.Labels = all[len(all)-1].Labels // stream.receive has checked that a row precedes it
 		} else {
 			key := r.groupKey(p.Labels)
 			if labelsByKey[key] == nil {

@@ -209,11 +209,20 @@ func (st *stream) receive() error {
 
 	// Within a message, only the first row of a series has its labels and node.
 	for i, r := range st.rows {
-		if r.GetSameSeries() && i > 0 {
-			previous := st.rows[i-1]
-			r.Labels = previous.GetLabels()
-			r.Node = previous.GetNode()
+		if !r.GetSameSeries() {
+			continue
 		}
+		if i == 0 {
+			return &clusterError{
+				name:  st.name,
+				state: api.ClusterIncompatible,
+				text:  "a message of its response begins with a row that continues a series",
+			}
+		}
+
+		previous := st.rows[i-1]
+		r.Labels = previous.GetLabels()
+		r.Node = previous.GetNode()
 	}
 
 	held := size + decodedRowBytes*(len(st.rows)+len(st.gaps))
