@@ -22,7 +22,7 @@ type API func(ctx context.Context, path string, form url.Values) (json.RawMessag
 // ErrTooLarge means that a call or a survey has too many series.
 var ErrTooLarge = errors.New("too many series to compare")
 
-// configTTL is how long the upstream's external labels are cached.
+// configTTL is how long the upstream's external labels, or a failure to read them, are cached.
 const configTTL = time.Minute
 
 // prober reads from the upstream's API.
@@ -92,10 +92,10 @@ func (p *prober) externalLabels(ctx context.Context, now time.Time) map[string]s
 		err = yaml.Unmarshal([]byte(data.YAML), next)
 	}
 	if err != nil {
-		if last == nil {
-			return nil
+		next.Global.ExternalLabels = nil // invalid YAML may have set some
+		if last != nil {
+			next.Global = last.Global
 		}
-		next.Global = last.Global
 	}
 
 	p.config.Store(next)

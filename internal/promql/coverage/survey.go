@@ -145,9 +145,10 @@ func (c *Cache) takeSurvey(
 	if err := s.locateJobs(); err != nil {
 		return nil, err
 	}
-	shortErr := s.locateShortSeries(pairs)
-	intervalsErr := s.readIntervals()
-	if err := cmp.Or(shortErr, intervalsErr); err != nil {
+	if err := s.locateShortSeries(pairs); err != nil {
+		return nil, err
+	}
+	if err := s.readIntervals(); err != nil {
 		return nil, err
 	}
 

@@ -3,6 +3,7 @@ package coverage
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/url"
 	"strings"
@@ -59,6 +60,53 @@ func TestCache_EvictsTheLeastRecentlyUsed(t *testing.T) {
 			t.Errorf("the cache has %d entries of %d bytes, want under 10 with the first survey of busy", len(c.entries), c.sizeBytes)
 		}
 	})
+}
+
+func TestExternalLabels_CachesAFailure(t *testing.T) {
+	calls := 0
+	config := ""
+	p := &prober{call: func(context.Context, string, url.Values) (json.RawMessage, error) {
+		calls++
+		return json.RawMessage(config), nil
+	}}
+	f := func(at time.Duration, wantCalls int, wantRegion string) {
+		t.Helper()
+		got := p.externalLabels(t.Context(), time.Unix(0, 0).Add(at))
+		if calls != wantCalls || got["region"] != wantRegion {
+			t.Errorf("externalLabels at %v = %v after %d calls, want the region %q after %d", at, got, calls, wantRegion, wantCalls)
+		}
+	}
+
+	f(0, 1, "")
+	config = `{"yaml":"global: {external_labels: {region: eu}}"}`
+	f(configTTL-time.Second, 1, "")
+	f(configTTL, 2, "eu")
+	config = ""
+	f(2*configTTL, 3, "eu")
+	f(2*configTTL+time.Second, 3, "eu")
+}
+
+func TestTakeSurvey_StopsAtTheFirstError(t *testing.T) {
+	errDown := errors.New("down")
+	hasFailed := false
+	healthy := fixedAPI("{}", `[{"instance":"short-lived"}]`, "{}")
+	api := func(ctx context.Context, path string, form url.Values) (json.RawMessage, error) {
+		if hasFailed {
+			t.Errorf("the survey calls %s with %v after an error", path, form)
+		}
+		if strings.HasPrefix(form.Get("query"), "count_over_time") {
+			hasFailed = true
+			return nil, errDown
+		}
+		return healthy(ctx, path, form)
+	}
+	c := NewCache(oneSeries{"a"}, api, remotewrite.Options{})
+	defer c.Close()
+
+	key := entryKey{Name{"x", "x"}, levels[0]}
+	if _, err := c.takeSurvey(key, nil, time.Unix(testSpan.To, 0), false); !errors.Is(err, errDown) {
+		t.Errorf("takeSurvey = %v, want %v", err, errDown)
+	}
 }
 
 func FuzzCompare(f *testing.F) {
