@@ -2,6 +2,7 @@ package member
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -31,7 +32,7 @@ func OpenAuditLog(path string) (*AuditLog, error) {
 	signal.Notify(l.hup, syscall.SIGHUP)
 	l.done.Go(func() {
 		for range l.hup {
-			if err := l.open(); err != nil { // on failure, keep writing to the old file
+			if err := l.open(); err != nil { // if the new file cannot be opened, the old one stays in use
 				slog.New(slog.NewJSONHandler(l, nil)).Error("failed to reopen the audit log", "error", err)
 			}
 		}
@@ -39,17 +40,24 @@ func OpenAuditLog(path string) (*AuditLog, error) {
 	return l, nil
 }
 
+// open switches to the file that is now at the path. It syncs and closes the previous one.
 func (l *AuditLog) open() error {
 	file, err := os.OpenFile(l.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
+
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	before := l.file
 	l.file = file
-	if before != nil {
-		return before.Close()
+	l.mu.Unlock()
+	if before == nil {
+		return nil
+	}
+
+	// Requests write to the new file meanwhile, so they do not wait for the disk.
+	if err := errors.Join(fileops.Sync(before), before.Close()); err != nil {
+		return fmt.Errorf("close the previous file: %w", err)
 	}
 	return nil
 }
