@@ -142,7 +142,7 @@ var writeRoutes = []string{
 
 // statelessRoutes return nothing that the log replicates.
 var statelessRoutes = []string{
-	// These collect what each member holds in its memory.
+	// These collect the sender outcomes and verification results that each member keeps in memory.
 	dmtv1connect.TrackerSendersProcedure, "/senders", dmtv1connect.TrackerVerificationProcedure,
 
 	// These are constant on a member, or come from the upstream Prometheus.
