@@ -438,100 +438,125 @@ func (s *Service) list(ctx context.Context, req *dmtv1.ReadRequest, w *responseW
 		return err
 	}
 
-	store := s.Node.Store()
-	limit := int(req.GetLimit())
-	addTexts := func(texts []string, err error) error {
+	switch req.GetKind() {
+	case dmtv1.ReadRequest_NAMES:
+		return s.listNames(ctx, f, w)
+
+	case dmtv1.ReadRequest_LABEL_NAMES, dmtv1.ReadRequest_LABEL_VALUES,
+		dmtv1.ReadRequest_NODE_IDS, dmtv1.ReadRequest_SOME_NODE_IDS:
+		texts, err := s.readTexts(ctx, req, f)
 		addRows(w, texts, func(text string) *dmtv1.Row {
 			return &dmtv1.Row{Text: text}
 		})
 		return err
-	}
-
-	switch req.GetKind() {
-	case dmtv1.ReadRequest_NAMES:
-		withExclusions := !auth.CallerOf(ctx).Scoped
-		w.head.Notes = s.notesOn(ctx, withExclusions, f.Names...)
-
-		units, err := store.Names(ctx, f)
-		names := slices.Collect(maps.Keys(units))
-		addRows(w, names, func(name string) *dmtv1.Row {
-			return &dmtv1.Row{Text: name, Units: units[name]}
-		})
-		return err
-
-	case dmtv1.ReadRequest_LABEL_NAMES:
-		return addTexts(store.LabelNames(ctx, f))
-
-	case dmtv1.ReadRequest_LABEL_VALUES:
-		label := strings.Join(req.GetLabels(), "")
-		return addTexts(store.LabelValues(ctx, f, label))
-
-	case dmtv1.ReadRequest_NODE_IDS:
-		return addTexts(store.NodeIDs(ctx, f))
-
-	case dmtv1.ReadRequest_SOME_NODE_IDS:
-		return addTexts(store.SomeNodeIDs(ctx, f, limit))
 
 	case dmtv1.ReadRequest_FIRST_SERIES:
-		series, err := store.FirstSeries(ctx, f, limit)
+		series, err := s.Node.Store().FirstSeries(ctx, f, int(req.GetLimit()))
 		addRows(w, series, func(s storage.Series) *dmtv1.Row {
 			return &dmtv1.Row{Text: string(s.Metric), Node: s.Node}
 		})
 		return err
 
 	case dmtv1.ReadRequest_FIRST_VALUE:
-		first, err := store.FirstValue(ctx, f)
+		first, err := s.Node.Store().FirstValue(ctx, f)
 		w.add(&dmtv1.Row{From: first})
 		return err
 
 	case dmtv1.ReadRequest_BUCKET_EDGES:
-		return store.BucketEdges(ctx, f, func(s storage.Series, edges []float64) {
-			w.add(&dmtv1.Row{
-				Text:  string(s.Metric),
-				Node:  s.Node,
-				Edges: edges,
-			})
-		})
+		return s.listBucketEdges(ctx, f, w)
 
 	case dmtv1.ReadRequest_LIVE_GROUPS:
-		groupBy := req.GetLabels()
-		if len(groupBy) > window.MaxMatchers {
-			groupBy = groupBy[:window.MaxMatchers]
-		}
-		groups, err := store.LiveGroups(ctx, f, groupBy, req.GetByNode())
-		addRows(w, groups, func(g storage.LiveGroup) *dmtv1.Row {
-			return &dmtv1.Row{
-				Labels: labelValues(g.Labels),
-				Node:   g.Node,
-				Live:   lists.Map(g.Spans, SpanToProto),
-			}
-		})
-		return err
+		return s.listLiveGroups(ctx, req, f, w)
 
 	case dmtv1.ReadRequest_LIVE_UNTIL:
-		until, err := store.LiveUntil(ctx, f, clampTime(req.GetTime()))
-		nodes := slices.Collect(maps.Keys(until))
-		addRows(w, nodes, func(node string) *dmtv1.Row {
-			return &dmtv1.Row{Node: node, To: until[node]}
-		})
-		return err
+		return s.listLiveUntil(ctx, req, f, w)
 
 	case dmtv1.ReadRequest_LAGGING_SENDER:
-		cluster, _ := store.Cluster() // prepare has found it
-		lag, err := promql.FindLag(ctx, store, cluster.Tiers, promql.LagQuery{
+		return s.findLaggingSender(ctx, w, promql.LagQuery{
 			Name:       strings.Join(f.Names, ""),
 			Conditions: conditions,
 			Span:       f.Span,
 			ByJob:      len(req.GetLabels()) > 0,
 		})
-		if lag.Node != "" {
-			w.add(&dmtv1.Row{
-				Node:  lag.Node,
-				To:    lag.Until,
-				Count: uint64(lag.IntervalSeconds),
-			})
-		}
-		return err
 	}
 	return unknownKindError(req)
+}
+
+func (s *Service) listNames(ctx context.Context, f storage.Filter, w *responseWriter) error {
+	withExclusions := !auth.CallerOf(ctx).Scoped
+	w.head.Notes = s.notesOn(ctx, withExclusions, f.Names...)
+
+	units, err := s.Node.Store().Names(ctx, f)
+	names := slices.Collect(maps.Keys(units))
+	addRows(w, names, func(name string) *dmtv1.Row {
+		return &dmtv1.Row{Text: name, Units: units[name]}
+	})
+	return err
+}
+
+// readTexts serves the kinds of read whose rows are plain texts.
+func (s *Service) readTexts(ctx context.Context, req *dmtv1.ReadRequest, f storage.Filter) ([]string, error) {
+	store := s.Node.Store()
+	switch req.GetKind() {
+	case dmtv1.ReadRequest_LABEL_NAMES:
+		return store.LabelNames(ctx, f)
+	case dmtv1.ReadRequest_LABEL_VALUES:
+		return store.LabelValues(ctx, f, strings.Join(req.GetLabels(), ""))
+	case dmtv1.ReadRequest_NODE_IDS:
+		return store.NodeIDs(ctx, f)
+	case dmtv1.ReadRequest_SOME_NODE_IDS:
+		return store.SomeNodeIDs(ctx, f, int(req.GetLimit()))
+	}
+	return nil, unknownKindError(req)
+}
+
+func (s *Service) listBucketEdges(ctx context.Context, f storage.Filter, w *responseWriter) error {
+	return s.Node.Store().BucketEdges(ctx, f, func(s storage.Series, edges []float64) {
+		w.add(&dmtv1.Row{
+			Text:  string(s.Metric),
+			Node:  s.Node,
+			Edges: edges,
+		})
+	})
+}
+
+func (s *Service) listLiveGroups(ctx context.Context, req *dmtv1.ReadRequest, f storage.Filter, w *responseWriter) error {
+	groupBy := req.GetLabels()
+	if len(groupBy) > window.MaxMatchers {
+		groupBy = groupBy[:window.MaxMatchers]
+	}
+
+	groups, err := s.Node.Store().LiveGroups(ctx, f, groupBy, req.GetByNode())
+	addRows(w, groups, func(g storage.LiveGroup) *dmtv1.Row {
+		return &dmtv1.Row{
+			Labels: labelValues(g.Labels),
+			Node:   g.Node,
+			Live:   lists.Map(g.Spans, SpanToProto),
+		}
+	})
+	return err
+}
+
+func (s *Service) listLiveUntil(ctx context.Context, req *dmtv1.ReadRequest, f storage.Filter, w *responseWriter) error {
+	until, err := s.Node.Store().LiveUntil(ctx, f, clampTime(req.GetTime()))
+	nodes := slices.Collect(maps.Keys(until))
+	addRows(w, nodes, func(node string) *dmtv1.Row {
+		return &dmtv1.Row{Node: node, To: until[node]}
+	})
+	return err
+}
+
+func (s *Service) findLaggingSender(ctx context.Context, w *responseWriter, q promql.LagQuery) error {
+	store := s.Node.Store()
+	cluster, _ := store.Cluster() // prepare has found it
+
+	lag, err := promql.FindLag(ctx, store, cluster.Tiers, q)
+	if lag.Node != "" {
+		w.add(&dmtv1.Row{
+			Node:  lag.Node,
+			To:    lag.Until,
+			Count: uint64(lag.IntervalSeconds),
+		})
+	}
+	return err
 }
