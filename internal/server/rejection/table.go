@@ -22,6 +22,10 @@ const (
 	// that neither class displaces the other. A row takes at most 2 KiB.
 	maxRoutineRows, maxProblemRows = 8192, 4096
 
+	// maxPatternRows bounds the rows of rejected requests that are listed by the metric patterns of a
+	// token. With fewer rows than failing tokens, queries miss warnings. More rows slow every rejection.
+	maxPatternRows = 1024
+
 	// maxRemedyBytes bounds a remedy, which can quote a client's text.
 	maxRemedyBytes = 600
 
@@ -132,6 +136,9 @@ func (t *Table) retract(retraction outcome.Retraction) {
 	if r.values <= retraction.Point.Values {
 		t.classOf(r.reason).freeRows++
 		t.rowsByName[name] = slices.Delete(rows, i, i+1)
+		if len(rows) == 1 {
+			delete(t.rowsByName, name)
+		}
 		return
 	}
 
@@ -241,9 +248,35 @@ func (t *Table) findOrCreateRow(name string, reason outcome.Reason, writableName
 		}
 		class.freeRows--
 	}
+	if len(writableNames) > 0 {
+		t.makeRoomForPatternRow()
+	}
+
 	r := &row{reason: reason, write: failedWrite{writableNames: writableNames}}
-	t.rowsByName[strings.Clone(name)] = append(rows, r)
+	t.rowsByName[strings.Clone(name)] = append(t.rowsByName[name], r)
 	return r
+}
+
+// makeRoomForPatternRow enforces maxPatternRows. The row that has been idle for longest moves to the
+// row of the same reason without patterns, so its requests stay in the total.
+func (t *Table) makeRoomForPatternRow() {
+	var oldest *row
+	count := 0
+	for _, r := range t.rowsByName[""] {
+		if len(r.write.writableNames) == 0 {
+			continue
+		}
+		count++
+		if oldest == nil || r.lastAt.Before(oldest.lastAt) {
+			oldest = r
+		}
+	}
+	if count < maxPatternRows {
+		return
+	}
+
+	t.rowsByName[""] = slices.DeleteFunc(t.rowsByName[""], func(r *row) bool { return r == oldest })
+	t.findOrCreateRow("", oldest.reason, nil).merge(oldest)
 }
 
 func (t *Table) overflowRow(reason outcome.Reason) *row {

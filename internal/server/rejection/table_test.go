@@ -191,3 +191,57 @@ func TestTable_RetractsConfirmedPoints(t *testing.T) {
 		}
 	})
 }
+
+func TestTable_ForgetsANameWithItsLastRow(t *testing.T) {
+	table := NewTable(discard)
+	recordNames(table, late, "a", 1)
+
+	var tally outcome.Tally
+	tally.Retract(outcome.Retraction{Reason: late, Point: outcome.Point{Metric: "a0", Values: 2}})
+	table.Record(&tally)
+
+	if len(table.rowsByName) != 0 {
+		t.Errorf("the table keeps the names %v, want none", table.rowsByName)
+	}
+}
+
+func TestTable_BoundsTheRowsOfReplacedTokens(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := NewTable(discard)
+		reject := func(pattern string) {
+			time.Sleep(time.Second)
+			s := &outcome.Summary{Reason: outcome.Rejection("too_large", "send less")}
+			table.add("", s, &failedWrite{writableNames: []string{pattern}, isGenuine: true})
+		}
+		const tokens = maxPatternRows + 100
+		for i := range tokens {
+			reject("busy")
+			reject(fmt.Sprint("m", i))
+		}
+
+		rows := table.Rows("", false)
+		var requests uint64
+		for _, r := range rows {
+			if r.GetReason() == "too_large" && r.GetRemedy() == "send less" {
+				requests += r.GetRequests()
+			}
+		}
+		if len(rows) != maxPatternRows+1 || requests != 2*tokens {
+			t.Errorf("%d rows with %d requests, want %d with %d", len(rows), requests, maxPatternRows+1, 2*tokens)
+		}
+
+		f := func(name string, want uint64) {
+			t.Helper()
+			var got uint64
+			for _, r := range table.Rows(name, true) {
+				got += r.GetRequests()
+			}
+			if got != want {
+				t.Errorf("%d requests may affect %s, want %d", got, name, want)
+			}
+		}
+		f("busy", tokens)
+		f(fmt.Sprint("m", tokens-1), 1)
+		f("m0", 0)
+	})
+}
