@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -106,6 +107,8 @@ func (r *Recorder) Metric(name string) *Handle {
 		return &Handle{recorder: r, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
 	}
 
+	// Clone the metric, which may be a substring that keeps a large string alive.
+	metric = window.Metric(strings.Clone(string(metric)))
 	metric = r.client.applyMetricLimit(metric)
 
 	r.mu.Lock()

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
 )
 
 // An interval of 10 means ten nanoseconds, which suggests a missing unit.
@@ -80,6 +81,25 @@ func TestRecorder_ExcessMetricsShareAnOverflowMetric(t *testing.T) {
 		}
 		if n := strings.Count(out.String(), "too many metrics"); n != 1 {
 			t.Errorf("logged %d times, want once:\n%s", n, out.String())
+		}
+	})
+}
+
+// The name may be a small part of a large buffer, and a handle lives as long as its recorder.
+func TestRecorder_MetricCopiesTheName(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, _, _ := newTestClient(t, Options{})
+		name := strings.Repeat("m", 1<<20)[:8]
+		h := c.Recorder("n", RecorderOptions{}).Metric(name)
+
+		if unsafe.StringData(string(h.metric)) == unsafe.StringData(name) {
+			t.Error("the handle points into the caller's string, want a copy")
+		}
+		for m := range c.usedMetrics {
+			if unsafe.StringData(string(m)) == unsafe.StringData(name) {
+				t.Error("the client points into the caller's string, want a copy")
+			}
 		}
 	})
 }
