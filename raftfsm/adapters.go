@@ -24,7 +24,8 @@ func (n *Node) newTransport() (raft.Transport, error) {
 		return trans, nil
 	}
 	n.streamLayer = transport.NewLayer(n.o.Address, transportAdapter{n}, n.o.Dial)
-	return transport.NewRaftTransport(n.streamLayer, n.log), nil
+	n.router = transport.NewRaftTransport(n.streamLayer, n.log)
+	return n.router, nil
 }
 
 // UpgradeHandler serves GET /raft, where other members open Raft connections. It requires HTTP/1.1

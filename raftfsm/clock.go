@@ -2,9 +2,12 @@ package raftfsm
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // maxHealthSampleAge is how long a member's health check response and clock sample remain valid.
@@ -62,6 +65,12 @@ func (c *quorumClock) addSample(id string, wallMs int64, sentAt time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.samplesByMember[id] = clockSample{wallMs: wallMs, sampledAt: sentAt.Add(now.Sub(sentAt) / 2)}
+}
+
+func (c *quorumClock) forget(isFormer func(raft.ServerID) bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.samplesByMember, func(id string, _ clockSample) bool { return isFormer(raft.ServerID(id)) })
 }
 
 // memberWallClock is the estimated current time on one member.

@@ -184,6 +184,12 @@ func (b *addressBook) advertisedAddresses() []string {
 	return slices.Collect(maps.Values(b.advertisedByID))
 }
 
+func (b *addressBook) forgetAdvertised(isFormer func(raft.ServerID) bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	maps.DeleteFunc(b.advertisedByID, func(id raft.ServerID, _ string) bool { return isFormer(id) })
+}
+
 func (b *addressBook) overrideAddress(id raft.ServerID, address raft.ServerAddress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

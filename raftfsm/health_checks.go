@@ -26,6 +26,7 @@ func (n *Node) monitorMembers() {
 		// Check readiness here too, because Raft sends no observation when it adopts the
 		// configuration of an installed snapshot.
 		n.signalIfReady()
+		n.forgetFormerMembers()
 		wait := healthCheckInterval
 		now := raftRole{hasNoLeader: !n.hasLeader()}
 		if n.raft.State() == raft.Leader {

@@ -76,6 +76,12 @@ func (t *memberHealthTable) healthOf(id raft.ServerID) (peerHealth, bool) {
 	return h, h.isResponding()
 }
 
+func (t *memberHealthTable) forget(isFormer func(raft.ServerID) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.healthByID, func(id raft.ServerID, _ peerHealth) bool { return isFormer(id) })
+}
+
 func (t *memberHealthTable) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -78,7 +78,8 @@ type Node struct {
 	fsm              *fsm
 	shim             *raftshim.Transport
 	stopShim         func()
-	streamLayer      *transport.Layer // accepts and dials Raft connections; nil if Options.Transport is set
+	streamLayer      *transport.Layer  // accepts and dials Raft connections; nil if Options.Transport is set
+	router           *transport.Router // sends requests through streamLayer; nil if that is nil
 	clock            *quorumClock
 	proposer         *proposer.Proposer
 	readIndexBatcher readIndexBatcher

@@ -3,6 +3,7 @@ package raftshim
 import (
 	"errors"
 	"io"
+	"maps"
 	"slices"
 	"time"
 
@@ -241,6 +242,14 @@ func (t *Transport) MatchIndex(id raft.ServerID, term uint64) uint64 {
 		return p.matchIndex
 	}
 	return 0
+}
+
+// ForgetFollowers drops the state of the followers for which isFormer is true. It calls isFormer
+// with a lock held.
+func (t *Transport) ForgetFollowers(isFormer func(raft.ServerID) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.followerByID, func(id raft.ServerID, _ *followerState) bool { return isFormer(id) })
 }
 
 // followerStateLocked returns the state of a follower, creating it if necessary. The caller holds t.mu.
