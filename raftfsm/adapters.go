@@ -112,6 +112,12 @@ func (n *Node) disconnect(server raft.ServerID) {
 	}
 }
 
+// abortSnapshotFrom ends the transfer of a snapshot from a leader that has stopped sending.
+func (n *Node) abortSnapshotFrom(leader raft.ServerID, cause error) {
+	n.log.Warn("incoming snapshot aborted", "from", roster.MemberID(leader), "error", cause)
+	n.disconnect(leader)
+}
+
 var errStalled = errors.New("raftfsm: writes to the Raft log are stalled on disk")
 
 var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")

@@ -8,7 +8,9 @@ import (
 	"io"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -226,9 +228,14 @@ func (n *Node) Compact(ctx context.Context) (Compaction, error) {
 	if free := n.o.freeDiskBytes(n.dir); free >= 0 && free < need {
 		return Compaction{}, fmt.Errorf("%w: %d bytes are free, %d are needed", ErrNoSpace, free, need)
 	}
+
 	began := time.Now()
+	defer progress.Log(n.log, "compacting the state file", func() []any { return []any{"bytes", n.CompactionCopyBytes()} })()
 	if err := n.db.Compact(ctx); err != nil {
 		return Compaction{}, fmt.Errorf("raftfsm: compact: %w", err)
 	}
 	return Compaction{Before: before, After: n.db.SizeBytes(), Took: time.Since(began)}, nil
 }
+
+// CompactionCopyBytes returns the size of the copy that a running Compact has written so far, or 0.
+func (n *Node) CompactionCopyBytes() int64 { return datadir.CompactionCopyBytes(n.o.Dir) }

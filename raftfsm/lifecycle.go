@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
@@ -69,9 +70,9 @@ func (n *Node) open() error {
 	if err := datadir.Migrate(n.ctx, n.o.Dir, n.o.ID, n.o.Logger); err != nil {
 		return err
 	}
-	var err error
-	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), n.storageOptions()); err != nil {
-		return fmt.Errorf("raftfsm: %w", err)
+	err := n.openStateFile()
+	if err != nil {
+		return err
 	}
 	if n.o.onOpened != nil {
 		n.o.onOpened(n.db)
@@ -115,6 +116,15 @@ func (n *Node) open() error {
 		return err
 	}
 	return n.openRaft()
+}
+
+// openStateFile loads the state file, which storage first compacts if it is mostly free space.
+func (n *Node) openStateFile() (err error) {
+	defer progress.Log(n.o.Logger, "opening the state file", func() []any { return []any{"compacted_bytes", n.CompactionCopyBytes()} })()
+	if n.db, err = storage.Open(datadir.StatePath(n.o.Dir), n.storageOptions()); err != nil {
+		return fmt.Errorf("raftfsm: %w", err)
+	}
+	return nil
 }
 
 // adoptLogBase prepares a member whose state file cannot be loaded. Its empty state gets the highest
@@ -168,7 +178,7 @@ func (n *Node) buildParts() (err error) {
 	})
 	n.snapshots, err = snapshots.NewStore(n.dir, n.db, snapshots.Hooks{
 		AdvanceAppliedIndex: n.fsm.advanceAppliedIndex, Migrate: n.migrateSnapshot, RequestTick: n.proposer.RequestTick,
-		FlushedState: n.fsm.flushedState, DeliveredIndex: n.fsm.deliveredIndex,
+		FlushedState: n.fsm.flushedState, DeliveredIndex: n.fsm.deliveredIndex, Log: n.log,
 	})
 	return err
 }
@@ -214,6 +224,7 @@ func (n *Node) openRaft() error {
 	n.shim = raftshim.NewTransport(network, raftshim.Config{
 		Member: transportAdapter{n}, Log: n.logStore, State: transportAdapter{n}, Stable: stable, Stopping: n.ctx.Done(),
 		LocalID: n.localID, HeartbeatInterval: config.HeartbeatTimeout / 4, MaxUnappliedBytes: n.o.maxUnappliedBytes,
+		OnSnapshotStall: n.abortSnapshotFrom,
 	})
 	if err := n.replayCommittedLog(); err != nil {
 		return errors.Join(err, n.shim.Close())
@@ -233,6 +244,8 @@ func (n *Node) openRaft() error {
 // connection detect a peer that has lost data. Raft later passes the same entries to the state
 // machine again, which skips them.
 func (n *Node) replayCommittedLog() error {
+	defer progress.Log(n.log, "replaying the log", func() []any { return []any{"index", appliedIndex(n.db)} })()
+
 	n.fsm.suspend()
 	n.fsm.resume(n.ctx)
 	return n.fsm.fatalErr

@@ -17,9 +17,12 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/snapshots"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -215,7 +218,7 @@ func (r *repairer) repairFrom(source repairSource) error {
 			return err
 		}
 	}
-	report, err := storage.CheckFile(r.ctx, path, nil)
+	report, err := snapshots.CheckFile(r.ctx, path, r.log, "repair is verifying the copy")
 	switch own := r.memberFile.Identity().ClusterID; {
 	case err != nil:
 		return err
@@ -228,7 +231,10 @@ func (r *repairer) repairFrom(source repairSource) error {
 		return err
 	}
 	r.log.Info("repair has verified the copy", "index", report.State.Index)
-	if replaced, err := r.fsm.replaceDamagedFile(path, report.State); !replaced {
+	stopLog := progress.Log(r.log, "repair is installing the copy", nil)
+	replaced, err := r.fsm.replaceDamagedFile(path, report.State)
+	stopLog()
+	if !replaced {
 		return err
 	}
 	r.repairCount.Add(1)
@@ -251,10 +257,12 @@ func (r *repairer) download(source repairSource, path string) error {
 	}
 	ctx, cancel := context.WithCancelCause(r.ctx)
 	defer cancel(nil)
-	stalled := time.AfterFunc(repairStallTimeout, func() { cancel(fmt.Errorf("no data for %v", repairStallTimeout)) })
-	defer stalled.Stop()
+	watchdog := progress.NewWatchdog(repairStallTimeout, cancel)
+	defer watchdog.Stop()
+	defer progress.Log(r.log, "repair is receiving a copy", func() []any { return []any{"bytes", fileops.Size(path)} })()
+
 	err = peers.Backup(ctx, string(source.Address), writerFunc(func(p []byte) (int, error) {
-		stalled.Reset(repairStallTimeout)
+		watchdog.Advance()
 		if r.db.Health().Damage == nil {
 			return 0, errors.New("the copy is no longer needed")
 		}
@@ -315,12 +323,12 @@ func (r *repairer) alarms() []Alarm {
 	if h.Damage == nil {
 		return nil
 	}
-	member, progress := roster.MemberID(r.view.localID)+" at "+r.o.Address, "it is being repaired"
+	member, outlook := roster.MemberID(r.view.localID)+" at "+r.o.Address, "it is being repaired"
 	if err := r.obstacle.Load(); err != nil {
-		progress = "it is not repaired: " + (*err).Error()
+		outlook = "it is not repaired: " + (*err).Error()
 	}
 	// The error may quote corrupt bytes, which a protobuf string cannot hold.
-	text := strings.ToValidUTF8(fmt.Sprintf("%s has a damaged state file (%v); %s", member, h.Damage, progress), "?")
+	text := strings.ToValidUTF8(fmt.Sprintf("%s has a damaged state file (%v); %s", member, h.Damage, outlook), "?")
 	alarms := []Alarm{{alarmDamaged, text}}
 	if h.Halted {
 		alarms = append(alarms, Alarm{alarmHalted, member + " votes and stores log entries, but cannot apply them to its damaged state file"})

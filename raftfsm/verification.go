@@ -59,6 +59,7 @@ type MemberVerification struct {
 	Differs     bool
 	Rows        uint64        // rows hashed so far
 	Records     uint64        // records of the state file checked so far
+	Steps       uint64        // rises while the member works, even if Rows and Records do not; 0 afterwards
 	Damaged     []Damage      // the first corrupt records found
 	MoreDamaged int           // number of corrupt records not listed in Damaged
 	Took        time.Duration // time spent so far

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/logstore"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
@@ -87,6 +88,12 @@ func (vf *verifier) beginVerification(id VerificationID, index uint64) {
 // runVerification performs this member's part of a verification. It hashes the state as of the
 // Verify entry, which it reads through pin. Then it checks the state file for corruption.
 func (vf *verifier) runVerification(ctx context.Context, v *verification, pin *storage.Pin) error {
+	defer progress.Log(vf.log, "verification is running", func() []any {
+		vf.mu.Lock()
+		defer vf.mu.Unlock()
+		return []any{"verification", v.id.String(), "phase", v.result.Phase, "rows", v.result.Rows, "records", v.result.Records}
+	})()
+
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
 		vf.updateResult(v, func(m *MemberVerification) { m.Rows = rows })
 	})
@@ -131,6 +138,11 @@ func (vf *verifier) updateResult(v *verification, change func(*MemberVerificatio
 	defer vf.mu.Unlock()
 	change(&v.result)
 	v.result.Took = time.Since(v.startedAt)
+
+	v.result.Steps++
+	if !v.result.Phase.isRunning() {
+		v.result.Steps = 0
+	}
 }
 
 // latestResult returns the ID and a copy of the result of the latest local verification.

@@ -93,3 +93,7 @@ func RemoveReceivedSnapshots(group string) error {
 	}
 	return nil
 }
+
+// CompactionCopyBytes returns the size of the temporary copy that storage writes while it compacts the state
+// file in dir, or 0 if there is none.
+func CompactionCopyBytes(dir string) int64 { return fileops.Size(StatePath(dir) + ".compact") }

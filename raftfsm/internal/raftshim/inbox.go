@@ -3,10 +3,13 @@ package raftshim
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
@@ -75,7 +78,7 @@ func (in *inbox) run(ctx context.Context) {
 	for {
 		select {
 		case rpc := <-requests:
-			in.deliverWithBackpressure(ctx, rpc)
+			in.deliverWithBackpressure(ctx, in.limitSnapshotStalls(rpc))
 		case rpc := <-in.slowPathHeartbeats:
 			in.deliver(ctx, rpc)
 		case <-in.commitIndexWakeup:
@@ -99,6 +102,31 @@ func (in *inbox) queueHeartbeat(rpc raft.RPC) {
 	default:
 		rpc.Respond(new(raft.AppendEntriesResponse), errHeartbeatQueueFull)
 	}
+}
+
+// snapshotStallTimeout is how long a follower waits for the next bytes of a snapshot. Raft's main loop is blocked
+// meanwhile, so the member cannot vote or follow another leader. A smaller value restarts more transfers
+// after a short outage of the network.
+const snapshotStallTimeout = 30 * time.Second
+
+// limitSnapshotStalls makes the reader of a snapshot fail if the leader stops sending. Raft reads it without
+// a deadline. Other requests are returned unchanged.
+func (in *inbox) limitSnapshotStalls(rpc raft.RPC) raft.RPC {
+	if req, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
+		rpc.Reader = watchedReader{rpc.Reader, func(cause error) { in.OnSnapshotStall(raft.ServerID(req.ID), cause) }}
+	}
+	return rpc
+}
+
+// watchedReader calls onStall if a read blocks for snapshotStallTimeout.
+type watchedReader struct {
+	io.Reader
+	onStall func(error)
+}
+
+func (r watchedReader) Read(p []byte) (int, error) {
+	defer progress.NewWatchdog(snapshotStallTimeout, r.onStall).Stop()
+	return r.Reader.Read(p)
 }
 
 // capCommitIndexAtLastEntry returns a copy of req with the commit index capped at the last entry in

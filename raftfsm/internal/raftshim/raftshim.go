@@ -67,6 +67,9 @@ type Config struct {
 	LocalID           raft.ServerID
 	HeartbeatInterval time.Duration // time between two heartbeats to a follower
 	MaxUnappliedBytes int64         // backlog of the state machine above which new entries are delayed
+
+	// OnSnapshotStall must close the connections from a leader whose snapshot has stopped arriving.
+	OnSnapshotStall func(leader raft.ServerID, cause error)
 }
 
 // Transport corrects the requests that Raft sends and receives. It is safe for concurrent use.

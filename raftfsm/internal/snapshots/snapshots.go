@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -35,6 +37,8 @@ type Hooks struct {
 	FlushedState func() storage.FlushedState
 	// DeliveredIndex returns the last index that Raft has passed to the state machine, applied or not.
 	DeliveredIndex func() uint64
+	// Log receives the progress of transfers and installs.
+	Log *slog.Logger
 }
 
 // Store implements raft.SnapshotStore without copying the database. The state file is the
@@ -146,7 +150,7 @@ func (s *Store) flushAndOpenStateFile() (*raft.SnapshotMeta, io.ReadCloser, erro
 		return nil, nil, errors.Join(err, rc.Close())
 	}
 	s.sentCount.Add(1)
-	return meta, rc, nil
+	return meta, newSentSnapshot(rc, meta, s.hooks.Log), nil
 }
 
 // newEntryTimeout limits the wait for a new log entry before a snapshot is sent. An entry normally
@@ -195,6 +199,7 @@ func Restore(rc io.ReadCloser, install func(path string, index, term uint64) err
 		return Restore(r.WrappedReadCloser(), install)
 	case *receivedSnapshot:
 		defer r.discard()
+		defer progress.Log(r.store.hooks.Log, "installing a snapshot", func() []any { return []any{"index", r.meta.Index} })()
 		if err := install(r.path, r.meta.Index, r.meta.Term); err != nil {
 			return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 		}
@@ -220,6 +225,7 @@ type snapshotSink struct {
 
 	flushed bool
 	file    *os.File
+	stopLog func() // ends the messages about the download; set together with file
 	closed  bool
 }
 
@@ -264,6 +270,11 @@ func (s *snapshotSink) Write(p []byte) (int, error) {
 			return 0, fmt.Errorf("raftfsm: receive snapshot: %w", err)
 		}
 		s.file = f
+
+		index := s.meta.Index
+		s.stopLog = progress.Log(s.store.hooks.Log, "receiving a snapshot", func() []any {
+			return []any{"index", index, "bytes", fileops.Size(f.Name())}
+		})
 	}
 	return s.file.Write(p)
 }
@@ -280,7 +291,10 @@ func (s *snapshotSink) Close() error {
 		}
 		return nil
 	}
-	if err := errors.Join(fileops.Sync(s.file), s.file.Close()); err != nil {
+
+	err := errors.Join(fileops.Sync(s.file), s.file.Close())
+	s.stopLog()
+	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: receive snapshot: %w", err), os.Remove(s.file.Name()))
 	}
 	if err := s.migrateAndVerify(s.file.Name()); err != nil {
@@ -298,11 +312,18 @@ func (s *snapshotSink) migrateAndVerify(path string) error {
 	if err := s.store.hooks.Migrate(path, fileops.Size(path)); err != nil {
 		return err
 	}
-	state, err := storage.VerifyFile(path)
-	if err == nil && (state.Index != s.meta.Index || state.Term != s.meta.Term) {
-		err = fmt.Errorf("snapshot file does not match its metadata: it ends at index %d of term %d", state.Index, state.Term)
+
+	report, err := CheckFile(context.Background(), path, s.store.hooks.Log, "verifying a snapshot")
+	state := report.State
+	switch {
+	case err != nil:
+		return err
+	case len(report.Damaged) > 0:
+		return fmt.Errorf("verify %s: %w", path, report.Damaged[0])
+	case state.Index != s.meta.Index || state.Term != s.meta.Term:
+		return fmt.Errorf("snapshot file does not match its metadata: it ends at index %d of term %d", state.Index, state.Term)
 	}
-	return err
+	return nil
 }
 
 // Cancel abandons the snapshot and removes any partial file.
@@ -312,5 +333,6 @@ func (s *snapshotSink) Cancel() error {
 		return nil
 	}
 	s.closed = true
+	s.stopLog()
 	return errors.Join(s.file.Close(), os.Remove(s.file.Name()))
 }

@@ -3,6 +3,7 @@ package snapshots
 import (
 	"errors"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -35,6 +36,7 @@ func newStore(t *testing.T, index uint64) *Store {
 		FlushedState:        func() storage.FlushedState { s, _ := db.FlushedState(); return s },
 		DeliveredIndex:      func() uint64 { i, _ := db.Applied(); return i },
 		AdvanceAppliedIndex: advance,
+		Log:                 slog.New(slog.DiscardHandler),
 		Migrate:             func(string, int64) error { return nil },
 		RequestTick:         func() { index++; advance(index, 1, configuration) },
 	})
