@@ -31,8 +31,8 @@ type Backup struct {
 // The optional callback begun receives the description of the backup before anything is written.
 //
 // After an error, w may hold part of the file. Backup returns ErrUnavailable if the transfer does
-// not start within 30 s, or if the member is lost or aborts it. A member may abort a transfer
-// slower than 4 MiB/s, because its state file grows during a backup under load.
+// not start within 30 s or stops for as long, or if the member is lost or aborts it. The member's
+// state file grows during a backup under load, so it aborts one that costs an eighth of its free disk.
 func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begun func(Backup)) (Backup, error) {
 	request := &dmtv1.BackupRequest{Read: read.String()}
 	// the timeout covers only the wait for the first message, not the transfer

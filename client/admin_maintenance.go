@@ -39,6 +39,7 @@ type MemberVerification struct {
 	Differs bool   // Hash differs from the most common hash of all members
 
 	Rows, Records uint64          // number of rows hashed and of records checked
+	Steps         uint64          // rises while the member works, even if Rows and Records do not; 0 afterwards
 	Damaged       []DamagedRecord // the first corrupt records found
 	DamagedCount  uint64          // total number of corrupt records
 	Took          time.Duration
@@ -70,7 +71,7 @@ func (c *Client) Verification(ctx context.Context, id string) (*Verification, er
 	for _, m := range r.GetMembers() {
 		found := MemberVerification{
 			ID: m.GetId(), Address: m.GetAddress(), Phase: m.GetPhase(), Index: m.GetIndex(), Hash: m.GetHash(), Differs: m.GetDiffers(),
-			Rows: m.GetRows(), Records: m.GetRecords(), DamagedCount: m.GetDamagedCount(),
+			Rows: m.GetRows(), Records: m.GetRecords(), Steps: m.GetSteps(), DamagedCount: m.GetDamagedCount(),
 			Took: time.Duration(m.GetTookMs()) * time.Millisecond, Error: m.GetError(),
 		}
 		for _, d := range m.GetDamaged() {
@@ -92,6 +93,12 @@ type Compaction struct {
 // acts on the member at the first address passed to New, which keeps serving queries and writes
 // meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
+	return c.CompactWithProgress(ctx, nil)
+}
+
+// CompactWithProgress is Compact. While the member works, it calls progress every few seconds with the size of
+// the copy so far, or with -1 if the member is too old to report that. progress may be nil.
+func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBytes int64)) (Compaction, error) {
 	target := c.conn.members.firstConfigured
 	for run := uint64(0); ; {
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
@@ -108,5 +115,13 @@ func (c *Client) Compact(ctx context.Context) (Compaction, error) {
 			return Compaction{ID: r.GetId(), Before: r.GetBytesBefore(), After: r.GetBytesAfter(), Took: time.Duration(r.GetTookMs()) * time.Millisecond}, nil
 		}
 		run = r.GetRun()
+
+		switch {
+		case progress == nil:
+		case r.BytesCopied == nil:
+			progress(-1)
+		default:
+			progress(r.GetBytesCopied())
+		}
 	}
 }

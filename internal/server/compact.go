@@ -50,6 +50,7 @@ func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.Compact
 		}
 		res.Done, res.BytesBefore, res.BytesAfter, res.TookMs = true, c.result.Before, c.result.After, c.result.Took.Milliseconds()
 	case <-timer.C:
+		res.BytesCopied = new(s.raftNode.CompactionCopyBytes())
 	case <-ctx.Done():
 		return nil, s.errMapper.Map(ctx.Err())
 	}

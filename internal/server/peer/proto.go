@@ -25,6 +25,9 @@ func VerificationToProto(m *raftfsm.MemberVerification) *dmtv1.MemberVerificatio
 		Rows: m.Rows, Records: m.Records, TookMs: m.Took.Milliseconds(), Error: m.Error,
 		DamagedCount: uint64(len(m.Damaged) + m.MoreDamaged),
 	}
+	if m.Steps > 0 {
+		out.Steps = new(m.Steps)
+	}
 	for _, d := range m.Damaged {
 		out.Damaged = append(out.Damaged, &dmtv1.DamagedRecord{Table: d.Table, Key: d.Key, Error: d.Error})
 	}
@@ -35,6 +38,7 @@ func verificationFromProto(m *dmtv1.MemberVerification) raftfsm.MemberVerificati
 	out := raftfsm.MemberVerification{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), Phase: raftfsm.Phase(m.GetPhase()), Index: m.GetIndex(), Hash: m.GetHash(),
 		Rows: m.GetRows(), Records: m.GetRecords(), Took: time.Duration(m.GetTookMs()) * time.Millisecond, Error: m.GetError(),
+		Steps: m.GetSteps(),
 	}
 	for _, d := range m.GetDamaged() {
 		out.Damaged = append(out.Damaged, raftfsm.Damage{Table: d.GetTable(), Key: d.GetKey(), Error: d.GetError()})

@@ -8991,7 +8991,10 @@ type MemberVerification struct {
 	// Why there is no result, or no hash.
 	Error string `protobuf:"bytes,12,opt,name=error,proto3" json:"error,omitempty"`
 	// The UUID of the member's data directory.
-	Uuid          string `protobuf:"bytes,20,opt,name=uuid,proto3" json:"uuid,omitempty"`
+	Uuid string `protobuf:"bytes,20,opt,name=uuid,proto3" json:"uuid,omitempty"`
+	// A number that rises while the member works, even if it counts no row or record. It is set only
+	// while the member is hashing or checking.
+	Steps         *uint64 `protobuf:"varint,21,opt,name=steps,proto3,oneof" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9117,6 +9120,13 @@ func (x *MemberVerification) GetUuid() string {
 	return ""
 }
 
+func (x *MemberVerification) GetSteps() uint64 {
+	if x != nil && x.Steps != nil {
+		return *x.Steps
+	}
+	return 0
+}
+
 type DamagedRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Table string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -9238,7 +9248,9 @@ type CompactResponse struct {
 	BytesAfter  int64 `protobuf:"varint,5,opt,name=bytes_after,json=bytesAfter,proto3" json:"bytes_after,omitempty"`
 	TookMs      int64 `protobuf:"varint,6,opt,name=took_ms,json=tookMs,proto3" json:"took_ms,omitempty"`
 	// The file that was compacted: "state".
-	File          string `protobuf:"bytes,7,opt,name=file,proto3" json:"file,omitempty"`
+	File string `protobuf:"bytes,7,opt,name=file,proto3" json:"file,omitempty"`
+	// The size of the copy so far. It is set only while the compaction is running.
+	BytesCopied   *int64 `protobuf:"varint,8,opt,name=bytes_copied,json=bytesCopied,proto3,oneof" json:"bytes_copied,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9320,6 +9332,13 @@ func (x *CompactResponse) GetFile() string {
 		return x.File
 	}
 	return ""
+}
+
+func (x *CompactResponse) GetBytesCopied() int64 {
+	if x != nil && x.BytesCopied != nil {
+		return *x.BytesCopied
+	}
+	return 0
 }
 
 type BackupRequest struct {
@@ -12020,7 +12039,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x18\n" +
 	"\averdict\x18\x03 \x01(\tR\averdict\x124\n" +
-	"\amembers\x18\x04 \x03(\v2\x1a.dmt.v1.MemberVerificationR\amembers\"\xdf\x02\n" +
+	"\amembers\x18\x04 \x03(\v2\x1a.dmt.v1.MemberVerificationR\amembers\"\x84\x03\n" +
 	"\x12MemberVerification\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
@@ -12035,13 +12054,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\x04R\fdamagedCount\x12\x17\n" +
 	"\atook_ms\x18\v \x01(\x03R\x06tookMs\x12\x14\n" +
 	"\x05error\x18\f \x01(\tR\x05error\x12\x12\n" +
-	"\x04uuid\x18\x14 \x01(\tR\x04uuid\"M\n" +
+	"\x04uuid\x18\x14 \x01(\tR\x04uuid\x12\x19\n" +
+	"\x05steps\x18\x15 \x01(\x04H\x00R\x05steps\x88\x01\x01B\b\n" +
+	"\x06_steps\"M\n" +
 	"\rDamagedRecord\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\"\"\n" +
 	"\x0eCompactRequest\x12\x10\n" +
-	"\x03run\x18\x01 \x01(\x04R\x03run\"\xb8\x01\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\"\xf1\x01\n" +
 	"\x0fCompactResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\x04R\x03run\x12\x12\n" +
@@ -12050,7 +12071,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vbytes_after\x18\x05 \x01(\x03R\n" +
 	"bytesAfter\x12\x17\n" +
 	"\atook_ms\x18\x06 \x01(\x03R\x06tookMs\x12\x12\n" +
-	"\x04file\x18\a \x01(\tR\x04file\"#\n" +
+	"\x04file\x18\a \x01(\tR\x04file\x12&\n" +
+	"\fbytes_copied\x18\b \x01(\x03H\x00R\vbytesCopied\x88\x01\x01B\x0f\n" +
+	"\r_bytes_copied\"#\n" +
 	"\rBackupRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\"q\n" +
 	"\x0eBackupResponse\x12&\n" +
@@ -12765,6 +12788,8 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[112].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[115].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[121].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[127].OneofWrappers = []any{}
