@@ -87,11 +87,13 @@ remote write, and runs the queries of a dashboard. With --local it starts one me
 and with --baseline a second one of another build, which gets the same data and queries.
 --baseline-prometheus compares with a Prometheus server instead. --classic sends classic
 histograms with a pod label, and --victoriametrics then adds that server to the comparison.
+--age first gives the servers the history of daily roll-outs, to measure an old database.
 
 docs/benchmarks.md describes the scenarios. Scenarios that kill members need --local.`,
 		Example: `  dmt bench all --local
   dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000
-  dmt bench fleet --local --series 2000 --baseline ./dmt-old`,
+  dmt bench fleet --local --series 2000 --baseline ./dmt-old
+  dmt bench fleet --local --classic --series 300 --age 360`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return errors.New("SCENARIO is missing: " + strings.Join(allScenarioNames(), ", ") + " or all")

@@ -36,6 +36,9 @@ type fleetManifest struct {
 	fleet.Config
 	fleet.Totals
 	End int64 `json:"end"` // Unix time just after the last scrape
+
+	AgeDays int          `json:"age_days,omitempty"` // number of past roll-outs
+	Aged    fleet.Totals `json:"aged,omitzero"`      // the part of Totals that they have sent
 }
 
 // fleetRun is one run of the fleet scenario.
@@ -192,22 +195,36 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 		if r.sentDataManifest, err = readManifest(o.dirWithDataToReuse); err != nil {
 			return err
 		}
+		r.reportAge()
 		return r.waitUntilFlushedAndIdle(ctx)
 	}
+
 	c := o.config()
-	c.Name, c.Seed, c.Begin = "http_seconds", r.opts.seed, r.logClockNow().Add(-o.historyDuration).Unix()
-	if o.historyDuration >= time.Minute {
-		c.Begin -= c.Begin % 60 // align to a minute, so that a seed produces the same buckets in every run
-	}
+	c.Name, c.Seed, c.Begin = "http_seconds", r.opts.seed, r.historyBegin()
 	if r.localCluster == nil {
 		// use a unique name, because an existing cluster has other data
 		c.Name = fmt.Sprintf("bench_%08x_seconds", rand.Uint32())
 	}
-	r.sentDataManifest = fleetManifest{Config: c, End: c.Begin}
+	r.sentDataManifest = fleetManifest{Config: c}
+	if err := r.age(ctx); err != nil {
+		return err
+	}
+
+	c.Begin = r.historyBegin() // the time that the ageing took must not lengthen the history
+	r.sentDataManifest.Begin, r.sentDataManifest.End = c.Begin, c.Begin
 	if err := r.ingest(ctx, fleet.New(c)); err != nil || o.dirToKeepDataIn == "" {
 		return err
 	}
 	return r.sentDataManifest.write(o.dirToKeepDataIn)
+}
+
+// historyBegin returns the Unix time of the first scrape, for a history that ends now.
+func (r *fleetRun) historyBegin() int64 {
+	begin := r.logClockNow().Add(-r.options.historyDuration).Unix()
+	if r.options.historyDuration >= time.Minute {
+		begin -= begin % 60 // align to a minute, so that a seed produces the same buckets in every run
+	}
+	return begin
 }
 
 // serverMeasurement is one measured number for one server, with its note.
@@ -264,7 +281,7 @@ func (r *fleetRun) checkValueCount(ctx context.Context) error {
 		if s.product() != productDMT {
 			continue // it stores cumulative totals, so it has no comparable count
 		}
-		count, err := s.countValues(ctx, r.sentDataManifest.Name)
+		count, err := s.countValues(ctx, &r.sentDataManifest)
 		if err == nil {
 			note := "as sent"
 			if count != r.sentDataManifest.Values {
@@ -297,10 +314,23 @@ func (r *fleetRun) comparisonSuffix(i int) string {
 	return ""
 }
 
-func (s *measuredServer) countValues(ctx context.Context, name string) (count uint64, err error) {
+// countValues returns the number of values that the server has stored for the fleet.
+func (s *measuredServer) countValues(ctx context.Context, m *fleetManifest) (total uint64, err error) {
+	bounds := m.countBounds()
+	for i := range len(bounds) - 1 {
+		count, err := s.queryCount(ctx, &dmtv1.QueryRequest{Metric: m.Name + "{*}", From: bounds[i], To: bounds[i+1]})
+		if err != nil {
+			return 0, err
+		}
+		total += count
+	}
+	return total, nil
+}
+
+func (s *measuredServer) queryCount(ctx context.Context, query *dmtv1.QueryRequest) (count uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
 	defer cancel()
-	res, err := s.run.trackerClient(s.url).Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: name + "{*}"}))
+	res, err := s.run.trackerClient(s.url).Query(ctx, connect.NewRequest(query))
 	if err != nil {
 		return 0, s.annotateError(fmt.Errorf("count values: %w", err))
 	}

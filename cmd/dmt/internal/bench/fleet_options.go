@@ -16,6 +16,7 @@ import (
 // fleetOptions holds the flags of the fleet scenario.
 type fleetOptions struct {
 	seriesCount, podsPerService         int
+	ageDays                             int
 	scrapeInterval, podLifetime         time.Duration
 	historyDuration, liveDuration       time.Duration
 	queryStep, waitForIdleTimeout       time.Duration
@@ -38,6 +39,7 @@ func (o *fleetOptions) declareFlags(cmd *cobra.Command) {
 	f.IntVar(&o.podsPerService, "pods", 10, "in fleet: `number` of pods per service")
 	cli.DurationVar(f, &o.scrapeInterval, "interval", 15*time.Second, "in fleet: time between two scrapes of a pod")
 	cli.DurationVar(f, &o.podLifetime, "pod-lifetime", 24*time.Hour, "in fleet: time after which a pod is replaced")
+	f.IntVar(&o.ageDays, "age", 0, "in fleet: first send the sparse history of this many `days`, each with new names for all pods")
 	cli.DurationVar(f, &o.historyDuration, "history", 65*time.Minute, "in fleet: length of the past data, which is sent at full speed")
 	cli.DurationVar(f, &o.liveDuration, "live", 2*time.Minute, "in fleet: how long ingest is measured in real time after the history; 0 skips that")
 	cli.DurationVar(f, &o.queryStep, "step", 15*time.Second, "in fleet: step of the range queries, which have 240 points")
@@ -71,6 +73,8 @@ func (opts *options) checkFleet() error {
 		return cli.Usagef("--victoriametrics: cannot be combined with --keep or --reuse")
 	case o.dirToKeepDataIn != "" && o.dirWithDataToReuse != "":
 		return cli.Usagef("--keep: is not needed with --reuse, which leaves the data in place")
+	case o.ageDays != 0 && o.dirWithDataToReuse != "":
+		return cli.Usagef("--age: cannot be combined with --reuse, which sends nothing; give it to the run with --keep")
 	case o.seriesCount%fleet.SeriesPerPod != 0:
 		return cli.Usagef("--series: %d is not a multiple of %d, the number of series per pod", o.seriesCount, fleet.SeriesPerPod)
 	}
@@ -79,6 +83,7 @@ func (opts *options) checkFleet() error {
 		checkSeconds("interval", o.scrapeInterval, time.Second, time.Hour), checkSeconds("pod-lifetime", o.podLifetime, time.Second, 1000*day),
 		checkSeconds("history", o.historyDuration, 0, 1000*day), checkSeconds("live", o.liveDuration, 0, day),
 		checkSeconds("step", o.queryStep, time.Second, 7*day), checkSeconds("settle", o.waitForIdleTimeout, 0, day),
+		checkRange("age", o.ageDays, 0, maxAgeDays),
 	); err != nil {
 		return err
 	}

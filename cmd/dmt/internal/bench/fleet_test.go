@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
@@ -31,6 +33,21 @@ func TestSendRemoteWrite_RetriesLikePrometheus(t *testing.T) {
 	f([]int{503, 204}, 1, 0, false)
 	f([]int{400}, 0, 1, false)
 	f([]int{401}, 0, 0, true)
+}
+
+func TestCountBounds_LimitTheLabelSetsOfAQuery(t *testing.T) {
+	f := func(series, ageDays int, want ...string) {
+		t.Helper()
+		begin := time.Date(2026, 3, 10, 12, 0, 0, 0, time.UTC)
+		m := fleetManifest{Config: fleet.Config{Series: series, Begin: begin.Unix(), Classic: true}, AgeDays: ageDays}
+		if got := m.countBounds(); !slices.Equal(got, want) {
+			t.Errorf("countBounds for %d series and %d days = %q, want %q", series, ageDays, got, want)
+		}
+	}
+	f(200_000, 0, "", "")
+	f(300, 36, "", "")
+	f(50_000, 5, "", "2026-03-07T00:00:00Z", "2026-03-09T00:00:00Z", "")
+	f(200_000, 2, "", "2026-03-09T00:00:00Z", "2026-03-10T00:00:00Z", "")
 }
 
 func TestRunQueries_ReportsDifferencesAndFailures(t *testing.T) {

@@ -84,6 +84,11 @@ type Totals struct {
 	Values uint64 `json:"values"`
 }
 
+// Add returns the sum of two Totals.
+func (t Totals) Add(other Totals) Totals {
+	return Totals{Points: t.Points + other.Points, Values: t.Values + other.Values}
+}
+
 // Fleet holds the state of all pods, about 400 bytes per series. It is not safe for concurrent use.
 type Fleet struct {
 	config          Config
@@ -118,6 +123,11 @@ func (f *Fleet) Scrape(from, to int64) [][]byte {
 			f.scrapePod(int(i), at)
 		}
 	}
+	return f.takeRequests()
+}
+
+// takeRequests returns the requests that all shards have built since the last call.
+func (f *Fleet) takeRequests() [][]byte {
 	var requests [][]byte
 	for i := range f.shards {
 		requests = append(requests, f.shards[i].takeRequests()...)
@@ -221,9 +231,14 @@ func (h *histogram) add(bin int, seconds float64, n int) {
 
 // observeRequests simulates the requests of the given number of seconds, one request at a time.
 func (h *histogram) observeRequests(r *rand.Rand, t trafficModel, seconds int64) {
+	h.drawLatencies(r, t, drawPoisson(r, t.requestsPerSecond*float64(seconds)))
+}
+
+// drawLatencies adds the latencies of n requests.
+func (h *histogram) drawLatencies(r *rand.Rand, t trafficModel, n int) {
 	first := t.firstBinIndex()
 	least, most := (float64(first)-0.5)/binsPerNaturalLogUnit, (float64(first+binCount)-1.5)/binsPerNaturalLogUnit
-	for range drawPoisson(r, t.requestsPerSecond*float64(seconds)) {
+	for range n {
 		ln := min(max(t.logMedianSeconds+logLatencyStdDev*r.NormFloat64(), least), most)
 		h.add(int(math.Ceil(ln*binsPerNaturalLogUnit))-first, math.Exp(ln), 1)
 	}

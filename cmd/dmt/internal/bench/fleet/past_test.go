@@ -1,0 +1,53 @@
+package fleet
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/klauspost/compress/snappy"
+)
+
+func TestPastDay_SharesNoNameWithOtherDaysOrTheLiveFleet(t *testing.T) {
+	for _, classic := range []bool{false, true} {
+		c := testConfig()
+		c.Series = 4 * SeriesPerPod
+		c.Classic = classic
+
+		generations := [][][]byte{New(c).Scrape(c.Begin, c.Begin+c.IntervalSeconds)}
+		for daysAgo := 1; daysAgo <= 3; daysAgo++ {
+			generations = append(generations, slices.Concat(slices.Collect(c.PastDay(daysAgo))...))
+		}
+
+		for _, label := range []string{"instance", "pod"} {
+			all := make(map[string]bool)
+			for _, requests := range generations {
+				addLabelValues(t, all, requests, label)
+			}
+
+			want := 4 * len(generations)
+			if label == "pod" && !classic {
+				want = 0
+			}
+			if len(all) != want {
+				t.Errorf("with Classic = %v, %s has %d values, want %d", classic, label, len(all), want)
+			}
+		}
+	}
+}
+
+func addLabelValues(t *testing.T, values map[string]bool, requests [][]byte, label string) {
+	t.Helper()
+	for _, request := range requests {
+		body, err := snappy.Decode(nil, request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, series := range submessages(body, 1) {
+			for _, l := range submessages(series, 1) {
+				if string(submessages(l, 1)[0]) == label {
+					values[string(submessages(l, 2)[0])] = true
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package bench
+
+import (
+	"context"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
+)
+
+const (
+	// maxAgeDays limits --age to ten years.
+	maxAgeDays = 3650
+
+	// labelSetsPerCount is the number of past label sets that one query counts, unless a single day has more. A
+	// member may reject a query of 262,144. A smaller value takes more queries.
+	labelSetsPerCount = 100_000
+)
+
+// age sends the past roll-outs of --age, and waits until the servers have stored them. It uses remote write rather
+// than a preloaded file, so that other builds, other products and an existing cluster get the same history.
+func (r *fleetRun) age(ctx context.Context) error {
+	if r.options.ageDays == 0 {
+		return nil
+	}
+
+	r.printProgress("sending %d daily roll-outs", r.options.ageDays)
+	err := r.measureIngest(ctx, "age", func() error {
+		if err := r.sendPastDays(ctx); err != nil {
+			return err
+		}
+		return r.waitUntilFlushedAndIdle(ctx)
+	})
+	if err != nil {
+		return err
+	}
+
+	r.reportAge()
+	return nil
+}
+
+// sendPastDays sends one generation of pods for each day, the oldest first.
+func (r *fleetRun) sendPastDays(ctx context.Context) error {
+	m := &r.sentDataManifest
+	reportedAt := time.Now()
+	for daysAgo := r.options.ageDays; daysAgo > 0; daysAgo-- {
+		for requests := range m.PastDay(daysAgo) {
+			if err := r.sendToAllServers(ctx, requests); err != nil {
+				return err
+			}
+		}
+
+		m.AgeDays++
+		m.Aged = m.Aged.Add(m.PastDayTotals())
+		m.Totals = m.Aged
+
+		if time.Since(reportedAt) > progressInterval {
+			reportedAt = time.Now()
+			r.printProgress("%d of %d roll-outs sent", m.AgeDays, r.options.ageDays)
+		}
+	}
+	return nil
+}
+
+// countBounds divides all time into spans that one query each can count. The first and last bound are empty, which
+// means open. The others are midnights in UTC, where no bucket of up to a day is cut.
+func (m *fleetManifest) countBounds() []string {
+	const day = 24 * time.Hour
+	bounds := []string{""}
+	if m.Classic {
+		daysPerCount := max(1, labelSetsPerCount/m.Series)
+		midnight := time.Unix(m.Begin, 0).UTC().Truncate(day)
+		for daysAgo := m.AgeDays - daysPerCount; daysAgo >= 0; daysAgo -= daysPerCount {
+			bounds = append(bounds, midnight.AddDate(0, 0, -daysAgo).Format(time.RFC3339))
+		}
+	}
+	return append(bounds, "")
+}
+
+// reportAge reports what the past roll-outs have written, if there are any.
+func (r *fleetRun) reportAge() {
+	m := &r.sentDataManifest
+	if m.AgeDays == 0 {
+		return
+	}
+
+	series := float64(m.AgeDays) * float64(m.Series)
+	r.reportResult("age_days", float64(m.AgeDays), "days", "with one roll-out of all pods each")
+	r.reportResult("age_pods", series/float64(fleet.SeriesPerPod), "pods", "past ones, each a node")
+	r.reportResult("age_series", series, "series", "of those pods")
+	if m.Classic {
+		r.reportResult("age_label_sets", series, "sets", "with the pod label of those pods")
+	}
+	r.reportResult("age_values", float64(m.Aged.Values), "values", "included in values_sent")
+}
