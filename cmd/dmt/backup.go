@@ -24,6 +24,7 @@ import (
 
 type backupArgs struct {
 	cli.RequestFlags
+	stall     cli.StallLimit
 	file      string
 	readLevel string
 	force     bool
@@ -50,8 +51,9 @@ The backup comes from the first member in --addr that can provide it. If the clu
 no leader, --read stale backs up one member's local state. That omits the newest log
 entries, which "dmt recover" would keep.
 
-A running backup prevents the member from reusing free space, so it is aborted if the
-transfer stays below 4 MiB/s for 30 seconds.`,
+The backup runs as long as it makes progress. It fails if the transfer stops for 30
+seconds, or any other stage for --stall-timeout. The member cannot reuse free space during
+the transfer, and aborts it if that costs an eighth of its free disk.`,
 		Example: "  dmt backup dmt-2026-11-23.db\n  dmt backup last.db --force --json\n  dmt backup survivor.db --read stale\n" +
 			"  dmt backup --stdout | gzip > today.db.gz",
 		Args: fileUnlessPiped(&a.stdout),
@@ -64,7 +66,8 @@ transfer stays below 4 MiB/s for 30 seconds.`,
 		},
 	}
 	a.RequestFlags.Flags(cmd)
-	a.UseLongTimeout(cmd)
+	a.RemoveDefaultTimeout(cmd)
+	a.stall.Flags(cmd)
 	querycmd.ReadFlag(cmd, &a.readLevel)
 	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists")
 	cmd.Flags().BoolVar(&a.stdout, "stdout", false, "write the backup to standard output instead of FILE")
@@ -89,13 +92,11 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 		return err
 	}
 	summary := s.Out
-	deliver := func(write func(*os.File) error) error { return writeFileAtomic(a.file, write) }
 	switch info, err := os.Stat(a.file); {
 	case a.stdout && s.OutTerminal:
 		return cli.Usagef("--stdout needs a pipe or a file, but standard output is a terminal")
 	case a.stdout:
 		summary = s.Err
-		deliver = func(write func(*os.File) error) error { return writeThroughTempFile(ctx, s.Out, a.tempDir, write) }
 	case a.tempDir != "":
 		return cli.Usagef("--temp-dir needs --stdout")
 	case err == nil && !info.Mode().IsRegular():
@@ -103,16 +104,24 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	case !errors.Is(err, fs.ErrNotExist) && !a.force:
 		return cli.Failuref("%s already exists; use --force to overwrite it", a.file)
 	}
+
 	var b client.Backup
-	err = a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		return deliver(func(f *os.File) error {
-			b, err = receiveBackup(ctx, s, c, f, read)
-			return err
+	err = a.stall.Run(ctx, s, func(ctx context.Context, op *cli.Operation) error {
+		return a.WithClient(ctx, func(requestCtx context.Context, c *client.Client) error {
+			write := func(f *os.File) (err error) {
+				b, err = receiveBackup(requestCtx, s, op, c, f, read)
+				return err
+			}
+			if a.stdout {
+				return writeThroughTempFile(ctx, io.MultiWriter(s.Out, op.ByteCounter("writing", 0)), a.tempDir, write)
+			}
+			return writeFileAtomic(a.file, write)
 		})
 	})
 	if err != nil {
 		return err
 	}
+
 	t := cli.Table{Header: []string{"file", "member", "cluster_id", "applied_index", "clock", "bytes"}}
 	t.Add(a.file, b.ID, b.ClusterID, fmt.Sprint(b.Index), a.Time(b.Clock.Unix()), a.Bytes(b.Size))
 	return a.Write(summary, t, &dmtv1.BackupHead{
@@ -121,16 +130,18 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 }
 
 // receiveBackup downloads a backup into f, and then verifies all its checksums.
-func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.File, read window.Read) (client.Backup, error) {
-	received := &cli.Bar{}
-	b, err := c.Backup(ctx, io.MultiWriter(f, received), read, func(b client.Backup) { *received = *cli.NewBar(s, "receiving", b.Size) })
-	received.Finish()
+func receiveBackup(
+	ctx context.Context, s cli.Streams, op *cli.Operation, c *client.Client, f *os.File, read window.Read,
+) (client.Backup, error) {
+	received := new(receiveMeter)
+	b, err := c.Backup(ctx, io.MultiWriter(f, received), read, func(b client.Backup) { received.begin(s, op, b.Size) })
+	received.bar.Finish()
 	if err != nil {
 		return b, err
 	}
-	lines := cli.ProgressLines{Streams: s}
+
 	cli.AnnounceConversion(s, f.Name())
-	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Update("checking", cli.WithThousands(n)+" records") })
+	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { op.Report("checking", cli.WithThousands(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
 		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member; "+
 			"if there is none, see --accept-damage in \"dmt restore --help\"", b.ID, r.Damaged[0])
@@ -139,6 +150,27 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 		return b, cli.Failure{Err: err}
 	}
 	return b, nil
+}
+
+// receiveMeter shows the progress of a download: as a bar on a terminal, and otherwise as lines.
+type receiveMeter struct {
+	op      *cli.Operation
+	bar     cli.Bar
+	display io.Writer
+}
+
+func (m *receiveMeter) begin(s cli.Streams, op *cli.Operation, sizeBytes int64) {
+	m.op = op
+	m.display = op.ByteCounter("receiving", sizeBytes)
+	if s.ErrTerminal {
+		m.bar = *cli.NewBar(s, "receiving", sizeBytes)
+		m.display = &m.bar
+	}
+}
+
+func (m *receiveMeter) Write(p []byte) (int, error) {
+	m.op.Advance()
+	return m.display.Write(p)
 }
 
 // writeThroughTempFile lets write fill a temporary file in dir, and copies it to out if that succeeds.

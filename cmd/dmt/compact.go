@@ -18,8 +18,9 @@ import (
 
 type compactArgs struct {
 	cli.RequestFlags
-	dir string
-	all bool
+	stall cli.StallLimit
+	dir   string
+	all   bool
 }
 
 func newCompactCmd(s cli.Streams) *cobra.Command {
@@ -32,7 +33,8 @@ func newCompactCmd(s cli.Streams) *cobra.Command {
 
 Queries and writes continue, but the member does not flush until the copy is complete. A
 leader whose memory buffer fills up in that time rejects writes temporarily. The copy
-needs free disk space equal to the data in the file, on top of --min-free-disk.
+needs free disk space equal to the data in the file, on top of --min-free-disk. The command
+waits as long as the copy grows. If it gives up or is interrupted, the member continues.
 
 Compaction is rarely needed. Free space is reused, and a member compacts its file at
 startup if more than half of it is free.
@@ -45,7 +47,8 @@ release; that release cannot use the directory afterwards.`,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
 	}
 	a.RequestFlags.Flags(cmd)
-	a.UseLongTimeout(cmd)
+	a.RemoveDefaultTimeout(cmd)
+	a.stall.Flags(cmd)
 	cmd.Flags().StringVar(&a.dir, "dir", "", "compact this data `directory` of a stopped member")
 	cmd.Flags().BoolVar(&a.all, "all", false, "compact every member in turn")
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -56,6 +59,10 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 	if a.dir != "" && a.all {
 		return cli.Usagef("--dir: cannot be combined with --all, which is for running members")
 	}
+	if err := a.stall.Validate(); err != nil {
+		return err
+	}
+
 	t := cli.Table{Header: []string{"member", "file", "bytes_before", "bytes_after", "took"}}
 	var list []proto.Message
 	add := func(member, file string, c raftfsm.Compaction) {
@@ -78,16 +85,26 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 }
 
 func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
-	// Migrate the file here, to show progress. raftfsm.CompactDir would migrate it silently.
-	if raftfsm.NeedsMigration(a.dir) {
-		if err := storage.Migrate(ctx, stateFile(a.dir), cli.ProgressLogger(s)); err != nil {
+	var r raftfsm.DirCompaction
+	err := a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
+		defer op.WatchDir(a.dir)()
+
+		// Migrate the file here, to show progress. raftfsm.CompactDir would migrate it silently.
+		if raftfsm.NeedsMigration(a.dir) {
+			if err := storage.Migrate(ctx, stateFile(a.dir), cli.ProgressLogger(s)); err != nil {
+				return cli.DirError(err)
+			}
+		}
+
+		if r, err = raftfsm.CompactDir(a.dir); err != nil {
 			return cli.DirError(err)
 		}
-	}
-	r, err := raftfsm.CompactDir(a.dir)
+		return nil
+	})
 	if err != nil {
-		return cli.DirError(err)
+		return err
 	}
+
 	add(r.ID, "state", r.State)
 	add(r.ID, "log", r.Log)
 	return nil
@@ -99,6 +116,8 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 	addrs := a.Addrs[:1]
 	if a.all {
 		err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+			ctx, cancel := context.WithTimeout(ctx, a.stall.Timeout)
+			defer cancel()
 			st, err := c.Status(ctx)
 			if err != nil {
 				return err
@@ -122,24 +141,50 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 	}
 	var failed error // a failure on one member does not stop the others
 	for _, addr := range addrs {
-		at := a.Connection
-		at.Addrs = []string{addr}
-		err := at.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-			done, err := c.Compact(ctx)
-			if err == nil {
-				add(done.ID, "state", raftfsm.Compaction{Before: done.Before, After: done.After, Took: done.Took})
-				cli.Notef(s.Err, "%s: %s", done.ID, formatSizeChange(done.Before, done.After))
-			}
-			return err
-		})
-		if err != nil {
+		if done, err := compactMember(ctx, s, a, addr); err != nil {
 			failed = errors.Join(failed, fmt.Errorf("member at %s: %w", addr, err))
+		} else {
+			add(done.ID, "state", raftfsm.Compaction{Before: done.Before, After: done.After, Took: done.Took})
+			cli.Notef(s.Err, "%s: %s", done.ID, formatSizeChange(done.Before, done.After))
 		}
 		if ctx.Err() != nil {
 			break
 		}
 	}
 	return failed
+}
+
+// compactMember compacts the member at addr, and shows its progress.
+func compactMember(ctx context.Context, s cli.Streams, a *compactArgs, addr string) (client.Compaction, error) {
+	at := a.Connection
+	at.Addrs = []string{addr}
+
+	var done client.Compaction
+	err := a.stall.Run(ctx, s, func(ctx context.Context, op *cli.Operation) error {
+		return at.WithClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
+			done, err = c.CompactWithProgress(ctx, compactionReporter(op, addr))
+			return err
+		})
+	})
+	if err != nil {
+		return client.Compaction{}, err
+	}
+	return done, nil
+}
+
+// compactionReporter returns a callback that reports a change in the size of the copy as progress. A member of
+// an earlier release does not send the size, so each of its responses counts.
+func compactionReporter(op *cli.Operation, addr string) func(copiedBytes int64) {
+	var previous int64
+	return func(copiedBytes int64) {
+		switch {
+		case copiedBytes < 0:
+			op.Report(addr, "compacting")
+		case copiedBytes != previous:
+			op.Report(addr, cli.Size(copiedBytes)+" copied")
+		}
+		previous = copiedBytes
+	}
 }
 
 // formatSizeChange formats a file's size before and after compaction.

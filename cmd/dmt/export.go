@@ -20,6 +20,7 @@ import (
 
 type exportArgs struct {
 	cli.Connection
+	stall    cli.StallLimit
 	request  dmtv1.SketchesRequest
 	savePath string
 }
@@ -36,7 +37,8 @@ load" imports into another cluster without loss.
 
 The export is a consistent snapshot. If the exit code is not 0, lines may be missing;
 the --save file appears only once it is complete. The exit code is 3 if the window has
-no data. The export is aborted if the reader stays below 1,000 lines per second.
+no data. The export is aborted if the reader stays below 1,000 lines per second, if the
+member is silent for 30 seconds, or if no line is written for --stall-timeout.
 
 docs/load.md describes the line format.`,
 		Example: `  dmt export latency_us --last 1h
@@ -55,7 +57,8 @@ docs/load.md describes the line format.`,
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	cmd.Flags().StringVar(&a.savePath, "save", "", "write to this `file` instead of stdout")
 	a.Connection.Flags(cmd)
-	a.UseLongTimeout(cmd)
+	a.RemoveDefaultTimeout(cmd)
+	a.stall.Flags(cmd)
 	return cmd
 }
 
@@ -64,13 +67,17 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 	if err != nil {
 		return err
 	}
+	return a.stall.Run(ctx, s, func(ctx context.Context, op *cli.Operation) error { return exportQuery(ctx, s, op, a, q) })
+}
+
+func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *exportArgs, q window.Query) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, last := api.WithRawResponse(ctx)
 		var err error
 		if a.savePath == "" || a.savePath == "-" {
-			err = exportTo(ctx, s, s.Out, c, q)
+			err = exportTo(ctx, op, s.Out, c, q)
 		} else {
-			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
+			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(ctx, op, f, c, q) })
 		}
 		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
@@ -88,8 +95,7 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 const exportBufferBytes = 64 << 10
 
 // exportTo streams the sketches selected by q to the writer as JSON lines.
-func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client, q window.Query) error {
-	progress := cli.ProgressLines{Streams: s}
+func exportTo(ctx context.Context, op *cli.Operation, to io.Writer, c *client.Client, q window.Query) error {
 	var lines []byte
 	n := uint64(0)
 	for part, err := range c.Sketches(ctx, q) {
@@ -114,7 +120,7 @@ func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client
 			lines = lines[:0]
 		}
 		n += uint64(len(part))
-		progress.Update(string(q.Metric), cli.WithThousands(n)+" sketches")
+		op.Report(string(q.Metric), cli.WithThousands(n)+" sketches")
 	}
 	return nil
 }

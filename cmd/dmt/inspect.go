@@ -28,6 +28,7 @@ import (
 
 type inspectArgs struct {
 	cli.Output
+	stall        cli.StallLimit
 	file, metric string
 	nodes        []string
 	nodeSyntax   string
@@ -65,6 +66,7 @@ To query a backup, use "dmt query METRIC --file FILE".`,
 		},
 	}
 	a.Output.Flags(cmd)
+	a.stall.Flags(cmd)
 	querycmd.NodeFlags(cmd, &a.nodes, &a.nodeSyntax)
 	cmd.Flags().BoolVar(&a.showBins, "bins", false, "list every bin of each sketch")
 	return cmd
@@ -77,12 +79,19 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 	if info, err := os.Stat(a.file); err == nil && info.IsDir() {
 		a.file = stateFile(a.file)
 	}
-	lines := cli.ProgressLines{Streams: s}
+
 	cli.AnnounceConversion(s, a.file)
-	report, err := storage.CheckFile(ctx, a.file, func(n uint64) { lines.Update(a.file, cli.WithThousands(n)+" records checked") })
+	var report storage.Report
+	err = a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
+		if report, err = storage.CheckFile(ctx, a.file, op.RecordCounter(a.file)); err != nil {
+			return cli.DirError(err)
+		}
+		return nil
+	})
 	if err != nil {
-		return cli.DirError(err)
+		return err
 	}
+
 	if len(report.Damaged) > 0 {
 		return cli.Failuref("%s: %d corrupt records, first: %w", a.file, len(report.Damaged)+report.More, report.Damaged[0])
 	}

@@ -20,6 +20,7 @@ import (
 )
 
 type recoverArgs struct {
+	stall            cli.StallLimit
 	dir              string
 	dryRun           bool
 	force            bool
@@ -75,21 +76,17 @@ truncated before its first corrupt entry. To get rid of corrupt records, use
 	f.BoolVar(&a.acceptCorruption, "accept-damage", false, "recover the readable part of a corrupt directory")
 	a.peerConnection.Certificates.Flags(cmd)
 	a.peerConnection.Token.Flags(cmd)
+	a.stall.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
 
 func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
-	lines := cli.ProgressLines{Streams: s}
-	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptCorruption, Progress: func(n uint64) {
-		if n%(1<<16) == 0 {
-			lines.Update(a.dir, cli.WithThousands(n)+" records checked")
-		}
-	}}
+	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptCorruption}
 	cli.AnnounceConversion(s, stateFile(a.dir))
-	r, err := raftfsm.Recover(ctx, a.dir, o)
+	r, err := recoverDir(ctx, s, a, o)
 	if err != nil {
-		return recoverError(err, a.dir)
+		return err
 	}
 	if !a.dryRun && !a.force {
 		if err := checkNoQuorum(ctx, s, &a.peerConnection, &r); err != nil {
@@ -98,8 +95,8 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	}
 	if !a.dryRun {
 		o.DryRun = false
-		if r, err = raftfsm.Recover(ctx, a.dir, o); err != nil {
-			return recoverError(err, a.dir)
+		if r, err = recoverDir(ctx, s, a, o); err != nil {
+			return err
 		}
 	}
 	if !r.Alone || r.Dropped > 0 {
@@ -117,6 +114,22 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	}
 	_, err = fmt.Fprint(s.Out, cli.Printable(recoveryInstructions(a.dir, &r)))
 	return err
+}
+
+// recoverDir calls raftfsm.Recover, and shows its progress.
+func recoverDir(ctx context.Context, s cli.Streams, a *recoverArgs, o raftfsm.RecoverOptions) (raftfsm.Recovery, error) {
+	var r raftfsm.Recovery
+	err := a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
+		o.Progress = op.RecordCounter(a.dir)
+		if r, err = raftfsm.Recover(ctx, a.dir, o); err != nil {
+			return recoverError(err, a.dir)
+		}
+		return nil
+	})
+	if err != nil {
+		return raftfsm.Recovery{}, err
+	}
+	return r, nil
 }
 
 func recoverError(err error, dir string) error {

@@ -23,6 +23,7 @@ type restoreArgs struct {
 	file, dir string
 	stdin     bool
 	output    cli.Output
+	stall     cli.StallLimit
 	raftfsm.RestoreOptions
 }
 
@@ -48,6 +49,8 @@ from an earlier release is not modified, but DIR gets the current layout, which 
 release cannot open.
 
 With --stdin, the backup is read from a pipe. A truncated stream is always rejected.
+--stall-timeout begins with the first byte, because "dmt backup --stdout" verifies the
+whole backup before it writes any.
 
 With --accept-damage, restore keeps everything readable of a corrupt FILE, and lists the
 lost metrics and time spans. FILE may be group-0/state.db in the directory of a stopped
@@ -85,7 +88,7 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 			case s.InTerminal:
 				return cli.Usagef("--stdin needs a pipe or a file, but standard input is a terminal")
 			default:
-				a.file, a.From = "standard input", cli.ReaderUntil(cmd.Context(), s.In)
+				a.file = "standard input"
 			}
 			return runRestore(cmd.Context(), s, a)
 		},
@@ -98,24 +101,21 @@ A running cluster cannot be restored in place. Stop all members, restore one wit
 	f.BoolVar(&a.stdin, "stdin", false, "read the backup from standard input instead of FILE")
 	f.BoolVar(&a.AcceptDamage, "accept-damage", false, "restore the readable part of a corrupt file, and list the losses")
 	a.output.Flags(cmd)
+	a.stall.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
 
 func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
-	lines := cli.ProgressLines{Streams: s}
-	a.Progress = func(n uint64) { lines.Update(a.file, cli.WithThousands(n)+" records checked") }
-	a.Logger = cli.ProgressLogger(s)
-	r, err := raftfsm.Restore(ctx, a.file, a.dir, a.RestoreOptions)
-	if errors.Is(err, raftfsm.ErrNotEmpty) {
-		return cli.Failuref("%w; use another directory, or --force to overwrite it", err)
-	}
-	if errors.Is(err, raftfsm.ErrDamaged) {
-		return cli.Failuref("%w; if there is no intact backup, --accept-damage restores the readable part of a damaged one", err)
-	}
+	var r raftfsm.Restored
+	err := a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
+		r, err = restoreDir(ctx, s, op, a)
+		return err
+	})
 	if err != nil {
-		return cli.DirError(err)
+		return err
 	}
+
 	if r.Again {
 		cli.Notef(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
@@ -132,6 +132,29 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	}
 	cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
 	return writeRestored(s, a, &r)
+}
+
+// restoreDir creates the data directory.
+func restoreDir(ctx context.Context, s cli.Streams, op *cli.Operation, a *restoreArgs) (raftfsm.Restored, error) {
+	o := a.RestoreOptions
+	o.Progress = op.RecordCounter(a.file)
+	o.Logger = cli.ProgressLogger(s)
+	if a.stdin {
+		o.From = cli.ReaderUntil(ctx, s.In)
+		op.Pause() // until the first bytes have arrived in the directory
+	}
+
+	defer op.WatchDir(a.dir)()
+	r, err := raftfsm.Restore(ctx, a.file, a.dir, o)
+	switch {
+	case errors.Is(err, raftfsm.ErrNotEmpty):
+		return r, cli.Failuref("%w; use another directory, or --force to overwrite it", err)
+	case errors.Is(err, raftfsm.ErrDamaged):
+		return r, cli.Failuref("%w; if there is no intact backup, --accept-damage restores the readable part of a damaged one", err)
+	case err != nil:
+		return r, cli.DirError(err)
+	}
+	return r, nil
 }
 
 // restoreResult is the JSON output of "dmt restore".

@@ -14,12 +14,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 type verifyArgs struct {
 	cli.RequestFlags
-	dir string
+	stall cli.StallLimit
+	dir   string
 }
 
 func newVerifyCmd(s cli.Streams) *cobra.Command {
@@ -35,7 +37,8 @@ the hashes. Queries and writes continue in the meantime.
 If a member differs from the majority or has corrupt records, verify reports it and
 exits with code 1. "dmt status" shows an alarm until a later verify finds the member
 intact or removed. If a member does not respond for 5 seconds, or makes no progress for
-30, it is reported as not verified and the exit code is 4.
+--stall-timeout, it is reported as not verified and the exit code is 4. While it checks its
+pages, before the first record, that limit is at least 30 minutes.
 
 To repair a member while the majority is intact, run "dmt remove ID", stop the member,
 delete its directory, and restart it with --join. It then copies all data from the
@@ -48,10 +51,19 @@ On a gateway, verify lists the series that were live in several clusters in the 
 minutes, and so may be counted twice. The exit code is 1 if there are any.`,
 		Example: "  dmt verify\n  dmt verify --json\n  dmt verify --dir dmt-data",
 		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return runVerify(cmd.Context(), s, a) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if a.dir == "" && !cmd.Flags().Changed("stall-timeout") {
+				a.stall.Timeout = verifyStallTimeout
+			}
+			return runVerify(cmd.Context(), s, a)
+		},
 	}
 	a.RequestFlags.Flags(cmd)
-	a.UseLongTimeout(cmd)
+	a.RemoveDefaultTimeout(cmd)
+	a.stall.Flags(cmd)
+	stallFlag := cmd.Flags().Lookup("stall-timeout")
+	stallFlag.DefValue = ""
+	stallFlag.Usage += " (default: 30s for a running member, 30m with --dir)"
 	cmd.Flags().StringVar(&a.dir, "dir", "", "check this data `directory` of a stopped member")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
@@ -61,6 +73,10 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	if a.dir != "" {
 		return verifyDir(ctx, s, a)
 	}
+	if err := a.stall.Validate(); err != nil {
+		return err
+	}
+
 	var v *client.Verification
 	ctx, answer := api.WithRawResponse(ctx)
 	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
@@ -74,7 +90,7 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 			return err
 		}
 		cli.Notef(s.Err, "comparing at log entry %d", index)
-		v, err = awaitVerification(ctx, s, c, id)
+		v, err = awaitVerification(ctx, s, c, id, a.stall.Timeout)
 		return err
 	})
 	if err != nil || a.IsGateway() {
@@ -121,15 +137,17 @@ const (
 	verifyPollInterval = 250 * time.Millisecond
 
 	// verifySilentTimeout is how long to wait for an unresponsive member. verifyStallTimeout is how
-	// long to wait for a member that responds but makes no progress, for example because its disk
-	// hangs or it receives no log entries.
+	// long to wait by default for a member that responds but makes no progress, for example because
+	// its disk hangs or it receives no log entries.
 	verifySilentTimeout = 5 * time.Second
 	verifyStallTimeout  = 30 * time.Second
 )
 
 // awaitVerification polls until all members have finished or timed out, and prints their progress
 // to stderr. If ctx ends first, it returns the partial result.
-func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id string) (*client.Verification, error) {
+func awaitVerification(
+	ctx context.Context, s cli.Streams, c *client.Client, id string, stallTimeout time.Duration,
+) (*client.Verification, error) {
 	tick := time.NewTicker(verifyPollInterval)
 	defer tick.Stop()
 	lines := cli.ProgressLines{Streams: s}
@@ -151,12 +169,13 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			m := &v.Members[i]
 			lines.Update(m.ID, formatVerifyProgress(m))
 			if seen[m.ID] == nil {
-				seen[m.ID] = &memberVerifyProgress{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
+				seen[m.ID] = &memberVerifyProgress{stallTimeout: stallTimeout, lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 			}
 			pending = seen[m.ID].update(m) || pending
 		}
 		if !pending {
-			return abandonUnfinishedMembers(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
+			stall := progress.StallError{Limit: stallTimeout}
+			return abandonUnfinishedMembers(v, stall.Error()), nil
 		}
 		select {
 		case <-tick.C:
@@ -169,6 +188,7 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 // memberVerifyProgress records a member's verification progress, and when it last responded and
 // advanced.
 type memberVerifyProgress struct {
+	stallTimeout                   time.Duration
 	workDone                       uint64
 	lastResponseAt, lastProgressAt time.Time
 }
@@ -179,10 +199,19 @@ func (s *memberVerifyProgress) update(m *client.MemberVerification) bool {
 		return time.Since(s.lastResponseAt) < verifySilentTimeout
 	}
 	s.lastResponseAt = time.Now()
-	if steps := m.Index + m.Rows + m.Records; steps > s.workDone {
+	if steps := m.Index + m.Rows + m.Records + m.Steps; steps > s.workDone {
 		s.workDone, s.lastProgressAt = steps, s.lastResponseAt
 	}
-	return isVerifying(m) && time.Since(s.lastProgressAt) < verifyStallTimeout
+	return isVerifying(m) && time.Since(s.lastProgressAt) < s.allowedStall(m)
+}
+
+// allowedStall returns how long a member may show no progress. Before it checks the first record, it reads
+// every page and loads the catalogue. That takes minutes for a large file, and need not advance any counter.
+func (s *memberVerifyProgress) allowedStall(m *client.MemberVerification) time.Duration {
+	if m.Phase == "checking" && m.Records == 0 {
+		return max(s.stallTimeout, cli.DefaultStallTimeout)
+	}
+	return s.stallTimeout
 }
 
 func isVerifying(m *client.MemberVerification) bool {
@@ -228,6 +257,9 @@ func formatVerifyProgress(m *client.MemberVerification) string {
 	case "hashing":
 		return fmt.Sprintf("hashing, %s rows", cli.WithThousands(m.Rows))
 	case "checking":
+		if m.Records == 0 {
+			return "checking the pages of its file"
+		}
 		return fmt.Sprintf("checking its file, %s records", cli.WithThousands(m.Records))
 	case "silent":
 		return "does not answer"
@@ -296,17 +328,19 @@ func verificationError(v *client.Verification) error {
 
 // verifyDir checks the data directory of a stopped member.
 func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
-	lines := cli.ProgressLines{Streams: s}
 	began := time.Now()
 	cli.AnnounceConversion(s, stateFile(a.dir))
-	r, err := raftfsm.CheckDir(ctx, a.dir, func(n uint64) {
-		if n%(1<<16) == 0 {
-			lines.Update(a.dir, cli.WithThousands(n)+" records")
+	var r raftfsm.DirReport
+	err := a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
+		if r, err = raftfsm.CheckDir(ctx, a.dir, op.RecordCounter(a.dir)); err != nil {
+			return cli.DirError(err)
 		}
+		return nil
 	})
 	if err != nil {
-		return cli.DirError(err)
+		return err
 	}
+
 	t := cli.Table{Header: []string{"member", "state_index", "records", "log_first", "log_last", "damaged", "took"}}
 	t.Add(r.ID, fmt.Sprint(r.File.State.Index), fmt.Sprint(r.File.Records), fmt.Sprint(r.LogFirst), fmt.Sprint(r.LogLast),
 		fmt.Sprint(r.Damaged()), fmt.Sprint(time.Since(began).Round(time.Millisecond)))

@@ -23,7 +23,7 @@ import (
 // Verify waits for a member as long as it responds and makes progress.
 func TestProgressTracker_TimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		seen := memberVerifyProgress{lastResponseAt: time.Now(), lastProgressAt: time.Now()}
+		seen := memberVerifyProgress{stallTimeout: verifyStallTimeout, lastResponseAt: time.Now(), lastProgressAt: time.Now()}
 		f := func(after time.Duration, phase string, index, rows uint64, want bool) {
 			t.Helper()
 			time.Sleep(after)
@@ -46,6 +46,26 @@ func TestProgressTracker_TimesOut(t *testing.T) {
 		f(verifySilentTimeout, "hashing", 9, 0, false)
 		f(0, "hashing", 9, 4096, true)
 		f(0, "done", 9, 4096, false)
+	})
+}
+
+// A large file has stages that count neither rows nor records.
+func TestVerifyProgress_WaitsForStagesWithoutRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		seen := memberVerifyProgress{stallTimeout: verifyStallTimeout}
+		f := func(after time.Duration, records, steps uint64, want bool) {
+			t.Helper()
+			time.Sleep(after)
+			if got := seen.update(&client.MemberVerification{Phase: "checking", Index: 9, Records: records, Steps: steps}); got != want {
+				t.Errorf("update with %d records and %d steps after %v = %v, want %v", records, steps, after, got, want)
+			}
+		}
+		f(0, 0, 0, true)
+		f(cli.DefaultStallTimeout-time.Second, 0, 0, true)
+		f(time.Second, 0, 0, false)
+		f(0, 4096, 1, true)
+		f(verifyStallTimeout, 4096, 2, true)
+		f(verifyStallTimeout, 4096, 2, false)
 	})
 }
 

@@ -98,7 +98,7 @@ func (c *Connection) WithClient(ctx context.Context, f func(context.Context, *cl
 	}
 
 	err = errors.Join(err, cl.Close(ctx))
-	if c.memberResponded && isPlainTimeout(err) {
+	if c.memberResponded && c.Timeout != noTimeout && isPlainTimeout(err) && !IsStall(err) {
 		err = timeoutError{err, c.Timeout}
 	}
 	return c.WithAddresses(err)
@@ -196,13 +196,16 @@ func (c *Connection) explainIfLeaderless(err error) error {
 	return leaderlessError{err, why}
 }
 
-// slowTimeout is the default --timeout of commands that read or write a whole database.
-const slowTimeout = 30 * time.Minute
+// noTimeout is the default --timeout of commands that read or write a whole database. It is a deadline that
+// is never reached, because the client limits a call without any deadline to 30 s.
+const noTimeout = 10 * 365 * 24 * time.Hour
 
-// UseLongTimeout raises the default of --timeout, for commands that read or write a whole database.
-func (c *Connection) UseLongTimeout(cmd *cobra.Command) {
-	c.Timeout = slowTimeout
-	cmd.Flags().Lookup("timeout").DefValue = window.FormatDuration(slowTimeout)
+// RemoveDefaultTimeout is for commands that read or write a whole database. They need a StallLimit instead.
+func (c *Connection) RemoveDefaultTimeout(cmd *cobra.Command) {
+	c.Timeout = noTimeout
+	flag := cmd.Flags().Lookup("timeout")
+	flag.DefValue = ""
+	flag.Usage = "limit on the total time, even with progress (default: none)"
 }
 
 // suggestMetrics adds similar metric names to an "unknown metric" error.

@@ -155,6 +155,8 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 		Notef(w, `The member does not use TLS: omit --cert, --key and --ca, or configure certificates on the member.`)
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		Notef(w, `Check the clocks of both machines, the expiry of the member's certificate, and that --ca is the CA that signed it.`)
+	case IsStall(err):
+		Notef(w, `Check the disk, and any member or pipe that the command uses. If it is only slow, raise --stall-timeout.`)
 	case errors.As(err, new(timeoutError)):
 		Notef(w, `The cluster responded, but did not finish in time. Raise --timeout, or narrow the window or selector of a query.`)
 	case ExitCode(err) == ExitUnavailable:
