@@ -83,7 +83,7 @@ func (n *Node) reportedFormats() map[string]uint32 {
 	if n.o.reportedFormats != nil {
 		return n.o.reportedFormats
 	}
-	formats := map[string]uint32{stateFileKey: storage.FormatVersion, clusterFormatKey: uint32(storage.LatestClusterFormat())}
+	formats := map[string]uint32{stateFileKey: storage.FormatVersion, archiveKey: 1, clusterFormatKey: uint32(storage.LatestClusterFormat())}
 	for _, name := range legacyFormatKeys {
 		formats[name] = 1
 	}
@@ -309,7 +309,7 @@ const snapshotFormat = storage.ClusterFormat5
 // it.
 func (n *Node) needsUpgrade(id raft.ServerID) bool {
 	_, tooOld := n.peersTooOldForSnapshot.Load(peerInTerm{id, n.raft.CurrentTerm()})
-	return tooOld && !n.FormatEnabled(snapshotFormat)
+	return tooOld && !n.allCanInstallOurSnapshots()
 }
 
 // The rest of this file supports upgrades from versions 0.1.0 and 0.2.0, which predate cluster

@@ -95,7 +95,7 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 // would download and reject it again and again. Invariants:
 //
 //  - Until snapshotFormat is enabled, a snapshot is sent only to a member that has just
-//    reported support for that format.
+//    reported support for that format. The same holds for a snapshot with an archive.
 //  - Heartbeats continue, so the old member keeps its data, its leader and its vote in elections.
 //  - The old member stores no entries until it is upgraded. The leader excludes it from write
 //    quorums and leadership transfers, and raises alarmNeedsUpgrade.
@@ -114,14 +114,23 @@ var (
 // canInstallOurSnapshots reports whether a member with the given formats can install this member's
 // snapshots.
 func (n *Node) canInstallOurSnapshots(formats map[string]uint32) bool {
-	return supportedFormats{maxVersionByFormatName: formats}.clusterFormat() >= snapshotFormat || n.allCanInstallOurSnapshots()
+	if n.allCanInstallOurSnapshots() {
+		return true
+	}
+	if n.db.HasArchive() {
+		return formats[archiveKey] > 0
+	}
+	return supportedFormats{maxVersionByFormatName: formats}.clusterFormat() >= snapshotFormat
 }
 
 // allCanInstallOurSnapshots reports whether every member is known to be able to read this member's
 // snapshots. If so, the leader need not ask a member for its supported formats before sending it a
 // snapshot.
 func (n *Node) allCanInstallOurSnapshots() bool {
-	return n.FormatEnabled(snapshotFormat) || n.highestSupportedClusterFormat() < snapshotFormat || n.o.Peers == nil
+	if n.o.Peers == nil {
+		return true
+	}
+	return !n.db.HasArchive() && (n.FormatEnabled(snapshotFormat) || n.highestSupportedClusterFormat() < snapshotFormat)
 }
 
 // checkSnapshotReceiver reports whether the member s can read this leader's snapshot. It fetches

@@ -165,6 +165,7 @@ func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 const (
 	clusterFormatKey = "cluster_format"
 	stateFileKey     = "state_file"
+	archiveKey       = "archive" // 1 if the member can read a state file with an archive
 )
 
 // supportedFormats lists the formats that a member supports, and its program version.

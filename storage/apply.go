@@ -19,11 +19,17 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if err := cmp.Or(db.waitUntil(context.Background(), mayProceed), db.health.haltedError()); err != nil {
 		return nil, err
 	}
-	db.mu.Lock()
+
+	needs, err := db.lockWithNeedsOf(e)
+	if err != nil {
+		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)
+	}
 	defer db.mu.Unlock()
 	if e.Index <= db.appliedState.index {
 		return nil, nil
 	}
+
+	db.recall(needs)
 	format, removals := db.cluster.Format, len(db.currentHead.segmentsBeforeRemovals)
 	outcomes, err := db.applyEntry(e)
 	if err != nil {

@@ -6,33 +6,26 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // catalogue numbers metrics and nodes in order of their first appearance in the log. Numbers are
-// never reused. The slices are append-only, so a prefix of them is the catalogue at an earlier
-// index.
+// never reused. It holds the resident metrics and nodes; the others are in the archive, which readers
+// reach through their view. See "The archive" in DESIGN.md.
 //
-// Only the state machine changes the catalogue, and it holds both DB.mu and mu to do so. Either lock
-// therefore suffices for reading. The exception is the list of low-resolution metrics, which a flush
-// extends under mu alone. The methods in catalogue_read.go and catalogue_select.go take mu. All others
-// expect the catalogue to be locked, or not yet shared.
+// Writers hold both DB.mu and mu, so either lock suffices for reading. The exception is the list of
+// low-resolution metrics, which a flush extends under mu alone. The methods in catalogue_read.go take mu.
+// All others expect the catalogue to be locked, or not yet shared.
 type catalogue struct {
-	mu              sync.RWMutex // guards the fields below, and the metrics, families and totals that they point to
-	metrics         []*metric
-	nodes           index.NodeIDs
-	metricsByName   map[string]*metric
-	familiesByName  map[string]*metricFamily // keyed by metric name without labels
-	escapedNames    map[string][]string      // see DB.EscapedNames
-	nodeNumbersByID index.Keys[string]
-	nodeTimeBounds  index.TimeBounds
-	// nodesWithValues holds the nodes that ever had a value. A restart removes the nodes whose
-	// values were all deleted.
-	nodesWithValues rows.NodeSet
+	mu sync.RWMutex // guards the fields below, and the metrics, families and totals that they point to
+	*residents
+	escapedNames map[string][]string // see DB.EscapedNames
 
 	// Totals are not replicated: each member builds its own. See totals.go.
 	totalSets                  []*totalSet
@@ -41,10 +34,31 @@ type catalogue struct {
 
 	recentSeries recentSeriesIndex
 
-	// appliedIndexAtOpen is the applied index when the file was opened or installed.
-	// lastChangeLogIndex is the index of the last entry that changed any values. It starts at
-	// appliedIndexAtOpen.
-	appliedIndexAtOpen, lastChangeLogIndex uint64
+	// lastChangeLogIndex is the index of the last entry that changed any values. No entry after
+	// lastForgottenChange has changed a metric without setting its lastChangeLogIndex. Both start at the
+	// applied index of the file.
+	lastChangeLogIndex, lastForgottenChange uint64
+}
+
+// residents holds the metrics and nodes that are in memory while the archive has one version. It only
+// grows, so a view can keep reading it. Archiving replaces it.
+type residents struct {
+	archiveVersion         uint64
+	metricCount, nodeCount uint32 // including the archived ones
+
+	metricsByName   map[string]*metric
+	metricsByNumber map[uint32]*metric
+	listsByName     map[string]*metricList // keyed by metric name without labels
+
+	nodeNumbersByID map[string]uint32
+	nodeGroups      []*nodeGroup // indexed by node number / 64; nil for an archived group
+}
+
+func newResidents() *residents {
+	return &residents{
+		metricsByName: make(map[string]*metric), metricsByNumber: make(map[uint32]*metric),
+		listsByName: make(map[string]*metricList), nodeNumbersByID: make(map[string]uint32),
+	}
 }
 
 // metric is the catalogue's in-memory record of one name and label set. catalogue.mu guards
@@ -54,8 +68,16 @@ type metric struct {
 	number                 uint32
 	holdsQuarantinedValues bool // this hidden metric holds the quarantined values of another metric
 
-	family        *metricFamily // family of all metrics with this name; nil if this metric is a total
-	indexInFamily uint32
+	family         *metricFamily // nil for a total, and for a metric that a reader has loaded from the archive
+	positionInList uint32        // in family.list
+
+	// archived is the record of a metric that a reader has loaded from the archive. Such a metric belongs
+	// to that reader.
+	archived *archive.Metric
+	// wasRecalled means that the metric's record is in the archive in some views.
+	wasRecalled atomic.Bool
+	// lastUsedHead is the sequenceNumber of the last head that refers to the metric.
+	lastUsedHead uint64
 
 	asTotal          *total   // non-nil if this metric is a total
 	containingTotals []*total // totals that include this metric
@@ -65,11 +87,11 @@ type metric struct {
 	// valueSpan bounds the time in which the metric has values. It contains the start of every base
 	// bucket with values. It also contains every span whose time resolution a delete has reduced.
 	//
-	// valueSpan never shrinks while the file is open, so it may differ between members.
+	// valueSpan never shrinks while the metric is resident, so it may differ between members.
 	valueSpan window.Span
 
-	// liveSpan covers the time in which any series of the metric was live. It only grows.
-	liveSpan window.Span
+	// liveness locates the liveness rows of the metric. It only grows.
+	liveness archive.Liveness
 
 	// gapSpans covers the spans of the metric's gap rows, in ascending order. It only grows.
 	gapSpans []window.Span
@@ -78,22 +100,19 @@ type metric struct {
 	// some of the metric's fleet rows. The metric is then listed in family.lowResolutionMetrics.
 	hasLowResolutionSpans bool
 
-	// lastChangeLogIndex is the index of the last entry that changed the metric's values since the
-	// file was opened; see ChangedAt.
+	// lastChangeLogIndex is the index of the last entry that changed the metric's values since it
+	// became resident; see ChangedAt.
 	lastChangeLogIndex uint64
 
-	// nodesWithValues holds the nodes that ever had a value of the metric. If nodeSetIncomplete is
-	// set, the set may be incomplete, because rows were moved into the metric or a delete reset it.
+	// nodesWithValues holds the nodes that ever had a value of the metric, except some in the range
+	// unlistedNodes, which only the file knows. If nodeSetIncomplete is set, any node may be missing,
+	// because rows were moved into the metric or a delete reset the set.
 	nodesWithValues   index.RunSet
+	unlistedNodes     archive.Range
 	nodeSetIncomplete bool
 
 	// hasCorruptSeries is true if nodesWithValues lacks nodes whose counters could not be read.
 	hasCorruptSeries bool
-
-	// nodeGroupsWithOnlyLiveness lets readers find the liveness rows of inactive nodes that have no
-	// values. Neither nodesWithValues nor recentSeries lists those nodes. 64 nodes share a row, so
-	// the set holds node number / 64.
-	nodeGroupsWithOnlyLiveness index.RunSet
 
 	// recentSeries holds the metric's recently written series, as part of catalogue.recentSeries.
 	recentSeries metricRecentSeries
@@ -105,51 +124,76 @@ type metric struct {
 
 func newCatalogue() *catalogue {
 	return &catalogue{
-		metricsByName: make(map[string]*metric), familiesByName: make(map[string]*metricFamily), escapedNames: make(map[string][]string),
-		recentSeries: recentSeriesIndex{metricsByNode: make(index.NodeMetrics), lastActiveTimesByName: make(map[string]*index.TimeMultiset)},
+		residents: newResidents(), escapedNames: make(map[string][]string),
+		recentSeries: recentSeriesIndex{lastActiveTimesByName: make(map[string]*index.TimeMultiset)},
 	}
 }
 
-// ensureMetric returns the metric with the given name and labels, adding it if needed. It copies
-// name.
+func newMetric(name string, number uint32) *metric {
+	return &metric{name: name, number: number, holdsQuarantinedValues: strings.HasPrefix(name, rows.ShadowMark)}
+}
+
+// newArchivedMetric returns the metric that a record of the archive describes.
+func newArchivedMetric(number uint32, record *archive.Metric) *metric {
+	m := newMetric(record.Row.Name, number)
+	m.archived = record
+	m.valueSpan = record.Values()
+	m.liveness = record.Liveness
+
+	if !record.Gaps.Empty() {
+		m.gapSpans = []window.Span{record.Gaps}
+	}
+	if record.Row.Nodes == 1 {
+		m.nodesWithValues.Add(record.Nodes.From)
+	} else {
+		m.unlistedNodes = record.Nodes
+	}
+	return m
+}
+
+// ensureMetric returns the metric with the given name and labels, which must not be archived. If it is
+// unknown, it gets the next number. ensureMetric copies name.
 func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	if m, ok := c.metricsByName[name]; ok {
 		return m, false
 	}
-	return c.addMetric(strings.Clone(name)), true
+
+	m = newMetric(strings.Clone(name), c.metricCount)
+	c.metricCount++
+	c.addResident(m)
+	return m, true
 }
 
-// addMetric adds a metric that the catalogue lacks. It retains name.
-func (c *catalogue) addMetric(name string) *metric {
-	m := &metric{name: name, number: uint32(len(c.metrics)), holdsQuarantinedValues: strings.HasPrefix(name, rows.ShadowMark)}
-	c.metrics = append(c.metrics, m)
+// addResident registers a metric under its name and number, in the label index, and in the totals that
+// must include it.
+func (c *catalogue) addResident(m *metric) {
 	c.metricsByName[m.name] = m
-	c.addToFamily(m)
-	return m
+	c.metricsByNumber[m.number] = m
+
+	m.family = c.ensureFamily(window.Metric(m.name).Name())
+	m.unit = m.nameWithLabels().Unit()
+	m.family.list.add(m)
+
+	eachEscapedName(m.nameWithLabels(), c.addEscapedName)
+	c.addToTotals(m)
 }
 
-// dropIndexes frees memory in a catalogue whose metrics will only be looked up by number.
-func (c *catalogue) dropIndexes() {
-	for _, f := range c.familiesByName {
-		*f = metricFamily{name: f.name}
+// family returns the resident family of a name, or nil.
+func (r *residents) family(name string) *metricFamily {
+	if l := r.listsByName[name]; l != nil {
+		return l.family
 	}
-	c.metricsByName = nil
+	return nil
 }
 
-// ensureNode returns the number of a node, adding the node if needed. It copies id.
-func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
-	if n, ok := c.nodeNumber(id); ok {
-		return n, false
+func (c *catalogue) ensureFamily(name string) *metricFamily {
+	f := c.family(name)
+	if f == nil {
+		f = &metricFamily{name: strings.Clone(name)}
+		f.list = &metricList{family: f}
+		c.listsByName[f.name] = f.list
 	}
-	n = c.nodes.Len()
-	c.nodes.Append(id)
-	c.nodeNumbersByID.Add(id, n, c.nodes.ID)
-	return n, true
-}
-
-// nodeNumber returns the number of a node, and whether it has one.
-func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
-	return c.nodeNumbersByID.Find(id, c.nodes.ID)
+	return f
 }
 
 // recordMetricChange records that the entry at index changed the values of a metric.
@@ -171,8 +215,16 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 // mayHaveAnyNode returns false only if the metric certainly has no values for any of the nodes, in
 // any snapshot.
 func (m *metric) mayHaveAnyNode(nodes *rows.NodeSet) bool {
-	return m.nodeSetIncomplete || m.nodesWithValues.Intersects(nodes)
+	return m.mayHaveUnlistedNode(nodes) || m.nodesWithValues.Intersects(nodes)
 }
+
+// mayHaveUnlistedNode reports whether only the file can tell if the metric has one of the nodes.
+func (m *metric) mayHaveUnlistedNode(nodes *rows.NodeSet) bool {
+	return m.nodeSetIncomplete || m.unlistedNodes.Intersects(nodes)
+}
+
+// hasSeries reports whether a node has had values of the metric since it was last deleted.
+func (m *metric) hasSeries() bool { return !m.nodesWithValues.Empty() || !m.unlistedNodes.Empty() }
 
 // addSeries records that a metric has values from a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
@@ -180,83 +232,45 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 	if s := m.recentSeries.find(node); s != nil && s.hasValues || !m.nodesWithValues.Add(node) {
 		return
 	}
-	c.nodesWithValues.Add(node)
+
 	f := m.family
-	f.seriesCount++
-	if f.nodes.Add(node) {
-		f.nodeCount++
-	}
-	if f.seriesCount-f.seriesCountAtPlan > len(f.metrics)/metricsPerUnplannedSeries {
+	if f.unplannedSeries++; f.unplannedSeries > len(f.list.metrics)/metricsPerUnplannedSeries {
 		c.requestTotalsPlan(f)
 	}
 }
 
 // dropSeries records that all values of a metric were deleted. The metric keeps its number.
-func (c *catalogue) dropSeries(m *metric) {
-	if !m.holdsQuarantinedValues {
-		var groups rows.NodeSet
-		m.addLivenessNodeGroups(&groups)
-		// Remember where the metric has liveness rows, because queries on an older snapshot may
-		// still read them.
-		for _, group := range groups.AppendTo(nil) {
-			m.nodeGroupsWithOnlyLiveness.Add(group)
-		}
-		m.nodesWithValues, m.nodeSetIncomplete, m.hasCorruptSeries = index.RunSet{}, true, false
+func (m *metric) dropSeries() {
+	if m.holdsQuarantinedValues {
+		return
 	}
+
+	m.nodesWithValues = index.RunSet{}
+	m.unlistedNodes = archive.Range{}
+	m.nodeSetIncomplete = true
+	m.hasCorruptSeries = false
 }
 
-// maxAmbiguousLabels limits how many labels of a selector are looked up both as ordinary labels and
-// as resource labels. Each such label doubles the number of lookups. Above the limit, all metrics
-// of the name are matched one by one.
-const maxAmbiguousLabels = 5
-
-// metricFamily holds the metrics that share a name. The quarantined values of a name form a
-// separate family. Its slices are append-only, so a copy taken under the lock can be read without
-// it.
+// metricFamily holds what the resident metrics of one name share. The quarantined values of a name form
+// a separate family. Its slices are append-only, so a copy taken under the lock can be read without it.
 type metricFamily struct {
-	name    string
-	metrics []*metric // sorted by metric number
+	name string
+	list *metricList // that of the current residents
 
-	// spanByMetricGroup encloses the valueSpan and liveSpan of every 64 consecutive metrics, so that a
-	// reader skips the label sets of replaced pods without visiting them. Its elements change under the lock.
-	spanByMetricGroup []window.Span
-	recentlyWritten   rows.NodeSet // positions of the metrics that have a series in catalogue.recentSeries
-
-	// metricsByNonResourceLabels holds the metrics that have resource labels. The key is the metric
-	// with its resource labels removed.
-	metricsByNonResourceLabels map[window.Metric][]*metric
-	// resourceLabels holds the names of the family's resource labels, without the prefix.
-	resourceLabels map[string]bool
-
-	// labelIndexes holds one index per label name, as returned by selectableLabels. It is nil if
-	// the family has fewer than minMetricsForLabelIndex metrics. Empty values are not listed,
-	// because selectors treat them as an absent label.
-	labelIndexes map[string]*index.Postings
-	// These two maps speed up listings of label names and label values. Each maps a label name to
-	// indexes into the metrics field. Both are nil if labelIndexes is nil.
-	//
-	// metricIndexesByLabelName lists the metrics that have the label, under the label's stored
-	// name. metricIndexesByEmptyLabel lists the metrics whose value for the label is "", under each
-	// name that selectableLabels returns.
-	metricIndexesByLabelName, metricIndexesByEmptyLabel map[string][]uint32
 	// lowResolutionMetrics lists the metrics in which a delete or quarantine has reduced, or is
-	// about to reduce, the resolution of fleet rows.
+	// about to reduce, the resolution of fleet rows. They are never archived.
 	lowResolutionMetrics []*metric
 	// gapSpans is the union of the gapSpans of the metrics.
 	gapSpans []window.Span
 
-	livenessNodeGroups index.RunSet // groups of 64 nodes in which a metric of the family may have a liveness row
 	// number of metrics with an open series: one that was written recently and has not ended
 	activeMetricCount int
 
-	totalSets         []*totalSet // this name's sets of totals, including the sets no longer in use
-	needsTotalsPlan   bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan
-	seriesCountAtPlan int         // seriesCount when the totals were last planned
-
-	// These fields track the nodes and series that this metric name ever had. The number of series
-	// per node decides whether the name's total gets node rows.
-	nodes                  index.RunSet
-	seriesCount, nodeCount int
+	totalSets       []*totalSet // this name's sets of totals, including the sets no longer in use
+	needsTotalsPlan bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan
+	unplannedSeries int         // series that were added since the totals were last planned
+	// changingLabels holds the labels that have had too many values for totals. DB.writeLock guards it.
+	changingLabels []string
 }
 
 // nameWithLabels returns the metric's name and labels, without the prefix that marks a metric of
@@ -269,83 +283,51 @@ func compareMetricNumbers(a, b *metric) int { return cmp.Compare(a.number, b.num
 
 func compareMetricTexts(a, b *metric) int { return strings.Compare(a.name, b.name) }
 
-// addToFamily registers a new metric under its name, in the label index, and in the totals that
-// must include it.
-func (c *catalogue) addToFamily(m *metric) {
-	name := window.Metric(m.name).Name()
-	f := c.familiesByName[name]
-	if f == nil {
-		f = &metricFamily{name: name}
-		c.familiesByName[name] = f
-	}
-	m.family, m.indexInFamily = f, uint32(len(f.metrics))
-	f.metrics = append(f.metrics, m)
-	if m.indexInFamily%64 == 0 {
-		f.spanByMetricGroup = append(f.spanByMetricGroup, window.Span{})
-	}
-	f.indexLabels()
-	c.indexEscapedNames(m)
-	c.addToTotals(m)
-	m.unit = m.nameWithLabels().Unit()
-	plain := m.nameWithLabels().WithoutResource()
-	if plain == m.nameWithLabels() {
-		return
-	}
-	if f.metricsByNonResourceLabels == nil {
-		f.metricsByNonResourceLabels, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
-	}
-	f.metricsByNonResourceLabels[plain] = append(f.metricsByNonResourceLabels[plain], m)
-	for _, l := range m.nameWithLabels().Labels() {
-		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok {
-			f.resourceLabels[short] = true
-		}
-	}
-}
+// maxAmbiguousLabels limits how many labels of a selector are looked up both as ordinary labels and
+// as resource labels. Each such label doubles the number of lookups. Above the limit, all metrics
+// of the name are matched one by one.
+const maxAmbiguousLabels = 5
 
-// selectMetrics returns the metrics that a selector matches. For the text of a metric, they include
-// its variants with more resource labels. The result is sorted by metric number. Pass rows.ShadowMark as prefix
-// to get their shadow metrics instead.
-func (c *catalogue) selectMetrics(prefix string, text window.Metric) []*metric {
-	f := c.familiesByName[prefix+text.Name()]
-	if f == nil {
+// selectMetrics returns the resident metrics that a selector matches. For the text of a metric, they
+// include its variants with more resource labels. The result is sorted by metric number. Pass
+// rows.ShadowMark as prefix to get their shadow metrics instead.
+func (r *residents) selectMetrics(prefix string, text window.Metric) []*metric {
+	list := r.listsByName[prefix+text.Name()]
+	if list == nil {
 		return nil
 	}
-	sel := parseSelector(text)
-	isUnselected := func(m *metric) bool { return !sel.Match(m.nameWithLabels()) }
-	if isOpen(sel) {
-		return slices.DeleteFunc(slices.Clone(f.metrics), isUnselected)
-	}
-	var found []*metric
-	lookUp := func(plain window.Metric) {
-		if m := c.metricsByName[prefix+string(plain)]; m != nil {
-			found = append(found, m)
-		}
-		found = append(found, f.metricsByNonResourceLabels[plain]...)
-	}
-	plain := text.WithoutResource()
+
+	sel, plain := parseSelector(text), text.WithoutResource()
 	var ambiguous []string
-	if len(f.resourceLabels) > 0 {
+	if len(list.resourceLabels) > 0 && !isOpen(sel) {
 		for _, l := range plain.Labels() {
-			if f.resourceLabels[l.Name] {
+			if list.resourceLabels[l.Name] {
 				ambiguous = append(ambiguous, l.Name)
 			}
 		}
 	}
-	if len(ambiguous) > maxAmbiguousLabels {
-		found = slices.Clone(f.metrics)
+
+	var found []*metric
+	if isOpen(sel) || len(ambiguous) > maxAmbiguousLabels {
+		found = slices.Clone(list.metrics)
 	} else {
 		for subset := range 1 << len(ambiguous) {
-			lookUp(withoutLabels(plain, ambiguous, subset))
+			variant := withoutLabels(plain, ambiguous, subset)
+			if m := r.metricsByName[prefix+string(variant)]; m != nil {
+				found = append(found, m)
+			}
+			found = append(found, list.metricsByNonResourceLabels[variant]...)
 		}
-		slices.SortFunc(found, compareMetricNumbers)
 	}
-	if plain == text && len(ambiguous) == 0 {
-		return found // the requested metric has no resource label to filter by
+
+	if isOpen(sel) || plain != text || len(ambiguous) > 0 {
+		found = slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.nameWithLabels()) })
 	}
-	return slices.DeleteFunc(found, isUnselected)
+	slices.SortFunc(found, compareMetricNumbers)
+	return found
 }
 
-// metricsAndShadows returns the metrics that a selector matches, and then the matching shadow metrics.
+// metricsAndShadows returns the resident metrics that a selector matches, and then the matching shadow metrics.
 func (c *catalogue) metricsAndShadows(text window.Metric) []*metric {
 	return append(c.selectMetrics("", text), c.selectMetrics(rows.ShadowMark, text)...)
 }
@@ -391,18 +373,23 @@ func (m *metric) extendValueSpan(s window.Span) {
 
 func (m *metric) extendGroupSpan(s window.Span) {
 	if m.family != nil {
-		group := &m.family.spanByMetricGroup[m.indexInFamily/64]
+		group := &m.family.list.spanByMetricGroup[m.positionInList/64]
 		*group = spanset.Enclosing(*group, s)
 	}
 }
 
-// extendLiveTimeBounds widens the time bounds of a metric and a node to cover a span in which their
+// extendLiveTimeBounds widens the bounds of a resident metric and node to cover a span in which their
 // series was live.
 func (c *catalogue) extendLiveTimeBounds(m *metric, node uint32, s rows.LiveSpan) {
 	span := liveTimeOfSpan(s, c.recentSeries.baseWidth)
-	m.liveSpan = spanset.Enclosing(m.liveSpan, span)
-	m.extendGroupSpan(span)
-	c.nodeTimeBounds.Widen(node, span.From, span.To-1)
+	m.extendLiveness(archive.Liveness{Live: span, Groups: archive.RangeOf(node / rows.GroupSize)})
+	c.groupOf(node).bounds.Widen(node, span)
+}
+
+func (m *metric) extendLiveness(l archive.Liveness) {
+	m.liveness.Live = spanset.Enclosing(m.liveness.Live, l.Live)
+	m.liveness.Groups = m.liveness.Groups.Union(l.Groups)
+	m.extendGroupSpan(l.Live)
 }
 
 // addGapSpans records that the metric may have gap rows for the given spans.
@@ -412,25 +399,10 @@ func (m *metric) addGapSpans(spans ...window.Span) {
 	}
 }
 
-// addLivenessNodeGroups adds to groups the numbers of all liveness rows that the metric may have.
-// Row n covers the nodes 64n to 64n+63. The result includes nodes without values: those that sent
-// only liveness reports, and those whose values were quarantined or deleted.
-func (m *metric) addLivenessNodeGroups(groups *rows.NodeSet) {
-	for first, last := range m.nodesWithValues.Runs {
-		for group := first / rows.GroupSize; group <= last/rows.GroupSize; group++ {
-			groups.Add(group)
-		}
-	}
-	m.nodeGroupsWithOnlyLiveness.AddTo(groups)
-	for _, g := range m.recentSeries.seriesByNodeGroup {
-		groups.Add(g.number)
-	}
-}
-
 // allTime spans every valid timestamp.
 var allTime = window.Span{From: window.MinTime, To: window.MaxTime}
 
-// metricsAffectedByRemoval returns the stored metrics that a delete or quarantine applies to,
+// metricsAffectedByRemoval returns the resident metrics that a delete or quarantine applies to,
 // sorted by number. The text argument is the selector of the request. Pass rows.ShadowMark as
 // prefix to get their shadow metrics instead.
 func (c *catalogue) metricsAffectedByRemoval(prefix, text string, format ClusterFormat) []*metric {
@@ -442,29 +414,6 @@ func (c *catalogue) metricsAffectedByRemoval(prefix, text string, format Cluster
 	}
 	return nil
 }
-
-// encodeMatchingNodes returns the encoded set of the nodes that match the patterns. A nil set
-// stands for all nodes. The boolean is false if no node matches.
-func (c *catalogue) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
-	nodes, err := window.CompileNodes(patterns)
-	if err != nil || nodes.All() { // checkEntry has already validated the patterns
-		return nil, err == nil
-	}
-	var chosen []uint32
-	for n := range c.nodes.Len() {
-		if nodes.Match(c.nodes.ID(n)) {
-			chosen = append(chosen, n)
-		}
-	}
-	if len(chosen) == 0 {
-		return nil, false
-	}
-	return rows.AppendNodeSet(nil, chosen), true
-}
-
-// minMetricsForLabelIndex is the number of metrics that a name needs to get a label index. With
-// fewer metrics, matching each metric is as fast, and saves some KiB per name.
-const minMetricsForLabelIndex = 8
 
 // selectableLabels returns the labels of a metric under every name by which a selector
 // can refer to them: a resource label also without its prefix, unless an ordinary label
@@ -499,49 +448,27 @@ func withUnprefixedLabelNames(labels []window.Label) []window.Label {
 	return labels
 }
 
-// indexLabels brings the label index up to date with f.metrics.
-func (f *metricFamily) indexLabels() {
-	if len(f.metrics) < minMetricsForLabelIndex {
+// escapedRune matches the form in which ingestion stores a character of a name that is not ASCII.
+var escapedRune = regexp.MustCompile(`_u([a-f][0-9a-f]|[1-9a-f][0-9a-f]{2,4})_`)
+
+// eachEscapedName calls fn for the name and the label names of a metric that have an escaped character.
+func eachEscapedName(m window.Metric, fn func(name string)) {
+	if !strings.Contains(string(m), "_u") || !escapedRune.MatchString(string(m)) {
 		return
 	}
-	next := len(f.metrics) - 1
-	if f.labelIndexes == nil {
-		f.labelIndexes, next = make(map[string]*index.Postings), 0
-		f.metricIndexesByLabelName, f.metricIndexesByEmptyLabel = make(map[string][]uint32), make(map[string][]uint32)
+
+	if escapedRune.MatchString(m.Name()) {
+		fn(m.Name())
 	}
-	for ; next < len(f.metrics); next++ {
-		labels := f.metrics[next].nameWithLabels().Labels()
-		for _, l := range labels {
-			f.metricIndexesByLabelName[l.Name] = append(f.metricIndexesByLabelName[l.Name], uint32(next))
-		}
-		for _, l := range withUnprefixedLabelNames(labels) {
-			if l.Value == "" {
-				f.metricIndexesByEmptyLabel[l.Name] = append(f.metricIndexesByEmptyLabel[l.Name], uint32(next))
-				continue
-			}
-			if f.labelIndexes[l.Name] == nil {
-				f.labelIndexes[l.Name] = new(index.Postings)
-			}
-			f.labelIndexes[l.Name].Add(l.Value, uint32(next))
+	for _, l := range selectableLabels(m) {
+		if escapedRune.MatchString(l.Name) {
+			fn(l.Name)
 		}
 	}
 }
 
-// escapedRune matches the form in which ingestion stores a character of a name that is not ASCII.
-var escapedRune = regexp.MustCompile(`_u([a-f][0-9a-f]|[1-9a-f][0-9a-f]{2,4})_`)
-
-// indexEscapedNames adds the name and the label names of a new metric to c.escapedNames.
-func (c *catalogue) indexEscapedNames(m *metric) {
-	if !escapedRune.MatchString(m.name) {
-		return
-	}
-	add := func(name string) {
-		if old := escapedRune.ReplaceAllString(name, "_"); old != name && !slices.Contains(c.escapedNames[old], name) {
-			c.escapedNames[old] = append(c.escapedNames[old], strings.Clone(name))
-		}
-	}
-	add(m.nameWithLabels().Name())
-	for _, l := range selectableLabels(m.nameWithLabels()) {
-		add(l.Name)
+func (c *catalogue) addEscapedName(name string) {
+	if old := escapedRune.ReplaceAllString(name, "_"); !slices.Contains(c.escapedNames[old], name) {
+		c.escapedNames[old] = append(c.escapedNames[old], strings.Clone(name))
 	}
 }

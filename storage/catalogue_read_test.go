@@ -2,7 +2,6 @@ package storage
 
 import (
 	"fmt"
-	"slices"
 	"sync"
 	"testing"
 )
@@ -22,11 +21,10 @@ func TestCatalogue_ReadersSeeWholeEntries(t *testing.T) {
 		}
 	})
 	for c, n := sm.catalogue, 0; n < entries && !t.Failed(); {
-		metrics, nodes := c.names()
-		n = len(metrics)
-		active := c.activeNodes(nodes.Len(), timeFilter{firstBefore: 1}, testCluster().Tiers)
-		if kept := c.keepMetricsIn(slices.Clone(metrics), allTime, active); len(kept) != n || active.Count != n {
-			t.Errorf("%d metrics, of which %d have values, and %d active nodes, want equal numbers", n, len(kept), active.Count)
+		n = int(c.countNodes(c.residents))
+		active := c.activeResidentNodes(c.residents, uint32(n), timeFilter{firstBefore: 1})
+		if metrics := len(c.numbersWithValuesIn(allTime)); metrics < n || active.Count != n {
+			t.Errorf("%d nodes, of which %d are active, and %d metrics with values, want one of each for every node", n, active.Count, metrics)
 		}
 	}
 }

@@ -15,8 +15,8 @@ import (
 // nodes by the time of their last value or liveness report. Adding up a few tallies gives the
 // counts for any timestamp.
 //
-// The leader uses the index to enforce the limits and to skip redundant liveness reports. Readers
-// use it to find the liveness rows of series without values. Replicated state does not depend on
+// The leader uses the index to enforce the limits and to skip redundant liveness reports. Archiving
+// uses it to find the idle metrics and nodes. Replicated state does not depend on
 // the index, so members may differ slightly. Open rebuilds the index from the file.
 const (
 	// aliveSeconds is how long a series without new values or reports still counts towards the
@@ -50,7 +50,6 @@ type recentSeriesIndex struct {
 
 	metricsWithSeries rows.NodeSet // numbers of the metrics that have a series in the index
 	openSeriesCounts  openSeriesCounts
-	metricsByNode     index.NodeMetrics
 
 	// lastBackfilledSeries describes the latest backfill: the arrival of a new series with data
 	// more than an hour old. The minute field is the log clock at the arrival. The dataTime field
@@ -73,8 +72,8 @@ type nodeGroupCensus struct {
 // metricRecentSeries is the part of recentSeriesIndex that belongs to one metric.
 type metricRecentSeries struct {
 	liveSeriesSummary
-	openSeriesCount        int // number of recently written series that have not ended
-	numSeriesWithoutValues int // number of recently written series that never had a value
+	openSeriesCount int // number of recently written series that have not ended
+
 	// lastActiveTimesOfSameName points to the entry for this metric's name in
 	// recentSeriesIndex.lastActiveTimesByName. It is nil while the metric has no live series.
 	lastActiveTimesOfSameName *index.TimeMultiset
@@ -149,17 +148,11 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 	wasTracked := s != nil && s.hasNotEnded()
 	if s == nil {
 		s = m.recentSeries.insert(node, span)
-		m.recentSeries.numSeriesWithoutValues++
-		m.family.livenessNodeGroups.Add(node / rows.GroupSize)
-		m.family.recentlyWritten.Add(m.indexInFamily)
+		m.family.list.recentlyWritten.Add(m.positionInList)
 		x.metricsWithSeries.Add(m.number)
-		x.metricsByNode.Add(node, m.number)
 	}
 	before, at := *s, span.Last
 	s.lastWriteMinute, s.hasValues = int32(minute), s.hasValues || m.nodesWithValues.Has(node)
-	if s.hasValues && !before.hasValues {
-		m.recentSeries.numSeriesWithoutValues--
-	}
 	switch {
 	case at < s.First && isWithinLiveGap(at, s.First, x.baseWidth):
 		s.First = at
@@ -195,14 +188,11 @@ func (x *recentSeriesIndex) recordWrite(m *metric, node uint32, span rows.LiveSp
 
 // restoreFromRow adds the recently written series of a stored liveness row to the index.
 func (x *recentSeriesIndex) restoreFromRow(m *metric, group uint32, row *rows.LivenessRow, now int64) {
-	m.family.livenessNodeGroups.Add(group)
 	for slot := range rows.SetBits(row.Present) {
 		s := &row.Series[slot]
 		node := group*rows.GroupSize + uint32(slot)
 		if isRecentlyWritten(s.WrittenMinute, now) {
 			x.recordWrite(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
-		} else if !m.nodesWithValues.Has(node) {
-			m.nodeGroupsWithOnlyLiveness.Add(group)
 		}
 	}
 }
@@ -291,10 +281,6 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			remaining = append(remaining, s)
 			continue
 		}
-		if !s.hasValues { // The series leaves this index, but readers must still find its liveness row.
-			m.recentSeries.numSeriesWithoutValues--
-			m.nodeGroupsWithOnlyLiveness.Add(group)
-		}
 		if s.hasNotEnded() {
 			x.openSeriesCounts.remove(m, node)
 		}
@@ -309,7 +295,7 @@ func (x *recentSeriesIndex) removeSeries(m *metric, group uint32, mask uint64) {
 	}
 	if len(m.recentSeries.seriesByNodeGroup) == 0 {
 		m.recentSeries.seriesByNodeGroup = nil // release the memory of the empty list
-		m.family.recentlyWritten.Remove(m.indexInFamily)
+		m.family.list.recentlyWritten.Remove(m.positionInList)
 		x.metricsWithSeries.Remove(m.number)
 	}
 }
@@ -322,7 +308,7 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 	}
 	x.lastEvictionMinute = now
 	for _, n := range x.metricsWithSeries.AppendTo(nil) {
-		m := c.metrics[n]
+		m := c.metricsByNumber[n]
 		for _, g := range slices.Backward(m.recentSeries.seriesByNodeGroup) { // removing a group moves the later ones
 			var old uint64
 			for slot := range rows.SetBits(g.nodeMask) {
@@ -335,7 +321,6 @@ func (c *catalogue) evictInactiveSeries(clockMs int64) {
 			x.removeSeries(m, g.number, old)
 		}
 	}
-	x.metricsByNode.Evict(now, x.openSeriesCounts.hasNode)
 }
 
 // openSeriesCounts counts the recently written series that have not ended, with or without values.

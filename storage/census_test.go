@@ -82,8 +82,8 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		}
 		series, metrics, nodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		tracked, trackedMetrics, trackedNodes := 0, map[uint32]bool{}, map[uint32]bool{}
-		for _, m := range db.catalogue.metrics {
-			for n := range db.catalogue.nodes.Len() {
+		for _, m := range db.catalogue.metricsByNumber {
+			for n := range db.catalogue.nodeCount {
 				if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() {
 					tracked, trackedMetrics[m.number], trackedNodes[n] = tracked+1, true, true
 				}
@@ -110,10 +110,10 @@ func TestCensus_EvictionSkipsMetricsWithoutRecentSeries(t *testing.T) {
 	db.values("old", "x", db.now)
 	db.wait(4200)
 	db.values("m", "x", db.now)
-	old := db.catalogue.metrics[0]
-	db.catalogue.metrics[0] = nil // a visit would panic
+	old := db.catalogue.metricsByNumber[0]
+	db.catalogue.metricsByNumber[0] = nil // a visit would panic
 	db.wait(4200)
-	db.catalogue.metrics[0] = old
+	db.catalogue.metricsByNumber[0] = old
 	db.values("old", "x", db.now)
 	db.wait(4200)
 	if db.Tracked() != (Tracked{}) {

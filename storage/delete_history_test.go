@@ -29,7 +29,7 @@ func TestExclusions_RecordDeletesFromFormat7(t *testing.T) {
 
 func TestDeleteHistory_Encoding(t *testing.T) {
 	s := state{pastDeletes: deleteHistory{{Metric: "m", Nodes: []string{"x"}, Span: spanOf(10, 30)}}}
-	if got, want := hex.EncodeToString(slices.Concat(s.optionalSections()[2:]...)),
+	if got, want := hex.EncodeToString(slices.Concat(s.optionalSections()[2:10]...)),
 		"000000000000000000"+"01"+"016d"+"1414"+"010178"; got != want {
 		t.Errorf("the optional fields are %s, want %s", got, want)
 	}

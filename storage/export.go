@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -59,8 +60,11 @@ const (
 // It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
 // returns. onPart owns the rows.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
+	limits := db.queryLimits.withoutRowLimit()
+	limits.maxLabelSets = math.MaxInt // it has one cursor at a time
+
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
-		return db.withPlanner(ctx, queryRequest{query: q}, db.queryLimits.withoutRowLimit(), func(p *planner) error {
+		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {
 			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: send, lastSentAt: time.Now()}
 			defer accpool.Put(e.acc)
 			index = p.index
@@ -97,7 +101,7 @@ func (m rowMerger) eachLogicalBucket(t *metricSnapshot, grid *rowGrid, span wind
 	var at window.Bucket
 	var finer []bucketRows
 	for logical, cover := range grid.logicalRuns(span) {
-		err := m.eachBucket([]*metricSnapshot{t}, cover, func(b bucketRows) (err error) {
+		err := m.eachBucketOf(t, cover, func(b bucketRows) (err error) {
 			if len(finer) > 0 && logical.Width.Bucket(b.Start) != at {
 				err, finer = fn(at, finer), finer[:0]
 			}
@@ -158,15 +162,18 @@ func (e *sketchExporter) run(p *planner) error {
 		return err
 	}
 	grid, span := plan.grid, plan.span
-	metrics := e.matchingMetricsIn(span, p.nodeFilter.listedSet)
-	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
+	groups, err := p.groupByMetric(sourceRequest{span: span, nodes: p.nodeFilter.listedSet})
+	if err != nil {
+		return err
+	}
+
 	buffered := make([][]evaluate.Row, exportBatchNodes)
-	for _, m := range metrics {
-		t, err := e.readMetric(m)
+	for _, g := range groups {
+		t, err := e.load(g.metrics[0])
 		if err != nil {
 			return err
 		}
-		nodes, err := p.selectNodes([]*metricSnapshot{t}, grid, span)
+		nodes, err := p.selectNodes(g.metrics, grid, span)
 		if err != nil {
 			return err
 		}
@@ -273,7 +280,11 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	defer accpool.Put(w.acc)
 	return v.guard(func() error {
 		var head []nodeRowOrDelta
-		for _, m := range v.metrics {
+		for n := range v.snapshotState.metricCount {
+			m, err := v.metricByNumber(n)
+			if err != nil {
+				return err
+			}
 			t, err := w.readMetric(m)
 			if err == nil {
 				err = w.eachLogicalBucket(t, v.newRowGrid(fleetRows, t.row.LowResolutionSpans), allTime, w.emitFleetRow)
@@ -384,7 +395,7 @@ func (w *rowWalker) walkNodeRows(logical window.Run, cover []window.Run, head []
 func (w *rowWalker) eachStoredNodeRow(run window.Run, fn func(nodeRowOrDelta) error) error {
 	table := w.rowReader.Nodes(run.Width)
 	var nodes []uint32
-	for row, err := range w.rowReader.Fleet(run.Width).RowsByTime(run.Span, uint32(len(w.metrics))) {
+	for row, err := range w.rowReader.Fleet(run.Width).RowsByTime(run.Span, w.snapshotState.metricCount) {
 		if err == nil {
 			nodes, err = rows.AppendNumbers(nodes[:0], row.Set, w.nodes.Len())
 		}
@@ -394,7 +405,7 @@ func (w *rowWalker) eachStoredNodeRow(run window.Run, fn func(nodeRowOrDelta) er
 		p := nodeRowOrDelta{metric: row.Metric, bucket: window.Bucket{Start: row.Start, Width: run.Width}}
 		for _, p.node = range nodes {
 			if p.sketch, err = row.NodeRow(table, rows.Key{Start: row.Start, Metric: p.metric, Node: p.node}); err != nil {
-				return w.RowError(evaluate.Row{Metric: w.metrics[p.metric].name, Bucket: p.bucket, Node: p.node}, err)
+				return w.RowError(evaluate.Row{Metric: w.describeMetric(p.metric), Bucket: p.bucket, Node: p.node}, err)
 			}
 			if err := fn(p); err != nil {
 				return err
@@ -418,7 +429,10 @@ func (w *rowWalker) emitNodeRows(b window.Bucket, pieces []nodeRowOrDelta) error
 		for n < len(pieces) && byRow(pieces[n], pieces[0]) == 0 {
 			n++
 		}
-		m := w.metrics[pieces[0].metric]
+		m, err := w.metricByNumber(pieces[0].metric)
+		if err != nil {
+			return err
+		}
 		if err := w.encodeNodeRow(m, pieces[:n]); err != nil {
 			return err
 		}

@@ -43,6 +43,13 @@ func (db *DB) FreeBytes() int64 {
 	return int64(s.FreePageN+s.PendingPageN) * int64(file.Info().PageSize)
 }
 
+// HasArchive reports whether the file has an archive, which releases up to 0.4.0 cannot read.
+func (db *DB) HasArchive() bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.catalogue.archiveVersion > 0
+}
+
 // FlushedState describes the state file alone, without the unflushed data in the head. A restart
 // would begin from this state. It returns false if nothing has been flushed yet.
 func (db *DB) FlushedState() (FlushedState, bool) {
@@ -175,7 +182,10 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return err
 	}
-	l, err := loadFile(file)
+	var l *loadedFile
+	if err = db.archiveBeforeLoad(file); err == nil {
+		l, err = loadFile(file)
+	}
 	if err == nil {
 		err = fileops.Sync(file.Disk)
 	}

@@ -23,7 +23,12 @@ func (db *DB) Flush(ctx context.Context) error {
 		return err
 	}
 	defer db.unlockWriter()
-	h := db.freezeHead()
+
+	changedSets, err := db.planTotals()
+	if err != nil {
+		return db.fail(err)
+	}
+	h := db.freezeHead(changedSets)
 	if h == nil {
 		return nil
 	}
@@ -73,7 +78,7 @@ func (db *DB) FlushForTruncation(ctx context.Context) error {
 		return err
 	}
 	defer db.unlockWriter()
-	if err := new(rowTx).update(db.file, func() error { return nil }); err != nil {
+	if err := newRowTx(db.flusher.catalogue, Cluster{}, state{}, state{}).update(db.file, func() error { return nil }); err != nil {
 		return db.fail(err)
 	}
 	return nil
@@ -82,10 +87,9 @@ func (db *DB) FlushForTruncation(ctx context.Context) error {
 // freezeHead moves the current head to DB.frozenHead, starts a new head, and records the state as
 // of the frozen head's last entry. It returns a nil head if there is nothing to write. writeLock is
 // held.
-func (db *DB) freezeHead() *head {
+func (db *DB) freezeHead(changedSets []*totalSet) *head {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	changedSets := db.planTotals(db.totalsPolicy)
 	if len(changedSets) == 0 && db.flusher.isUpToDate(db.appliedState.index, db.raftConfig.index) {
 		return nil
 	}
@@ -159,6 +163,7 @@ func (db *DB) flushLoop() {
 			onTick()
 		}
 		// a failure has already been reported
+		_ = db.archiveIfDue()
 		_ = db.buildTotals(int(buildUntil - db.totalsBuilderTxCount.Load()))
 	}
 }

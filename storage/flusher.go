@@ -138,6 +138,9 @@ type flushTx struct {
 
 func (f *flushTx) write() error {
 	h := f.frozenHead
+	if err := f.restoreRecalled(h); err != nil {
+		return err
+	}
 	if f.cluster.ID != "" {
 		if err := f.writeTiers(); err != nil {
 			return err
@@ -223,8 +226,11 @@ func (f *flushTx) writeTiers() error {
 func (f *flushTx) prepareTotalRecords() error {
 	for _, g := range f.frozenHead.changedTotalSets {
 		record := f.flusher.totalSets.edit(g)
-		// reading g.isSwitchedOff is safe without a lock, because only freezeHead changes it
-		record.Retired, record.Unbuilt = g.isSwitchedOff, allTime
+		// only planTotals switches sets on or off, so no lock is needed
+		record.Retired, record.Unbuilt = g.isSwitchedOff(), allTime
+		if f.archive != nil {
+			f.putTotalSummaries(f.catalogue.totalsOf(g))
+		}
 	}
 	for n := f.fileState.numTotals; n < f.newState.numTotals; n++ {
 		if _, err := f.metricRow(f.catalogue.metricByNumber(rows.FirstTotal + n)); err != nil {
@@ -339,15 +345,15 @@ func (f *flushTx) dropExpiredRows() {
 // writeNewCatalogueNames stores the head's new nodes, and its new metrics that have only liveness
 // reports. Metrics with values were stored with their counters.
 func (f *flushTx) writeNewCatalogueNames() {
-	metrics, names := f.catalogue.names()
 	for n := f.fileState.metricCount; n < f.newState.metricCount; n++ {
-		if m := metrics[n]; f.metricRows[m] == nil {
+		if m := f.catalogue.metricByNumber(n); f.metricRows[m] == nil {
 			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.tiers))}
 			f.writer.Put(rows.TableMetrics, rows.NumberKey(nil, n), row.Append(nil))
 		}
 	}
+
 	for n := f.fileState.nodeCount; n < f.newState.nodeCount; n++ {
-		f.writer.Insert(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.ID(n)))
+		f.writer.Insert(rows.TableNodes, rows.NumberKey(nil, n), []byte(f.view.nodes.ID(n)))
 	}
 }
 
@@ -356,7 +362,7 @@ func (f *flushTx) writeMeta() {
 	f.writer.Put(rows.TableMeta, []byte(metaKeyState), f.newState.append(nil))
 	if f.cluster.ID != "" && !f.cluster.equal(d.cluster) {
 		f.writer.Put(rows.TableMeta, []byte(metaKeyCluster), f.cluster.append(nil))
-		f.writer.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, f.cluster.Format))
+		f.writer.Put(rows.TableMeta, []byte(metaKeyFormat), formatOf(f.cluster.Format, &f.newState).append(nil))
 	}
 	if f.frozenHead.raftConfig.index != d.raftConfigIndex {
 		f.writer.Put(rows.TableMeta, []byte(metaKeyConfiguration), f.frozenHead.raftConfig.append(nil))

@@ -83,6 +83,7 @@ type tableLayout uint8
 const (
 	layoutUnpacked tableLayout = 1 // layout of earlier releases; package layout1 describes it
 	layoutPacked   tableLayout = 2
+	layoutArchived tableLayout = 3 // layout 2 and an archive; a file has it from its first archiving on
 )
 
 // fileFormat is the "format" record of the meta table:
@@ -97,9 +98,19 @@ type fileFormat struct {
 	layout        tableLayout
 }
 
-// appendFormat appends the "format" record of a file with the current table layout.
-func appendFormat(b []byte, f ClusterFormat) []byte {
-	return append(binary.AppendUvarint(append(b, FormatVersion), uint64(f)), byte(layoutPacked))
+// appendFormat appends the "format" record of a file without an archive.
+func appendFormat(b []byte, f ClusterFormat) []byte { return fileFormat{f, layoutPacked}.append(b) }
+
+// formatOf returns the format of a file with the given state.
+func formatOf(f ClusterFormat, s *state) fileFormat {
+	if s.archive.exists() {
+		return fileFormat{f, layoutArchived}
+	}
+	return fileFormat{f, layoutPacked}
+}
+
+func (f fileFormat) append(b []byte) []byte {
+	return append(binary.AppendUvarint(append(b, FormatVersion), uint64(f.clusterFormat)), byte(f.layout))
 }
 
 // parseFormat decodes the record, and rejects a file that this build cannot use.
@@ -116,11 +127,11 @@ func parseFormat(b []byte) (fileFormat, error) {
 		if r.Err == nil && len(r.Rest) == 0 && f > 0 {
 			return fileFormat{f, layoutUnpacked}, f.check()
 		}
-		if tableLayout(r.Byte("layout")) == layoutPacked && r.Done() == nil {
-			return fileFormat{f, layoutPacked}, f.check()
+		if layout := tableLayout(r.Byte("layout")); (layout == layoutPacked || layout == layoutArchived) && r.Done() == nil {
+			return fileFormat{f, layout}, f.check()
 		}
 	}
-	return fileFormat{}, fmt.Errorf("the file is of format %v, this version reads %v: update this member", b, appendFormat(nil, latestClusterFormat))
+	return fileFormat{}, fmt.Errorf("the file is of format %v, this version reads %v: update this member", b, fileFormat{latestClusterFormat, layoutArchived}.append(nil))
 }
 
 func readFormat(tx *bbolt.Tx) (fileFormat, error) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"math"
 	"slices"
 
 	"go.etcd.io/bbolt"
@@ -49,6 +50,21 @@ func scanGaps(tx *bbolt.Tx, s *state, from []byte, fn func(rows.Gap) bool) error
 	}
 	return nil
 }
+
+// scanGapTable checks all gap rows of a file with the state s, and passes them to fn.
+func scanGapTable(tx *bbolt.Tx, s *state, fn func(rows.Gap) error) error {
+	var count uint64
+	var visitErr error
+	err := scanGaps(tx, s, nil, func(g rows.Gap) bool {
+		count++
+		visitErr = fn(g)
+		return visitErr == nil
+	})
+	return cmp.Or(err, visitErr, checkRowCount(rows.TableGaps, count, s.gapRowCount))
+}
+
+// anyGap encloses the ends of all gaps.
+var anyGap = window.Span{From: window.MinTime, To: math.MaxInt64}
 
 // scanGapsOfMetric calls fn for the stored gap rows of a metric whose values are stored in span.
 func scanGapsOfMetric(tx *bbolt.Tx, s *state, metric uint32, span window.Span, fn func(rows.Gap)) error {

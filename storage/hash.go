@@ -10,8 +10,11 @@ import (
 	"hash"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Hash returns a SHA-256 of the logical content, and the index that it reflects. It covers the
@@ -35,6 +38,7 @@ type pinnedState struct {
 	view             *view
 	encodedProducers []byte
 	marks            []marks.Record
+	recalledMetrics  rows.NodeSet // their layout records are in marks, although the archive still has them
 }
 
 // Pin takes a snapshot at the applied index. If it is called between two Apply calls on the same
@@ -46,6 +50,14 @@ func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 		v, err := db.openViewAndCapture(ctx, nil, func() {
 			p.encodedProducers = db.producers.Append(nil, db.appliedState.expiryClockMs)
 			p.marks = db.marks.Unexpired(db.markExpiryClockMs())
+			p.recalledMetrics.Reset()
+			for _, h := range []*head{db.frozenHead, db.currentHead} {
+				if h != nil {
+					for _, m := range h.recalledMetrics {
+						p.recalledMetrics.Add(m.number)
+					}
+				}
+			}
 		})
 		if err != nil {
 			return nil, err
@@ -70,10 +82,10 @@ func (p *Pin) Index() uint64 { return p.view.index }
 func (p *Pin) Close() { p.view.close() }
 
 // Hash returns the same hash as DB.Hash, and the number of rows hashed. If progress is not nil, it
-// is called periodically with the number of rows so far.
+// is called periodically with the number of rows so far, which is 0 while it reads the catalogue.
 func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, n uint64, err error) {
 	v := p.view
-	d := contentHasher{Hash: sha256.New()}
+	d := &contentHasher{Hash: sha256.New(), view: v, ctx: ctx, onProgress: progress}
 	d.writeBytes([]byte("dmt content 1"))
 	d.writeBytes(v.cluster.append(nil))
 	// Omit format 0, so that the hash matches the hash of releases that predate cluster formats.
@@ -92,13 +104,8 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 		d.writeNumber(uint64(v.appliedState.cutoffs.fleetRows[i]))
 	}
 	d.writeNumber(v.appliedState.ingestedValueCount)
-	d.writeNumber(uint64(v.appliedState.metricCount))
-	for _, m := range v.metrics[:v.appliedState.metricCount] {
-		d.writeBytes([]byte(m.name))
-	}
-	d.writeNumber(uint64(v.appliedState.nodeCount))
-	for n := range v.appliedState.nodeCount {
-		d.writeBytes([]byte(v.nodes.ID(n)))
+	if err := v.guard(d.writeNames); err != nil {
+		return sum, 0, err
 	}
 	d.writeBytes(p.encodedProducers)
 	for i := range v.appliedState.quarantineRules {
@@ -110,16 +117,13 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for i := range v.appliedState.tokens {
 		d.writeBytes(v.appliedState.tokens[i].AppendBinary(nil))
 	}
-	slices.SortFunc(p.marks, func(a, b marks.Record) int { return bytes.Compare(a.Key[:], b.Key[:]) })
-	for _, m := range p.marks {
-		d.writeBytes(m.Key[:])
-		d.writeNumber(m.Hash)
-		d.writeNumber(uint64(m.LastChangeMs))
-	}
-	if err := v.hashLiveness(ctx, d); err != nil {
+	if err := v.guard(func() error { return p.writeMarks(d) }); err != nil {
 		return sum, 0, err
 	}
-	if err := v.hashGaps(ctx, d); err != nil {
+	if err := v.hashLiveness(d); err != nil {
+		return sum, 0, err
+	}
+	if err := v.hashGaps(d); err != nil {
 		return sum, 0, err
 	}
 	err = v.walk(ctx, func(r Row) error {
@@ -144,48 +148,131 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 }
 
 // contentHasher hashes numbers and length-prefixed byte strings. Writes to a hash never fail.
-type contentHasher struct{ hash.Hash }
+type contentHasher struct {
+	hash.Hash
+	view       *view
+	ctx        context.Context
+	onProgress func(uint64) // may be nil
+	steps      uint64
+}
 
-func (d contentHasher) writeNumber(n uint64) {
+// step counts a record that is not a row, and periodically reports progress and checks for cancellation.
+func (d *contentHasher) step() error {
+	if d.steps++; d.steps%recordsPerProgressReport != 0 {
+		return nil
+	}
+
+	if d.onProgress != nil {
+		d.onProgress(0)
+	}
+	return d.view.checkAborted(d.ctx)
+}
+
+// writeNames adds all metrics and nodes in the order of their numbers.
+func (d *contentHasher) writeNames() error {
+	v := d.view
+	d.writeNumber(uint64(v.appliedState.metricCount))
+	for n := range v.appliedState.metricCount {
+		m, err := v.metricByNumber(n)
+		if err = cmp.Or(err, d.step()); err != nil {
+			return err
+		}
+		d.writeBytes([]byte(m.name))
+	}
+
+	d.writeNumber(uint64(v.appliedState.nodeCount))
+	for n := range v.appliedState.nodeCount {
+		if err := d.step(); err != nil {
+			return err
+		}
+		d.writeBytes([]byte(v.nodes.ID(n)))
+	}
+	return nil
+}
+
+// writeMarks adds the marks in the order of their keys, whether they are in memory or in the archive.
+func (p *pinnedState) writeMarks(d *contentHasher) error {
+	var last MarkKey
+	isFirst := true
+	write := func(m marks.Record) {
+		if isFirst || m.Key != last { // both have a layout record during the first conversion
+			d.writeBytes(m.Key[:])
+			d.writeNumber(m.Hash)
+			d.writeNumber(uint64(m.LastChangeMs))
+		}
+		last, isFirst = m.Key, false
+	}
+
+	slices.SortFunc(p.marks, func(a, b marks.Record) int { return bytes.Compare(a.Key[:], b.Key[:]) })
+	rest := p.marks
+	err := p.eachArchivedLayout(d, func(archived marks.Record) {
+		for ; len(rest) > 0 && bytes.Compare(rest[0].Key[:], archived.Key[:]) <= 0; rest = rest[1:] {
+			write(rest[0])
+		}
+		write(archived)
+	})
+
+	for _, m := range rest {
+		write(m)
+	}
+	return err
+}
+
+func (p *pinnedState) eachArchivedLayout(d *contentHasher, fn func(marks.Record)) error {
+	a := p.view.archive
+	if a == nil {
+		return nil
+	}
+
+	return a.EachHash(archive.KindMetric, func(name archive.HashedName) error {
+		m, err := a.Metric(name.Number)
+		if m != nil && m.Layout.Value != nil && !p.recalledMetrics.Has(name.Number) {
+			fn(marks.Record{Key: layout.Key(window.Metric(m.Row.Name)), Hash: marks.Hash(m.Layout.Value), LastChangeMs: m.Layout.ChangedMs})
+		}
+		return cmp.Or(err, d.step())
+	})
+}
+
+func (d *contentHasher) writeNumber(n uint64) {
 	var b [8]byte
 	binary.BigEndian.PutUint64(b[:], n)
 	d.Write(b[:])
 }
 
-func (d contentHasher) writeBytes(b []byte) {
+func (d *contentHasher) writeBytes(b []byte) {
 	d.writeNumber(uint64(len(b)))
 	d.Write(b)
 }
 
 // hashLiveness adds all liveness to a content hash. Below ClusterFormat2 it adds nothing.
-func (v *view) hashLiveness(ctx context.Context, d contentHasher) error {
+func (v *view) hashLiveness(d *contentHasher) error {
 	if v.cluster.Format < ClusterFormat2 {
 		return nil
 	}
 	d.writeNumber(uint64(v.appliedState.livenessEnabledAt))
-	groups := make([]uint32, v.appliedState.nodeCount/rows.GroupSize+1)
-	for i := range groups {
-		groups[i] = uint32(i)
-	}
+
 	var b []byte
 	return v.guard(func() error {
-		return v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+		return v.eachLivenessRow(func(k rows.LivenessKey, row *rows.LivenessRow) error {
 			b = row.Append(k.Append(b[:0]))
 			d.writeBytes(b)
+			return d.step()
 		})
 	})
 }
 
 // hashGaps adds the unexpired gap rows to a content hash, or nothing if there are none. The order
 // in which it reads them depends on the flushes, so it combines their hashes with XOR.
-func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
+func (v *view) hashGaps(d *contentHasher) error {
 	var all [sha256.Size]byte
+	var stepErr error
 	add := func(g rows.Gap) bool {
 		if !v.snapshotState.hasGapExpired(g.Span, v.cluster.Tiers) {
 			sum := sha256.Sum256(g.Append(g.Key()))
 			subtle.XORBytes(all[:], all[:], sum[:])
 		}
-		return ctx.Err() == nil
+		stepErr = cmp.Or(stepErr, d.step())
+		return stepErr == nil
 	}
 	for _, g := range slices.Concat(v.heads[0].gaps, v.heads[1].gaps) {
 		add(g)
@@ -194,5 +281,5 @@ func (v *view) hashGaps(ctx context.Context, d contentHasher) error {
 	if all != [sha256.Size]byte{} {
 		d.writeBytes(all[:])
 	}
-	return cmp.Or(err, ctx.Err())
+	return cmp.Or(err, stepErr)
 }

@@ -77,7 +77,10 @@ type head struct {
 	liveness                        livenessLog
 	gaps                            []rows.Gap // in log order; append-only
 	producerChanges                 []dedup.Change
-	needsFlush                      bool // true if the head has changes other than marks and an advanced log clock
+	// recalledMetrics and recalledNodeGroups became resident in this head, and are still archived in the file.
+	recalledMetrics    []*metric
+	recalledNodeGroups []uint32
+	needsFlush         bool // true if the head has changes other than marks and an advanced log clock
 
 	// stateAtFreeze, cluster and raftConfig are copies taken when the head was frozen.
 	stateAtFreeze state

@@ -194,9 +194,6 @@ func (db *DB) verify(ctx context.Context, progress func(uint64), pace func(*bolt
 	}
 	defer file.Release()
 	v := verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}
-	db.mu.RLock()
-	v.openCatalogue = db.catalogue
-	db.mu.RUnlock()
 	if pace != nil {
 		v.betweenSteps = func() error {
 			if v.firstInconsistency == nil {

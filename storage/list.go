@@ -10,10 +10,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -49,17 +48,25 @@ func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
 // and the applied index of the list. The list is empty if nothing matches.
 func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
 	f := Filter{Names: []string{sel.Name()}}
-	text, closed := sel.Metric()
-	if !closed {
+	if isOpen(sel) {
 		for _, c := range sel.Conditions() {
 			f.Labels = append(f.Labels, c)
 		}
 		return db.listMetrics(ctx, f, (*listingEvaluator).matchingMetrics)
 	}
 	return db.listMetrics(ctx, f, func(l *listingEvaluator) ([]*metric, error) {
-		metrics := l.catalogue.lookUpMetric(text)
+		r, err := l.readSelector(ctx, "", sel, l.metricVisibility)
+		if err != nil {
+			return nil, err
+		}
+
+		var metrics []*metric
+		err = r.eachIn(l.snapshotState.retainedSpan(fleetRows), nil, forEachMetric(func(m *metric) error {
+			metrics = append(metrics, m)
+			return l.memory.Need(querymem.LabelSets, len(metrics), labelSetBytes)
+		}))
 		slices.SortFunc(metrics, compareMetricTexts)
-		return slices.DeleteFunc(metrics, func(m *metric) bool { return m.holdsQuarantinedValues || !l.metricVisibility.includes(m) }), nil
+		return metrics, err
 	})
 }
 
@@ -69,21 +76,55 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	all = make(map[string]int)
 	first, _, err = db.listMetrics(ctx, Filter{}, func(l *listingEvaluator) ([]*metric, error) {
-		var chosen []*metric // the alphabetically first metrics so far, sorted
-		for _, m := range l.catalogue.metricsWithSeries(l.snapshotState.retainedSpan(fleetRows)) {
-			if !l.metricVisibility.includes(m) {
-				continue
+		chosen := &firstMetricsChooser{limit: most}
+		err := l.eachFamily(nil, func(f *familyLister) error {
+			retained := l.snapshotState.retainedSpan(fleetRows)
+			resident, _ := f.sets.(*residentSets)
+			l.catalogue.keepWhere(f.selected, func(p uint32) bool {
+				values, _ := f.sets.boundsAt(p)
+				isDeleted := resident != nil && !resident.metrics[p].hasSeries() && !resident.metrics[p].hasCorruptSeries
+				return values.Overlaps(retained) && !isDeleted
+			})
+			if f.selected.Count == 0 {
+				return nil
 			}
-			all[m.family.name]++
-			if len(chosen) < most || m.name < chosen[most-1].name {
-				at, _ := slices.BinarySearchFunc(chosen, m, compareMetricTexts)
-				chosen = slices.Insert(chosen, at, m)
-				chosen = chosen[:min(len(chosen), most)]
-			}
-		}
-		return chosen, nil
+
+			all[f.name] += f.selected.Count
+			return chosen.addPart(f)
+		})
+		return chosen.metrics, err
 	})
 	return first, all, err
+}
+
+// firstMetricsChooser keeps the alphabetically first metrics.
+type firstMetricsChooser struct {
+	limit   int
+	metrics []*metric // sorted
+}
+
+func (c *firstMetricsChooser) hasRoomFor(text string) bool {
+	return len(c.metrics) < c.limit || c.limit > 0 && text < c.metrics[c.limit-1].name
+}
+
+func (c *firstMetricsChooser) addPart(f *familyLister) error {
+	if !c.hasRoomFor(f.name) {
+		return nil
+	}
+	if chunk, ok := f.sets.(*archivedSets); ok {
+		if first, err := chunk.metricAt(uint32(chunk.First)); err != nil || !c.hasRoomFor(first.name) {
+			return err
+		}
+	}
+
+	return forEachMetric(func(m *metric) error {
+		if c.hasRoomFor(m.name) {
+			at, _ := slices.BinarySearchFunc(c.metrics, m, compareMetricTexts)
+			c.metrics = slices.Insert(c.metrics, at, m)
+			c.metrics = c.metrics[:min(len(c.metrics), c.limit)]
+		}
+		return nil
+	})(f.sets, f.selected)
 }
 
 // listMetrics returns a MetricInfo for each metric that the callback selects. It omits metrics that
@@ -187,8 +228,13 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 	defer v.close()
 	all := nodeInfoList{view: v, infos: []NodeInfo{}, indexByNode: make(map[uint32]int)}
 	known := false
+	span := allTime
+	if !expired {
+		span.From = min(v.snapshotState.oldestRetainedTime(fleetRows), v.snapshotState.oldestRetainedTime(nodeRows))
+	}
+
 	err = v.guard(func() error {
-		for _, m := range v.matchingMetricsIn(allTime, nil) {
+		return v.selection.selected.eachIn(span, nil, forEachMetric(func(m *metric) error {
 			series, err := v.seriesCounters(ctx, m)
 			memoryErr := querymem.From(ctx).Need(querymem.List, len(all.infos)+len(series), listedRecordBytes)
 			if err := cmp.Or(err, memoryErr, v.checkAborted(ctx)); err != nil {
@@ -200,8 +246,8 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 					all.add(c)
 				}
 			}
-		}
-		return nil
+			return nil
+		}))
 	})
 	if err != nil {
 		return nil, 0, err
@@ -253,7 +299,7 @@ func (v *view) seriesCounters(ctx context.Context, m *metric) ([]nodeCounters, e
 		return nil, err
 	}
 	series := make([]nodeCounters, 0, min(row.Nodes, v.nodes.Len()))
-	if err := v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series = append(series, nodeCounters{node, c}) }); err != nil {
+	if err := v.eachSeries(ctx, m, nil, func(node uint32, c rows.Counters) { series = append(series, nodeCounters{node, c}) }); err != nil {
 		return nil, err
 	}
 	// The stored nodes are sorted by number. The nodes that are only in the head follow them.
@@ -302,43 +348,74 @@ func (v *view) storedNodesInBucket(m *metric, row *rows.MetricRow, start int64) 
 // Names returns the names of the selected metrics, each with the sorted units that they
 // declare.
 func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
-	names := make(map[string][]string)
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		units := make(map[string]bool)
-		err := l.collectLabelNamesOrValues(l.valuePostings(window.UnitLabel), units)
-		listed := len(units) > 0
-		if err == nil && !listed {
-			listed, err = l.anyMetricSelected(len(l.metrics), func(i int) int { return i })
+	unitsByName := make(map[string]map[string]bool) // has the listed names
+	needsArchive := func(a *archive.Family) bool {
+		return unitsByName[a.Name] == nil || lacksAny(unitsByName[a.Name], a.Units)
+	}
+
+	err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
+		units := unitsByName[l.name]
+		listed := units != nil
+		if !listed {
+			units = make(map[string]bool)
 		}
-		delete(units, "")
+
+		err := l.collectLabelValues(window.UnitLabel, units)
+		if listed = listed || len(units) > 0; err == nil && !listed {
+			listed, err = l.anyMetricSelected(positionList{l.sets.count(), func(i int) uint32 { return uint32(i) }})
+		}
 		if listed {
-			names[l.family.name] = slices.Sorted(maps.Keys(units))
+			unitsByName[l.name] = units
 		}
-		return cmp.Or(err, l.needEntries(len(names)))
+		return cmp.Or(err, l.needEntries(len(unitsByName)))
 	})
 	if err != nil {
 		return nil, err
 	}
+
+	names := make(map[string][]string, len(unitsByName))
+	for name, units := range unitsByName {
+		delete(units, "")
+		names[name] = slices.Sorted(maps.Keys(units))
+	}
 	return names, nil
+}
+
+func lacksAny(set map[string]bool, keys []string) bool {
+	return slices.ContainsFunc(keys, func(key string) bool { return !set[key] })
 }
 
 // LabelNames returns the sorted names of the labels of the selected metrics. Resource
 // labels have their prefix.
 func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.catalogue.namePostings(l.familySnapshot) })
+	found := make(map[string]bool)
+	needsArchive := func(a *archive.Family) bool { return lacksAny(found, a.Labels) }
+
+	err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error {
+		postings, err := l.sets.namePostings(found)
+		if err != nil {
+			return err
+		}
+		return l.collectKeys(postings, found)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return slices.Sorted(maps.Keys(found)), nil
 }
 
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.listLabelNamesOrValues(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
-}
-
-// listLabelNamesOrValues returns the sorted label names, or label values, of the metrics that the
-// filter selects. The postings callback supplies the candidates for each metric name.
-func (db *DB) listLabelNamesOrValues(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
-	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collectLabelNamesOrValues(postings(l), found) }); err != nil {
+	needsArchive := func(a *archive.Family) bool {
+		if label == window.UnitLabel {
+			return lacksAny(found, a.Units)
+		}
+		return slices.Contains(a.Labels, label) || slices.Contains(a.Labels, window.ResourcePrefix+label)
+	}
+
+	if err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) error { return l.collectLabelValues(label, found) }); err != nil {
 		return nil, err
 	}
 	return slices.Sorted(maps.Keys(found)), nil
@@ -348,7 +425,7 @@ func (db *DB) listLabelNamesOrValues(ctx context.Context, f Filter, postings fun
 // selected metric, or were live in one.
 func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	var ids []string
-	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
+	err := db.eachFamily(ctx, f, nil, func(l *familyLister) (err error) {
 		if ids, err = l.appendIDsWithValues(ids, math.MaxInt); err != nil {
 			return err
 		}
@@ -366,7 +443,8 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 // Unlike NodeIDs, it omits nodes that were live without values, and stops reading at the limit.
 func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
 	var ids []string
-	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
+	needsArchive := func(*archive.Family) bool { return len(ids) < limit }
+	err := db.eachFamily(ctx, f, needsArchive, func(l *familyLister) (err error) {
 		ids, err = l.appendIDsWithValues(ids, limit)
 		return err
 	})
@@ -419,60 +497,26 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	f.Span = allTime
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		if values, _ := l.catalogue.timeBounds(l.matchingInFamily()...); !values.Empty() {
-			first = min(first, max(values.From, l.snapshotState.oldestRetainedTime(fleetRows)))
+	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
+		oldest := l.snapshotState.oldestRetainedTime(fleetRows)
+		mayBeEarlier := func(e archive.Extent) bool { return !e.Span.Empty() && max(e.Span.From, oldest) < first }
+		visit := func(sets labelSets, positions *rows.NodeSet) error {
+			l.catalogue.mu.RLock()
+			defer l.catalogue.mu.RUnlock()
+
+			for position := range positions.All {
+				if values, _ := sets.boundsAt(position); !values.Empty() {
+					first = min(first, max(values.From, oldest))
+				}
+			}
+			return nil
 		}
-		return nil
+
+		return l.eachReader(anyTime, func(r *familyReader) error {
+			return cmp.Or(r.visitResident(anyTime, visit), r.eachChunk(anyTime, mayBeEarlier, visit))
+		})
 	})
 	return first, err
-}
-
-// layoutsPerRead is the number of layout records that share a read transaction. More need more memory.
-const layoutsPerRead = 256
-
-// BucketEdges calls fn for each selected series, with the ascending edges of the explicit buckets
-// that it sent in f.Span, or nil if none are recorded. Unless f selects nodes, it calls fn once for
-// each metric, with window.AllNodes. f.Span must be set.
-func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges []float64)) error {
-	var metrics []window.Metric
-	var nodes [][]string
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		allNodes := []string{window.AllNodes}
-		for _, m := range l.matchingInFamily() {
-			values, live := l.catalogue.timeBounds(m)
-			ids, active := allNodes, l.timeFilter(fleetRows).acceptsSpan(values) || live.Overlaps(f.Span)
-			if active && l.filter.Node != nil {
-				numbers, err := l.activeNodesOf(m)
-				if err != nil {
-					return err
-				}
-				ids = l.idsOf(numbers)
-			}
-			if active && len(ids) > 0 {
-				metrics, nodes = append(metrics, m.nameWithLabels()), append(nodes, ids)
-			}
-		}
-		return l.needEntries(len(metrics))
-	})
-	if err != nil {
-		return err
-	}
-	for chunk := range slices.Chunk(metrics, layoutsPerRead) {
-		keys := lists.Map(chunk, layout.Key)
-		marks, err := db.CurrentMarks(ctx, keys)
-		if err != nil {
-			return err
-		}
-		for i, m := range chunk {
-			record := layout.Decode(marks[i].Value)
-			for _, node := range nodes[i] {
-				fn(Series{m, node}, record.Edges(node, f.Span))
-			}
-		}
-		nodes = nodes[len(chunk):]
-	}
-	return ctx.Err()
 }
 
 // LiveGroups groups the selected series that were live in f.Span by the labels in groupBy, and by
@@ -488,7 +532,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 // live there, without values.
 func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode bool) ([]LiveGroup, error) {
 	g := liveSeriesGrouper{groupBy: groupBy, byNode: byNode, maxGroups: db.queryLimits.maxLiveSeriesGroups, labelSetIndexByValues: make(map[string]uint32), groupIndexByLabelsAndNode: make(map[uint64]int)}
-	if err := db.eachFamily(ctx, f, g.addFamily); err != nil {
+	if err := db.eachFamily(ctx, f, nil, g.addFamily); err != nil {
 		return nil, err
 	}
 	return g.groups, nil
@@ -503,10 +547,14 @@ func (db *DB) LiveGroups(ctx context.Context, f Filter, groupBy []string, byNode
 // that were not live in f.Span.
 func (db *DB) LiveUntil(ctx context.Context, f Filter, since int64) (map[string]int64, error) {
 	untilByNode := make(map[string]int64)
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		l.labelMatches = l.catalogue.keepRecentlyWritten(l.family, l.labelMatches)
+	err := db.eachFamily(ctx, f, func(*archive.Family) bool { return false }, func(l *familyLister) error {
+		written, err := metricsAt(l.sets, l.catalogue.keepRecentlyWritten(l.sets.(*residentSets).list, l.selected))
+		if err != nil {
+			return err
+		}
+
 		groups := make(map[uint32]*nodeGroupProgress)
-		for metrics := range slices.Chunk(l.matchingInFamily(), contextCheckInterval) {
+		for metrics := range slices.Chunk(written, contextCheckInterval) {
 			l.catalogue.addProgress(groups, metrics, since)
 		}
 		for number, g := range groups {
@@ -529,7 +577,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	var concerned *metricSelection
 	if len(f.Names) == 1 { // avoid waiting for deletes of other names
 		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
-			concerned = &metricSelection{selector: sel, allowsExtraLabels: true}
+			concerned = &metricSelection{selector: sel}
 		}
 	}
 	v, err := db.openView(ctx, concerned)
@@ -548,7 +596,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 	return v.guard(func() error { return fn(l) })
 }
 
-// eachFamily opens a snapshot and calls fn for each metric name that the filter selects.
-func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
-	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(fn) })
+// eachFamily opens a snapshot and calls listingEvaluator.eachFamily.
+func (db *DB) eachFamily(ctx context.Context, f Filter, needsArchive func(*archive.Family) bool, fn func(*familyLister) error) error {
+	return db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error { return l.eachFamily(needsArchive, fn) })
 }

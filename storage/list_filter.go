@@ -4,16 +4,18 @@ import (
 	"cmp"
 	"slices"
 	"sort"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Most listings return a few strings, such as label values, about many metrics. Reading
-// the counters of every metric would be too slow. So the in-memory catalogue supplies candidate
-// metrics, newest first, and the snapshot confirms them. The catalogue has every metric of the
+// the counters of every metric would be too slow. So the label indexes supply candidate
+// metrics, newest first, and the snapshot confirms them. The indexes have every metric of the
 // snapshot, but also deleted, expired and newer ones.
 //
 // For example, a label value is listed as soon as one metric that carries it has data in the
@@ -37,25 +39,47 @@ type Filter struct {
 	// way. It applies to series that have not ended and have a value or liveness report from this
 	// time on. They count as live for a further 150 s. Span must not begin after PendingSince.
 	PendingSince int64
+	// DistinctLabels, if not nil, lets BucketEdges omit a metric if it has reported one with the same
+	// edges and the same values of these labels.
+	DistinctLabels []string
 }
 
 // appendIDsWithValues appends the IDs of the candidate nodes that have values of a matching metric,
 // until ids has limit elements. It removes these nodes from the candidates.
 func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, error) {
-	for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.candidateNodes().Count > 0; p-- {
-		if !l.isSelectedAndVisible(p) {
+	if err := l.findCandidateNodes(); err != nil {
+		return nil, err
+	}
+
+	p := l.selected.Floor(int64(l.sets.count()))
+	for ; p >= 0 && len(ids) < limit && l.candidateNodes.Count > 0; p = l.selected.Floor(p - 1) {
+		if !l.mayHaveCandidateValues(uint32(p)) {
 			continue
 		}
-		nodes, err := l.nodesWithValues(l.metrics[p])
+		m, err := l.sets.metricAt(uint32(p))
+		if err != nil {
+			return nil, err
+		}
+		nodes, err := l.nodesWithValues(m)
 		if err := cmp.Or(err, l.needEntries(len(ids)+len(nodes))); err != nil {
 			return nil, err
 		}
+
 		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
 			ids = append(ids, l.nodes.ID(n))
-			l.candidateNodeSet.Remove(n) // each node is listed only once
+			l.candidateNodes.Remove(n) // each node is listed only once
 		}
 	}
 	return ids, nil
+}
+
+// mayHaveCandidateValues reports whether a metric may have values of a candidate node in the filter's span.
+func (l *familyLister) mayHaveCandidateValues(position uint32) bool {
+	l.catalogue.mu.RLock()
+	defer l.catalogue.mu.RUnlock()
+
+	values, _ := l.sets.boundsAt(position)
+	return l.timeFilter(fleetRows).acceptsSpan(values) && l.sets.mayHaveAnyNode(position, l.candidateNodes)
 }
 
 // listingEvaluator evaluates a filter on one snapshot.
@@ -64,15 +88,14 @@ type listingEvaluator struct {
 	filter           Filter
 	metricVisibility metricVisibility
 
-	candidateNodeSet     *rows.NodeSet // nodes that may still be listed; nil until candidateNodes is called
-	candidateNodeGroups  rows.NodeSet  // node number / 64 of every initial candidate node
-	nodesCheckedByFilter rows.NodeSet  // nodes that have already been passed to the filter.Node predicate
-	nodeBuf              []uint32      // reusable buffer of node numbers
+	// candidateNodes holds the nodes that may still be listed. It and livenessScan are nil until
+	// findCandidateNodes is called.
+	candidateNodes       *rows.NodeSet
+	livenessScan         *livenessScan
+	nodesCheckedByFilter rows.NodeSet // nodes that have already been passed to the filter.Node predicate
+	nodeBuf              []uint32     // reusable buffer of node numbers
 
-	// The following fields are scratch state of eachLiveSeries, created on first use.
-	livenessEvents      *livenessEventIndex
-	livenessUpdater     *livenessRowUpdater
-	quarantineRuleIndex *quarantineRuleIndex
+	quarantineRuleIndex *quarantineRuleIndex // nil until first use
 }
 
 // needEntries declares the memory for a listing of n entries.
@@ -108,28 +131,29 @@ func (l *listingEvaluator) hasValuesMatchingFilter(m *metric) (bool, error) {
 	return c.Count > 0 && l.timeFilter(fleetRows).accepts(c.First, c.Last), l.countRow()
 }
 
-// candidateNodes returns the nodes that may still be listed. Initially these are the nodes whose
-// time bounds overlap the filter's span. A node is removed once it is listed or turns out not to
-// match.
-func (l *listingEvaluator) candidateNodes() *rows.NodeSet {
-	if l.candidateNodeSet != nil {
-		return l.candidateNodeSet
+// findCandidateNodes sets l.candidateNodes at its first call, to the nodes whose time bounds overlap the
+// filter's span. A node is removed once it is listed or turns out not to match.
+func (l *listingEvaluator) findCandidateNodes() (err error) {
+	if l.candidateNodes != nil {
+		return nil
 	}
-	l.candidateNodeSet = l.catalogue.activeNodes(l.nodes.Len(), l.timeFilter(nodeRows), l.cluster.Tiers)
-	for group := range l.candidateNodeSet.Words() {
-		l.candidateNodeGroups.Add(group)
+
+	l.candidateNodes, err = l.activeNodes(l.timeFilter(nodeRows))
+	l.livenessScan = l.newLivenessScan(l.ctx, l.candidateNodes, l.retainedLivenessSpan())
+	if l.filter.Node != nil {
+		l.livenessScan.acceptsNode = l.acceptsNode
 	}
-	return l.candidateNodeSet
+	return err
 }
 
 // acceptsNode reports whether a node is still a candidate and filter.Node accepts it. filter.Node
 // is evaluated only once for each node.
 func (l *listingEvaluator) acceptsNode(node uint32) bool {
-	if !l.candidateNodeSet.Has(node) {
+	if !l.candidateNodes.Has(node) {
 		return false
 	}
 	if l.filter.Node != nil && l.nodesCheckedByFilter.Add(node) && !l.filter.Node(l.nodes.ID(node)) {
-		l.candidateNodeSet.Remove(node)
+		l.candidateNodes.Remove(node)
 		return false
 	}
 	return true
@@ -162,7 +186,11 @@ func (l *listingEvaluator) nodesWithValues(m *metric) ([]uint32, error) {
 // valueSpansOf returns the time from the first to the last value of each candidate node in a metric.
 // It may omit nodes without values in the filter's span.
 func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, error) {
-	nodes, incomplete := l.catalogue.appendNodesOf(l.nodeBuf[:0], m, l.timeFilter(fleetRows), l.candidateNodes())
+	if err := l.findCandidateNodes(); err != nil {
+		return nil, err
+	}
+
+	nodes, incomplete := l.catalogue.appendNodesOf(l.nodeBuf[:0], m, l.timeFilter(fleetRows), l.candidateNodes)
 	l.nodeBuf = nodes
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.acceptsNode(n) })
 	if err := l.countRow(); err != nil || !incomplete && len(nodes) == 0 {
@@ -170,7 +198,7 @@ func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, erro
 	}
 	slices.Sort(nodes)
 	spans := make(map[uint32]window.Span, len(nodes))
-	err := l.eachValueSpan(l.ctx, m, nodes, incomplete, func(node uint32, s window.Span) {
+	err := l.eachValueSpan(l.ctx, m, seriesChoice{listed: nodes, scan: incomplete, within: l.candidateNodes}, func(node uint32, s window.Span) {
 		if l.acceptsNode(node) {
 			spans[node] = spanset.Enclosing(spans[node], s)
 		}
@@ -178,114 +206,128 @@ func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, erro
 	return spans, err
 }
 
-// matchingMetrics returns, sorted by text, the visible metrics that have the names and
-// labels of the filter.
-func (l *listingEvaluator) matchingMetrics() ([]*metric, error) {
-	var metrics []*metric
-	err := l.eachFamily(func(f *familyLister) error {
-		metrics = append(metrics, f.matchingInFamily()...)
-		return nil
+// matchingMetrics returns, sorted by text, the visible metrics that have the names and labels of the
+// filter, and may have had values or been live in its span.
+func (l *listingEvaluator) matchingMetrics() (metrics []*metric, _ error) {
+	loaded := 0
+	err := l.eachFamily(nil, func(f *familyLister) error {
+		if _, ok := f.sets.(*archivedSets); ok {
+			loaded += f.selected.Count
+		}
+		if err := l.memory.Need(querymem.LabelSets, loaded, labelSetBytes); err != nil {
+			return err
+		}
+
+		more, err := metricsAt(f.sets, f.selected)
+		metrics = append(metrics, more...)
+		return err
 	})
+
 	slices.SortFunc(metrics, compareMetricTexts)
 	return metrics, err
 }
 
-// familyLister evaluates a listing for the metrics of one name.
+// familyLister evaluates a listing for a part of the metrics of one name.
 type familyLister struct {
 	*listingEvaluator
-	familySnapshot // includes every metric of the view
+	name string
+	sets labelSets
 
-	// labelMatches holds the positions of the metrics that meet the label conditions. It may lack those that
-	// neither had values nor were live in the filter's span.
-	labelMatches *rows.NodeSet
-	// matchCache caches the results of hasValuesMatchingFilter, keyed by index in metrics.
-	matchCache map[int]bool
-	// nodeFilterApplied is true once applyNodeFilter has run.
-	nodeFilterApplied bool
+	// selected holds the positions of the visible metrics that meet the label conditions. It may lack
+	// those that neither had values nor were live in the filter's span.
+	selected *rows.NodeSet
+	// matchCache caches the results of hasValuesMatchingFilter, keyed by position.
+	matchCache map[uint32]bool
 }
 
-// eachFamily calls fn, in no order, for each metric name that the filter selects.
-func (l *listingEvaluator) eachFamily(fn func(*familyLister) error) error {
-	names := slices.Clone(l.filter.Names) // keeps nil and empty apart
+// familyNames returns the sorted names that the filter selects, and maybe some that have no metrics.
+func (l *listingEvaluator) familyNames(times timeFilter) ([]string, error) {
+	names := slices.Clone(l.filter.Names)
+	if l.filter.Names == nil {
+		names = l.catalogue.residentNames(l.residents)
+	}
+
+	if l.filter.Names == nil && l.archive != nil {
+		families, err := l.archive.Families(times.firstBefore, times.lastFrom)
+		if err != nil {
+			return nil, err
+		}
+		for _, f := range families {
+			names = append(names, f.Name)
+		}
+	}
+
 	slices.Sort(names)
-	for _, family := range l.catalogue.families(slices.Compact(names)) {
-		f := familyLister{listingEvaluator: l, familySnapshot: family}
-		if err := l.countRow(); err != nil {
-			return err
+	isShadow := func(name string) bool { return strings.HasPrefix(name, rows.ShadowMark) }
+	return slices.DeleteFunc(slices.Compact(names), isShadow), nil
+}
+
+// eachReader calls fn with a reader for each metric name that the filter selects.
+func (l *listingEvaluator) eachReader(times timeFilter, fn func(*familyReader) error) error {
+	names, err := l.familyNames(times)
+	if err != nil {
+		return err
+	}
+
+	for _, name := range names {
+		r, err := l.readFamily(l.ctx, name, l.metricVisibility, l.filter.Labels...)
+		if err = cmp.Or(err, l.countRow()); err == nil {
+			err = fn(r)
 		}
-		if l.metricVisibility.dependsOnlyOnMetricName && !l.metricVisibility.includes(f.metrics[0]) {
-			continue
-		}
-		if some, err := f.computeLabelMatches(); err != nil {
-			return err
-		} else if !some {
-			continue
-		}
-		if err := fn(&f); err != nil {
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// computeLabelMatches sets l.labelMatches, and reports whether any metric meets the label
-// conditions.
-func (l *familyLister) computeLabelMatches() (some bool, err error) {
-	conditions := l.filter.Labels
-	if !l.hasLabelIndex {
-		l.labelMatches = new(rows.NodeSet)
-		for p, m := range l.metrics {
-			if len(conditions) == 0 || meetsAllConditions(m.nameWithLabels(), conditions) {
-				l.labelMatches.Add(uint32(p))
-			}
+// eachFamily calls fn for each part of the metrics that the filter selects. If needsArchive is not nil, it
+// is asked before each chunk whether the archived metrics of the name can still add to the result.
+func (l *listingEvaluator) eachFamily(needsArchive func(*archive.Family) bool, fn func(*familyLister) error) error {
+	base := int64(l.cluster.Tiers.Base())
+	times := timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(l.filter.Span.From, window.MinTime) - base}
+
+	// Nothing that has expired is listed, and the archive may hold much of it.
+	unexpired := times
+	oldest := min(l.snapshotState.oldestRetainedTime(fleetRows), l.snapshotState.oldestRetainedTime(nodeRows))
+	unexpired.lastFrom = max(times.lastFrom, oldest-base)
+
+	return l.eachReader(unexpired, func(r *familyReader) error {
+		visit := func(sets labelSets, positions *rows.NodeSet) error {
+			return fn(&familyLister{listingEvaluator: l, name: r.name, sets: sets, selected: positions})
 		}
-		return l.labelMatches.Count > 0, nil
-	}
-	filters, err := l.catalogue.buildLabelFilters(l.ctx, l.family, conditions)
+		if err := r.visitResident(times, visit); err != nil {
+			return err
+		}
+
+		isNeeded := func(archive.Extent) bool { return needsArchive == nil || needsArchive(r.archived) }
+		if r.archived == nil || !isNeeded(archive.Extent{}) {
+			return nil
+		}
+		return r.eachChunk(unexpired, isNeeded, visit)
+	})
+}
+
+// collectLabelValues adds the values of a label in the selected metrics to the found set.
+func (l *familyLister) collectLabelValues(label string, found map[string]bool) error {
+	postings, err := l.sets.valuePostings(label, uint32(l.selected.Ceil(0)))
 	if err != nil {
-		return false, err
+		return err
 	}
-	times := timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base())}
-	l.labelMatches = l.catalogue.matchingMetricIndexes(l.family, len(l.metrics), filters, times)
-	return l.labelMatches.Count > 0, nil
+	return l.collectKeys(postings, found)
 }
 
-// meetsLabelConditions reports whether the metric at a position meets the label conditions.
-func (l *familyLister) meetsLabelConditions(p int) bool {
-	return l.labelMatches.Has(uint32(p))
-}
-
-// isSelectedAndVisible reports whether the metric at a position meets the label conditions and is
-// visible.
-func (l *familyLister) isSelectedAndVisible(p int) bool {
-	return l.meetsLabelConditions(p) && (l.metricVisibility.dependsOnlyOnMetricName || l.metricVisibility.includes(l.metrics[p]))
-}
-
-// matchingInFamily returns the metrics that meet the label conditions and are visible, sorted by
-// number.
-func (l *familyLister) matchingInFamily() []*metric {
-	metrics := metricsAt(l.metrics, l.labelMatches)
-	if l.metricVisibility.dependsOnlyOnMetricName {
-		return metrics
-	}
-	return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.metricVisibility.includes(m) })
-}
-
-func (l *familyLister) valuePostings(label string) []posting {
-	return l.catalogue.valuePostings(l.familySnapshot, label, l.labelMatches)
-}
-
-// collectLabelNamesOrValues adds label names or values to the found set. It adds the key of each
-// posting that has a metric which the filter selects.
-func (l *familyLister) collectLabelNamesOrValues(postings []posting, found map[string]bool) error {
+// collectKeys adds the key of each posting that has a metric which the filter selects to the found set.
+func (l *familyLister) collectKeys(postings []posting, found map[string]bool) error {
 	if err := l.needEntries(len(found) + len(postings)); err != nil {
 		return err
 	}
+
 	for _, p := range postings {
 		if found[p.key] {
 			continue
 		}
-		ok, err := l.anyMetricSelected(len(p.metricIndexes), func(i int) int { return int(p.metricIndexes[i]) })
+		ok, err := l.anyMetricSelected(positionList{len(p.positions), func(i int) uint32 { return p.positions[i] }})
 		if err != nil {
 			return err
 		}
@@ -296,43 +338,74 @@ func (l *familyLister) collectLabelNamesOrValues(postings []posting, found map[s
 	return nil
 }
 
-// anyMetricSelected reports whether the filter selects any metric of a list. The list has n
-// elements, and position(i) gives element i as an index into l.metrics. These indexes must ascend.
-func (l *familyLister) anyMetricSelected(n int, position func(int) int) (bool, error) {
-	metricAt := func(i int) *metric {
-		if p := position(i); l.meetsLabelConditions(p) {
-			return l.metrics[p]
-		}
-		return nil
-	}
-	last := int(l.labelMatches.Floor(int64(len(l.metrics))))
-	n = sort.Search(n, func(i int) bool { return position(i) > last })
+// positionList is a list of ascending positions.
+type positionList struct {
+	length int
+	at     func(i int) uint32
+}
+
+// anyMetricSelected reports whether the filter selects any metric of a list.
+func (l *familyLister) anyMetricSelected(positions positionList) (bool, error) {
+	last := uint32(l.selected.Floor(int64(l.sets.count())))
+	positions.length = sort.Search(positions.length, func(i int) bool { return positions.at(i) > last })
+
 	mayBeLive := false
-	for i := n; i > 0; {
+	for rest := positions; rest.length > 0; {
 		var live bool
-		i, live = l.catalogue.findLastMetric(i, metricAt, l.timeFilter(fleetRows), l.retainedLivenessSpan())
+		rest.length, live = l.findLastWithValues(rest)
 		mayBeLive = mayBeLive || live
-		if i < 0 || !l.isSelectedAndVisible(position(i)) {
-			continue
+		if rest.length < 0 {
+			break
 		}
-		p := position(i)
-		ok, known := l.matchCache[p]
-		if !known {
-			var err error
-			if ok, err = l.hasValuesMatchingFilter(l.metrics[p]); err != nil {
-				return false, err
-			}
-			if l.matchCache == nil {
-				l.matchCache = make(map[int]bool)
-			}
-			l.matchCache[p] = ok
-		}
-		if ok {
-			return true, nil
+
+		if ok, err := l.hasValuesAt(rest.at(rest.length)); ok || err != nil {
+			return ok, err
 		}
 	}
+
 	if !mayBeLive {
 		return false, nil
 	}
-	return l.anyMetricLive(n, position)
+	return l.anyMetricLive(positions)
+}
+
+// findLastWithValues searches a list backwards for a selected metric that may have values in the filter's
+// span. It returns its index or -1, and whether any metric that it examined may have been live then.
+func (l *familyLister) findLastWithValues(positions positionList) (i int, mayBeLive bool) {
+	times, within := l.timeFilter(fleetRows), l.retainedLivenessSpan()
+	l.catalogue.mu.RLock()
+	defer l.catalogue.mu.RUnlock()
+
+	for i = positions.length - 1; i >= 0; i-- {
+		if p := positions.at(i); l.selected.Has(p) {
+			values, live := l.sets.boundsAt(p)
+			mayBeLive = mayBeLive || live.Overlaps(within)
+			if times.acceptsSpan(values) {
+				break
+			}
+		}
+	}
+	return i, mayBeLive
+}
+
+// hasValuesAt is hasValuesMatchingFilter for a metric whose bounds the filter accepts.
+func (l *familyLister) hasValuesAt(position uint32) (bool, error) {
+	if _, ok := l.sets.(*archivedSets); ok && l.filter.Node == nil {
+		return true, nil // its bounds are exact
+	}
+	if ok, known := l.matchCache[position]; known {
+		return ok, nil
+	}
+
+	m, err := l.sets.metricAt(position)
+	if err != nil {
+		return false, err
+	}
+	ok, err := l.hasValuesMatchingFilter(m)
+
+	if l.matchCache == nil {
+		l.matchCache = make(map[uint32]bool)
+	}
+	l.matchCache[position] = ok
+	return ok, err
 }

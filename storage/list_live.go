@@ -1,9 +1,7 @@
 package storage
 
 import (
-	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
@@ -22,25 +20,18 @@ import (
 const liveScanBatchSize = 32
 
 // anyMetricLive reports whether any metric of a list has a selected series that was live in the
-// filter's span. The list has n elements, and position(i) gives element i as an index into
-// l.metrics. These indexes must ascend.
-func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error) {
-	l.applyNodeFilter()
-	var buf [liveScanBatchSize]*metric
-	for i := n - 1; i >= 0; {
-		batch := buf[:0]
-		for ; i >= 0 && len(batch) < liveScanBatchSize; i-- {
-			if p := position(i); l.isSelectedAndVisible(p) {
-				batch = append(batch, l.metrics[p])
+// filter's span.
+func (l *familyLister) anyMetricLive(positions positionList) (bool, error) {
+	for i := positions.length - 1; i >= 0; {
+		batch := new(rows.NodeSet)
+		for ; i >= 0 && batch.Count < liveScanBatchSize; i-- {
+			if p := positions.at(i); l.selected.Has(p) {
+				batch.Add(p)
 			}
 		}
-		slices.Reverse(batch)
-		err := l.eachLiveSeries(batch, func(*metric, uint32, []window.Span) error { return errFound })
-		if errors.Is(err, errFound) {
-			return true, nil
-		}
-		if err != nil {
-			return false, err
+
+		if err := l.eachLiveSeriesAt(batch, func(*metric, uint32, []window.Span) error { return errFound }); err != nil {
+			return wasFound(err)
 		}
 	}
 	return false, nil
@@ -49,13 +40,9 @@ func (l *familyLister) anyMetricLive(n int, position func(int) int) (bool, error
 // appendLiveIDs appends the IDs of the candidate nodes that were live in a matching metric, and
 // removes these nodes from the candidates.
 func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
-	l.applyNodeFilter()
-	if l.candidateNodes().Count == 0 {
-		return ids, nil
-	}
-	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
+	err := l.eachLiveSeriesAt(l.selected, func(_ *metric, node uint32, _ []window.Span) error {
 		ids = append(ids, l.nodes.ID(node))
-		l.candidateNodeSet.Remove(node)
+		l.candidateNodes.Remove(node)
 		return nil
 	})
 	return ids, err
@@ -67,161 +54,52 @@ func (l *listingEvaluator) appendLiveNodes(nodes []uint32, m *metric) ([]uint32,
 	// metrics no candidate remains, so no liveness row is read.
 	known := len(nodes)
 	for _, n := range nodes {
-		l.candidateNodeSet.Remove(n)
+		l.candidateNodes.Remove(n)
 	}
 	err := l.eachLiveSeries([]*metric{m}, func(_ *metric, node uint32, _ []window.Span) error {
 		nodes = append(nodes, node)
 		return nil
 	})
 	for _, n := range nodes[:known] {
-		l.candidateNodeSet.Add(n)
+		l.candidateNodes.Add(n)
 	}
 	return nodes, err
 }
-
-// applyNodeFilter removes the candidate nodes that filter.Node rejects, so that their liveness rows
-// are not read. It tests only nodes that may have a metric of this name.
-func (l *familyLister) applyNodeFilter() {
-	if l.filter.Node == nil || l.nodeFilterApplied {
-		return
-	}
-	l.nodeFilterApplied = true
-	candidates := l.candidateNodes()
-	for _, group := range l.catalogue.livenessGroups(l.family, candidates) {
-		for slot := range rows.SetBits(candidates.Word(group)) {
-			l.acceptsNode(group*rows.GroupSize + uint32(slot))
-		}
-	}
-}
-
-// A listing must find live series without reading the liveness rows of unrelated metrics or
-// replaced nodes. So it first picks candidate rows from the in-memory catalogue, by the time bounds
-// and node sets of the metrics and the time bounds of the nodes. These never shrink, so no row of
-// the snapshot is missed. Reading the candidate rows then gives the exact result.
 
 // retainedLivenessSpan returns the part of the filter's span for which liveness rows are retained.
 func (l *listingEvaluator) retainedLivenessSpan() window.Span {
 	return window.Span{From: max(l.filter.Span.From, l.snapshotState.oldestRetainedTime(nodeRows)), To: l.filter.Span.To}
 }
 
-// livenessEventIndex finds the unflushed liveness events of a metric. It chains each metric's
-// events into a linked list, in log order. Events are numbered from 1, through the frozen head and
-// then the current head. The number 0 ends a list.
-type livenessEventIndex struct {
-	logs               [2]livenessLog
-	firstEventByMetric []uint32 // indexed by metric number
-	nextEventOfMetric  []uint32 // next event of the same metric, indexed by event number
-}
+// visitLiveSeries receives a series and its live spans, ascending and clipped to the filter's span. They
+// are valid until it returns. It may remove nodes from the candidates.
+type visitLiveSeries func(m *metric, node uint32, spans []window.Span) error
 
-func newLivenessEventIndex(v *view) *livenessEventIndex {
-	x := &livenessEventIndex{logs: [2]livenessLog{v.heads[0].liveness, v.heads[1].liveness}}
-	n := uint32(len(x.logs[0].events) + len(x.logs[1].events))
-	if n == 0 {
-		return x
+// eachLiveSeriesAt is eachLiveSeries for the metrics at some positions.
+func (l *familyLister) eachLiveSeriesAt(positions *rows.NodeSet, fn visitLiveSeries) error {
+	if err := l.findCandidateNodes(); err != nil || l.candidateNodes.Count == 0 {
+		return err
 	}
-	x.firstEventByMetric, x.nextEventOfMetric = make([]uint32, len(v.metrics)), make([]uint32, n+1)
-	for _, log := range slices.Backward(x.logs[:]) {
-		for i := len(log.events) - 1; i >= 0; i, n = i-1, n-1 {
-			first := &x.firstEventByMetric[log.events[i].key.Metric]
-			x.nextEventOfMetric[n], *first = *first, n
-		}
-	}
-	return x
-}
-
-// firstEventOf returns the number of the first event of a metric.
-func (x *livenessEventIndex) firstEventOf(m *metric) uint32 {
-	if int(m.number) >= len(x.firstEventByMetric) {
-		return 0
-	}
-	return x.firstEventByMetric[m.number]
-}
-
-// event returns the liveness event with number n, and the list that the event's logTimeIndex points
-// into.
-func (x *livenessEventIndex) event(n uint32) (*livenessEvent, []livenessLogTime) {
-	log, i := &x.logs[0], int(n-1)
-	if i >= len(log.events) {
-		log, i = &x.logs[1], i-len(log.events)
-	}
-	return &log.events[i], log.logTimes
-}
-
-// nodeGroupScanPlan lists the rows and events that a liveness scan reads for one group of 64 nodes.
-type nodeGroupScanPlan struct {
-	metricNumbers []uint32 // numbers of the metrics whose rows are read, ascending
-	eventNumbers  []uint32 // unflushed liveness events to apply, sorted by metric and then in log order
-}
-
-// livenessScanPlan lists the liveness rows and events to read, keyed by node number / 64. The zero
-// value is empty.
-type livenessScanPlan map[uint32]*nodeGroupScanPlan
-
-// add plans to read the row of a metric. Metrics must be added in ascending order.
-func (p *livenessScanPlan) add(group, metric uint32) {
-	if *p == nil {
-		*p = make(livenessScanPlan)
-	}
-	g := (*p)[group]
-	if g == nil {
-		g = new(nodeGroupScanPlan)
-		(*p)[group] = g
-	}
-	if n := len(g.metricNumbers); n == 0 || g.metricNumbers[n-1] != metric {
-		g.metricNumbers = appendDoubling(g.metricNumbers, metric)
-	}
-}
-
-// planLivenessRows chooses the liveness rows to read for the given metrics. It includes each row
-// that may have a live series of a candidate node.
-func (l *listingEvaluator) planLivenessRows(metrics []*metric) (plan livenessScanPlan) {
-	candidates := l.candidateNodes()
-	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
-		l.catalogue.findLivenessRows(chunk, l.retainedLivenessSpan(), candidates, &l.candidateNodeGroups, plan.add)
-	}
-	return plan
-}
-
-// planHeadEvents adds to a plan the unflushed liveness events that concern candidate nodes.
-func (l *listingEvaluator) planHeadEvents(plan livenessScanPlan, metrics []*metric) {
-	if l.livenessEvents == nil {
-		l.livenessEvents = newLivenessEventIndex(l.view)
-	}
-	var g *nodeGroupScanPlan
-	var slots uint64
-	group := ^uint32(0)
-	for _, m := range metrics {
-		for n := l.livenessEvents.firstEventOf(m); n != 0; n = l.livenessEvents.nextEventOfMetric[n] {
-			e, _ := l.livenessEvents.event(n)
-			if e.key.Group != group {
-				group = e.key.Group
-				g, slots = plan[group], l.candidateNodeSet.Word(group)
-			}
-			if g != nil && (e.deletesSeries || slots&(1<<e.nodeIndexInGroup) != 0) {
-				g.eventNumbers = appendDoubling(g.eventNumbers, n)
-			}
-		}
-	}
+	return l.livenessScan.eachRowAt(l.sets, positions, l.visitorOfLivenessRows(fn))
 }
 
 // eachLiveSeries calls fn for each series that was live in the filter's span. It considers only the
 // given metrics and the candidate nodes, and quarantined time does not count as live. The metrics
-// must share a name and be sorted by number.
-//
-// fn receives the series' live spans, ascending and clipped to the filter's span. They are valid
-// until fn returns. fn may remove nodes from the candidates.
-func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
-	plan := l.planLivenessRows(metrics)
-	if len(plan) == 0 {
-		return nil
+// must be sorted by number.
+func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn visitLiveSeries) error {
+	if err := l.findCandidateNodes(); err != nil {
+		return err
 	}
-	l.planHeadEvents(plan, metrics)
+	return l.livenessScan.eachRow(metrics, l.visitorOfLivenessRows(fn))
+}
+
+func (l *listingEvaluator) visitorOfLivenessRows(fn visitLiveSeries) visitLivenessRow {
 	within, base := l.retainedLivenessSpan(), l.cluster.Tiers.Base()
 	var spans []window.Span
-	visit := func(k rows.LivenessKey, row *rows.LivenessRow) error {
-		m := l.metrics[k.Metric]
+
+	return func(m *metric, group uint32, row *rows.LivenessRow) error {
 		rules := l.quarantineRulesOf(m)
-		for slot := range rows.SetBits(row.Present & l.candidateNodeSet.Word(k.Group)) {
+		for slot := range rows.SetBits(row.Present & l.candidateNodes.Word(group)) {
 			spans = spans[:0]
 			for i, s := range row.Series[slot].Spans {
 				live := liveTimeOfSpan(s, base)
@@ -230,7 +108,8 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 				}
 				spans = spanset.Add(spans, live.Intersect(within))
 			}
-			node := k.Group*rows.GroupSize + uint32(slot)
+
+			node := group*rows.GroupSize + uint32(slot)
 			if len(spans) == 0 || !l.acceptsNode(node) {
 				continue
 			}
@@ -242,44 +121,6 @@ func (l *listingEvaluator) eachLiveSeries(metrics []*metric, fn func(m *metric, 
 		}
 		return l.countRow()
 	}
-	for _, group := range slices.Sorted(maps.Keys(plan)) {
-		if err := l.scanNodeGroup(group, plan[group], visit); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// scanNodeGroup reads the planned liveness rows of a group of 64 nodes. It applies the unflushed
-// events to each row, and passes the row to visit. The row may still contain expired spans, and is
-// accurate only for the candidate nodes.
-func (l *listingEvaluator) scanNodeGroup(group uint32, plan *nodeGroupScanPlan, visit func(rows.LivenessKey, *rows.LivenessRow) error) error {
-	if l.livenessUpdater == nil {
-		l.livenessUpdater = &livenessRowUpdater{baseWidth: l.cluster.Tiers.Base()}
-	}
-	cursor, err := l.livenessCursor()
-	if err != nil {
-		return err
-	}
-	events := plan.eventNumbers
-	return seekLivenessRows(cursor, group, plan.metricNumbers, func(k rows.LivenessKey, key, value []byte) error {
-		if err := l.livenessUpdater.loadRow(key, value); err != nil {
-			return err
-		}
-		for ; len(events) > 0; events = events[1:] {
-			e, clocks := l.livenessEvents.event(events[0])
-			if e.key.Metric > k.Metric {
-				break
-			}
-			if e.key == k {
-				l.livenessUpdater.applyEvent(e, clocks)
-			}
-		}
-		if l.livenessUpdater.Present == 0 {
-			return nil
-		}
-		return visit(k, &l.livenessUpdater.LivenessRow)
-	})
 }
 
 // quarantineRulesOf returns the active quarantine rules of a metric, in log order.
@@ -341,53 +182,179 @@ type liveSeriesGrouper struct {
 }
 
 func (g *liveSeriesGrouper) addFamily(l *familyLister) error {
-	metrics := l.matchingInFamily()
-	l.applyNodeFilter()
-	partition := l.partitionByLabels(metrics, g.groupBy)
-	// labelSets caches, for each class of metrics, the index of its labels in g.labelSets. It
-	// stores the index plus 1, so that 0 means not looked up yet.
-	labelSets := make([]uint32, partition.Count)
-	add := func(m *metric, node uint32, spans []window.Span) error {
-		at, _ := slices.BinarySearchFunc(metrics, m, compareMetricNumbers)
-		set := &labelSets[partition.Classes[at]]
-		if *set == 0 {
-			*set = g.labelSetIndexOf(m) + 1
-		}
-		return g.add(l.listingEvaluator, *set-1, node, spans)
+	positions := l.selected.AppendTo(nil)
+	classes, err := groupByLabels(l.sets, positions, g.groupBy)
+	if err != nil {
+		return err
 	}
-	rest := metrics
-	if !g.byNode && l.filter.PendingSince == 0 {
-		// A few metrics usually show that their group was live throughout. The rows of the others need not be read.
-		bounds, within := l.catalogue.liveSpans(metrics), l.retainedLivenessSpan()
-		outermost := findOutermostSpans(partition, bounds, within)
-		if err := l.eachLiveSeries(metricsAt(metrics, outermost), add); err != nil {
+	p := &liveSetsGrouper{liveSeriesGrouper: g, lister: l, positions: positions, classes: classes, labelSetByClass: make([]uint32, classes.Count)}
+
+	unread := p.allIndexes()
+	if chunk, ok := l.sets.(*archivedSets); ok && !g.byNode {
+		if unread, err = p.addFromChunk(chunk); err != nil {
 			return err
 		}
-		rest = nil
-		for i, m := range metrics {
-			set, bound := labelSets[partition.Classes[i]], bounds[i].Intersect(within)
-			covers := func(s window.Span) bool { return s.From <= bound.From && bound.To <= s.To }
-			if (set == 0 || !slices.ContainsFunc(g.groups[set-1].Spans, covers)) && !outermost.Has(uint32(i)) {
-				rest = append(rest, m)
+	}
+	if !g.byNode && l.filter.PendingSince == 0 && len(unread) > 0 {
+		if unread, err = p.addOutermost(unread); err != nil {
+			return err
+		}
+	}
+
+	if err := p.addFromRows(unread, l.eachLiveSeries, l.retainedLivenessSpan()); err != nil {
+		return err
+	}
+	if within := l.spanBeforeFormat2(); !within.Empty() {
+		return p.addFromRows(p.allIndexes(), l.eachSeriesBeforeFormat2, window.Span{})
+	}
+	return nil
+}
+
+// liveSetsGrouper adds one part of the metrics of a name to the result of LiveGroups. It identifies a
+// metric by its index in positions.
+type liveSetsGrouper struct {
+	*liveSeriesGrouper
+	lister    *familyLister
+	positions []uint32
+	classes   labelGroups
+	// labelSetByClass caches the index in labelSets of each class, plus 1, so that 0 means not looked up yet.
+	labelSetByClass []uint32
+}
+
+func (p *liveSetsGrouper) allIndexes() []int {
+	indexes := make([]int, len(p.positions))
+	for i := range indexes {
+		indexes[i] = i
+	}
+	return indexes
+}
+
+func (p *liveSetsGrouper) addSeries(index int, node uint32, spans []window.Span) error {
+	class := p.classes.Classes[index]
+	if p.labelSetByClass[class] == 0 {
+		p.labelSetByClass[class] = p.labelSetIndexOf(p.classes.labels[class]) + 1
+	}
+	return p.add(p.lister.listingEvaluator, p.labelSetByClass[class]-1, node, spans)
+}
+
+// isCovered reports whether the group of a metric is already known to be live throughout a span.
+func (p *liveSetsGrouper) isCovered(index int, span window.Span) bool {
+	set := p.labelSetByClass[p.classes.Classes[index]]
+	return span.Empty() || set > 0 && slices.ContainsFunc(p.groups[set-1].Spans, func(s window.Span) bool {
+		return s.From <= span.From && span.To <= s.To
+	})
+}
+
+// addFromChunk adds the metrics of which the chunk says when they were live, and returns the others.
+func (p *liveSetsGrouper) addFromChunk(chunk *archivedSets) (others []int, _ error) {
+	l := p.lister
+	if l.snapshotState.quarantineRules.concernName(l.name) || l.filter.Node != nil {
+		return p.allIndexes(), nil
+	}
+
+	live, err := chunk.LiveSpans()
+	if err != nil {
+		return nil, err
+	}
+
+	type liveTime struct {
+		start   int64
+		pattern uint16
+	}
+	within, since := l.retainedLivenessSpan(), l.filter.PendingSince
+	lastByClass := make([]liveTime, p.classes.Count)
+	var spans []window.Span
+
+	for i, position := range p.positions {
+		bounds, last := chunk.Entries[position].Live, &lastByClass[p.classes.Classes[i]]
+		current := liveTime{bounds.From, live.Indexes[position]}
+		if live.Patterns[current.pattern] == nil || since != 0 && bounds.To > since {
+			others = append(others, i)
+			continue
+		}
+		if current == *last { // the label sets of a pod are live together
+			continue
+		}
+		*last = current
+
+		spans = spans[:0]
+		for _, s := range live.Patterns[current.pattern] {
+			spans = spanset.Add(spans, window.Span{From: current.start + s.From, To: current.start + s.To}.Intersect(within))
+		}
+		if len(spans) > 0 {
+			if err := p.addSeries(i, fleetRowNodeNumber, spans); err != nil {
+				return nil, err
 			}
 		}
 	}
-	if err := l.eachLiveSeries(rest, add); err != nil {
-		return err
-	}
-	return l.eachSeriesBeforeFormat2(metrics, add)
+	return others, nil
 }
 
-// findOutermostSpans returns the positions of the spans that begin first and end last in each class. It
-// considers only the time within a span.
-func findOutermostSpans(p index.Partition, spans []window.Span, within window.Span) *rows.NodeSet {
+// addOutermost adds those of some metrics that begin first and end last in their group. They usually show
+// that the group was live throughout. It returns the other metrics that may still add to their group.
+func (p *liveSetsGrouper) addOutermost(indexes []int) (others []int, _ error) {
+	l := p.lister
+	within, bounds := l.retainedLivenessSpan(), make([]window.Span, len(p.positions))
+	l.catalogue.mu.RLock()
+	for _, i := range indexes {
+		_, live := l.sets.boundsAt(p.positions[i])
+		bounds[i] = live.Intersect(within)
+	}
+	l.catalogue.mu.RUnlock()
+
+	outermost := findOutermostSpans(p.classes.Partition, bounds)
+	if err := p.addFromRows(lists.Map(outermost.AppendTo(nil), func(i uint32) int { return int(i) }), l.eachLiveSeries, within); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(indexes, func(i int) bool { return outermost.Has(uint32(i)) || p.isCovered(i, bounds[i]) }), nil
+}
+
+// addFromRows loads some metrics, and adds the series that read finds. Unless the span is empty, it skips
+// the metrics that were not live in it.
+func (p *liveSetsGrouper) addFromRows(indexes []int, read func([]*metric, visitLiveSeries) error, span window.Span) error {
+	sets := p.lister.sets
+	if !span.Empty() {
+		p.lister.catalogue.mu.RLock()
+		indexes = slices.DeleteFunc(indexes, func(i int) bool {
+			_, live := sets.boundsAt(p.positions[i])
+			return !live.Overlaps(span)
+		})
+		p.lister.catalogue.mu.RUnlock()
+	}
+	if len(indexes) == 0 {
+		return nil
+	}
+
+	type indexedMetric struct {
+		*metric
+		index int
+	}
+	loaded := make([]indexedMetric, len(indexes))
+	for at, i := range indexes {
+		m, err := sets.metricAt(p.positions[i])
+		if err != nil {
+			return err
+		}
+		loaded[at] = indexedMetric{m, i}
+	}
+	slices.SortFunc(loaded, func(a, b indexedMetric) int { return compareMetricNumbers(a.metric, b.metric) })
+
+	metrics := lists.Map(loaded, func(m indexedMetric) *metric { return m.metric })
+	return read(metrics, func(m *metric, node uint32, spans []window.Span) error {
+		at, _ := slices.BinarySearchFunc(metrics, m, compareMetricNumbers)
+		return p.addSeries(loaded[at].index, node, spans)
+	})
+}
+
+// findOutermostSpans returns the positions of the spans that begin first and end last in each class.
+func findOutermostSpans(p index.Partition, spans []window.Span) *rows.NodeSet {
 	classes := make([]struct {
 		window.Span
 		first, last uint32
 	}, p.Count)
 	for i, s := range spans {
 		c := &classes[p.Classes[i]]
-		if s = s.Intersect(within); s.Empty() {
+		if s.Empty() {
 			continue
 		}
 		c.Span = spanset.Enclosing(c.Span, s)
@@ -400,16 +367,17 @@ func findOutermostSpans(p index.Partition, spans []window.Span, within window.Sp
 	}
 	positions := new(rows.NodeSet)
 	for _, c := range classes {
-		positions.Add(c.first)
-		positions.Add(c.last)
+		if !c.Empty() {
+			positions.Add(c.first)
+			positions.Add(c.last)
+		}
 	}
 	return positions
 }
 
-// labelSetIndexOf returns the index in g.labelSets of the metric's values of the groupBy labels. It
+// labelSetIndexOf returns the index in g.labelSets of some values of the groupBy labels. It
 // appends a new combination of values.
-func (g *liveSeriesGrouper) labelSetIndexOf(m *metric) uint32 {
-	labels := m.nameWithLabels().Group(g.groupBy)
+func (g *liveSeriesGrouper) labelSetIndexOf(labels []window.Label) uint32 {
 	key := labelValuesKey(labels)
 	set, ok := g.labelSetIndexByValues[key]
 	if !ok {
@@ -444,35 +412,23 @@ func (g *liveSeriesGrouper) add(l *listingEvaluator, set, node uint32, spans []w
 	return l.needEntries(len(g.groups))
 }
 
-// partitionByLabels sorts ascending metrics into classes that share their values of the given labels. The
-// caller then needs to parse the labels of only one metric per class.
-func (l *familyLister) partitionByLabels(metrics []*metric, labels []string) index.Partition {
-	partition := index.NewPartition(len(metrics))
-	if len(labels) == 0 {
-		return partition
-	}
-	subset := index.NewSubset(lists.Map(metrics, func(m *metric) uint32 { return m.indexInFamily }))
-	for _, label := range labels {
-		all := lists.Map(l.valuePostings(label), func(p posting) []uint32 { return p.metricIndexes })
-		partition = partition.Split(subset.Restrict(all))
-	}
-	return partition
-}
-
-// eachSeriesBeforeFormat2 calls fn for each selected series that was live before ClusterFormat2 was
-// enabled. There are no liveness rows for that time, so a series counts as live from its first to
-// its last bucket.
-func (l *listingEvaluator) eachSeriesBeforeFormat2(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
+// spanBeforeFormat2 returns the part of the retained span for which there are no liveness rows.
+func (l *listingEvaluator) spanBeforeFormat2() window.Span {
 	within := l.retainedLivenessSpan()
 	switch since := l.snapshotState.livenessEnabledAt; {
 	case since != 0:
 		within.To = min(within.To, since)
 	case l.cluster.Format >= ClusterFormat2:
-		return nil
+		return window.Span{}
 	}
-	if within.Empty() {
-		return nil
-	}
+	return within
+}
+
+// eachSeriesBeforeFormat2 calls fn for each selected series that was live before ClusterFormat2 was
+// enabled. There are no liveness rows for that time, so a series counts as live from its first to
+// its last bucket.
+func (l *listingEvaluator) eachSeriesBeforeFormat2(metrics []*metric, fn visitLiveSeries) error {
+	within := l.spanBeforeFormat2()
 	for _, m := range metrics {
 		valueSpans, err := l.valueSpansOf(m)
 		if err != nil {

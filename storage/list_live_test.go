@@ -32,17 +32,14 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 	}
 	defer v.close()
 	series := make(map[seriesName][]window.Span)
-	groups := make([]uint32, v.nodes.Len()/rows.GroupSize+1)
-	for i := range groups {
-		groups[i] = uint32(i)
-	}
-	err = v.eachLivenessRow(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	err = v.eachLivenessRow(func(k rows.LivenessKey, row *rows.LivenessRow) error {
 		for slot := range rows.SetBits(row.Present) {
-			s := seriesName{v.metrics[k.Metric].name, v.nodes.ID(k.Group*rows.GroupSize + uint32(slot))}
+			s := seriesName{v.describeMetric(k.Metric), v.nodes.ID(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
 				series[s] = append(series[s], unquarantined(db, s, liveTimeOfSpan(span, v.cluster.Tiers.Base()).Intersect(v.snapshotState.retainedSpan(nodeRows)))...)
 			}
 		}
+		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -168,9 +165,12 @@ func (db *liveDB) scrape(day, services, pods, labelSets int) {
 
 func TestLiveGroups_SkipsReplacedPods(t *testing.T) {
 	db, span := rollOuts(t, 10, 2, 32, 10)
-	err := db.eachFamily(ctx, Filter{Span: span}, func(l *familyLister) error {
-		if plan := l.planLivenessRows(l.metrics); len(plan) != 1 {
-			t.Errorf("the scan reads %d node groups, want 1", len(plan))
+	err := db.eachFamily(ctx, Filter{Span: span}, nil, func(l *familyLister) error {
+		if err := l.findCandidateNodes(); err != nil {
+			return err
+		}
+		if groups := l.livenessScan.groups.Count; groups != 1 {
+			t.Errorf("the scan reads %d node groups, want 1", groups)
 		}
 		return nil
 	})

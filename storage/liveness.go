@@ -193,16 +193,12 @@ func (r livenessEventRange) eventsIn(logs []livenessLog) livenessLog {
 }
 
 // splitEventsByRow finds the ranges of consecutive events that change the same liveness row. It
-// returns them sorted by row key, and then in log order. If want is not nil, it includes only the
-// events for which want returns true.
-func splitEventsByRow(logs []livenessLog, want func(*livenessEvent) bool) []livenessEventRange {
+// returns them sorted by row key, and then in log order.
+func splitEventsByRow(logs []livenessLog) []livenessEventRange {
 	var runs []livenessEventRange
 	for n, l := range logs {
 		for i := range l.events {
 			e := &l.events[i]
-			if want != nil && !want(e) {
-				continue
-			}
 			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].livenessLogIndex == n && runs[last].endEvent == i {
 				runs[last].endEvent++
 			} else {

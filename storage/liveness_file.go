@@ -2,8 +2,11 @@ package storage
 
 import (
 	"bytes"
-	"context"
+	"errors"
 	"fmt"
+	"math"
+	"math/bits"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -31,7 +34,7 @@ type livenessWriter struct {
 func (w *livenessWriter) write(tx *rowTx, log livenessLog) error {
 	tx.newState.livenessRowCount = tx.fileState.livenessRowCount
 	logs := []livenessLog{log}
-	runs := splitEventsByRow(logs, nil)
+	runs := splitEventsByRow(logs)
 	if len(runs) == 0 && tx.newState.livenessRowCount == 0 {
 		return nil
 	}
@@ -109,67 +112,92 @@ func (w *livenessWriter) removeExpiredLiveSpans(tx *rowTx, updater *livenessRowU
 	return nil
 }
 
-// eachLivenessRow calls fn for liveness rows of the snapshot, in key order. The row is valid until
+// eachLivenessRow calls fn for all liveness rows of the snapshot, in key order. The row is valid until
 // fn returns.
-//
-// The groups argument lists the groups of 64 nodes to read, in ascending order. The want callback
-// selects the metrics. A non-nil nodes set narrows the read: other nodes' series may then be
-// inaccurate or skipped.
-func (v *view) eachLivenessRow(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
+func (v *view) eachLivenessRow(fn func(rows.LivenessKey, *rows.LivenessRow) error) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
-	wanted := newNodeSet(groups)
-	runs := splitEventsByRow(logs, func(e *livenessEvent) bool {
-		if nodes != nil && !e.deletesSeries && nodes.Word(e.key.Group)&(1<<e.nodeIndexInGroup) == 0 {
-			return false
-		}
-		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
-	})
-	updater := &livenessRowUpdater{baseWidth: v.cluster.Tiers.Base()}
+	runs := splitEventsByRow(logs)
 	cutoff := v.snapshotState.oldestRetainedTime(nodeRows)
-	emit := func(k rows.LivenessKey) {
+
+	emit := func(k rows.LivenessKey, row *livenessRowUpdater) error {
+		row.baseWidth = v.cluster.Tiers.Base()
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
-			updater.applyEvents(runs[0].eventsIn(logs))
+			row.applyEvents(runs[0].eventsIn(logs))
 		}
-		updater.dropExpiredSpans(cutoff)
-		if updater.Present != 0 {
-			fn(k, &updater.LivenessRow)
+
+		row.dropExpiredSpans(cutoff)
+		if row.Present == 0 {
+			return nil
 		}
+		return fn(k, &row.LivenessRow)
 	}
-	emitUnstored := func(before rows.LivenessKey) {
-		for len(runs) > 0 && compareLivenessKeys(runs[0].key, before) < 0 {
-			updater.Present = 0
-			emit(runs[0].key)
+
+	unstored := new(livenessRowUpdater)
+	emitUnstored := func(before rows.LivenessKey) (err error) {
+		for err == nil && len(runs) > 0 && compareLivenessKeys(runs[0].key, before) < 0 {
+			unstored.Present = 0
+			err = emit(runs[0].key, unstored)
 		}
+		return err
 	}
-	for _, group := range groups {
-		if err := v.checkAborted(ctx); err != nil {
+
+	err := scanLivenessTable(v.tx, &v.fileState, func(k rows.LivenessKey, row *livenessRowUpdater) error {
+		if err := emitUnstored(k); err != nil {
 			return err
 		}
-		err := v.eachStoredLivenessRow(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
-			if key == nil {
-				return nil
-			}
-			if nodes != nil {
-				if present, err := nodeMaskOfLivenessRow(key, value); err != nil || present&nodes.Word(group) == 0 {
-					return err
-				}
-			}
-			if !want(v.metrics[k.Metric]) {
-				return nil
-			}
-			emitUnstored(k)
-			if err := updater.loadRow(key, value); err != nil {
-				return err
-			}
-			emit(k)
-			return nil
-		})
+		return emit(k, row)
+	})
+	if err != nil {
+		return err
+	}
+	return emitUnstored(rows.LivenessKey{Group: math.MaxUint32})
+}
+
+// scanLivenessTable checks all liveness rows of a file with the state s, and passes them to fn in key
+// order. The row is valid until fn returns, and fn may modify it.
+func scanLivenessTable(tx *bbolt.Tx, s *state, fn func(rows.LivenessKey, *livenessRowUpdater) error) error {
+	var reader livenessRowUpdater
+	var count uint64
+	visit := func(key, value []byte) error {
+		k, err := reader.loadStoredRow(s, key, value)
 		if err != nil {
 			return err
 		}
-		emitUnstored(rows.LivenessKey{Group: group + 1})
+
+		count++
+		return fn(k, &reader)
+	}
+
+	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
+		if err := table.ForEach(visit); err != nil {
+			return err
+		}
+	}
+	return checkRowCount(rows.TableLiveness, count, s.livenessRowCount)
+}
+
+func checkRowCount(table string, count, want uint64) error {
+	if count != want {
+		return newDamagedError(table, "all", fmt.Errorf("table has %d records, want %d", count, want))
 	}
 	return nil
+}
+
+// loadStoredRow is loadRow, and also checks that a file with the state s has the row's series.
+func (u *livenessRowUpdater) loadStoredRow(s *state, key, value []byte) (rows.LivenessKey, error) {
+	k, err := rows.ParseLivenessKey(key)
+	if err != nil {
+		return k, livenessRowError(key, err)
+	}
+	if err := u.loadRow(key, value); err != nil {
+		return k, err
+	}
+
+	nodes := uint64(k.Group)*rows.GroupSize + uint64(bits.Len64(u.Present))
+	if u.Present == 0 || k.Metric >= s.metricCount || nodes > uint64(s.nodeCount) {
+		return k, livenessRowError(key, errors.New("the series is not in the catalogue"))
+	}
+	return k, nil
 }
 
 // nodeMaskOfLivenessRow returns the bit mask of the nodes in a stored liveness row.
@@ -196,80 +224,64 @@ func (v *view) livenessCursor() (*bbolt.Cursor, error) {
 	return table.Cursor(), nil
 }
 
-// eachStoredLivenessRow calls fn in key order for the file's liveness rows of a node group. If
-// nodes is not nil, it may skip rows that have none of those nodes, and pass a nil key for absent rows.
-func (v *view) eachStoredLivenessRow(group uint32, nodes *rows.NodeSet, fn func(k rows.LivenessKey, key, value []byte) error) error {
-	cursor, err := v.livenessCursor()
-	if cursor == nil {
-		return err
-	}
-	if nodes != nil {
-		if metrics, ok := v.catalogue.metricsOfNodes(group, nodes.Word(group)); ok {
-			return seekLivenessRows(cursor, group, metrics.AppendTo(nil), fn)
-		}
-	}
-	for key, value := cursor.Seek(rows.LivenessKey{Group: group}.Append(nil)); key != nil; key, value = cursor.Next() {
-		k, err := rows.ParseLivenessKey(key)
-		switch {
-		case err != nil:
-			return livenessRowError(key, err)
-		case k.Metric >= v.fileState.metricCount:
-			return livenessRowError(key, fmt.Errorf("metric number %d is out of range: the catalogue has %d metrics", k.Metric, v.fileState.metricCount))
-		case k.Group != group:
-			return nil
-		}
-		if err := fn(k, key, value); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // maxStepsBeforeSeek is how many rows a cursor steps over before it seeks instead. A seek costs
 // about as much as ten steps.
 const maxStepsBeforeSeek = 8
 
-// seekLivenessRows calls fn for the liveness rows of a node group and the given ascending metrics. Key and value
-// are nil for a row that the file lacks. The cursor is nil if the file has no liveness rows.
-func seekLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
-	var wanted, key, value []byte
-	for _, metric := range metrics {
-		k := rows.LivenessKey{Group: group, Metric: metric}
-		wanted = k.Append(wanted[:0])
-		// step first, because the next metric is often close
-		for i := 0; i < maxStepsBeforeSeek && key != nil && bytes.Compare(key, wanted) < 0; i++ {
-			key, value = cursor.Next()
-		}
-		if cursor != nil && !bytes.Equal(key, wanted) {
-			key, value = cursor.Seek(wanted)
-		}
-		if cursor != nil && !bytes.Equal(key, wanted) {
-			if err := verifyNeighbourRows(cursor, key, value); err != nil {
-				return err
-			}
-			key, value = nil, nil
-		}
-		if err := fn(k, key, value); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// verifyNeighbourRows checks that a row which a seek did not find is really absent. A row with a
-// corrupt key would lie next to the seek position, so it verifies the checksums of the rows on both
-// sides.
-func verifyNeighbourRows(cursor *bbolt.Cursor, key, value []byte) error {
-	previous := cursor.Last
-	if key != nil {
-		if _, err := nodeMaskOfLivenessRow(key, value); err != nil {
-			return err
-		}
-		previous = cursor.Prev
-	}
-	if key, value = previous(); key == nil {
+// joinLivenessRows calls fn for the stored liveness rows of a node group and the given ascending metrics,
+// with the index of the metric. Its cost follows the lesser of the group's rows and the metrics. The cursor
+// is nil if the file has no liveness rows.
+//
+// A row with a corrupt key would seem absent, so the rows around a missing one are verified too.
+func joinLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(i int, key, value []byte) error) error {
+	if cursor == nil || len(metrics) == 0 {
 		return nil
 	}
-	_, err := nodeMaskOfLivenessRow(key, value)
+	key, value, err := seekLivenessRow(cursor, rows.LivenessKey{Group: group, Metric: metrics[0]})
+
+	for i, steps := 0, 0; key != nil && err == nil; {
+		k, keyErr := rows.ParseLivenessKey(key)
+		if keyErr == nil && k.Group == group && k.Metric > metrics[i] {
+			skipped, _ := slices.BinarySearch(metrics[i:], k.Metric)
+			i += skipped
+		}
+
+		isPastLast := k.Group != group || i == len(metrics)
+		if keyErr == nil && !isPastLast && k.Metric == metrics[i] {
+			if err := fn(i, key, value); err != nil || i == len(metrics)-1 {
+				return err
+			}
+			i, steps = i+1, 0
+		} else if _, err := nodeMaskOfLivenessRow(key, value); err != nil || isPastLast {
+			return err
+		}
+
+		if steps++; steps <= maxStepsBeforeSeek { // the next metric is often close
+			key, value = cursor.Next()
+			continue
+		}
+		steps = 0
+		key, value, err = seekLivenessRow(cursor, rows.LivenessKey{Group: group, Metric: metrics[i]})
+	}
 	return err
+}
+
+// seekLivenessRow moves a cursor to the first row from a key on. If that has another key, it verifies the
+// row before.
+func seekLivenessRow(cursor *bbolt.Cursor, k rows.LivenessKey) (key, value []byte, err error) {
+	wanted := k.Append(make([]byte, 0, 8))
+	if key, value = cursor.Seek(wanted); bytes.Equal(key, wanted) {
+		return key, value, nil
+	}
+
+	previous := cursor.Prev
+	if key == nil {
+		previous = cursor.Last
+	}
+	if key, value := previous(); key != nil {
+		_, err = nodeMaskOfLivenessRow(key, value)
+	}
+
+	key, value = cursor.Seek(wanted)
+	return key, value, err
 }

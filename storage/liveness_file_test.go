@@ -14,12 +14,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Reading the series of some nodes equals a scan of all rows, whether the nodes are in the index,
-// were evicted, or the index was rebuilt.
-func TestLivenessIndex_FindsEverySeries(t *testing.T) {
-	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+// Reading the series of some nodes equals a scan of all rows, whether the metrics and nodes are
+// resident or archived.
+func TestLivenessScan_FindsEverySeries(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	r := rand.New(rand.NewPCG(3, 4))
-	indexed := make(map[bool]int)
+
 	for step := range 1500 {
 		metric, node := fmt.Sprintf(`m{a="%d"}`, r.IntN(20)), fmt.Sprint(step/12+r.IntN(10)*r.IntN(2))
 		if r.IntN(20) == 0 {
@@ -32,6 +32,7 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 			db.report(metric, node, n < 130, db.now)
 		case n < 188:
 			mustFlush(t, db.DB)
+			mustArchive(t, db.DB, func() bool { return r.IntN(2) == 0 })
 		case n < 194:
 			db.wait(r.Int64N(12 * 3600))
 		case n < 198:
@@ -45,37 +46,41 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 		}
 		if count := v.nodes.Len(); count > 0 {
 			nodes := newNodeSet([]uint32{r.Uint32N(count), count - 1 - r.Uint32N(min(count, 10))})
-			for _, n := range nodes.AppendTo(nil) {
-				indexed[db.catalogue.recentSeries.metricsByNode.AddMetrics(new(rows.NodeSet), n/64, 1<<(n%64))]++
-			}
-			if got, want := seriesSpans(t, v, nodes, nodes), seriesSpans(t, v, nil, nodes); !reflect.DeepEqual(got, want) {
+			if got, want := scanSeriesSpans(t, v, nodes); !reflect.DeepEqual(got, want) {
 				t.Fatalf("step %d: series of %v = %v, want %v", step, nodes.AppendTo(nil), got, want)
 			}
 		}
 		v.close()
 	}
-	if indexed[true] < 100 || indexed[false] < 100 {
-		t.Errorf("nodes with and without an entry = %v, want 100 of each", indexed)
-	}
 }
 
-// seriesSpans calls eachLivenessRow for the requested nodes, and returns the spans of the wanted
-// ones.
-func seriesSpans(t *testing.T, v *view, requested, wanted *rows.NodeSet) map[rows.SeriesKey][]rows.LiveSpan {
+// scanSeriesSpans returns the live spans of some nodes by a livenessScan, and by a scan of all rows.
+func scanSeriesSpans(t *testing.T, v *view, nodes *rows.NodeSet) (got, want map[rows.SeriesKey][]rows.LiveSpan) {
 	t.Helper()
-	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
-	err := v.eachLivenessRow(ctx, []uint32{0, 1, 2}, requested, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
-		for slot := range rows.SetBits(row.Present & wanted.Word(k.Group)) {
+	got, want = make(map[rows.SeriesKey][]rows.LiveSpan), make(map[rows.SeriesKey][]rows.LiveSpan)
+	add := func(spans map[rows.SeriesKey][]rows.LiveSpan, k rows.LivenessKey, row *rows.LivenessRow) error {
+		for slot := range rows.SetBits(row.Present & nodes.Word(k.Group)) {
 			spans[rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}] = slices.Clone(row.Series[slot].Spans)
 		}
-	})
+		return nil
+	}
+
+	scan := v.newLivenessScan(ctx, nodes, allTime)
+	err := v.eachOfSelector(ctx, parseSelector("m{*}"), func(sets labelSets, positions *rows.NodeSet) error {
+		return scan.eachRowAt(sets, positions, func(m *metric, group uint32, row *rows.LivenessRow) error {
+			return add(got, rows.LivenessKey{Group: group, Metric: m.number}, row)
+		})
+	}, "")
+	if err == nil {
+		err = v.eachLivenessRow(func(k rows.LivenessKey, row *rows.LivenessRow) error { return add(want, k, row) })
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return spans
+	return got, want
 }
 
-func TestSeekLivenessRows_ReportsDamagedKey(t *testing.T) {
+func TestJoinLivenessRows_ReportsDamagedKey(t *testing.T) {
 	file, err := bbolt.Open(filepath.Join(t.TempDir(), "rows.db"), 0o600, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -98,9 +103,9 @@ func TestSeekLivenessRows_ReportsDamagedKey(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		err = seekLivenessRows(table.Cursor(), 0, []uint32{wanted}, func(rows.LivenessKey, []byte, []byte) error { return nil })
+		err = joinLivenessRows(table.Cursor(), 0, []uint32{wanted}, func(int, []byte, []byte) error { return nil })
 		if (err != nil) != wantErr {
-			t.Errorf("seekLivenessRows(%d) in %v = %v, want an error: %v", wanted, storedAs, err, wantErr)
+			t.Errorf("joinLivenessRows(%d) in %v = %v, want an error: %v", wanted, storedAs, err, wantErr)
 		}
 	}
 	for _, absent := range []uint32{0, 5, 20} {

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"math"
 	"slices"
 	"time"
 
@@ -64,18 +63,19 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 	if len(series) == 0 {
 		return nil
 	}
-	v, err := db.openView(ctx, new(metricSelection)) // an empty selection does not wait for deletes
+	var stored map[int][]rows.LiveSpan
+	var base window.Width
+	err := db.readCatalogue(ctx, func(v *view) (err error) {
+		base = v.cluster.Tiers.Base()
+		stored, err = v.readLiveSpans(ctx, series)
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	defer v.close()
-	stored, err := v.readLiveSpans(ctx, series)
-	if err != nil {
-		return err
-	}
-	base := v.cluster.Tiers.Base()
-	for i, key := range series {
-		spans, reports := slices.Clone(stored[key]), list[i].Reports
+
+	for i := range series {
+		spans, reports := stored[i], list[i].Reports
 		for k := range list[i].Deltas {
 			d := &list[i].Deltas[k]
 			for ; len(reports) > 0 && reports[0].At < d.Start; reports = reports[1:] {
@@ -90,15 +90,12 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 	return nil
 }
 
-// unknownSeries is the key of any series whose metric or node is not in the catalogue.
-var unknownSeries = rows.SeriesKey{Metric: math.MaxUint32}
-
 // findSilentSeries clears the gaps that can be ruled out without reading the file. It returns the
 // series of each write that has other gaps, by index in list.
-func (db *DB) findSilentSeries(list []Marked) map[int]rows.SeriesKey {
+func (db *DB) findSilentSeries(list []Marked) map[int]Series {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	series := make(map[int]rows.SeriesKey)
+	series := make(map[int]Series)
 	for i := range list {
 		for k := range list[i].Deltas {
 			d := &list[i].Deltas[k]
@@ -106,40 +103,60 @@ func (db *DB) findSilentSeries(list []Marked) map[int]rows.SeriesKey {
 				d.GapSeconds = 0
 				continue
 			}
-			m, age := db.catalogue.metricsByName[d.Metric], int64(d.GapSeconds)
-			node, ok := db.catalogue.nodeNumber(d.Node)
-			if m == nil || !ok {
-				series[i] = unknownSeries
-			} else if s, base := m.recentSeries.find(node), db.cluster.Tiers.Base(); s != nil && age <= maxIdleCheckpointSeconds &&
-				s.First <= d.Start+int64(base)-age && isWithinLiveGap(s.Last, d.Start, base) {
+			if db.wasLiveBefore(d) {
 				d.GapSeconds = 0
 			} else {
-				series[i] = rows.SeriesKey{Metric: m.number, Node: node}
+				series[i] = Series{window.Metric(d.Metric), d.Node}
 			}
 		}
 	}
 	return series
 }
 
-// readLiveSpans returns the live spans of at least the given series.
-func (v *view) readLiveSpans(ctx context.Context, series map[int]rows.SeriesKey) (map[rows.SeriesKey][]rows.LiveSpan, error) {
-	var metrics, nodes, groups rows.NodeSet
-	for _, key := range series {
-		if key != unknownSeries {
-			metrics.Add(key.Metric)
-			nodes.Add(key.Node)
-			groups.Add(key.Node / rows.GroupSize)
+// wasLiveBefore reports whether the census shows that a delta follows no gap. DB.mu is held.
+func (db *DB) wasLiveBefore(d *Delta) bool {
+	m := db.catalogue.metricsByName[d.Metric]
+	node, ok := db.catalogue.nodeNumber(d.Node)
+	if m == nil || !ok {
+		return false
+	}
+
+	s, base, age := m.recentSeries.find(node), db.cluster.Tiers.Base(), int64(d.GapSeconds)
+	return s != nil && age <= maxIdleCheckpointSeconds && s.First <= d.Start+int64(base)-age && isWithinLiveGap(s.Last, d.Start, base)
+}
+
+// readLiveSpans returns the live spans of some series, under the same keys.
+func (v *view) readLiveSpans(ctx context.Context, series map[int]Series) (map[int][]rows.LiveSpan, error) {
+	var metrics []*metric
+	nodes, keysBySeries := new(rows.NodeSet), make(map[rows.SeriesKey][]int)
+	for key, s := range series {
+		m, err := v.findMetric(string(s.Metric))
+		if err != nil {
+			return nil, err
+		}
+		numbers, err := v.lookUpNodes(s.Node)
+		if err != nil {
+			return nil, err
+		}
+
+		if m != nil && len(numbers) > 0 {
+			metrics = append(metrics, m)
+			nodes.Add(numbers[0])
+			k := rows.SeriesKey{Metric: m.number, Node: numbers[0]}
+			keysBySeries[k] = append(keysBySeries[k], key)
 		}
 	}
-	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
-	return spans, v.guard(func() error {
-		wanted := func(m *metric) bool { return metrics.Has(m.number) }
-		return v.eachLivenessRow(ctx, groups.AppendTo(nil), &nodes, wanted, func(k rows.LivenessKey, row *rows.LivenessRow) {
-			for slot := range rows.SetBits(row.Present & nodes.Word(k.Group)) {
-				key := rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}
+	slices.SortFunc(metrics, compareMetricNumbers)
+	metrics = slices.CompactFunc(metrics, func(a, b *metric) bool { return a.number == b.number })
+
+	spans := make(map[int][]rows.LiveSpan)
+	return spans, v.newLivenessScan(ctx, nodes, allTime).eachRow(metrics, func(m *metric, group uint32, row *rows.LivenessRow) error {
+		for slot := range rows.SetBits(row.Present & nodes.Word(group)) {
+			for _, key := range keysBySeries[rows.SeriesKey{Metric: m.number, Node: group*rows.GroupSize + uint32(slot)}] {
 				spans[key] = slices.Clone(row.Series[slot].Spans)
 			}
-		})
+		}
+		return nil
 	})
 }
 

@@ -153,8 +153,8 @@ func (m *tierMachine) report() {
 	}
 	metrics, nodes := make(map[string]bool), make(map[string]bool)
 	for _, r := range list {
-		metrics[r.Metric] = m.db.catalogue.metricsByName[r.Metric] != nil
-		_, nodes[r.Node] = m.db.catalogue.nodeNumber(r.Node)
+		metrics[r.Metric] = m.hasMetric(r.Metric)
+		nodes[r.Node] = m.hasNode(r.Node)
 	}
 	m.append(&Entry{Kind: KindMarked, Marked: []Marked{{Reports: list}}}, 1000)
 	for _, r := range list {

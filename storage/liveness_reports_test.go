@@ -12,8 +12,8 @@ func TestReports_AddNamesFromFormat6(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat5, window.ForeverTiers())
 	db.report("m", "early", false, 100)
 	db.wantLive(Filter{}, "")
-	if n := db.catalogue.nodes.Len(); n != 0 || len(db.catalogue.metrics) != 0 {
-		t.Errorf("format 5 has %d nodes and %d metrics, want none", n, len(db.catalogue.metrics))
+	if n := db.catalogue.nodeCount; n != 0 || db.catalogue.metricCount != 0 {
+		t.Errorf("format 5 has %d nodes and %d metrics, want none", n, db.catalogue.metricCount)
 	}
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat6})
 	db.report("m", "idle", false, 1000, 1040)

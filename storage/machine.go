@@ -24,6 +24,9 @@ type stateMachine struct {
 	marks        *marks.Table
 	currentHead  *head // changes since the last call of freeze
 
+	// livenessRowsToDelete is part of the input of a KindDelete entry; see entryNeeds.
+	livenessRowsToDelete map[uint32][]uint32
+
 	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
 	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
 }
@@ -32,12 +35,13 @@ type stateMachine struct {
 func (sm *stateMachine) restore(l *loadedFile) {
 	sm.appliedState, sm.cluster, sm.raftConfig = l.state, l.cluster, l.raftConfig
 	sm.catalogue, sm.producers, sm.marks = l.catalogue, l.storedProducers.CloneTable(), l.marks
-	sm.catalogue.appliedIndexAtOpen, sm.catalogue.lastChangeLogIndex = l.state.index, l.state.index
+	sm.catalogue.lastForgottenChange, sm.catalogue.lastChangeLogIndex = l.state.index, l.state.index
 	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile(l.cluster.Format)
+	sm.currentHead.sequenceNumber = 1 // no head refers to a metric that was only loaded
 }
 
 // freeze begins a new head. It returns the old one, together with the state as of its last entry and
-// the result of planTotals.
+// the sets of totals that were switched on or off during it.
 func (sm *stateMachine) freeze(changedSets []*totalSet) *head {
 	h := sm.currentHead
 	h.stateAtFreeze, h.cluster, h.raftConfig, h.changedTotalSets = sm.appliedState, sm.cluster, sm.raftConfig, changedSets
@@ -46,35 +50,14 @@ func (sm *stateMachine) freeze(changedSets []*totalSet) *head {
 	return h
 }
 
-// hasTotalsToPlan reports whether any metric name is waiting for planTotals to reconsider its
+// hasTotalsToPlan reports whether any metric name is waiting for DB.planTotals to reconsider its
 // totals.
 func (sm *stateMachine) hasTotalsToPlan() bool {
 	return sm.cluster.Format >= ClusterFormat4 && len(sm.catalogue.familiesAwaitingTotalsPlan) > 0
 }
 
-// planTotals switches sets of totals on or off for the metric names that have grown, and returns
-// the changed sets. After a change, the caller must begin the next head before the next entry.
-func (sm *stateMachine) planTotals(policy totalsPolicy) (changed []*totalSet) {
-	if !sm.hasTotalsToPlan() {
-		return nil
-	}
-	c := sm.catalogue
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, f := range c.familiesAwaitingTotalsPlan {
-		p := totalsPlanner{totalsPolicy: policy, catalogue: c, family: f}
-		p.plan(sm.cluster.Format)
-		changed, f.needsTotalsPlan = append(changed, p.changedTotalSets...), false
-	}
-	for _, g := range changed {
-		g.firstHeadWithDeltas = sm.currentHead.sequenceNumber + 1
-	}
-	c.familiesAwaitingTotalsPlan = nil
-	sm.appliedState.numTotalSets, sm.appliedState.numTotals = uint32(len(c.totalSets)), uint32(len(c.totals))
-	return changed
-}
-
-// applyEntry applies the next log entry. After an error nothing has changed.
+// applyEntry applies the next log entry. All archived metrics and nodes that it concerns must have been
+// recalled. After an error nothing has changed.
 func (sm *stateMachine) applyEntry(e *Entry) ([]Outcome, error) {
 	if err := sm.checkEntry(e); err != nil {
 		return nil, err
@@ -168,7 +151,7 @@ func (sm *stateMachine) checkEntry(e *Entry) error {
 // setAppliedIndex records the applied index, and the sizes of the tables at that index.
 func (sm *stateMachine) setAppliedIndex(index, term uint64) {
 	sm.appliedState.index, sm.appliedState.term = index, term
-	sm.appliedState.metricCount, sm.appliedState.nodeCount = uint32(len(sm.catalogue.metrics)), sm.catalogue.nodes.Len()
+	sm.appliedState.metricCount, sm.appliedState.nodeCount = sm.catalogue.metricCount, sm.catalogue.nodeCount
 	sm.appliedState.markCount = uint32(sm.marks.Len())
 	sm.appliedState.numTotals = uint32(len(sm.catalogue.totals))
 }
@@ -200,8 +183,8 @@ func (sm *stateMachine) enableFormat(f ClusterFormat) {
 		sm.quarantineRuleIndex = sm.appliedState.quarantineRules.compile(f)
 		sm.currentHead.needsFlush = true
 	}
-	for _, family := range sm.catalogue.familiesByName { // the format may allow further totals
-		sm.catalogue.requestTotalsPlan(family)
+	for _, list := range sm.catalogue.listsByName { // the format may allow further totals
+		sm.catalogue.requestTotalsPlan(list.family)
 	}
 }
 
@@ -280,7 +263,7 @@ func (sm *stateMachine) applyBatch(b *Batch, index uint64) Outcome {
 		if sm.quarantineRuleIndex.rulesFor(b.Sums[i].Metric) != nil {
 			continue // the leader's merge of the batch may include deltas that are now quarantined
 		}
-		m, _ := sm.catalogue.ensureMetric(b.Sums[i].Metric)
+		m := sm.addMetric(b.Sums[i].Metric)
 		sm.currentHead.attachPremergedBatch(m, sm.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
 	return Outcome{Status: Applied, Refused: rejected, Index: index}
@@ -375,7 +358,7 @@ func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
 	m.extendValueSpan(window.Span{From: start, To: start + 1})
 	sm.catalogue.addSeries(m, node)
-	sm.catalogue.nodeTimeBounds.Widen(node, start, start)
+	sm.catalogue.groupOf(node).bounds.AddValues(node, window.Span{From: start, To: start + 1})
 	sm.applyLivenessSignal(m, node, start, rows.SignalValue)
 	sm.currentHead.add(m.number, start, node, d, start < sm.appliedState.cutoffs.fleetRows[0])
 	sm.currentHead.addToTotals(m.containingTotals, start)
@@ -392,7 +375,17 @@ func (sm *stateMachine) addMetric(name string) *metric {
 	if isNew {
 		sm.currentHead.sizeBytes += int64(len(name))
 	}
+
+	sm.useMetric(m)
 	return m
+}
+
+// useMetric keeps a metric resident until the current head is flushed.
+func (sm *stateMachine) useMetric(m *metric) { m.lastUsedHead = sm.currentHead.sequenceNumber }
+
+// useNode keeps a node resident until the current head is flushed.
+func (sm *stateMachine) useNode(node uint32) {
+	sm.catalogue.groupOf(node).lastUsedHead = sm.currentHead.sequenceNumber
 }
 
 // addNode returns the number of a node, which it adds to the catalogue if needed.
@@ -400,8 +393,9 @@ func (sm *stateMachine) addNode(id string) uint32 {
 	node, isNew := sm.catalogue.ensureNode(id)
 	if isNew {
 		sm.currentHead.sizeBytes += int64(len(id))
-		sm.catalogue.recentSeries.metricsByNode.AddNode(node, sm.appliedState.clockMs/60_000)
 	}
+
+	sm.useNode(node)
 	return node
 }
 
@@ -449,6 +443,9 @@ func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, si
 	if at < window.MinTime || at >= window.MaxTime {
 		return
 	}
+
+	sm.useMetric(m)
+	sm.useNode(node)
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
 	sm.catalogue.extendLiveTimeBounds(m, node, span)
 	sm.catalogue.recentSeries.recordWrite(m, node, span, sm.appliedState.clockMs/60_000)

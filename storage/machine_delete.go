@@ -1,6 +1,9 @@
 package storage
 
 import (
+	"math"
+	"slices"
+
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -30,7 +33,7 @@ func (sm *stateMachine) applyDelete(d *Deletion, index uint64) *Removal {
 	}
 	if d.Whole() {
 		for _, m := range metrics {
-			sm.catalogue.dropSeries(m)
+			m.dropSeries()
 		}
 	}
 	return result
@@ -91,6 +94,7 @@ func (sm *stateMachine) queueRemovals(metrics []*metric, d *Deletion, index uint
 			removesWholeMetric: whole, result: results.add(),
 		}
 		m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
+		sm.useMetric(m)
 		sm.currentHead.splitAtRemoval(list[i])
 	}
 	sm.currentHead.needsFlush = true
@@ -104,21 +108,28 @@ func (sm *stateMachine) deleteLiveness(m *metric, d *Deletion) {
 	if err != nil || !d.Span.IsAll() {
 		return
 	}
-	// Each liveness row covers 64 consecutive nodes. Some members may list extra rows here that do
-	// not exist. That is harmless, because every member lists all rows that do.
-	var groups rows.NodeSet
-	m.addLivenessNodeGroups(&groups)
-	for _, group := range groups.AppendTo(nil) {
-		var mask uint64
-		first := group * rows.GroupSize
-		for slot := range min(sm.catalogue.nodes.Len()-first, rows.GroupSize) {
-			if nodes.Match(sm.catalogue.nodes.ID(first + slot)) {
-				mask |= 1 << slot
-			}
+
+	// applyEntry has the nodes of a group if any of them matches.
+	selectedIn := func(group uint32) uint64 {
+		if nodes.All() {
+			return math.MaxUint64
 		}
-		if mask != 0 {
-			sm.catalogue.recentSeries.removeSeries(m, group, mask)
-			sm.appendLivenessEvent(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, bucketStartOrNodeMask: int64(mask), deletesSeries: true})
+		if g := sm.catalogue.nodeGroups[group]; g != nil {
+			return matchNodeGroup(g.ids, nodes)
+		}
+		return 0
+	}
+
+	for _, g := range slices.Backward(m.recentSeries.seriesByNodeGroup) { // removing a group moves the later ones
+		sm.catalogue.recentSeries.removeSeries(m, g.number, selectedIn(g.number))
+	}
+
+	for _, group := range sm.livenessRowsToDelete[m.number] {
+		if mask := selectedIn(group); mask != 0 {
+			sm.useMetric(m)
+			sm.appendLivenessEvent(livenessEvent{
+				key: rows.LivenessKey{Group: group, Metric: m.number}, bucketStartOrNodeMask: int64(mask), deletesSeries: true,
+			})
 		}
 	}
 }
@@ -129,7 +140,7 @@ func (sm *stateMachine) recordDelete(d Deletion, metrics []*metric) {
 	s := &sm.appliedState
 	var stored window.Span
 	for _, m := range metrics {
-		stored = spanset.Enclosing(stored, spanset.Enclosing(m.valueSpan, m.liveSpan))
+		stored = spanset.Enclosing(stored, spanset.Enclosing(m.valueSpan, m.liveness.Live))
 	}
 	d.Span = d.Span.Intersect(window.Span{From: stored.From, To: sm.cluster.Tiers.Base().Bucket(s.clockMs / 1000).End()})
 	if sm.cluster.Format >= ClusterFormat7 && !stored.Empty() && !d.Span.Empty() {
@@ -170,8 +181,8 @@ func (sm *stateMachine) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	}
 	metrics := sm.catalogue.metricsAffectedByRemoval(from, q.Metric, sm.cluster.Format)
 	for _, r := range sm.queueRemovals(metrics, &q.Deletion, index, result.Aligned, &result.results) {
-		source := sm.catalogue.metrics[r.metric]
-		target, _ := sm.catalogue.ensureMetric(into + string(source.nameWithLabels()))
+		source := sm.catalogue.metricsByNumber[r.metric]
+		target := sm.addMetric(into + string(source.nameWithLabels()))
 		r.isQuarantineOrRelease, r.removesWholeMetric, r.destinationMetric, target.lastChangeLogIndex = true, false, target.number, index
 		target.nodeSetIncomplete = true
 		target.addGapSpans(source.gapSpans...)

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -72,19 +73,23 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]marks.Read, 0, len(keys))
 	db.mu.RLock()
 	file, err := db.acquireFileLocked()
-	index := db.appliedState.index
+	index, version := db.appliedState.index, db.catalogue.archiveVersion
+	var maybeArchived []*Mark
 	for i, key := range keys {
-		hash, version := db.marks.Find(key, db.markExpiryClockMs())
+		hash, markVersion := db.marks.Find(key, db.markExpiryClockMs())
 		m := &list[i]
 		m.Key, m.Before = key, hash
 		if hash == 0 {
+			if version > 0 && layout.IsKey(key) && !db.hasUnflushedMark(key) {
+				maybeArchived = append(maybeArchived, m)
+			}
 			continue
 		}
 		if m.Value = db.currentHead.changedMarks.Value(key); m.Value == nil && db.frozenHead != nil {
 			m.Value = db.frozenHead.changedMarks.Value(key)
 		}
 		if m.Value == nil {
-			stored = append(stored, marks.Read{Key: key, Version: version, Into: &m.Value})
+			stored = append(stored, marks.Read{Key: key, Version: markVersion, Into: &m.Value})
 		}
 	}
 	db.mu.RUnlock()
@@ -93,20 +98,46 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	}
 	defer file.Release()
 	db.callViewHook()
-	if len(stored) == 0 {
+	if len(stored)+len(maybeArchived) == 0 {
 		return list, nil
 	}
 	err = file.Read(func(tx *bbolt.Tx) error {
-		err := marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
-		if err == nil {
+		var err error
+		if len(stored) > 0 {
+			err = marks.ReadValues(tx, stored, damagedIn(rows.TableMarks))
+		}
+		if err == nil && len(maybeArchived) == 0 {
 			return nil
 		}
-		if s, err := readState(tx); err != nil || s.index > index {
-			return cmp.Or(err, errMarkReplaced)
+
+		s, stateErr := readState(tx)
+		if stateErr != nil || s.index > index || s.archive.version != version {
+			return cmp.Or(stateErr, errMarkReplaced)
 		}
-		return err
+		return cmp.Or(err, readArchivedLayouts(tx, maybeArchived))
 	})
 	return list, db.health.observe(file, err)
+}
+
+// hasUnflushedMark reports whether a head has set or deleted a mark. DB.mu is held.
+func (db *DB) hasUnflushedMark(key MarkKey) bool {
+	return db.currentHead.changedMarks.Has(key) || db.frozenHead != nil && db.frozenHead.changedMarks.Has(key)
+}
+
+func readArchivedLayouts(tx *bbolt.Tx, list []*Mark) error {
+	a := newArchive(&rows.Reader{Tx: tx})
+	for _, mark := range list {
+		m, err := findArchivedLayout(a, mark.Key)
+		if err != nil {
+			return err
+		}
+
+		if m != nil {
+			mark.Value = m.archived.Layout.Value
+			mark.Before = marks.Hash(mark.Value)
+		}
+	}
+	return nil
 }
 
 // StreamGroup returns at most limit streams of a group, and the size of the group. A group consists

@@ -573,3 +573,13 @@ func (f *fleetRowMigration) checkNoFleetRowsLost(tier int, all map[uint32]*fleet
 	}
 	return nil
 }
+
+// firstAndLastRowsMatch reports whether a metric's first and last row are where its catalogue
+// record says. The arguments are the bounds in the record, the bounds found in the file, and the
+// retention cutoff. Rows before the cutoff may be absent.
+func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
+	if found.Exists {
+		return named.Exists && named.Last == found.Last && (named.First == found.First || named.First < from)
+	}
+	return !named.Exists || named.Last < from
+}

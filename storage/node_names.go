@@ -1,12 +1,12 @@
 package storage
 
 import (
+	"cmp"
 	"context"
-	"math"
+	"errors"
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -23,7 +23,37 @@ import (
 // NodePatterns converts a list of node names and patterns into the syntax of window.CompileNodes,
 // by escaping the names.
 func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts []string) []string {
-	return syntax.Patterns(texts, func(id string) bool { return db.currentCatalogue().nodeExists(metricVisibilityOf(ctx), id) })
+	return syntax.Patterns(texts, func(id string) (exists bool) {
+		err := db.readCatalogue(ctx, func(v *view) (err error) {
+			exists, err = v.nodeExists(ctx, id)
+			return err
+		})
+		// If the catalogue is unreadable, a name selects less than a pattern. The request then fails for the same cause.
+		return exists || err != nil && !errors.Is(err, ErrNotInitialised)
+	})
+}
+
+// nodeExists reports whether a node exists. If the caller may see only some metrics, the node must
+// have had values in one of them. Otherwise results would reveal the nodes of other metrics.
+func (v *view) nodeExists(ctx context.Context, id string) (bool, error) {
+	visibility := metricVisibilityOf(ctx)
+	numbers, err := v.lookUpNodes(id)
+	if len(numbers) == 0 || visibility.isVisible == nil {
+		return len(numbers) > 0, err
+	}
+
+	l := &listingEvaluator{scanner: &scanner{view: v}}
+	names, err := l.familyNames(anyTime)
+	if err != nil {
+		return false, err
+	}
+	known := &nodesOfMetrics{view: v, ctx: ctx}
+	for _, name := range names {
+		if err := known.addName(name, visibility); err != nil {
+			return false, err
+		}
+	}
+	return known.has(id)
 }
 
 // resolveNodePatterns returns q with the node names in Nodes and Exclude replaced by escaped
@@ -36,7 +66,7 @@ func (db *DB) resolveNodePatterns(ctx context.Context, q window.Query) window.Qu
 
 // UnmatchedNodes returns the node names and patterns in q.Nodes and q.Exclude that match nothing.
 // They are matched against the nodes of all label sets of the queried metric name. It reads only
-// the catalogue. A node whose values were all deleted still matches until the file is opened again.
+// the catalogue. A node whose values were all deleted may still match until the file is opened again.
 func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.NodeMatch, error) {
 	if len(q.Nodes)+len(q.Exclude) == 0 {
 		return nil, nil
@@ -45,21 +75,28 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 	if err != nil {
 		return nil, err
 	}
-	c := db.currentCatalogue()
-	known, resolved := nodesOfMetrics{c, c.nodesOfName(metricVisibilityOf(ctx), sel.Name())}, db.resolveNodePatterns(ctx, q)
-	texts := slices.Concat(q.Nodes, q.Exclude)
+
+	resolved, texts := db.resolveNodePatterns(ctx, q), slices.Concat(q.Nodes, q.Exclude)
 	var unmatched []window.NodeMatch
-	for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
-		m, err := known.matchPattern(q.NodeSyntax, texts[i], pattern, true)
-		if err != nil {
-			return nil, err
+	err = db.withNodesOfMetrics(ctx, func(known *nodesOfMetrics) error {
+		if err := known.addName(sel.Name(), metricVisibilityOf(ctx)); err != nil {
+			return err
 		}
-		m.Exclude = i >= len(q.Nodes)
-		if m.Count == 0 {
-			unmatched = append(unmatched, m)
+
+		for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
+			m, err := known.matchPattern(q.NodeSyntax, texts[i], pattern, true)
+			if err != nil {
+				return err
+			}
+
+			m.Exclude = i >= len(q.Nodes)
+			if m.Count == 0 {
+				unmatched = append(unmatched, m)
+			}
 		}
-	}
-	return unmatched, nil
+		return nil
+	})
+	return unmatched, err
 }
 
 // ResolveDeletion replaces the node names in d.Nodes with escaped patterns. It returns a NodeMatch
@@ -74,7 +111,7 @@ func (db *DB) ResolveDeletion(ctx context.Context, d *Deletion, syntax window.No
 	if err := d.Check(); err != nil {
 		return nil, err
 	}
-	matches, err := db.nodesOfSelector(parseSelector(window.Metric(d.Metric))).matchPatterns(syntax, texts, d.Nodes)
+	matches, err := db.matchNodesOfSelector(ctx, parseSelector(window.Metric(d.Metric)), syntax, texts, d.Nodes)
 	if matches = slices.DeleteFunc(matches, window.NodeMatch.IsFoundName); len(matches) == 0 {
 		return nil, err
 	}
@@ -92,52 +129,151 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 	if _, err := window.CompileNodes(patterns); err != nil {
 		return nil, err
 	}
-	return db.nodesOfSelector(sel).matchPatterns(syntax, texts, patterns)
+	return db.matchNodesOfSelector(ctx, sel, syntax, texts, patterns)
 }
 
-// nodesOfMetrics is a copy of the node sets of some metrics.
-type nodesOfMetrics struct {
-	catalogue *catalogue
-	nodeSets  []index.RunSet // the sets may overlap
-}
+// matchNodesOfSelector returns the matching nodes for each requested name or pattern in texts, among those
+// of the metrics that a delete or quarantine applies to. patterns[i] is texts[i] in pattern syntax.
+func (db *DB) matchNodesOfSelector(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
+	matches := make([]window.NodeMatch, len(texts))
+	err := db.withNodesOfMetrics(ctx, func(known *nodesOfMetrics) (err error) {
+		if err := known.addSelector(sel); err != nil {
+			return err
+		}
 
-func (db *DB) nodesOfSelector(sel window.Selector) *nodesOfMetrics {
-	cluster, _ := db.Cluster()
-	c := db.currentCatalogue()
-	return &nodesOfMetrics{c, c.nodesOfSelector(sel, cluster.Format)}
-}
-
-// has reports whether the snapshot contains a node.
-func (k *nodesOfMetrics) has(id string) bool {
-	found := k.catalogue.lookUpNodes(math.MaxUint32, id)
-	return len(found) > 0 && slices.ContainsFunc(k.nodeSets, func(s index.RunSet) bool { return s.Has(found[0]) })
-}
-
-// nodeNumbers yields the node numbers of each metric in turn, highest first. A node may repeat.
-func (k *nodesOfMetrics) nodeNumbers(yield func(uint32) bool) {
-	for i := range k.nodeSets {
-		for first, last := range k.nodeSets[i].Runs {
-			for n := int64(last); n >= int64(first); n-- {
-				if !yield(uint32(n)) {
-					return
-				}
+		for i, text := range texts {
+			if matches[i], err = known.matchPattern(syntax, text, patterns[i], false); err != nil {
+				return err
 			}
 		}
-	}
-}
-
-// matchPatterns returns the matching nodes for each requested name or pattern in texts. patterns[i]
-// is texts[i] in pattern syntax.
-func (k *nodesOfMetrics) matchPatterns(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
-	matches := make([]window.NodeMatch, len(texts))
-	for i, text := range texts {
-		var err error
-		if matches[i], err = k.matchPattern(syntax, text, patterns[i], false); err != nil {
-			return nil, err
-		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	return matches, nil
 }
+
+// nodesOfMetrics finds the nodes that have had values of some metrics, including quarantined values.
+type nodesOfMetrics struct {
+	view    *view // nil before the cluster is initialised
+	ctx     context.Context
+	readers []*familyReader
+}
+
+func (db *DB) withNodesOfMetrics(ctx context.Context, fn func(*nodesOfMetrics) error) error {
+	err := db.readCatalogue(ctx, func(v *view) error { return fn(&nodesOfMetrics{view: v, ctx: ctx}) })
+	if errors.Is(err, ErrNotInitialised) {
+		return fn(new(nodesOfMetrics))
+	}
+	return err
+}
+
+// addName adds the visible metrics of a name.
+func (k *nodesOfMetrics) addName(name string, visibility metricVisibility) error {
+	return k.addReaders(func(prefix string) (*familyReader, error) { return k.view.readFamily(k.ctx, prefix+name, visibility) })
+}
+
+// addSelector adds the metrics that a delete or quarantine applies to.
+func (k *nodesOfMetrics) addSelector(sel window.Selector) error {
+	visibility := seesAllMetrics
+	if text, closed := sel.Metric(); closed && k.view != nil && k.view.cluster.Format < ClusterFormat2 {
+		visibility = metricVisibility{isVisible: func(m window.Metric) bool { return m == text }}
+	}
+	return k.addReaders(func(prefix string) (*familyReader, error) { return k.view.readSelector(k.ctx, prefix, sel, visibility) })
+}
+
+func (k *nodesOfMetrics) addReaders(open func(prefix string) (*familyReader, error)) error {
+	if k.view == nil {
+		return nil
+	}
+
+	for _, prefix := range []string{"", rows.ShadowMark} {
+		r, err := open(prefix)
+		if err != nil {
+			return err
+		}
+		k.readers = append(k.readers, r)
+	}
+	return nil
+}
+
+// has reports whether a node is among them.
+func (k *nodesOfMetrics) has(id string) (bool, error) {
+	if k.view == nil {
+		return false, nil
+	}
+
+	numbers, err := k.view.lookUpNodes(id)
+	if len(numbers) == 0 {
+		return false, err
+	}
+	return wasFound(k.eachNode(newNodeSet(numbers), func(uint32) error { return errFound }))
+}
+
+// eachNode calls fn once for each node, or for each node in only if that is not nil. It begins with the
+// newest metrics in memory, so a search for a live node ends early.
+func (k *nodesOfMetrics) eachNode(only *rows.NodeSet, fn func(node uint32) error) error {
+	var seen, found rows.NodeSet
+	var unlisted []*metric
+	report := func() error {
+		defer found.Reset()
+		for node := range found.All {
+			if (only == nil || only.Has(node)) && seen.Add(node) {
+				if err := fn(node); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}
+	readStored := func(m *metric) error {
+		return cmp.Or(k.view.eachSeries(k.ctx, m, only, func(node uint32, _ rows.Counters) { found.Add(node) }), report())
+	}
+
+	for _, r := range k.readers {
+		err := r.visitResident(anyTime, func(sets labelSets, positions *rows.NodeSet) error {
+			metrics, err := metricsAt(sets, positions)
+			for slices.Reverse(metrics); len(metrics) > 0 && err == nil; metrics = metrics[min(len(metrics), metricsPerNodeSearchStep):] {
+				unlisted = k.view.catalogue.addListedNodes(&found, unlisted, metrics[:min(len(metrics), metricsPerNodeSearchStep)], only)
+				err = report()
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	for _, m := range unlisted {
+		if err := readStored(m); err != nil {
+			return err
+		}
+	}
+
+	for _, r := range k.readers {
+		err := r.eachChunk(anyTime, nil, func(sets labelSets, positions *rows.NodeSet) error {
+			for position := range positions.All {
+				count, newest := sets.nodesAt(position)
+				if count == 1 {
+					found.Add(newest)
+				}
+				if count <= 1 {
+					positions.Remove(position)
+				}
+			}
+			return cmp.Or(report(), forEachMetric(readStored)(sets, positions))
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// metricsPerNodeSearchStep is the number of metrics whose nodes eachNode collects under one lock. With
+// more, a search ends later.
+const metricsPerNodeSearchStep = 256
 
 // matchPattern returns the nodes that match pattern. text is the name or pattern as the request
 // gave it. If firstOnly is set, the search stops at the first match.
@@ -146,34 +282,46 @@ func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern st
 	if err != nil {
 		return window.NodeMatch{}, err
 	}
+
 	m := window.NodeMatch{Text: text, Pattern: true}
-	m.AlsoName = syntax == window.AutoNodes && strings.ContainsAny(text, "*?") && k.has(text)
+	if syntax == window.AutoNodes && strings.ContainsAny(text, "*?") {
+		if m.AlsoName, err = k.has(text); err != nil {
+			return m, err
+		}
+	}
+
 	if ids, exact := matcher.Exact(); exact {
 		// Report a pattern without wildcards as a name, because clients send names as escaped
 		// patterns.
 		if ids[0] == text || syntax == window.PatternNodes {
 			m.Text, m.Pattern = ids[0], false
 		}
-		if k.has(ids[0]) {
+
+		found, err := k.has(ids[0])
+		if found {
 			m.Count, m.Names = 1, ids
 		}
-		return m, nil
+		return m, err
 	}
+
 	// the literal prefix rules out most IDs faster than Match does
 	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)]
-	_, ids := k.catalogue.names()
-	var counted rows.NodeSet
-	for n := range k.nodeNumbers {
-		id := ids.ID(n)
-		if !strings.HasPrefix(id, prefix) || !matcher.Match(id) || !counted.Add(n) {
-			continue
+	_, err = wasFound(k.eachNode(nil, func(n uint32) error {
+		if n >= k.view.nodes.Len() { // the node is newer than the view
+			return nil
 		}
+		id := k.view.nodes.ID(n)
+		if !strings.HasPrefix(id, prefix) || !matcher.Match(id) {
+			return nil
+		}
+
 		m.Count++
 		at, _ := slices.BinarySearch(m.Names, id)
 		m.Names = slices.Insert(m.Names, at, id)[:min(m.Count, window.MaxMatchedNames)]
 		if firstOnly {
-			break
+			return errFound
 		}
-	}
-	return m, nil
+		return nil
+	}))
+	return m, err
 }

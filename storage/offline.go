@@ -28,6 +28,24 @@ func Hold(path string) (release func() error, err error) {
 	return func() error { return errors.Join(fileops.Unlock(f), f.Close()) }, nil
 }
 
+// ReadState returns the state and the tokens of a file that is not open for writing. Unlike OpenReadOnly,
+// it does not load the catalogue.
+func ReadState(path string) (f FlushedState, tokens []Token, err error) {
+	err = boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
+		if f, err = readFlushedState(tx); err != nil {
+			return err
+		}
+
+		s, err := readState(tx)
+		tokens = s.tokens
+		return err
+	})
+	if err != nil {
+		return FlushedState{}, nil, fmt.Errorf("read %s: %w", path, err)
+	}
+	return f, tokens, nil
+}
+
 // SetClusterID changes the cluster ID in a state file, which must not be open.
 func SetClusterID(path, id string) error {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {

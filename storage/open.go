@@ -45,6 +45,9 @@ type Options struct {
 	// file in the background, and calls it when Health changes by more than a time. Damage that would
 	// fail Open or be fatal halts the DB instead. The function must not block or call the DB.
 	OnHealthChange func()
+	// HoldLayout keeps a file that has no archive readable for release 0.4.0. All metrics and nodes that it
+	// ever had then stay in memory.
+	HoldLayout bool
 }
 
 const (
@@ -86,12 +89,16 @@ func (db *DB) openAndLoad() error {
 	if err == nil {
 		file, err = migrateIfNeeded(context.Background(), file, db.openFile, db.log)
 	}
-	if err == nil {
-		file, err = db.compactAtOpen(file)
-	}
 	if err != nil {
 		return err
 	}
+	if err := db.archiveBeforeLoad(file); err != nil {
+		return errors.Join(err, file.Close())
+	}
+	if file, err = db.compactAtOpen(file); err != nil {
+		return err
+	}
+
 	l, err := loadFile(file)
 	if err == nil {
 		err = fileops.SyncDir(filepath.Dir(db.path))
@@ -134,6 +141,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
+		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldLayout,
 		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
 		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
@@ -231,7 +239,9 @@ func (db *DB) close(flush bool) error {
 	db.backgroundGoroutines.Wait()
 	var err error
 	if flush {
-		err = db.Flush(context.Background())
+		if err = db.Flush(context.Background()); err == nil {
+			err = db.archiveAtClose()
+		}
 		if db.Health().Halted {
 			err = nil // the damage has been reported, and the head is still in the Raft log
 		}

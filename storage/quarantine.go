@@ -201,6 +201,11 @@ func readQuarantineRule(r *binread.Reader) (l Ruling) {
 	return l
 }
 
+// concernName reports whether an active rule selects metrics of a name.
+func (l quarantineRuleList) concernName(name string) bool {
+	return slices.ContainsFunc(l, func(r Ruling) bool { return r.isActive() && window.Metric(r.Metric).Name() == name })
+}
+
 // ruleScopeResolver compares quarantine rules by the metrics that they select. It is valid for one
 // log entry. It is nil before ClusterFormat2, where a rule selects exactly one metric.
 //

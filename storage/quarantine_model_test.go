@@ -81,7 +81,12 @@ func (m *tierMachine) eachCounters(check func(id, metric string, count, buckets 
 	}
 	defer v.close()
 	base := m.tiers.Base()
-	for _, w := range v.metrics {
+	for n := range v.snapshotState.metricCount {
+		w, err := v.metricByNumber(n)
+		if err != nil {
+			m.t.Fatal(err)
+		}
+
 		row, err := v.metricRow(w)
 		series, err2 := v.seriesCounters(context.Background(), w)
 		if err != nil || err2 != nil || int(row.Nodes) != len(series) {

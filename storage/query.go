@@ -72,10 +72,12 @@ func (db *DB) withPlanner(ctx context.Context, req queryRequest, limits queryLim
 		if req.blocks != nil {
 			req.blocks.shared.PassTo(v.rowReader)
 		}
-		return fn(&planner{
-			queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits),
-			nodeFilter: newNodeFilter(v, matcher, req.nodeConditions),
-		})
+
+		nodes, err := newNodeFilter(v, matcher, req.nodeConditions)
+		if err != nil {
+			return err
+		}
+		return fn(&planner{queryRequest: req, scanner: newScanner(ctx, v, limits), probe: newScanner(ctx, v, limits), nodeFilter: nodes})
 	})
 }
 

@@ -279,9 +279,9 @@ type gapResultKey struct {
 
 // groupGapRows returns the selected gap rows that overlap the query's span, grouped by result.
 func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResultKey][]rows.Gap, error) {
-	readSpans := s.findGapReadSpans(plan.span)
-	if len(readSpans) == 0 {
-		return nil, nil
+	readSpans, err := s.findGaps(plan.span)
+	if len(readSpans) == 0 || err != nil {
+		return nil, err
 	}
 	groups, labelValues := make(map[gapResultKey][]rows.Gap), make(map[uint32]string)
 	add := func(g rows.Gap) {
@@ -296,9 +296,9 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 		}
 		groups[key] = append(groups[key], g)
 	}
-	for number, span := range readSpans {
-		labelValues[number] = labelValuesKey(s.metrics[number].nameWithLabels().Group(plan.query.GroupBy))
-		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, number, span, add), s.Aborted()); err != nil {
+	for m, span := range readSpans {
+		labelValues[m.number] = labelValuesKey(m.nameWithLabels().Group(plan.query.GroupBy))
+		if err := cmp.Or(scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add), s.Aborted()); err != nil {
 			return nil, err
 		}
 	}
@@ -329,7 +329,12 @@ func (r *queryRun) evaluateGaps(onGap func(*window.Result) error) error {
 			}
 			sketches[i] = g.Sketch
 		}
-		labels := r.scanner.metrics[gaps[0].Metric].nameWithLabels().Group(r.plan.query.GroupBy)
+		m, err := r.scanner.metricByNumber(gaps[0].Metric)
+		if err != nil {
+			return err
+		}
+
+		labels := m.nameWithLabels().Group(r.plan.query.GroupBy)
 		result := window.Result{Labels: labels, Node: key.node, Span: key.span}
 		if i, err := r.evaluator.Describe(&result, sketches); err != nil {
 			return newDamagedError(rows.TableGaps, "key "+rows.KeyText(gaps[i].Key()), err)

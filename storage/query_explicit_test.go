@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -80,7 +81,7 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 		}
 		return a
 	}
-	x := WindowsQuery{Name: sel.Name(), Labels: (&metricSelection{selector: sel}).conditions(), Query: q}
+	x := WindowsQuery{Name: sel.Name(), Labels: lists.Map(sel.Conditions(), func(c window.Condition) LabelCondition { return c }), Query: q}
 	for _, shift := range []int64{-700, 0, 0, 3, 45} {
 		x.Windows = append(x.Windows, window.Span{From: q.Span.From + shift, To: q.Span.To + shift})
 	}

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -98,7 +97,7 @@ func (f missingNodeFinder) countPreviousValues(nodes []uint32) (counts []uint64,
 	if before.Empty() {
 		return counts, 0, nil
 	}
-	metrics, err := f.chooseMetrics(before, nil, nodeRows, newNodeSet(nodes))
+	metrics, err := f.listSources(sourceRequest{span: before, kind: nodeRows, nodes: newNodeSet(nodes)})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -135,17 +134,16 @@ func (f missingNodeFinder) findLastSeen(nodes []uint32, before window.Span) (map
 	for _, node := range nodes {
 		lastSeen[node] = window.MinTime + int64(f.cluster.Tiers.Base())
 	}
-	for _, m := range f.matchingMetricsIn(window.Span{From: before.From, To: window.MaxTime}, newNodeSet(nodes)) {
-		err := f.eachValueSpan(f.ctx, m, nodes, false, func(node uint32, s window.Span) {
+
+	since := window.Span{From: before.From, To: window.MaxTime}
+	return lastSeen, f.selection.selected.eachIn(since, newNodeSet(nodes), forEachMetric(func(m *metric) error {
+		err := f.eachValueSpan(f.ctx, m, seriesChoice{listed: nodes}, func(node uint32, s window.Span) {
 			if at, ok := lastSeen[node]; ok {
 				lastSeen[node] = max(at, s.To)
 			}
 		})
-		if err := cmp.Or(err, f.countRow()); err != nil {
-			return nil, err
-		}
-	}
-	return lastSeen, nil
+		return cmp.Or(err, f.countRow())
+	}))
 }
 
 // absentNodeLiveness summarises the liveness of a node that has no values in the window.
@@ -169,27 +167,11 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 	if len(absent) == 0 || f.plan.query.Quarantined {
 		return absent, nil
 	}
-	named := func(m *metric) bool {
-		return m.family == f.selection.family && f.selection.metricVisibility.includes(m)
-	}
-	// Test all metrics of the name against the selector, not just the metrics that the query read.
-	// A series may be live although its metric has no values near the window.
-	matches := make(map[*metric]bool)
-	all := f.selection.usesLabelIndex && len(f.selection.filters) == 0
-	selected := func(m *metric) bool {
-		if all {
-			return named(m)
-		}
-		match, ok := matches[m]
-		if !ok && named(m) {
-			match = f.selection.matches(m)
-			matches[m] = match
-		}
-		return match
-	}
+
 	base, services := f.cluster.Tiers.Base(), make(serviceNameCache)
 	found := make([]absentNodeLiveness, len(absent))
-	err := f.eachSeriesOf(absent, selected, func(i int, m *metric, last rows.LiveSpan) {
+	since := window.Span{From: before.From, To: f.plan.span.To}
+	err := f.eachSeriesOf(absent, f.selection.selected, since, func(i int, m *metric, last rows.LiveSpan) {
 		a := &found[i]
 		switch {
 		case liveTimeOfSpan(last, base).To <= before.From:
@@ -217,13 +199,20 @@ func (f missingNodeFinder) filterSilentNodes(absent []uint32, before window.Span
 		}
 	}
 	absent, found = dropLiveOrEndedNodes(absent, found)
-	if all {
-		return absent, nil // the query selects every label set of the name, so no other label set can be live
+	if len(absent) == 0 || f.selection.selected.exact == nil && len(f.selection.selected.conditions) == 0 {
+		return absent, nil // if the query selects every label set of the name, no other one can be live
 	}
 
-	sibling := func(m *metric) bool { return named(m) && !selected(m) }
-	err = f.eachSeriesOf(absent, sibling, func(i int, m *metric, last rows.LiveSpan) {
-		if a := &found[i]; !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(f.plan.span) {
+	named, err := f.readFamily(f.ctx, f.selection.selector.Name(), f.selection.metricVisibility)
+	if err != nil {
+		return nil, err
+	}
+	isSelected := make(map[uint32]bool)
+	err = f.eachSeriesOf(absent, named, f.plan.span, func(i int, m *metric, last rows.LiveSpan) {
+		if _, known := isSelected[m.number]; !known {
+			isSelected[m.number] = f.selection.matches(m)
+		}
+		if a := &found[i]; !isSelected[m.number] && !a.liveInWindow && liveTimeOfSpan(last, base).Overlaps(f.plan.span) {
 			a.liveInWindow = slices.Contains(a.stoppedServices, services.serviceOf(m))
 		}
 	})
@@ -246,34 +235,39 @@ func dropLiveOrEndedNodes(nodes []uint32, found []absentNodeLiveness) ([]uint32,
 }
 
 // eachSeriesOf calls fn for each series of the given nodes, which must be ascending, with its last live
-// span that begins before the end of the queried window. The want callback selects the metrics. The
-// first argument of fn is an index into nodes.
-func (f missingNodeFinder) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, last rows.LiveSpan)) error {
-	if len(nodes) == 0 {
-		return nil
-	}
-	groups := lists.Map(nodes, func(n uint32) uint32 { return n / rows.GroupSize })
-	return f.eachLivenessRow(f.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
-		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
-		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
-			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
-				for _, s := range slices.Backward(row.Series[slot].Spans) {
-					if s.First < f.plan.span.To {
-						fn(i, f.metrics[k.Metric], s)
-						break
-					}
+// span that begins before the end of the queried window. It may skip metrics that were not live in a
+// span. The first argument of fn is an index into nodes.
+func (f missingNodeFinder) eachSeriesOf(nodes []uint32, metrics *familyReader, span window.Span, fn func(i int, m *metric, last rows.LiveSpan)) error {
+	scan := f.newLivenessScan(f.ctx, newNodeSet(nodes), span)
+	visit := func(m *metric, group uint32, row *rows.LivenessRow) error {
+		i, _ := slices.BinarySearch(nodes, group*rows.GroupSize)
+		for ; i < len(nodes) && nodes[i]/rows.GroupSize == group; i++ {
+			slot := nodes[i] % rows.GroupSize
+			if row.Present&(1<<slot) == 0 {
+				continue
+			}
+
+			for _, s := range slices.Backward(row.Series[slot].Spans) {
+				if s.First < f.plan.span.To {
+					fn(i, m, s)
+					break
 				}
 			}
 		}
+		return nil
+	}
+
+	return metrics.each(overlapping(span), func(sets labelSets, positions *rows.NodeSet) error {
+		return scan.eachRowAt(sets, positions, visit)
 	})
 }
 
 // serviceNameCache caches the job label of metrics, because labels are slow to parse.
-type serviceNameCache map[*metric]string
+type serviceNameCache map[uint32]string
 
 // serviceOf returns the resource label job of m, or else its ordinary label job, or else "".
 func (c serviceNameCache) serviceOf(m *metric) string {
-	service, ok := c[m]
+	service, ok := c[m.number]
 	if ok || !strings.Contains(m.name, "job=") {
 		return service
 	}
@@ -282,6 +276,6 @@ func (c serviceNameCache) serviceOf(m *metric) string {
 			service = l.Value
 		}
 	}
-	c[m] = service
+	c[m.number] = service
 	return service
 }

@@ -183,7 +183,12 @@ func (f missingNodeFinder) findAbsence(g metricGroup, reported *rows.NodeSet) (*
 
 func (f missingNodeFinder) examineSuspects(reported *rows.NodeSet) (*federation.Absence, error) {
 	a := &federation.Absence{Before: f.plan.grid.alignOutward(f.plan.previousSpan)}
-	known := f.nodeFilter.filter(f.catalogue.lookUpNodes(f.nodes.Len(), f.plan.partial.Suspects...))
+	known, err := f.lookUpNodes(f.plan.partial.Suspects...)
+	if err != nil {
+		return nil, err
+	}
+
+	known = f.nodeFilter.filter(known)
 	f.ended = new(rows.NodeSet)
 	silent, err := f.filterSilentNodes(slices.DeleteFunc(slices.Clone(known), reported.Has), a.Before)
 	if err != nil {

@@ -8,13 +8,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unique"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -73,23 +74,25 @@ type scanPass struct {
 // metricGroup holds the metrics that share the values of the query's GroupBy labels, and so are
 // merged together.
 type metricGroup struct {
-	labels  []window.Label    // empty if the query has no GroupBy
-	metrics []*metricSnapshot // metrics or totals, sorted by metric number
-	nodes   []uint32          // numbers of the selected nodes, ascending; empty if fleet rows are read
+	labels  []window.Label // empty if the query has no GroupBy
+	metrics []source       // metrics or totals, sorted by metric number
+	nodes   []uint32       // numbers of the selected nodes, ascending; empty if fleet rows are read
+	// firstNumber is the metric or total that has supplied labels. The choice must not depend on the archive.
+	firstNumber uint32
 	// hasOneNode means that the metrics have no other node, as with a pod label. Fleet rows can then serve as node rows.
 	hasOneNode bool
 	ranges     map[uint32]*nodeRange // see locateNodes; nil if unknown
 }
 
 // locateRows returns the metrics and the span in which the nodes of a group with ranges have rows.
-func (g metricGroup) locateRows() (metrics []*metricSnapshot, span window.Span) {
+func (g metricGroup) locateRows() (metrics []source, span window.Span) {
 	for i, node := range g.nodes {
 		r := g.ranges[node/64]
 		if i == 0 || node/64 != g.nodes[i-1]/64 {
 			metrics, span = append(metrics, r.metrics...), spanset.Enclosing(span, r.span)
 		}
 	}
-	slices.SortFunc(metrics, func(a, b *metricSnapshot) int { return cmp.Compare(a.metric.number, b.metric.number) })
+	slices.SortFunc(metrics, compareSources)
 	return slices.Compact(metrics), span
 }
 
@@ -114,14 +117,16 @@ type planner struct {
 }
 
 func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
-	plan := &queryPlan{queryRequest: p.queryRequest, rowKind: nodeRows}
-	if !p.query.ByNode && !p.query.Weighs() && p.selectsAllNodes() {
-		plan.rowKind = fleetRows
+	plan := &queryPlan{queryRequest: p.queryRequest}
+	if plan.rowKind, err = p.chooseRowKind(); err != nil {
+		return nil, err
 	}
 	if err := p.resolveSpan(plan); err != nil {
 		return nil, err
 	}
-	plan.storedWindows = p.resolveWindows(plan.grid, plan.rowKind)
+	if plan.storedWindows, err = p.resolveWindows(plan.grid, plan.rowKind); err != nil {
+		return nil, err
+	}
 	if plan.passes, err = p.planPasses(plan, maxSubwindows); err != nil {
 		return nil, err
 	}
@@ -165,24 +170,42 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 		}
 	}
 	slices.Sort(plan.conflictingUnits)
-	plan.conflictingUnits, plan.quarantineCount = slices.Compact(plan.conflictingUnits), p.countQuarantines(plan.resultSpan)
-	return plan, nil
+	plan.conflictingUnits = slices.Compact(plan.conflictingUnits)
+
+	plan.quarantineCount, err = p.countQuarantines(plan.resultSpan)
+	return plan, err
 }
 
-// selectsAllNodes reports whether the query excludes no node with values in its span, and so can
-// read fleet rows. This makes the "All" option of a dashboard variable as fast as no filter.
-func (p *planner) selectsAllNodes() bool {
-	if all := p.nodeFilter.matcher.All(); !all || len(p.nodeConditions) == 0 {
-		return all
+// chooseRowKind returns fleetRows if the query merges all nodes with values in its span. This makes the
+// "All" option of a dashboard variable as fast as no filter.
+func (p *planner) chooseRowKind() (rowKind, error) {
+	switch {
+	case p.query.ByNode || p.query.Weighs() || !p.nodeFilter.matcher.All():
+		return nodeRows, nil
+	case len(p.nodeConditions) == 0:
+		return fleetRows, nil
 	}
+
 	// Node rows must be retained for the whole span. Older fleet rows may include nodes that the
 	// filter excludes.
 	span := p.newRowGrid(nodeRows, nil).alignOutward(p.query.Span)
-	if span.Empty() || span.From > p.query.Span.From || len(p.catalogue.lowResolutionMetrics(p.selection.family)) > 0 {
-		return false
+	if span.Empty() || span.From > p.query.Span.From || len(p.catalogue.lowResolutionMetrics(p.selection.selected.family)) > 0 {
+		return nodeRows, nil
 	}
-	rejected := slices.DeleteFunc(p.nodesActiveIn(span).AppendTo(nil), p.nodeFilter.selects)
-	return len(rejected) == 0 || len(p.matchingMetricsIn(span, newNodeSet(rejected))) == 0
+
+	active, err := p.activeNodes(overlapping(span))
+	if err != nil {
+		return nodeRows, err
+	}
+	rejected := slices.DeleteFunc(active.AppendTo(nil), p.nodeFilter.selects)
+	if len(rejected) == 0 {
+		return fleetRows, nil
+	}
+
+	if found, err := p.selection.selected.anyIn(span, newNodeSet(rejected)); found || err != nil {
+		return nodeRows, err
+	}
+	return fleetRows, nil
 }
 
 // resolveSpan sets the grid of the plan's kind of rows, and the query's span widened to that grid.
@@ -221,7 +244,7 @@ func (p *planner) resolveSpan(plan *queryPlan) error {
 // resolution of any selected metric.
 func (p *planner) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err error) {
 	c := p.selection
-	for _, m := range p.catalogue.lowResolutionMetrics(p.selection.family) {
+	for _, m := range p.catalogue.lowResolutionMetrics(c.selected.family) {
 		if err := p.countRow(); err != nil {
 			return nil, err
 		}
@@ -243,22 +266,19 @@ func (p *planner) findLowResolutionSpans() (spans []rows.LowResolutionSpan, err 
 // match has a value, at any time.
 func (p *planner) checkMetricKnown() error {
 	c := p.selection
-	// try the newest metrics first: they are the least likely to be deleted
-	for _, m := range slices.Backward(c.candidates) {
-		if err := p.countRow(); err != nil {
-			return err
-		}
-		if !c.metricVisibility.includes(m) {
-			continue
-		}
-		if t, err := p.newMetricSnapshot(m); err != nil || t.hasValues() {
-			return err
-		}
+	found, err := c.candidates.anyMetric(func(m *metric) (bool, error) {
+		t, err := p.readMetric(m)
+		return err == nil && t.hasValues(), err
+	})
+	if found || err != nil {
+		return err
 	}
-	if p.countQuarantines(allTime) > 0 {
+
+	quarantines, err := p.countQuarantines(allTime)
+	if quarantines > 0 {
 		return fmt.Errorf("%q: all of its values are quarantined: %w", c.selector, window.ErrUnknownMetric)
 	}
-	return unknownMetricError(c.selector.String(), p.query.Quarantined)
+	return cmp.Or(err, unknownMetricError(c.selector.String(), p.query.Quarantined))
 }
 
 // alignmentError describes why a span violates window.Strict: it splits a retained bucket or has
@@ -285,36 +305,57 @@ func alignmentError(grid *rowGrid, requested, aligned window.Span) error {
 
 // findSpanOfValues returns the time from the first to the last value of the selected metrics and nodes.
 func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
-	filter, retained := p.nodeFilter, p.snapshotState.retainedSpan(kind)
-	readsAllSeries := kind == nodeRows && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
-	for _, m := range p.matchingMetricsIn(retained, filter.listedSet) {
-		t, err := p.readMetric(m)
+	filter, retained, base := p.nodeFilter, p.snapshotState.retainedSpan(kind), p.cluster.Tiers.Base()
+	series := seriesChoice{listed: filter.listed, within: filter.listedSet}
+	series.scan = kind == nodeRows && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
+
+	addMetrics := forEachMetric(func(m *metric) error {
 		// Skip a metric whose values have all expired. Some members may still list it as a candidate,
 		// but all members must give the same result.
-		if err == nil && !t.endsBefore(retained.From) {
-			if kind == fleetRows && t.row.Count > 0 {
-				span = spanset.Enclosing(span, t.row.Span(p.cluster.Tiers.Base()))
+		t, err := p.readMetric(m)
+		if err != nil || t.endsBefore(retained.From) {
+			return err
+		}
+
+		if kind == fleetRows && t.row.Count > 0 {
+			span = spanset.Enclosing(span, t.row.Span(base))
+		}
+		return p.eachValueSpan(p.ctx, m, series, func(node uint32, s window.Span) {
+			if filter.selects(node) {
+				span = spanset.Enclosing(span, s)
 			}
-			err = p.eachValueSpan(p.ctx, m, filter.listed, readsAllSeries, func(node uint32, s window.Span) {
-				if filter.selects(node) {
-					span = spanset.Enclosing(span, s)
-				}
-			})
+		})
+	})
+
+	err := p.selection.selected.eachIn(retained, filter.listedSet, func(sets labelSets, positions *rows.NodeSet) error {
+		chunk, ok := sets.(*archivedSets)
+		if !ok || kind != fleetRows {
+			return addMetrics(sets, positions)
 		}
-		if err != nil {
-			return span, err
+
+		for position := range positions.All { // the bounds of an archived metric are exact
+			values := chunk.Entries[position].Values
+			span = spanset.Enclosing(span, window.Span{From: values.From, To: values.To - 1 + int64(base)})
 		}
-	}
-	return span, nil
+		return nil
+	})
+	return span, err
 }
 
 // resolveWindows maps the listed windows to buckets.
-func (p *planner) resolveWindows(grid *rowGrid, kind rowKind) []StoredWindow {
+func (p *planner) resolveWindows(grid *rowGrid, kind rowKind) (_ []StoredWindow, err error) {
 	if len(p.windows) == 0 {
-		return nil
+		return nil, nil
 	}
+
 	expired := window.Span{From: p.query.Span.From, To: p.snapshotState.oldestRetainedTime(kind)}
-	lostValues := expired.From < expired.To && len(p.matchingMetricsIn(expired, p.nodeFilter.listedSet)) > 0
+	lostValues := false
+	if !expired.Empty() {
+		if lostValues, err = p.selection.selected.anyIn(expired, p.nodeFilter.listedSet); err != nil {
+			return nil, err
+		}
+	}
+
 	stored := make([]StoredWindow, len(p.windows))
 	for i, w := range p.windows {
 		stored[i].Expired = lostValues && w.From < expired.To
@@ -322,7 +363,7 @@ func (p *planner) resolveWindows(grid *rowGrid, kind rowKind) []StoredWindow {
 			stored[i].Outer, stored[i].Inner = outer, grid.alignInward(w, outer)
 		}
 	}
-	return stored
+	return stored, nil
 }
 
 // maxExaminedWindows limits the sliding windows of a query before duplicates are removed. It
@@ -371,51 +412,69 @@ func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) (passes []scanP
 
 func (r *queryRequest) groupsByMetric() bool { return r.partial != nil && r.partial.ByMetric }
 
-// chooseGroups returns the sorted groups of the metrics or totals that serve the query in a span.
-func (p *planner) chooseGroups(span window.Span, kind rowKind) ([]metricGroup, error) {
-	if !p.groupsByMetric() {
-		metrics, err := p.chooseMetrics(span, p.query.GroupBy, kind, p.nodeFilter.listedSet)
-		if err != nil {
-			return nil, err
-		}
-		return p.groupByLabels(metrics)
+// chooseGroups returns the groups of the metrics or totals that serve the query in a span, sorted by their
+// values of the GroupBy labels. Without GroupBy it returns one group, even if there are no metrics.
+func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricGroup, err error) {
+	req := sourceRequest{span: span, kind: kind, nodes: p.nodeFilter.listedSet, groupBy: p.query.GroupBy}
+	if p.groupsByMetric() {
+		return p.groupByMetric(req)
 	}
-	metrics, err := p.readMatchingMetrics(span, p.nodeFilter.listedSet)
-	slices.SortFunc(metrics, func(a, b *metricSnapshot) int { return compareMetricTexts(a.metric, b.metric) })
-	return lists.Map(metrics, func(t *metricSnapshot) metricGroup {
-		return metricGroup{labels: []window.Label{{Value: string(t.metric.nameWithLabels())}}, metrics: []*metricSnapshot{t}}
-	}), err
-}
+	if len(req.groupBy) == 0 {
+		sources, err := p.listSources(req)
+		return []metricGroup{{metrics: sources}}, err
+	}
 
-// groupByLabels groups metrics or totals by their values of the GroupBy labels, and sorts
-// the groups by those values. Without GroupBy it returns one group, even if there are no metrics.
-func (p *planner) groupByLabels(targets []*metricSnapshot) ([]metricGroup, error) {
-	if len(p.query.GroupBy) == 0 {
-		return []metricGroup{{metrics: targets}}, nil
-	}
-	byValues := make(map[string]int)
-	var groups []metricGroup
-	keyOf := labelValuesKey
+	keyOf, indexByKey := labelValuesKey, make(map[string]int)
 	if p.groupKey != nil {
 		keyOf = p.groupKey
 	}
-	for _, t := range targets {
-		labels := t.resultLabels(p.query.GroupBy)
-		key := keyOf(labels)
-		at, ok := byValues[key]
-		if !ok {
-			if at = len(groups); at == window.MaxGroups {
-				return nil, evaluate.LimitError("group_by", window.MaxGroups, "groups")
+
+	var previous []window.Label
+	at := 0
+	err = p.chooseSources(req, func(src source, labels []window.Label) error {
+		if !slices.Equal(labels, previous) {
+			key, ok := keyOf(labels), false
+			if at, ok = indexByKey[key]; !ok {
+				at = len(groups)
+				indexByKey[key] = at
+				groups = append(groups, metricGroup{labels: labels})
 			}
-			byValues[key], groups = at, append(groups, metricGroup{labels: labels})
+			previous = labels
 		}
-		groups[at].metrics = append(groups[at].metrics, t)
-		if err := p.countRow(); err != nil {
-			return nil, err
+		if len(groups) > window.MaxGroups {
+			return evaluate.LimitError("group_by", window.MaxGroups, "groups")
 		}
+
+		g := &groups[at]
+		if len(g.metrics) == 0 || src.number < g.firstNumber {
+			g.labels, g.firstNumber = labels, src.number
+		}
+		g.metrics = append(g.metrics, src)
+		return p.countRow()
+	})
+
+	for _, g := range groups {
+		slices.SortFunc(g.metrics, compareSources)
 	}
 	slices.SortFunc(groups, func(a, b metricGroup) int { return evaluate.CompareGroups(a.labels, b.labels) })
-	return groups, nil
+	return groups, err
+}
+
+// groupByMetric returns one group for each selected metric, sorted by its text.
+func (p *planner) groupByMetric(req sourceRequest) (groups []metricGroup, _ error) {
+	req.groupBy = nil
+	err := p.eachSelectedSource(req, func(src source, _ []window.Label) error {
+		t, err := p.load(src)
+		if err != nil {
+			return err
+		}
+
+		groups = append(groups, metricGroup{labels: []window.Label{{Value: string(t.metric.nameWithLabels())}}, metrics: []source{src}})
+		return p.memory.Need(querymem.List, len(groups), listedStringBytes+len(t.metric.name))
+	})
+
+	slices.SortFunc(groups, func(a, b metricGroup) int { return strings.Compare(a.labels[0].Value, b.labels[0].Value) })
+	return groups, err
 }
 
 // labelValuesKey joins label values into a map key. It separates them with NUL, which no value
@@ -452,16 +511,19 @@ func (p *planner) selectGroupNodes(g *metricGroup, grid *rowGrid, span window.Sp
 
 // selectNodes returns the selected nodes that may have values of the metrics in a span, ascending.
 // It does no work for nodes that stopped before the span, which must be the same in every call.
-func (p *planner) selectNodes(metrics []*metricSnapshot, grid *rowGrid, span window.Span) ([]uint32, error) {
+func (p *planner) selectNodes(metrics []source, grid *rowGrid, span window.Span) ([]uint32, error) {
 	if p.nodeFilter.listedSet != nil {
 		return p.nodeFilter.listed, nil
 	}
 	nodes, err := p.probe.findNodes(metrics, grid.cover(grid.alignOutward(span)))
 	if p.probe.reachedRowLimit(err) {
-		if p.fallbackNodes == nil {
-			p.fallbackNodes = p.nodeFilter.filter(p.nodesActiveIn(span).AppendTo(nil))
+		if p.fallbackNodes != nil {
+			return p.fallbackNodes, nil
 		}
-		return p.fallbackNodes, nil
+
+		active, err := p.activeNodes(overlapping(span))
+		p.fallbackNodes = p.nodeFilter.filter(active.AppendTo(nil))
+		return p.fallbackNodes, err
 	}
 	return p.nodeFilter.filter(nodes.AppendTo(nil)), err
 }
@@ -470,10 +532,10 @@ func (p *planner) selectNodes(metrics []*metricSnapshot, grid *rowGrid, span win
 // selected nodes have values of it in the query's windows. So an old unit is no longer reported once its
 // values have left them.
 func (p *planner) findUnits(plan *queryPlan, g *metricGroup) (units []string, _ error) {
-	byUnit := make(map[string][]*metricSnapshot)
-	for _, t := range g.metrics {
-		if unit := t.metricForResultLabels.unit; unit != "" {
-			byUnit[unit] = append(byUnit[unit], t)
+	byUnit := make(map[unique.Handle[string]][]source)
+	for _, src := range g.metrics {
+		if src.unit != noUnit {
+			byUnit[src.unit] = append(byUnit[src.unit], src)
 		}
 	}
 	if len(byUnit) == 0 || len(byUnit) == 1 && p.partial == nil { // another cluster may have a second unit
@@ -486,7 +548,7 @@ func (p *planner) findUnits(plan *queryPlan, g *metricGroup) (units []string, _ 
 	}
 	for unit, metrics := range byUnit {
 		if err := p.eachBucket(metrics, plan.grid.cover(plan.resultSpan), visit); errors.Is(err, errFound) || p.probe.reachedRowLimit(err) {
-			units = append(units, unit)
+			units = append(units, unit.Value())
 		} else if err != nil {
 			return nil, err
 		}
@@ -495,9 +557,9 @@ func (p *planner) findUnits(plan *queryPlan, g *metricGroup) (units []string, _ 
 }
 
 // countQuarantines returns how many active quarantines may exclude values from a result over span.
-func (p *planner) countQuarantines(span window.Span) (n int) {
+func (p *planner) countQuarantines(span window.Span) (n int, _ error) {
 	if p.query.Quarantined {
-		return 0
+		return 0, nil
 	}
 	if span.Empty() {
 		span = p.query.Span
@@ -508,12 +570,19 @@ func (p *planner) countQuarantines(span window.Span) (n int) {
 	requested := Quarantine{Deletion: Deletion{Nodes: p.query.Nodes, Span: span}}
 	for i := range p.snapshotState.quarantineRules {
 		r := &p.snapshotState.quarantineRules[i]
-		if !r.Release && window.Metric(r.Metric).Name() == p.selection.selector.Name() && r.mayOverlap(&requested) &&
-			p.quarantineApplies(r, p.snapshotState.quarantineRules[i+1:], &requested) {
+		if r.Release || window.Metric(r.Metric).Name() != p.selection.selector.Name() || !r.mayOverlap(&requested) {
+			continue
+		}
+
+		applies, err := p.quarantineApplies(p.ctx, r, p.snapshotState.quarantineRules[i+1:], &requested)
+		if err != nil {
+			return 0, err
+		}
+		if applies {
 			n++
 		}
 	}
-	return n
+	return n, nil
 }
 
 // nodeConditions are conditions that the ID of a node must all meet.
@@ -569,13 +638,17 @@ type nodeFilter struct {
 	tested, selected rows.NodeSet
 }
 
-func newNodeFilter(v *view, matcher window.NodeMatcher, conditions nodeConditions) *nodeFilter {
+func newNodeFilter(v *view, matcher window.NodeMatcher, conditions nodeConditions) (*nodeFilter, error) {
 	f := &nodeFilter{view: v, matcher: matcher, conditions: conditions}
-	if ids, ok := matcher.Exact(); ok {
-		f.listed = f.filter(v.catalogue.lookUpNodes(v.nodes.Len(), ids...))
-		f.listedSet = newNodeSet(f.listed)
+	ids, ok := matcher.Exact()
+	if !ok {
+		return f, nil
 	}
-	return f
+
+	numbers, err := v.lookUpNodes(ids...)
+	f.listed = f.filter(numbers)
+	f.listedSet = newNodeSet(f.listed)
+	return f, err
 }
 
 func (f *nodeFilter) selects(node uint32) bool {

@@ -11,6 +11,7 @@ import (
 	"sort"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
@@ -42,7 +43,7 @@ const (
 
 // queryLimits bound the cost of one query. Tests make them small.
 type queryLimits struct {
-	// maxLabelSets limits the metrics that a query reads, and so its memory. Each metric needs
+	// maxLabelSets limits the metrics that a query has loaded at once, and so its memory. Each needs
 	// about 1 KiB for its counters and a cursor.
 	maxLabelSets int
 
@@ -85,6 +86,8 @@ type scanner struct {
 
 	rowsRead    int // all work that counts towards limits.maxRows
 	rowsYielded int // a row and the head's deltas in its bucket count as one
+
+	loadedLabelSets, archivedSources int // see needLabelSets
 }
 
 func newScanner(ctx context.Context, v *view, limits queryLimits) *scanner {
@@ -121,7 +124,7 @@ func (s *scanner) Aborted() error { return s.checkAborted(s.ctx) }
 func (s *scanner) RowError(r evaluate.Row, cause error) error {
 	table, node := rows.FleetTable(r.Bucket.Width), window.AllNodes
 	if r.Node != fleetRowNodeNumber {
-		table, node = rows.NodeTable(r.Bucket.Width), s.nodes.ID(r.Node)
+		table, node = rows.NodeTable(r.Bucket.Width), s.nodes.describe(r.Node)
 	}
 	if r.Unflushed {
 		table = "head"
@@ -131,9 +134,14 @@ func (s *scanner) RowError(r evaluate.Row, cause error) error {
 
 // sortedByID returns a copy of the nodes in the order of their IDs.
 func (s *scanner) sortedByID(nodes []uint32) []uint32 {
-	nodes = slices.Clone(nodes)
-	slices.SortFunc(nodes, func(a, b uint32) int { return strings.Compare(s.nodes.ID(a), s.nodes.ID(b)) })
-	return nodes
+	type namedNode struct {
+		id     string
+		number uint32
+	}
+	named := lists.Map(nodes, func(n uint32) namedNode { return namedNode{s.nodes.ID(n), n} })
+
+	slices.SortFunc(named, func(a, b namedNode) int { return strings.Compare(a.id, b.id) })
+	return lists.Map(named, func(n namedNode) uint32 { return n.number })
 }
 
 // readMetric returns the snapshot of a metric, which counts as a row.
@@ -142,43 +150,8 @@ func (s *scanner) readMetric(m *metric) (*metricSnapshot, error) {
 	return t, cmp.Or(err, s.countRow())
 }
 
-// chooseMetrics returns the totals that can serve a query in a span, or else the selected metrics
-// that may have values there. If nodes is not nil, it skips metrics that have none of those nodes.
-func (s *scanner) chooseMetrics(span window.Span, groupBy []string, kind rowKind, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
-	if totals, ok, err := s.totalsForSpan(span, groupBy, kind); ok || err != nil {
-		return totals, cmp.Or(err, s.memory.Need(querymem.LabelSets, len(totals), labelSetBytes))
-	}
-	return s.readMatchingMetrics(span, nodes)
-}
-
-// readMatchingMetrics is chooseMetrics without totals.
-func (s *scanner) readMatchingMetrics(span window.Span, nodes *rows.NodeSet) ([]*metricSnapshot, error) {
-	metrics := s.matchingMetricsIn(span, nodes)
-	if most := s.limits.maxLabelSets; len(metrics) > most {
-		return nil, &window.InputError{
-			Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(most),
-			Message: fmt.Sprintf("%s selects %d label sets that have to be read one by one, and a query has memory for %d: "+
-				"narrow the selector, or filter and group by a single label", s.selection.selector, len(metrics), most),
-		}
-	}
-	if err := s.memory.Need(querymem.LabelSets, len(metrics), labelSetBytes); err != nil {
-		return nil, err
-	}
-	chosen := make([]*metricSnapshot, 0, len(metrics))
-	for _, m := range metrics {
-		t, err := s.readMetric(m)
-		if err != nil {
-			return nil, err
-		}
-		if t.hasValues() { // a metric without values was deleted, or is newer than the snapshot
-			chosen = append(chosen, t)
-		}
-	}
-	return chosen, nil
-}
-
 // findNodes returns the nodes that have values of the metrics in a cover. It decodes no sketches.
-func (s *scanner) findNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, error) {
+func (s *scanner) findNodes(metrics []source, cover []window.Run) (*rows.NodeSet, error) {
 	nodes := new(rows.NodeSet)
 	return nodes, s.sweep(metrics, s.splitByTier(cover), true, func(b *bucketRows) error { return s.addNodesOf(b, nodes) })
 }
@@ -187,15 +160,15 @@ func (s *scanner) findNodes(metrics []*metricSnapshot, cover []window.Run) (*row
 // short-lived pods give a short span and few metrics.
 type nodeRange struct {
 	span    window.Span
-	metrics []*metricSnapshot
+	metrics []source
 }
 
 // locateNodes is findNodes, and also returns the range of each node number divided by 64.
-func (s *scanner) locateNodes(metrics []*metricSnapshot, cover []window.Run) (*rows.NodeSet, map[uint32]*nodeRange, error) {
+func (s *scanner) locateNodes(metrics []source, cover []window.Run) (*rows.NodeSet, map[uint32]*nodeRange, error) {
 	all, ranges, rest := new(rows.NodeSet), make(map[uint32]*nodeRange), metrics
 	var ofRow rows.NodeSet
 	return all, ranges, s.sweep(metrics, s.splitByTier(cover), true, func(b *bucketRows) error {
-		for rest[0].metric != b.metric {
+		for rest[0].number != b.metric.number {
 			rest = rest[1:]
 		}
 		ofRow.Reset()
@@ -206,7 +179,7 @@ func (s *scanner) locateNodes(metrics []*metricSnapshot, cover []window.Run) (*r
 				r = new(nodeRange)
 				ranges[i] = r
 			}
-			if n := len(r.metrics); n == 0 || r.metrics[n-1] != rest[0] {
+			if n := len(r.metrics); n == 0 || r.metrics[n-1].number != rest[0].number {
 				r.metrics = append(r.metrics, rest[0])
 			}
 			r.span = spanset.Enclosing(r.span, window.Span{From: b.Start, To: b.End()})
@@ -249,34 +222,99 @@ const (
 // metric in memory. It implements evaluate.Scan.
 type sketchScan struct {
 	*scanner
-	sources    []*metricSnapshot
+	sources    []source
 	nodeReader *nodeRowReader // nil for fleet rows
 	// A cursor is active from its first row to its last, so a short-lived metric costs nothing at other times.
 	active, waiting []*bucketCursor
-	seenNodes       rows.NodeSet // in the last call of ReadUntil
+	// unloaded holds the indexes of the archived sources that have no cursor yet, by their first value.
+	unloaded  []uint32
+	cover     []window.Run
+	seenNodes rows.NodeSet // in the last call of ReadUntil
 }
 
 // newSketchScan returns a scan that is empty until seek is called. For node rows, nodes must ascend.
-func (s *scanner) newSketchScan(metrics []*metricSnapshot, kind rowKind, nodes []uint32) *sketchScan {
+func (s *scanner) newSketchScan(metrics []source, kind rowKind, nodes []uint32) *sketchScan {
 	if kind == fleetRows {
 		return &sketchScan{scanner: s, sources: metrics}
 	}
-	return &sketchScan{scanner: s, sources: s.metricsWithSelectedNodes(metrics, nodes), nodeReader: s.newNodeRowReader(nodes, kind)}
+
+	metrics = s.catalogue.keepSourcesOfNodes(metrics, newNodeSet(nodes))
+	return &sketchScan{scanner: s, sources: metrics, nodeReader: s.newNodeRowReader(nodes, kind)}
 }
 
 // seek positions the scan at the first bucket of a cover.
 func (s *sketchScan) seek(cover []window.Run) error {
-	s.active, s.waiting = s.active[:0], make([]*bucketCursor, 0, len(s.sources))
-	for _, t := range s.sources {
-		c := s.newBucketCursor(t, cover)
-		if err := cmp.Or(c.next(), s.countRow()); err != nil {
+	s.active, s.waiting, s.unloaded = s.active[:0], nil, nil
+	s.cover = cover
+
+	for i, src := range s.sources {
+		if src.snapshot == nil {
+			s.unloaded = append(s.unloaded, uint32(i))
+			continue
+		}
+
+		c, err := s.openCursor(src)
+		if err != nil {
 			return err
 		}
 		if c.hasBucket {
-			s.waiting = append(s.waiting, &c)
+			s.waiting = appendDoubling(s.waiting, c)
 		}
 	}
+
 	slices.SortStableFunc(s.waiting, func(a, b *bucketCursor) int { return cmp.Compare(a.Start, b.Start) })
+	slices.SortFunc(s.unloaded, func(a, b uint32) int {
+		return cmp.Or(cmp.Compare(s.earliestStart(a), s.earliestStart(b)), cmp.Compare(a, b))
+	})
+	return s.loadUntilNextStartIsKnown()
+}
+
+// openCursor returns a cursor at the first bucket of a source.
+func (s *sketchScan) openCursor(src source) (*bucketCursor, error) {
+	t, err := s.load(src)
+	if err != nil {
+		return nil, err
+	}
+
+	c := s.newBucketCursor(t, s.cover)
+	return &c, cmp.Or(c.next(), s.countRow())
+}
+
+// earliestStart returns a lower bound for the start of the first bucket of an archived source.
+func (s *sketchScan) earliestStart(index uint32) int64 {
+	first := s.sources[index].firstValue
+	at := sort.Search(len(s.cover), func(i int) bool { return s.cover[i].Span.To > first })
+	if at == len(s.cover) {
+		return window.MaxTime
+	}
+	return max(s.cover[at].Span.From, s.cover[at].Width.Floor(first))
+}
+
+// loadNext opens the cursor of the next archived source.
+func (s *sketchScan) loadNext() (*bucketCursor, error) {
+	src := s.sources[s.unloaded[0]]
+	s.unloaded = s.unloaded[1:]
+
+	c, err := s.openCursor(src)
+	return c, cmp.Or(err, s.checkLabelSets(max(0, len(s.active)+len(s.waiting)-s.loadedLabelSets)))
+}
+
+// loadUntilNextStartIsKnown loads the archived sources that could have the next bucket.
+func (s *sketchScan) loadUntilNextStartIsKnown() error {
+	if len(s.unloaded) == 0 {
+		return nil
+	}
+
+	for next, _ := s.NextStart(); len(s.unloaded) > 0 && s.earliestStart(s.unloaded[0]) < next; {
+		c, err := s.loadNext()
+		if err != nil {
+			return err
+		}
+		if c.hasBucket {
+			s.active = append(s.active, c)
+			next = min(next, c.Start)
+		}
+	}
 	return nil
 }
 
@@ -300,18 +338,40 @@ func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) e
 	if len(s.active) > before { // restore the order of storage
 		slices.SortFunc(s.active, func(a, b *bucketCursor) int { return cmp.Compare(a.metric.number, b.metric.number) })
 	}
+
 	for _, c := range s.active {
-		for c.hasBucket && c.Start < end {
-			if err := s.readBucket(&c.bucketRows, true, yield); err != nil {
-				return err
-			}
-			if err := c.next(); err != nil {
-				return err
-			}
+		if err := s.readCursorUntil(c, end, yield); err != nil {
+			return err
 		}
 	}
 	s.active = slices.DeleteFunc(s.active, func(c *bucketCursor) bool { return !c.hasBucket })
-	return s.Aborted()
+
+	// An archived source that ends before the time is never kept, so a long window loads one at a time.
+	for len(s.unloaded) > 0 && s.earliestStart(s.unloaded[0]) < end {
+		c, err := s.loadNext()
+		if err == nil {
+			err = s.readCursorUntil(c, end, yield)
+		}
+		if err != nil {
+			return err
+		}
+		if c.hasBucket {
+			s.active = append(s.active, c)
+		}
+	}
+	return cmp.Or(s.loadUntilNextStartIsKnown(), s.Aborted())
+}
+
+func (s *sketchScan) readCursorUntil(c *bucketCursor, end int64, yield func(int, evaluate.Row) error) error {
+	for c.hasBucket && c.Start < end {
+		if err := s.readBucket(&c.bucketRows, true, yield); err != nil {
+			return err
+		}
+		if err := c.next(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readBucket yields the rows of a bucket. With notesNodes, it adds their nodes to s.seenNodes.
@@ -507,21 +567,29 @@ func (b *bucketRows) storedFleetRow() evaluate.Row {
 	return evaluate.Row{Sketch: b.fleetRow.Sketch, Metric: b.metric.name, Bucket: b.Bucket, Node: fleetRowNodeNumber}
 }
 
-// eachBucket calls fn for every bucket of the metrics or totals in a cover, metric by metric.
-func (v *view) eachBucket(metrics []*metricSnapshot, cover []window.Run, fn func(bucketRows) error) error {
-	for _, t := range metrics {
-		c := v.newBucketCursor(t, cover)
-		err := c.next()
-		for ; err == nil && c.hasBucket; err = c.next() {
-			if err := fn(c.bucketRows); err != nil {
-				return err
-			}
+// eachBucket calls fn for every bucket of the sources in a cover, source by source.
+func (v *view) eachBucket(sources []source, cover []window.Run, fn func(bucketRows) error) error {
+	for _, src := range sources {
+		t, err := v.load(src)
+		if err == nil {
+			err = v.eachBucketOf(t, cover, fn)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (v *view) eachBucketOf(t *metricSnapshot, cover []window.Run, fn func(bucketRows) error) error {
+	c := v.newBucketCursor(t, cover)
+	err := c.next()
+	for ; err == nil && c.hasBucket; err = c.next() {
+		if err := fn(c.bucketRows); err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // tieredCover is a cover, with the spans that it has in each tier.
@@ -554,9 +622,14 @@ func (c tieredCover) within(span window.Span, tiers window.Tiers) tieredCover {
 
 // sweep is a faster eachBucket for readers that need no order of time and keep no row. It visits each
 // tier of a metric, and then its head. With maySplit, a fleet row may have its sketch in bucketRows.split.
-func (s *scanner) sweep(metrics []*metricSnapshot, cover tieredCover, maySplit bool, visit func(*bucketRows) error) error {
+func (s *scanner) sweep(metrics []source, cover tieredCover, maySplit bool, visit func(*bucketRows) error) error {
 	var b bucketRows
-	for _, t := range metrics {
+	for _, src := range metrics {
+		t, err := s.load(src)
+		if err != nil {
+			return err
+		}
+
 		for tier, spans := range cover.spans {
 			if ends := t.row.EndsOf(tier); ends.Exists && len(spans) > 0 {
 				b = bucketRows{Bucket: window.Bucket{Width: s.cluster.Tiers[tier].Width}, metric: t.metric, tier: tier}

@@ -14,7 +14,9 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
@@ -82,6 +84,9 @@ type rebuilder struct {
 	source *boltfile.Remains
 	losses []Loss
 
+	metrics          []*metric // by number
+	hadArchive       bool
+	archived         []archive.Numbered // the readable records of the archive, which the new file does not have
 	uncommittedBytes int
 	holesByTable     map[string]rows.Holes
 	storedEnds       map[*metric][]rows.Ends // from the damaged file; nil if the metric's record is lost
@@ -94,7 +99,7 @@ func (r *rebuilder) run(into *boltfile.File) error {
 		return err
 	}
 	r.rowTx = newRowTx(newCatalogue(), Cluster{}, state{}, state{})
-	r.writer = newRowWriter(tx)
+	r.use(tx)
 	defer func() { _ = r.writer.Tx.Rollback() }() // the last transaction only verifies
 	if err := r.copyMeta(); err != nil {
 		return err
@@ -102,8 +107,8 @@ func (r *rebuilder) run(into *boltfile.File) error {
 	r.acc = accpool.Get(r.cluster.Precision)
 	defer accpool.Put(r.acc)
 	for _, step := range []func() error{
-		r.copyCatalogue, r.copyRows, r.finishRemovals, r.reconcileAllRows, r.recount,
-		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.writeState,
+		r.copyCatalogue, r.copyRows, r.copyArchivedSeries, r.finishRemovals, r.reconcileAllRows, r.recount,
+		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.writeState,
 	} {
 		if err := cmp.Or(step(), r.commit()); err != nil {
 			return err
@@ -131,8 +136,8 @@ func (r *rebuilder) commit() error {
 	tx, err := db.Begin(true)
 	w.Err = err
 	if err == nil {
-		r.writer, r.uncommittedBytes = newRowWriter(tx), 0
-		r.writer.UseDictionaries = r.cluster.Format >= ClusterFormat7
+		r.use(tx)
+		r.uncommittedBytes = 0
 	}
 	return err
 }
@@ -168,15 +173,18 @@ func (r *rebuilder) copyMeta() error {
 	if err != nil {
 		return err
 	}
-	if format.layout != layoutPacked {
+	if format.layout == layoutUnpacked {
 		return errors.New("it has the table layout of release 0.2.0 or earlier")
 	}
 	if r.cluster, err = readCluster(r.writer.Tx); err != nil || r.cluster.ID == "" {
 		return cmp.Or(err, ErrNotInitialised)
 	}
 	s, err := readState(r.writer.Tx)
-	// The member builds totals and repeats unfinished rollups by itself.
+	// The member builds totals and the archive, and repeats unfinished rollups by itself.
 	s.numTotalSets, s.numTotals = 0, 0
+	r.hadArchive, s.archive = s.archive.exists(), archiveState{}
+	r.writer.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, r.cluster.Format))
+
 	clear(s.rollupProgress)
 	r.tiers, r.fileState, r.newState = r.cluster.Tiers, s, s
 	if r.source.IsPrevious {
@@ -191,6 +199,10 @@ func (r *rebuilder) copyCatalogue() error {
 	r.writer.Table(rows.TableNodes)
 	r.copyValues(rows.TableMetrics)
 	r.copyValues(rows.TableNodes)
+	if err := r.copyArchivedMetrics(); err != nil {
+		return err
+	}
+
 	r.storedEnds = make(map[*metric][]rows.Ends)
 	for n := range r.newState.metricCount {
 		row, err := readMetricRow(r.writer.Tx, n)
@@ -200,6 +212,7 @@ func (r *rebuilder) copyCatalogue() error {
 		}
 		row.Name, row.Ends = m.name, make([]rows.Ends, len(r.tiers))
 		r.metricRows[m] = &row
+		r.metrics = append(r.metrics, m)
 	}
 	for n := range r.newState.nodeCount {
 		key := rows.NumberKey(nil, n)
@@ -210,6 +223,72 @@ func (r *rebuilder) copyCatalogue() error {
 			r.renamedNodes.Add(n)
 		}
 		r.catalogue.ensureNode(id)
+	}
+	return nil
+}
+
+// copyArchivedMetrics writes the catalogue records of the archived metrics.
+func (r *rebuilder) copyArchivedMetrics() error {
+	if !r.hadArchive {
+		return nil
+	}
+
+	_, err := rows.ReadBlocks(r.source, rows.TableArchivedMetrics, func(record rows.Record) error {
+		if m, err := archive.ParseMetric(record.Value); err == nil && record.Metric < r.newState.metricCount {
+			r.archived = append(r.archived, archive.Numbered{Number: record.Metric, Metric: m})
+		}
+		return r.ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+
+	// An outdated block may list a metric that has been recalled.
+	slices.SortFunc(r.archived, func(a, b archive.Numbered) int { return cmp.Compare(a.Number, b.Number) })
+	r.archived = slices.DeleteFunc(r.archived, func(m archive.Numbered) bool {
+		_, err := readMetricRow(r.writer.Tx, m.Number)
+		return err == nil
+	})
+
+	for _, m := range r.archived {
+		r.writer.Put(rows.TableMetrics, rows.NumberKey(nil, m.Number), m.Row.Append(nil))
+		if err := r.commitIfDue(len(m.Row.Name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyArchivedSeries writes the series that the archived records hold.
+func (r *rebuilder) copyArchivedSeries() error {
+	for _, m := range r.archived {
+		if m.HoldsSeries && m.Nodes.From < r.newState.nodeCount {
+			r.writer.Series(r.newState.nodeCount).Put(rows.SeriesKey{Metric: m.Number, Node: m.Nodes.From}, m.Row.Counters)
+		}
+		if err := r.commitIfDue(len(m.Row.Name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyArchivedLayouts adds the layout records of the archived metrics to the table of marks.
+func (r *rebuilder) copyArchivedLayouts() error {
+	layouts := make(map[MarkKey]marks.Stored)
+	for _, m := range r.archived {
+		if m.Layout.Value != nil {
+			layouts[layout.Key(window.Metric(m.Row.Name))] = m.Layout
+		}
+	}
+
+	for _, key := range slices.SortedFunc(maps.Keys(layouts), func(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }) {
+		if old, err := r.writer.Value(rows.TableMarks, key[:]); err == nil && old == nil {
+			layouts[key].Write(r.writer, key)
+			r.newState.markCount++
+		}
+		if err := r.commitIfDue(len(layouts[key].Value)); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -235,7 +314,7 @@ func (r *rebuilder) copyRows() error {
 				}
 				isRolledUp, _ := r.isRolledUp(tier, start, k.Metric)
 				if ok = ok && isRolledUp && k.Metric < r.newState.metricCount; ok && isFleet {
-					r.metricRows[r.catalogue.metrics[k.Metric]].Ends[tier].Extend(start)
+					r.metricRows[r.metrics[k.Metric]].Ends[tier].Extend(start)
 				}
 				return ok
 			})
@@ -360,8 +439,8 @@ type reconciler struct {
 func (r *reconciler) run() error {
 	r.lost, r.coarsened = make(map[*metric]spanset.Set), make(map[*metric]spanset.Set)
 	for tier := range r.tiers {
-		r.holes = make([]metricHoles, len(r.catalogue.metrics))
-		for _, m := range r.catalogue.metrics {
+		r.holes = make([]metricHoles, len(r.metrics))
+		for _, m := range r.metrics {
 			if r.includes(m.number) {
 				r.holes[m.number] = r.holesOf(tier, m)
 				r.updateLossesFromHoles(tier, m)
@@ -372,7 +451,7 @@ func (r *reconciler) run() error {
 			return err
 		}
 		for _, k := range buckets {
-			if err := cmp.Or(r.reconcileBucket(tier, r.catalogue.metrics[k.Metric], k.Start), r.commitIfDue(0)); err != nil {
+			if err := cmp.Or(r.reconcileBucket(tier, r.metrics[k.Metric], k.Start), r.commitIfDue(0)); err != nil {
 				return err
 			}
 		}
@@ -380,7 +459,7 @@ func (r *reconciler) run() error {
 			return err
 		}
 	}
-	for _, m := range r.catalogue.metrics {
+	for _, m := range r.metrics {
 		r.addLosses(LossOfValues, m, r.lost[m])
 		r.addLosses(LossOfResolution, m, spanset.Subtract(r.coarsened[m], r.lost[m]))
 	}
@@ -500,7 +579,7 @@ func (r *reconciler) weighRows(tier int, visit func(bucket rows.Key, weight uint
 					add(nodesSeed, metric, row.Start, count)
 				}
 			}
-			if r.hasFinerRows(tier, r.catalogue.metrics[metric], row.Start) {
+			if r.hasFinerRows(tier, r.metrics[metric], row.Start) {
 				add(finerSeed, metric, row.Start, count)
 			}
 			return r.ctx.Err()
@@ -652,7 +731,7 @@ func (r *reconciler) replaceRows(tier int, m *metric, span window.Span, b bucket
 
 // recount makes the counters of all metrics and series agree with the rebuilt rows.
 func (r *rebuilder) recount() error {
-	for _, m := range r.catalogue.metrics {
+	for _, m := range r.metrics {
 		if err := cmp.Or(r.ctx.Err(), r.recountMetric(m)); err != nil {
 			return err
 		}

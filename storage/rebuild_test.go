@@ -243,7 +243,7 @@ func TestRebuild_CorrectsNoBitBesideOtherDamage(t *testing.T) {
 		if _, err := Rebuild(ctx, path, path+".new"); err != nil {
 			t.Fatal(err)
 		}
-		if id := mustOpen(t, path+".new", manualFlush(t)).catalogue.nodes.ID(0); (id == "lost-node-0") != wantRenamed {
+		if id := mustOpen(t, path+".new", manualFlush(t)).catalogue.nodeGroups[0].ids[0]; (id == "lost-node-0") != wantRenamed {
 			t.Errorf("bits %b flipped in the next record: node is %q, want a substitute: %v", otherDamage, id, wantRenamed)
 		}
 	}

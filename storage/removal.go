@@ -141,6 +141,17 @@ func anyRemovalAffects(list []removal, isRelevant func(metric uint32) bool) bool
 	return slices.ContainsFunc(list, func(r removal) bool { return r.affectsMetric(isRelevant) })
 }
 
+// metricsOfRemovals returns the metrics that some removals change.
+func metricsOfRemovals(list []removal) (metrics rows.NodeSet) {
+	for i := range list {
+		metrics.Add(list[i].metric)
+		if list[i].isQuarantineOrRelease {
+			metrics.Add(list[i].destinationMetric)
+		}
+	}
+	return metrics
+}
+
 func (r *removal) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, r.logIndex)
 	b = binary.AppendUvarint(b, uint64(r.metric))

@@ -206,7 +206,7 @@ func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer v.close()
-	m := v.matchingMetrics(allTime)[0]
+	m := v.selection.selected.resident.metrics[0]
 	mustDelete(t, db, deletion(4, 1000, "m", allTime))
 	row, err := v.metricRow(m)
 	if err != nil || row.Count != 3 || row.Nodes != 2 {
@@ -329,7 +329,7 @@ func TestDelete_IsDeferredAfterALargeHead(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...)))
 	mustApply(t, db, deletion(3, 1000, "m", allTime, "a"))
-	f, err := db.flusher.writeHead(db.file, db.freezeHead(), defaultRowsPerTx, nil)
+	f, err := db.flusher.writeHead(db.file, db.freezeHead(nil), defaultRowsPerTx, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

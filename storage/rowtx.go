@@ -6,8 +6,11 @@ import (
 	"maps"
 	"slices"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -23,15 +26,19 @@ type rowTx struct {
 	fileState state // state of the file, including the rollup progress of this transaction
 	newState  state // state that this transaction stores
 
-	writer *rows.Writer
-	acc    *sketch.Accumulator
+	writer  *rows.Writer
+	view    *view            // reads the transaction with the query code; it has no heads
+	archive *archive.Archive // nil if the file has none
+	acc     *sketch.Accumulator
 	// memory for values that bbolt references until the commit, and for sketches that the next tier
 	// reuses
 	slab    rows.Slab
 	yielder yielder
 
-	metricRows    map[*metric]*rows.MetricRow
-	seriesChanges []seriesChange
+	metricRows      map[*metric]*rows.MetricRow
+	seriesChanges   []seriesChange
+	archivedMetrics map[uint32]*metric       // loaded by metricByNumber
+	expectedMetrics map[window.Span][]uint32 // results of metricsWithValuesIn
 	rowCounts
 
 	// Scratch buffers.
@@ -50,9 +57,11 @@ type rowCounts struct {
 }
 
 func newRowTx(c *catalogue, cluster Cluster, fileState, newState state) *rowTx {
+	newState.archive = fileState.archive
 	return &rowTx{
 		catalogue: c, cluster: cluster, tiers: cluster.Tiers, fileState: fileState, newState: newState,
-		metricRows: make(map[*metric]*rows.MetricRow),
+		metricRows: make(map[*metric]*rows.MetricRow), archivedMetrics: make(map[uint32]*metric),
+		expectedMetrics: make(map[window.Span][]uint32),
 	}
 }
 
@@ -69,8 +78,7 @@ func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 		}
 		// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
 		defer func() { _ = bolt.Rollback() }()
-		tx.writer = newRowWriter(bolt)
-		tx.writer.UseDictionaries = tx.cluster.Format >= ClusterFormat7
+		tx.use(bolt)
 		if err := write(); err != nil {
 			return err
 		}
@@ -82,6 +90,32 @@ func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 		}
 		return bolt.Commit()
 	})
+}
+
+// use makes tx read and write a bbolt transaction. The caller excludes archiving until that has ended.
+func (tx *rowTx) use(bolt *bbolt.Tx) {
+	tx.writer = newRowWriter(bolt)
+	tx.writer.UseDictionaries = tx.cluster.Format >= ClusterFormat7
+	tx.view = newFileView(&tx.writer.Reader, tx.catalogue, tx.cluster, tx.fileState)
+	tx.archive = tx.view.archive
+}
+
+// metricByNumber returns a metric or total of the file, which may be archived.
+func (tx *rowTx) metricByNumber(number uint32) (*metric, error) {
+	if m := tx.archivedMetrics[number]; m != nil {
+		return m, nil
+	}
+
+	m := tx.catalogue.metricByNumber(number)
+	if m != nil && !tx.view.isInArchive(m) {
+		return m, nil
+	}
+
+	m, err := tx.view.loadArchivedMetric(number)
+	if err == nil {
+		tx.archivedMetrics[number] = m
+	}
+	return m, err
 }
 
 // nodeRows returns the node rows of a tier.
@@ -112,8 +146,7 @@ func (tx *rowTx) rowError(tier int, m *metric, node uint32, start int64, err err
 	w := tx.tiers[tier].Width
 	id, table := window.AllNodes, rows.FleetTable(w)
 	if node != fleetRowNodeNumber {
-		_, ids := tx.catalogue.names()
-		id, table = ids.ID(node), rows.NodeTable(w)
+		id, table = tx.view.nodes.describe(node), rows.NodeTable(w)
 	}
 	return newDamagedError(table, describeRow(m.name, id, window.Bucket{Start: start, Width: w}), err)
 }
@@ -246,6 +279,10 @@ func (tx *rowTx) metricRow(m *metric) (*rows.MetricRow, error) {
 	if row := tx.metricRows[m]; row != nil {
 		return row, nil
 	}
+	if m.archived != nil {
+		tx.metricRows[m] = &m.archived.Row
+		return &m.archived.Row, nil
+	}
 	if m.asTotal != nil && tx.fileState.hasMetricRecord(m.number) {
 		row, err := readMetricRow(tx.writer.Tx, m.number)
 		if err == nil {
@@ -293,6 +330,10 @@ func (tx *rowTx) writeCounters() error {
 		if t := m.asTotal; t != nil {
 			record := rows.TotalRow{TotalSet: t.totalSet.number, Value: t.labelValue, Ends: row.Ends}
 			tx.writer.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
+			continue
+		}
+		if m.archived != nil { // a rollup has changed its Ends
+			tx.archive.PutMetric(m.number, m.archived)
 			continue
 		}
 		for i := 0; len(rest) > 0 && rest[0].Metric == m.number; i++ {

@@ -35,7 +35,11 @@ func (tx *rowTx) runRollupStep(tier int, target int64, budget int) error {
 		if number > progress.Metric {
 			*progress = rows.SeriesKey{Metric: number, Node: 0}
 		}
-		return tx.rollUpMetric(tier, start, tx.catalogue.metricByNumber(number), budget)
+		m, err := tx.metricByNumber(number)
+		if err != nil {
+			return err
+		}
+		return tx.rollUpMetric(tier, start, m, budget)
 	}
 	next, ok, err := tx.nextBucketStart(tier-1, end)
 	if err != nil {
@@ -57,27 +61,63 @@ func (tx *rowTx) checkNoRowsLost(tier int, span window.Span, from, to uint32) er
 	if from >= to || span.Empty() {
 		return nil
 	}
-	all, _ := tx.catalogue.names()
-	stored := tx.fileState.metricCount
-	metrics := slices.Clone(all[min(from, stored):min(to, stored)])
-	for n := max(from, rows.FirstTotal); n < to && tx.fileState.hasMetricRecord(n); n++ {
-		metrics = append(metrics, tx.catalogue.metricByNumber(n))
+	numbers, err := tx.metricsWithValuesIn(span)
+	if err != nil {
+		return err
 	}
-	for _, m := range tx.catalogue.keepMetricsIn(metrics, span, nil) {
-		_, isChanged := tx.metricRows[m]
-		record, err := tx.metricRow(m)
-		if err != nil {
+
+	first, _ := slices.BinarySearch(numbers, from)
+	for _, n := range numbers[first:] {
+		if n >= to {
+			break
+		}
+		if err := tx.checkNoRowLost(tier, span, n); err != nil {
 			return err
-		}
-		if !isChanged { // the record need not be written back
-			delete(tx.metricRows, m)
-		}
-		var row rows.FleetRowAt
-		if err := tx.checkNoRowSkipped(tier, record.Ends[tier], span, &row); err != nil {
-			return tx.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
 		}
 	}
 	return nil
+}
+
+func (tx *rowTx) checkNoRowLost(tier int, span window.Span, number uint32) error {
+	m, err := tx.metricByNumber(number)
+	if err != nil {
+		return err
+	}
+	_, isChanged := tx.metricRows[m]
+	record, err := tx.metricRow(m)
+	if err != nil {
+		return err
+	}
+	if !isChanged { // the record need not be written back
+		delete(tx.metricRows, m)
+		delete(tx.archivedMetrics, number)
+	}
+
+	var row rows.FleetRowAt
+	if err := tx.checkNoRowSkipped(tier, record.Ends[tier], span, &row); err != nil {
+		return tx.rowError(tier, m, fleetRowNodeNumber, row.Start, err)
+	}
+	return nil
+}
+
+// metricsWithValuesIn returns the sorted numbers of the stored metrics and totals that may have values
+// in a span.
+func (tx *rowTx) metricsWithValuesIn(span window.Span) ([]uint32, error) {
+	if numbers, ok := tx.expectedMetrics[span]; ok {
+		return numbers, nil
+	}
+
+	numbers, err := tx.view.archivedNumbersWithValuesIn(span)
+	if err != nil {
+		return nil, err
+	}
+	numbers = append(numbers, tx.catalogue.numbersWithValuesIn(span)...)
+	numbers = slices.DeleteFunc(numbers, func(n uint32) bool { return !tx.fileState.hasMetricRecord(n) })
+	slices.Sort(numbers)
+
+	clear(tx.expectedMetrics) // a rollup does not return to an earlier span
+	tx.expectedMetrics[span] = slices.Compact(numbers)
+	return tx.expectedMetrics[span], nil
 }
 
 // nextBucketStart returns a lower bound for the start of a tier's first bucket at or after from.

@@ -39,6 +39,7 @@ const (
 //	uvarint sets of totals . uvarint totals
 //	uvarint rows in the gaps table
 //	uvarint past deletes . see deleteHistory
+//	uvarint archive version . uvarint archived metrics . zigzag end of their values (s) . uvarint converting
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -93,6 +94,29 @@ type state struct {
 	gapRowCount uint64
 	// pastDeletes lists the deletes since ClusterFormat7.
 	pastDeletes deleteHistory
+	// archive describes the archive of the file. Only the writers of the file maintain it.
+	archive archiveState
+}
+
+// archiveState is the zero value in a file without an archive.
+type archiveState struct {
+	version     uint64 // raised whenever metrics or nodes leave memory
+	metricCount uint32
+	valuesEnd   int64 // no archived metric has a later bucket
+	// isConverting means that the first conversion of the file is unfinished; see archiveBeforeLoad.
+	isConverting bool
+}
+
+func (a archiveState) exists() bool { return a.version > 0 }
+
+func (a archiveState) append(b []byte) []byte {
+	b = binary.AppendUvarint(b, a.version)
+	b = binary.AppendUvarint(b, uint64(a.metricCount))
+	b = binary.AppendVarint(b, a.valuesEnd)
+	if a.isConverting {
+		return append(b, 1)
+	}
+	return append(b, 0)
 }
 
 // rowDropCutoffs returns, per tier, the time before which rows may be deleted from the file.
@@ -180,6 +204,7 @@ func (s *state) optionalSections() [][]byte {
 		binary.AppendUvarint(number(uint64(s.numTotalSets)), uint64(s.numTotals)),
 		number(s.gapRowCount),
 		appendList(nil, s.pastDeletes, (*Deletion).append),
+		s.archive.append(nil),
 	}
 }
 
@@ -289,6 +314,12 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 	}
 	if has("past deletes") {
 		s.pastDeletes = readList(r, "past deletes", len(r.Rest), readDeletion)
+	}
+	if has("archive") {
+		s.archive = archiveState{
+			version: r.Uvarint("archive version"), metricCount: uint32(r.Number("archived metrics", uint64(s.metricCount))),
+			valuesEnd: r.Varint("end of the archive"), isConverting: r.Number("converting", 1) == 1,
+		}
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

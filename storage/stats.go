@@ -1,8 +1,11 @@
 package storage
 
 import (
+	"cmp"
+	"context"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -19,6 +22,10 @@ type Stats struct {
 	Census
 	Quarantines int // active quarantine rules, including partial releases
 	Marks       int
+
+	// ResidentMetrics and ResidentNodes count the label sets and nodes in memory. The archived ones are
+	// only in the file.
+	ResidentMetrics, ArchivedMetrics, ResidentNodes, ArchivedNodes int
 
 	// Totals is the number of totals. UnbuiltTotals counts the totals that are not fully built yet;
 	// the totals for all values of one label count as one.
@@ -67,6 +74,9 @@ func (db *DB) Stats() Stats {
 	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders.list())
 	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.StreamCount()
 	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), db.unbuiltTotalSetCount
+	s.ResidentMetrics, s.ResidentNodes = len(db.catalogue.metricsByNumber), len(db.catalogue.nodeNumbersByID)
+	s.ArchivedMetrics, s.ArchivedNodes = int(db.catalogue.metricCount)-s.ResidentMetrics, int(db.catalogue.nodeCount)-s.ResidentNodes
+
 	s.HeadBytes, s.Flushing = db.currentHead.totalBytes(), db.frozenHead != nil
 	for i := 1; i < len(db.flushedState.rolledUpUntil) && i < len(db.cluster.Tiers); i++ {
 		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.flushedState.rolledUpUntil[i]})
@@ -169,16 +179,74 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 // Knows reports whether the metric has values, whether the node has ever had values, and whether
 // the series has ever had values. Quarantined values count; liveness reports do not.
 func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
+	names := []string{metricName, rows.ShadowMark + metricName}
 	db.mu.RLock()
-	defer db.mu.RUnlock()
-	n, node := db.catalogue.nodeNumber(nodeID)
-	node = node && db.catalogue.nodesWithValues.Has(n)
-	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
-		if m := db.catalogue.metricsByName[name]; m != nil && !m.nodesWithValues.Empty() {
-			metric, series = true, series || node && m.nodesWithValues.Has(n)
+	known := db.catalogue.knowsResident(names, nodeID)
+	if len(db.appliedState.quarantineRules) == 0 { // the file has no quarantined values
+		names = names[:1]
+	}
+	hasArchive := db.catalogue.archiveVersion > 0
+	db.mu.RUnlock()
+
+	if !known.series && hasArchive {
+		db.addArchivedKnowledge(&known, names, nodeID)
+	}
+	return known.metric, known.node, known.series
+}
+
+// knownSeries says whether a metric, a node and their series have had values.
+type knownSeries struct{ metric, node, series bool }
+
+// knowsResident is Knows for any of some metrics, as far as memory can tell.
+func (r *residents) knowsResident(metricNames []string, nodeID string) (known knownSeries) {
+	n, isResident := r.nodeNumber(nodeID)
+	known.node = isResident && r.groupOf(n).bounds.WithValues&(1<<(n%rows.GroupSize)) != 0
+
+	for _, name := range metricNames {
+		if m := r.metricsByName[name]; m != nil && m.hasSeries() {
+			known.metric = true
+			known.series = known.series || known.node && m.nodesWithValues.Has(n)
 		}
 	}
-	return metric, node, series
+	return known
+}
+
+// addArchivedKnowledge completes the result of knowsResident. If the file cannot be read, the series is
+// treated as new, and any damage shows in Health.
+func (db *DB) addArchivedKnowledge(known *knownSeries, metricNames []string, nodeID string) {
+	err := db.readCatalogue(context.Background(), func(v *view) error {
+		nodes, err := v.lookUpNodes(nodeID)
+		if len(nodes) > 0 && !known.node && v.archive != nil {
+			var bounds archive.NodeBounds
+			bounds, err = v.archive.NodeBounds(nodes[0] / rows.GroupSize)
+			known.node = bounds.WithValues&(1<<(nodes[0]%rows.GroupSize)) != 0
+		}
+
+		for _, name := range metricNames {
+			err = cmp.Or(err, v.addKnowledgeOfMetric(known, name, nodes))
+		}
+		return err
+	})
+	if err != nil {
+		db.log.Debug("cannot look up a series in the archive", "error", err)
+	}
+}
+
+func (v *view) addKnowledgeOfMetric(known *knownSeries, name string, nodes []uint32) error {
+	m, err := v.findMetric(name)
+	if m == nil {
+		return err
+	}
+	known.metric = known.metric || m.archived != nil && m.hasSeries()
+
+	wanted := newNodeSet(nodes)
+	var listed rows.NodeSet
+	unlisted := v.catalogue.addListedNodes(&listed, nil, []*metric{m}, wanted)
+	known.series = known.series || listed.Count > 0
+	if len(unlisted) == 0 {
+		return nil
+	}
+	return v.lookUpSeries(m, nodes, func(uint32, rows.Counters) { known.series = true })
 }
 
 // Liveness reports can create series that never have a value. The Census omits these series, so
@@ -203,7 +271,7 @@ func (db *DB) Tracked() Tracked {
 func (db *DB) TrackedLabelled(metric window.Metric) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if f := db.catalogue.familiesByName[metric.Name()]; f != nil {
+	if f := db.catalogue.family(metric.Name()); f != nil {
 		return f.activeMetricCount
 	}
 	return 0
@@ -213,14 +281,27 @@ func (db *DB) TrackedLabelled(metric window.Metric) int {
 // of Tracked. It returns true for all three if the series ever had values, because the limits
 // always accept such a series.
 func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
+	tracked, hasArchive := db.tracksResident(metricName, nodeID)
+	if !tracked.series && hasArchive {
+		known := knownSeries{node: true} // only the series matters
+		db.addArchivedKnowledge(&known, []string{metricName}, nodeID)
+		tracked.series = known.series
+	}
+	return tracked.metric || tracked.series, tracked.node || tracked.series, tracked.series
+}
+
+func (db *DB) tracksResident(metricName, nodeID string) (tracked knownSeries, hasArchive bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
+
 	m := db.catalogue.metricsByName[metricName]
 	n, named := db.catalogue.nodeNumber(nodeID)
+	tracked.metric = m != nil && m.recentSeries.openSeriesCount > 0
+	tracked.node = named && db.catalogue.recentSeries.openSeriesCounts.hasNode(n)
+
 	if m != nil && named {
-		if s := m.recentSeries.find(n); s != nil && s.hasNotEnded() || m.nodesWithValues.Has(n) {
-			return true, true, true
-		}
+		s := m.recentSeries.find(n)
+		tracked.series = s != nil && s.hasNotEnded() || m.nodesWithValues.Has(n)
 	}
-	return m != nil && m.recentSeries.openSeriesCount > 0, named && db.catalogue.recentSeries.openSeriesCounts.hasNode(n), false
+	return tracked, db.catalogue.archiveVersion > 0
 }

@@ -55,6 +55,10 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
+	holdsLayout       bool // see Options.HoldLayout
+	archivePolicy     archivePolicy
+	lastArchiveSearch archiveSchedule // belongs to the background goroutine
+
 	health             *healthMonitor // nil without Options.OnHealthChange
 	unlockUnloadedFile func() error   // releases the lock on the state file while file is nil
 
@@ -88,7 +92,7 @@ type DB struct {
 	onFrozen func()
 
 	// testHookOpenView and testHookBeforeCommit are test hooks. A reader calls testHookOpenView
-	// after each of the two steps of opening a view, and a flush calls testHookBeforeCommit before
+	// after each of the two steps of opening a view, and a flush or archiving calls testHookBeforeCommit before
 	// it commits.
 	testHookOpenView, testHookBeforeCommit func()
 }
@@ -101,6 +105,7 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.flusher.onDamage = func(err error) { db.health.recordDamage(db.file, err, false) }
 	db.health.setFile(file)
 	db.publishFlushedState()
+
 }
 
 // publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.
@@ -126,19 +131,16 @@ func (db *DB) lockWriter(ctx context.Context) error {
 
 func (db *DB) unlockWriter() { <-db.writeLock }
 
-// currentCatalogue returns the catalogue, which Replace may replace at any time.
-func (db *DB) currentCatalogue() *catalogue {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.catalogue
-}
-
 // fail stops the DB after a failed write. The content of the disk is then unknown, and a later sync
 // may report success although data was lost. A write that has only met damage halts the DB instead, if
-// its owner can replace the file. writeLock is held.
+// its owner can replace the file. DB.mu must not be held.
 func (db *DB) fail(err error) error {
 	if db.health != nil && isDamage(err) {
-		db.health.recordDamage(db.file, err, true)
+		db.mu.RLock()
+		file := db.file
+		db.mu.RUnlock()
+		db.health.recordDamage(file, err, true)
+
 		db.mu.Lock()
 		defer db.mu.Unlock()
 		db.wakeWaiters()

@@ -70,7 +70,11 @@ func (m *tierMachine) ingest() {
 	}
 	b.Sums = sumsOf(m.seq, b.Deltas)
 	e.Batches = []Batch{b}
-	named := maps.Clone(m.db.catalogue.metricsByName)
+	named := make(map[string]bool)
+	for _, f := range facts {
+		named[f.metric] = m.hasMetric(f.metric)
+	}
+
 	m.append(e, rapid.Int64Range(0, 10_000).Draw(m.t, "clock"))
 	for _, f := range facts {
 		f.late = f.start < m.kept.fleetRows[0]
@@ -80,8 +84,8 @@ func (m *tierMachine) ingest() {
 		m.facts = append(m.facts, f)
 		m.addToCounters(f)
 		// A metric that has had only quarantined values has no liveness.
-		named[f.metric] = m.db.catalogue.metricsByName[f.metric]
-		if name := strings.TrimPrefix(f.metric, rows.ShadowMark); named[name] != nil {
+		named[f.metric] = true
+		if name := strings.TrimPrefix(f.metric, rows.ShadowMark); named[name] {
 			m.signal(name, f.node, signalAt{f.start, rows.SignalValue})
 		}
 	}
@@ -128,7 +132,7 @@ func (m *tierMachine) crash() {
 	if _, err := VerifyFile(path); err != nil {
 		m.t.Fatalf("VerifyFile: %v", err)
 	}
-	if rapid.IntRange(0, 3).Draw(m.t, "an earlier release has written it") == 0 {
+	if rapid.IntRange(0, 3).Draw(m.t, "an earlier release has written it") == 0 && !m.db.HasArchive() {
 		toLayout1(m.t, path)
 	}
 	m.open(path)
@@ -292,6 +296,8 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 		"back":    func(*rapid.T) { m.rewindClock() },
 		"flush":   func(*rapid.T) { m.flush() },
 		"again":   func(*rapid.T) { m.flush() },
+		"archive": func(*rapid.T) { m.archive() },
+		"crowd":   func(*rapid.T) { m.addCrowd() },
 		"crash":   func(*rapid.T) { m.crash() },
 		"install": func(*rapid.T) { m.install(m.entries) },
 		"retain":  func(*rapid.T) { m.retention() },
@@ -305,7 +311,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 }
 
 func (m *tierMachine) run() {
-	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
 	m.t.Repeat(m.actions())
 	m.checkRows()

@@ -31,8 +31,8 @@ func BenchmarkTotals_BuildNames(b *testing.B) {
 	}
 }
 
-// BenchmarkTotals_Plan measures how long Apply and all queries are blocked when a name with 100,000
-// label sets gets its totals.
+// BenchmarkTotals_Plan measures how long a flush is delayed when a name with 100,000 label sets gets its
+// totals.
 func BenchmarkTotals_Plan(b *testing.B) {
 	for range b.N {
 		b.StopTimer()
@@ -45,6 +45,8 @@ func BenchmarkTotals_Plan(b *testing.B) {
 			db.catalogue.addSeries(m, uint32(i%(3*101*7)))
 		}
 		b.StartTimer()
-		db.planTotals(db.totalsPolicy)
+		if _, err := db.planTotals(); err != nil {
+			b.Fatal(err)
+		}
 	}
 }

@@ -1,10 +1,13 @@
 package storage
 
 import (
+	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -26,10 +29,9 @@ type totalsBuilder struct {
 	onDamage  func(error)
 	rowsPerTx int
 
-	view                  *view // reads rows with the query code, which detects missing rows
-	rowsRead              int
-	sourceMetricSnapshots map[*metric]*metricSnapshot
-	totalSetQueue         []uint32 // numbers of the sets of totals that are waiting for their turn to be built
+	rowsRead          int
+	residentSnapshots map[*metric]*metricSnapshot
+	totalSetQueue     []uint32 // numbers of the sets of totals that are waiting for their turn to be built
 	// the set of totals being built; nil once the transaction has finished building
 	currentTotalSet *totalSet
 }
@@ -61,12 +63,7 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 }
 
 func (b *totalsBuilder) build() error {
-	b.sourceMetricSnapshots = make(map[*metric]*metricSnapshot)
-	b.view = &view{
-		stopSignal: new(stopSignal), tx: b.writer.Tx, rowReader: &b.writer.Reader,
-		fileState: b.fileState, snapshotState: &b.fileState, cluster: b.cluster,
-	}
-	b.view.metrics, b.view.nodes = b.catalogue.names()
+	b.residentSnapshots = make(map[*metric]*metricSnapshot)
 	for b.currentTotalSet = b.nextTotalSet(); b.currentTotalSet != nil; b.currentTotalSet = b.nextTotalSet() {
 		if err := b.rebuildNewestStaleSpan(); err != nil {
 			return err
@@ -80,12 +77,12 @@ func (b *totalsBuilder) build() error {
 	return b.writeCounters()
 }
 
-// unbuiltTotal is a total that needs rebuilding, with snapshots of the metrics to rebuild it from.
-// Metrics without rows in that time are left out.
+// unbuiltTotal is a total that needs rebuilding, with the metrics to rebuild it from.
+// Metrics without rows in the current span are left out.
 type unbuiltTotal struct {
 	*total
-	row             *rows.MetricRow // catalogue record, including the changes of this transaction
-	sourceSnapshots []*metricSnapshot
+	row     *rows.MetricRow // catalogue record, including the changes of this transaction
+	sources []source
 }
 
 // rebuildNewestStaleSpan rebuilds the newest missing or stale rows of the current set of totals. It
@@ -96,16 +93,32 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 	if err != nil {
 		return err
 	}
-	limit := b.rowsPerTx
-	for _, t := range totals {
-		// Allow more rows if there are many source metrics. Otherwise the transaction would spend
-		// most of its time seeking to each metric.
-		limit += 8 * len(t.sourceSnapshots)
+	metrics, err := b.view.readFamily(context.Background(), b.currentTotalSet.family.name, seesAllMetrics)
+	if err != nil {
+		return err
 	}
+
 	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
 	for length := max(record.nextRebuildSpanSeconds, base); ; length /= 2 {
 		slice := window.Span{From: max(unbuilt.From, unbuilt.To-length), To: unbuilt.To}
 		runs := b.bucketsStartingIn(slice, unbuilt.From)
+
+		// The shortest span cannot be divided, so it gets all its sources.
+		maxSources := math.MaxInt
+		if length > base {
+			maxSources = b.rowsPerTx + 2*metrics.resident.count()
+		}
+		sources, err := b.findSources(metrics, totals, runs, maxSources)
+		if err != nil {
+			return err
+		}
+		if sources > maxSources {
+			continue
+		}
+
+		// Allow more rows if there are many source metrics. Otherwise the transaction would spend
+		// most of its time seeking to each metric.
+		limit := b.rowsPerTx + 8*sources
 		size, err := b.countRows(totals, runs, limit)
 		if err != nil {
 			return err
@@ -113,6 +126,7 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 		if size > limit && length > base {
 			continue
 		}
+
 		for tier, run := range runs {
 			if err := b.rebuildTotalsInBuckets(totals, tier, run); err != nil {
 				return err
@@ -120,7 +134,7 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 		}
 		record.Unbuilt.To = slice.From
 		record.nextRebuildSpanSeconds = length
-		if size < limit/2 {
+		if size < limit/2 && sources < maxSources/2 {
 			record.nextRebuildSpanSeconds = min(2*length, allTime.Seconds())
 		}
 		return nil
@@ -130,42 +144,95 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 // unbuiltTotals returns the totals to rebuild, which are the stored totals of the current set. As a
 // side effect, it trims record.Unbuilt to exclude time without any data.
 func (b *totalsBuilder) unbuiltTotals(record *storedTotalSet) ([]unbuiltTotal, error) {
-	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
 	var used window.Span
-	all, sources := b.catalogue.totalsOf(b.currentTotalSet)
-	for i, t := range all {
+	for _, t := range b.catalogue.totalsOf(b.currentTotalSet) {
 		if !b.fileState.hasMetricRecord(t.number) {
 			break // this total and the later ones are not flushed yet
 		}
-		values, _ := b.catalogue.timeBounds(&t.metric)
-		members := b.catalogue.keepMetricsIn(slices.Clone(sources[i]), wide, nil)
 		row, err := b.metricRow(&t.metric)
 		if err != nil {
 			return nil, err
 		}
-		totals, used = append(totals, unbuiltTotal{total: t, row: row}), spanset.Enclosing(used, values)
+		totals = append(totals, unbuiltTotal{total: t, row: row})
+		b.rowsRead++
+
+		values, _ := b.catalogue.timeBounds(&t.metric)
+		used = spanset.Enclosing(used, values)
 		for _, c := range row.Ends {
 			if c.Exists {
 				used = spanset.Enclosing(used, window.Span{From: c.First, To: c.Last + 1})
 			}
 		}
-		for _, m := range members {
-			if b.sourceMetricSnapshots[m] == nil {
-				if b.sourceMetricSnapshots[m], err = b.view.newMetricSnapshot(m); err != nil {
-					return nil, err
-				}
-			}
-			totals[i].sourceSnapshots = append(totals[i].sourceSnapshots, b.sourceMetricSnapshots[m])
-		}
-		b.rowsRead += 1 + len(members)
 	}
+
 	// Trim the unbuilt span, but keep at least one second of it. A wide bucket that starts earlier
 	// may overlap that second, and must be rebuilt.
 	u := &record.Unbuilt
 	u.To = max(min(u.To, used.To), u.From+1)
 	u.From = min(max(u.From, used.From), u.To-1)
 	return totals, nil
+}
+
+// findSources sets the sources of the totals to their metrics that may have rows in the given buckets, and
+// returns their number. It stops once that exceeds limit.
+func (b *totalsBuilder) findSources(metrics *familyReader, totals []unbuiltTotal, runs []window.Run, limit int) (count int, _ error) {
+	byValue := make(map[string]*unbuiltTotal, len(totals))
+	for i := range totals {
+		totals[i].sources = nil
+		byValue[totals[i].labelValue] = &totals[i]
+	}
+	if b.currentTotalSet.isSwitchedOff() { // its rows are only deleted
+		return 0, nil
+	}
+
+	var span window.Span
+	for _, run := range runs {
+		span = spanset.Enclosing(span, run.Span)
+	}
+
+	_, err := wasFound(metrics.eachIn(span, nil, func(sets labelSets, selected *rows.NodeSet) error {
+		if count += selected.Count; count > limit {
+			return errFound
+		}
+		positions := selected.AppendTo(nil)
+		groups, err := groupByLabels(sets, positions, b.currentTotalSet.labelNames())
+		if err != nil {
+			return err
+		}
+
+		totalOfClass := lists.Map(groups.labels, func(labels []window.Label) *unbuiltTotal {
+			return byValue[joinLabelValues(labels, b.currentTotalSet.labelNames())]
+		})
+		for i, position := range positions {
+			if t := totalOfClass[groups.Classes[i]]; t != nil { // otherwise the total is not flushed yet
+				src, err := b.sourceAt(sets, position)
+				if err != nil {
+					return err
+				}
+				t.sources = append(t.sources, src)
+			}
+		}
+		return nil
+	}))
+
+	b.rowsRead += count
+	return count, err
+}
+
+func (b *totalsBuilder) sourceAt(sets labelSets, position uint32) (source, error) {
+	if chunk, ok := sets.(*archivedSets); ok {
+		return newArchivedSource(&chunk.Entries[position]), nil
+	}
+
+	m, err := sets.metricAt(position)
+	if err == nil && b.residentSnapshots[m] == nil {
+		b.residentSnapshots[m], err = b.view.newMetricSnapshot(m)
+	}
+	if err != nil {
+		return source{}, err
+	}
+	return newSource(b.residentSnapshots[m], ""), nil
 }
 
 // bucketsStartingIn returns, for each tier, the buckets that start within a span. A tier may have
@@ -188,7 +255,7 @@ func (b *totalsBuilder) eachRow(t *metricSnapshot, run window.Run, fn func(bucke
 	if run.Span.Empty() {
 		return nil
 	}
-	return b.view.eachBucket([]*metricSnapshot{t}, []window.Run{run}, fn)
+	return b.view.eachBucketOf(t, []window.Run{run}, fn)
 }
 
 // snapshot wraps the total so that the query code can read it.
@@ -211,9 +278,14 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 		return err
 	}
 	for _, t := range totals {
-		for _, source := range append(slices.Clip(t.sourceSnapshots), t.snapshot()) {
+		for _, src := range append(slices.Clip(t.sources), newSource(t.snapshot(), "")) {
+			snapshot, err := b.view.load(src)
+			if err != nil {
+				return 0, err
+			}
+
 			for _, run := range runs {
-				if err := b.eachRow(source, run, count); errors.Is(err, errFound) {
+				if err := b.eachRow(snapshot, run, count); errors.Is(err, errFound) {
 					return n, nil
 				} else if err != nil {
 					return 0, err
@@ -273,8 +345,8 @@ func (b *totalsBuilder) rebuildTotalsInBuckets(totals []unbuiltTotal, tier int, 
 // tier. It reads node rows only for buckets that start at or after nodesFrom.
 func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalSourceRows, error) {
 	buckets := make(map[int64]*totalSourceRows)
+	var m *metricSnapshot // of the source being read
 	add := func(src bucketRows) (err error) {
-		m := b.sourceMetricSnapshots[src.metric]
 		if finestTierAfterDeletes(m.row.LowResolutionSpans, src.Start) > src.tier {
 			return nil // a delete has made this tier's fleet rows unusable at this time
 		}
@@ -302,8 +374,12 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 		}
 		return nil
 	}
-	for _, source := range t.sourceSnapshots {
-		if err := b.eachRow(source, run, add); err != nil {
+	for _, src := range t.sources {
+		var err error
+		if m, err = b.view.load(src); err == nil {
+			err = b.eachRow(m, run, add)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -16,7 +15,7 @@ import (
 // eagerTotals gives the few label sets of a test every kind of total.
 var eagerTotals = totalsPolicy{
 	byLabel: totalsThreshold{createRatio: 2, dropRatio: 1}, acrossTargets: totalsThreshold{createRatio: 1.1, dropRatio: 1.05},
-	minLabelSetsPerNode: 2, maxLabelsPerName: 2, lingerSeconds: 20_000,
+	minLabelSetsPerNode: 2, maxLabelsPerName: 2, lingerSeconds: 20_000, maxTotalsPerLiveTotal: 2, spareTotals: 12,
 }
 
 // genLabelSet draws label sets of m that arrive over time, so that labels gain and lose
@@ -65,7 +64,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		}
 		m.begin(ClusterFormat7)
 		defer func() { _ = m.db.Kill() }()
-		for !slices.ContainsFunc(m.db.catalogue.families([]string{"m"}), func(f familySnapshot) bool { return f.hasLabelIndex }) {
+		for m.db.catalogue.family("m") == nil || m.db.catalogue.family("m").list.labels == nil {
 			m.ingest()
 		}
 		actions := m.actions()

@@ -49,7 +49,7 @@ func (f podFleet) deltas(generation int, starts ...int64) (deltas []Delta) {
 // labelsAcrossTargets returns the labels of the active totals across targets.
 func labelsAcrossTargets(db *DB) (labels string) {
 	for _, g := range db.catalogue.totalSets {
-		if g.acrossTargets && !g.isSwitchedOff {
+		if g.acrossTargets && !g.isSwitchedOff() {
 			labels += g.label
 		}
 	}

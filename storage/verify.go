@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -14,6 +13,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -119,21 +119,31 @@ type verifier struct {
 	abortErr           error
 	firstInconsistency *DamagedError // the first failed consistency check
 
+	// The catalogue of the file has only its totals, so that the memory does not grow with its history. It is
+	// nil if the file cannot be loaded.
 	loadedFile
+	view                     *view
+	lowResolutionByMetric    map[uint32][]rows.LowResolutionSpan
+	removedMetrics           rows.NodeSet // see hasPendingRemoval
+	steps                    uint64
 	tx                       *bbolt.Tx
 	recomputedSeriesCounters map[rows.SeriesKey]rows.Counters // counters recomputed from the base tier's node rows
 	recomputedMetricRows     map[uint32]rows.Counters         // counters recomputed from the base tier's fleet rows
-	seriesCountByMetric      map[uint32]uint32                // number of series per metric
+	unclaimedSeries          int64                            // stored series that no metric has counted yet
 	totalChecks              []totalCheck
 	rowReader                *rows.Reader
 	fleetDropCutoffs         []int64 // per tier, the time from which fleet rows must exist
-	rollupChecks             map[tierAndMetric]*rollupCheck
+	// rollupSums holds for each tier its values minus those of the next finer tier, over the time for which both
+	// have rows. Each metric has a random weight, so differences almost never cancel.
+	rollupSums []uint64
+	// foundEnds and expectedEnds count for each tier the first and last fleet rows of all metrics.
+	foundEnds, expectedEnds []uint64
 
 	// The fields below describe the tier being checked.
 	tier                    int
 	width                   window.Width
-	fleetCutoff, nodeCutoff int64                // times from which fleet rows and node rows must exist
-	firstAndLastRowByMetric map[uint32]rows.Ends // first and last fleet row found per metric
+	fleetCutoff, nodeCutoff int64                   // times from which fleet rows and node rows must exist
+	metricsInTier           map[uint32]metricInTier // a bounded cache
 	// fleetCursorsByMetric finds the fleet row that belongs to each bucket of node rows.
 	fleetCursorsByMetric map[uint32]*rows.FleetCursor
 	// These two sums must match. They count the values in this tier's fleet rows and in its node
@@ -146,24 +156,25 @@ type verifier struct {
 	isBucketCounted                       bool     // its fleet row was already counted as its node row
 }
 
-// rollupCheck counts a metric's values in a tier and in the next finer one, over the time for which
-// both have rows.
-type rollupCheck struct{ valuesInTier, valuesInFinerTier uint64 }
-
-type tierAndMetric struct {
-	tier   int
-	metric uint32
-}
-
 // recordsPerProgressReport is the number of records between two progress reports and checks for
 // cancellation.
 const recordsPerProgressReport = 4096
 
 // countRecord counts a record, and periodically reports progress and checks for cancellation.
 func (v *verifier) countRecord() error {
-	if v.Records++; v.Records%recordsPerProgressReport != 0 {
+	v.Records++
+	return v.step()
+}
+
+// step is countRecord for work that does not count as a record.
+func (v *verifier) step() error {
+	if v.steps++; v.steps%recordsPerProgressReport != 0 {
 		return nil
 	}
+	return v.reportProgress()
+}
+
+func (v *verifier) reportProgress() error {
 	if v.onProgress != nil {
 		v.onProgress(v.Records)
 	}
@@ -187,14 +198,14 @@ const metaRecordCount = 5
 // check fills in the report. It returns an error only if the file cannot be checked.
 func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	// Check the pages first, because bbolt may crash on a corrupt one.
-	if err := boltfile.CheckPages(tx, file, v.checkAborted); err != nil {
+	if err := boltfile.CheckPages(tx, file, v.reportProgress); err != nil {
 		if v.abortErr == nil {
 			v.addCorruptRecord(newDamagedError("all", "pages", err))
 		}
 		return v.abortErr
 	}
 	v.tx, v.rowReader = tx, &rows.Reader{Tx: tx}
-	err := fileops.Guard(func() error { return v.read(tx) })
+	err := fileops.Guard(func() error { return v.readAndCheckCatalogue(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
 		return err // the file is not a state file, or has an unsupported version
 	}
@@ -203,7 +214,6 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + v.state.gapRowCount +
 			uint64(v.state.numTotalSets) + uint64(v.state.numTotals) +
 			uint64(v.storedProducers.RowCount()) + uint64(len(v.cluster.Tiers)) + metaRecordCount
-		v.catalogue.dropIndexes()
 		v.checkTables()
 	} else {
 		v.catalogue = nil
@@ -227,7 +237,7 @@ func (v *verifier) checkConsistency(check func() error) {
 	if v.firstInconsistency != nil || v.abortErr != nil {
 		return
 	}
-	if err := fileops.Guard(check); err != nil && !errors.As(err, &v.firstInconsistency) {
+	if err := fileops.Guard(check); err != nil && v.abortErr == nil && !errors.As(err, &v.firstInconsistency) {
 		v.firstInconsistency = newDamagedError("all", "records", err)
 	}
 }
@@ -243,21 +253,24 @@ func (v *verifier) addCorruptRecord(d *DamagedError) {
 	v.Damaged = append(v.Damaged, newDamagedError(strings.Clone(d.Table), strings.Clone(d.Key), d.Err))
 }
 
-// checkTables checks all tables of a file whose catalogue and state were loaded successfully.
+// checkTables checks all tables of a file whose state was loaded successfully.
 func (v *verifier) checkTables() {
 	v.checkConsistency(func() (err error) {
 		v.State, err = readFlushedState(v.tx)
 		return err
 	})
 	v.recomputedSeriesCounters, v.recomputedMetricRows = make(map[rows.SeriesKey]rows.Counters), make(map[uint32]rows.Counters)
-	v.seriesCountByMetric = make(map[uint32]uint32)
 	v.fleetDropCutoffs = v.state.rowDropCutoffs(fleetRows)
-	v.rollupChecks = make(map[tierAndMetric]*rollupCheck)
+	v.rollupSums = make([]uint64, len(v.cluster.Tiers))
+	v.foundEnds = make([]uint64, len(v.cluster.Tiers))
+
+	v.checkArchiveBlocks()
+	v.checkConsistency(v.countExpectedEnds)
 	v.prepareTotalChecks()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
 		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(nodeRows)[tier]
-		v.firstAndLastRowByMetric, v.fleetCursorsByMetric = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
+		v.metricsInTier, v.fleetCursorsByMetric = make(map[uint32]metricInTier), make(map[uint32]*rows.FleetCursor)
 		v.fleetRowValueCount, v.nodeRowValueCount, v.nodesExpectedInBucket, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.nodesExpectedInBucket[:0], 0, 0
 		v.checkFleetRows()
 		v.checkBlocks(rows.NodeTable(v.width), v.checkNodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
@@ -266,8 +279,10 @@ func (v *verifier) checkTables() {
 		v.checkConsistency(v.finishTotalChecks)
 	}
 	v.checkBlocks(rows.TableSeries, v.checkSeriesRow, nil)
+	v.checkConsistency(v.checkArchivedMetrics)
 	v.checkConsistency(v.checkAllSeriesHaveCounters)
 	v.checkValues(rows.TableMetrics, v.checkMetricRow)
+	v.checkConsistency(v.checkAllSeriesHaveMetrics)
 	v.checkConsistency(v.checkTableNamesAndCounts)
 }
 
@@ -298,56 +313,21 @@ func (v *verifier) finishTierChecks() error {
 	if v.fleetRowValueCount != v.nodeRowValueCount {
 		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("node rows hold %d values, but the fleet rows hold %d", v.nodeRowValueCount, v.fleetRowValueCount))
 	}
-	table := rows.FleetTable(v.width)
-	for n := range v.state.metricNumbers {
-		row, err := readMetricRow(v.tx, n)
-		if err != nil {
-			return err
-		}
-		if !firstAndLastRowsMatch(row.EndsOf(v.tier), v.firstAndLastRowByMetric[n], v.fleetCutoff) {
-			return newDamagedError(table, fmt.Sprintf("metric %q", v.catalogue.metricOrTotalByNumber(n).name), errFirstOrLastRowMissing)
-		}
-		// While a delete is pending, it may have reached only some of the tiers.
-		c := v.rollupChecks[tierAndMetric{v.tier, n}]
-		if c != nil && c.valuesInTier != c.valuesInFinerTier && !v.hasPendingRemoval(n) {
-			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("tier holds %d values, but the finer tier holds %d", c.valuesInTier, c.valuesInFinerTier))
-		}
+
+	// Only a file that fails these checks is read again, to find the metric.
+	if v.foundEnds[v.tier] != v.expectedEnds[v.tier] {
+		return v.findMetricWithoutEnds()
+	}
+	if v.rollupSums[v.tier] != 0 {
+		return v.findMetricWithWrongRollup()
 	}
 	return nil
-}
-
-var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are missing")
-
-// firstAndLastRowsMatch reports whether a metric's first and last row are where its catalogue
-// record says. The arguments are the bounds in the record, the bounds found in the file, and the
-// retention cutoff. Rows before the cutoff may be absent.
-func firstAndLastRowsMatch(named, found rows.Ends, from int64) bool {
-	if found.Exists {
-		return named.Exists && named.Last == found.Last && (named.First == found.First || named.First < from)
-	}
-	return !named.Exists || named.Last < from
-}
-
-// rollupCheckOf returns the counters that compare a metric's values in a tier and in the next finer
-// one. It returns nil if the two tiers cannot be compared at the given time, because one of them
-// need not have rows there.
-func (v *verifier) rollupCheckOf(tier int, metric uint32, start int64) *rollupCheck {
-	if tier == 0 || tier == len(v.cluster.Tiers) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUpUntil[tier] ||
-		finestTierAfterDeletes(v.lowResolutionByMetric[metric], start) >= tier {
-		return nil
-	}
-	c := v.rollupChecks[tierAndMetric{tier, metric}]
-	if c == nil {
-		c = new(rollupCheck)
-		v.rollupChecks[tierAndMetric{tier, metric}] = c
-	}
-	return c
 }
 
 // hasPendingRemoval reports whether a pending delete or quarantine still has to rewrite rows of a
 // metric, whose counters then differ from its rows.
 func (v *verifier) hasPendingRemoval(metric uint32) bool {
-	return anyRemovalAffects(v.state.pendingRemovals, func(n uint32) bool { return n == metric })
+	return v.removedMetrics.Has(metric)
 }
 
 // checkRecord checks one record. It normally uses checkInContext, which compares the record with
@@ -455,32 +435,42 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	if k.Start < v.fleetCutoff {
 		return nil // the row has expired and will be dropped
 	}
-	ends := v.firstAndLastRowByMetric[k.Metric]
-	ends.Extend(k.Start)
-	v.firstAndLastRowByMetric[k.Metric] = ends
-	if k.Start >= v.nodeCutoff && v.catalogue.metricOrTotalByNumber(k.Metric).hasNodeRows() {
+
+	m, err := v.metricInTier(k.Metric)
+	if err != nil {
+		return err
+	}
+	if m.ends.Clip(window.Span{From: k.Start, To: k.Start + 1}).Empty() {
+		return errFirstOrLastRowMissing
+	}
+	if k.Start == m.ends.First || k.Start == m.ends.Last {
+		v.foundEnds[v.tier]++
+	}
+
+	if k.Start >= v.nodeCutoff && m.hasNodeRows {
 		v.fleetRowValueCount += count
 		if node, ok := v.omittedNode(row); ok {
-			v.countNodeRow(rows.Key{Start: k.Start, Metric: k.Metric, Node: node}, count)
+			v.countNodeRow(rows.Key{Start: k.Start, Metric: k.Metric, Node: node}, m, count)
 		}
 	}
-	v.addToTotalChecks(k, count)
+	v.addToTotalChecks(k, m, count)
 	// A total skips the checks below. It is compared with the metrics that it includes.
 	if k.Metric >= rows.FirstTotal {
 		return nil
 	}
-	if c := v.rollupCheckOf(v.tier, k.Metric, k.Start); c != nil {
-		c.valuesInTier += count
+	weighted := count * (maphash.Comparable(checkSeed, k.Metric) | 1)
+	if v.isRollupComparable(v.tier, k.Metric, k.Start) {
+		v.rollupSums[v.tier] += weighted
 	}
-	if c := v.rollupCheckOf(v.tier+1, k.Metric, k.Start); c != nil {
-		c.valuesInFinerTier += count
+	if v.isRollupComparable(v.tier+1, k.Metric, k.Start) {
+		v.rollupSums[v.tier+1] -= weighted
 	}
 	if v.tier > 0 {
 		return nil
 	}
-	m := v.recomputedMetricRows[k.Metric]
-	m.Add(count, k.Start, false)
-	v.recomputedMetricRows[k.Metric] = m
+	counters := v.recomputedMetricRows[k.Metric]
+	counters.Add(count, k.Start, false)
+	v.recomputedMetricRows[k.Metric] = counters
 	return nil
 }
 
@@ -507,10 +497,13 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 		return err
 	}
 	v.bucketValueCount += count
-	if !v.isBucketCounted {
-		v.countNodeRow(k, count)
+	if v.isBucketCounted {
+		return nil
 	}
-	return nil
+
+	m, err := v.metricInTier(k.Metric)
+	v.countNodeRow(k, m, count)
+	return err
 }
 
 // omittedNode returns the node for which a fleet row also serves as the node row.
@@ -520,9 +513,9 @@ func (v *verifier) omittedNode(row rows.FleetRow) (uint32, bool) {
 }
 
 // countNodeRow adds a node row to the checks of its tier, its totals and its series.
-func (v *verifier) countNodeRow(k rows.Key, count uint64) {
+func (v *verifier) countNodeRow(k rows.Key, m metricInTier, count uint64) {
 	v.nodeRowValueCount += count
-	v.addToTotalChecks(k, count)
+	v.addToTotalChecks(k, m, count)
 	if v.tier > 0 || k.Metric >= rows.FirstTotal {
 		return
 	}
@@ -536,7 +529,7 @@ func (v *verifier) beginBucketCheck(k rows.Key) error {
 	if err := v.checkRowKey(k.Metric, k.Start); err != nil {
 		return err
 	}
-	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.currentBucketKey.Start) {
+	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.currentBucketKey.Start) || len(v.fleetCursorsByMetric) >= v.maxCachedMetrics() {
 		// drop the cursors of earlier buckets, because each keeps a decoded block in memory
 		clear(v.fleetCursorsByMetric)
 	}
@@ -588,12 +581,15 @@ func (v *verifier) checkSeriesRow(r rows.Record) error {
 	if err != nil {
 		return err
 	}
-	k, c := row.SeriesKey, row.Counters
+	v.unclaimedSeries++
+	return v.checkSeries(row.SeriesKey, row.Counters)
+}
+
+func (v *verifier) checkSeries(k rows.SeriesKey, c rows.Counters) error {
 	if err := v.checkCounters(c, v.recomputedSeriesCounters[k]); err != nil && !v.hasPendingRemoval(k.Metric) {
 		return err
 	}
 	delete(v.recomputedSeriesCounters, k)
-	v.seriesCountByMetric[k.Metric]++
 	return nil
 }
 
@@ -606,23 +602,38 @@ func (v *verifier) checkAllSeriesHaveCounters() error {
 	return nil
 }
 
-func (v *verifier) checkMetricRow(table string, key, value []byte) error {
-	if len(key) != 4 {
-		return fmt.Errorf("key has %d bytes, want 4", len(key))
+// checkAllSeriesHaveMetrics checks that the metrics have counted every stored series.
+func (v *verifier) checkAllSeriesHaveMetrics() error {
+	if v.unclaimedSeries != 0 {
+		return newDamagedError(rows.TableSeries, "all", fmt.Errorf("%d series belong to no metric", v.unclaimedSeries))
 	}
-	payload, err := rows.VerifyChecksum(table, key, value)
+	return nil
+}
+
+func (v *verifier) checkMetricRow(_ string, key, value []byte) error {
+	n, row, err := parseMetricRecord(key, value)
 	if err != nil {
 		return err
 	}
-	row, err := rows.ParseMetricRow(payload)
-	if err != nil {
-		return err
+	return v.checkMetric(n, &row, row.Nodes)
+}
+
+// checkMetric compares the record of a metric with its rows, and with the table of series.
+func (v *verifier) checkMetric(n uint32, row *rows.MetricRow, wantSeries uint32) error {
+	series := uint32(0)
+	for _, err := range v.view.seriesTable().Of(n) {
+		if err = cmp.Or(err, v.step()); err != nil {
+			return err
+		}
+		series++
 	}
-	n := binary.BigEndian.Uint32(key)
+
+	v.unclaimedSeries -= int64(series)
+	if series != wantSeries {
+		return seriesCountError(series, wantSeries)
+	}
+
 	found := v.recomputedMetricRows[n]
-	if row.Nodes != v.seriesCountByMetric[n] {
-		return fmt.Errorf("found %d series of the metric, but its record counts %d", v.seriesCountByMetric[n], row.Nodes)
-	}
 	if row.Count == 0 && found.Count == 0 || v.hasPendingRemoval(n) {
 		return nil // the metric was deleted, or a delete is pending
 	}
@@ -631,7 +642,7 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 
 // checkTableNamesAndCounts looks for unknown tables and wrong record counts.
 func (v *verifier) checkTableNamesAndCounts() error {
-	want := map[string]uint32{rows.TableMetrics: v.state.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.RowCount()) + 1}
+	want := map[string]uint32{rows.TableMetrics: v.state.metricCount - v.state.archive.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.RowCount()) + 1}
 	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
 	for _, t := range v.cluster.Tiers {
 		for _, name := range rows.TierTables(t.Width) {
@@ -643,7 +654,10 @@ func (v *verifier) checkTableNamesAndCounts() error {
 	}
 	known[rows.TableGaps] = v.state.gapRowCount > 0
 	known[rows.TableLiveness] = v.state.livenessRowCount > 0
-	known[rows.TableMarks] = v.state.markCount > 0
+	known[rows.TableMarks] = v.state.markCount > 0 || v.state.archive.exists() // it may keep only lists of edges
+	for _, name := range archive.Tables() {
+		known[name] = v.state.archive.exists()
+	}
 	return v.tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
 		n, counted := want[string(name)]
 		if !counted && !known[string(name)] {
@@ -665,14 +679,15 @@ func checkSketch(compact []byte) error {
 // and bucket if the key's numbers are valid.
 func (v *verifier) rowError(table string, k rows.Key, err error) *DamagedError {
 	text := "key " + rows.KeyText(k.Append(nil))
-	if v.catalogue == nil || table == rows.TableSeries || v.catalogue.metricOrTotalByNumber(k.Metric) == nil {
+	if v.catalogue == nil || !rows.HoldsSketches(table) || !v.state.hasMetricRecord(k.Metric) {
 		return newDamagedError(table, text, err)
 	}
+
 	id := window.AllNodes
-	if k.Node < v.catalogue.nodes.Len() {
-		id = v.catalogue.nodes.ID(k.Node)
+	if k.Node < v.state.nodeCount {
+		id = v.view.nodes.describe(k.Node)
 	}
-	return newDamagedError(table, text+": "+describeRow(v.catalogue.metricOrTotalByNumber(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
+	return newDamagedError(table, text+": "+describeRow(v.view.describeMetric(k.Metric), id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }
 
 // reportCorruptBlock reports an unreadable block, with the metric or time of its records. key is
@@ -683,9 +698,9 @@ func (v *verifier) reportCorruptBlock(table string, key []byte, err error) error
 	case key == nil:
 		text = "all"
 	case bad != nil || v.catalogue == nil:
-	case table == rows.TableSeries && k.Start >= 0 && k.Start < int64(len(v.catalogue.metrics)):
-		text += fmt.Sprintf(": series of metric %q", v.catalogue.metrics[k.Start].name)
-	case table != rows.TableSeries && k.Start >= window.MinTime && k.Start < window.MaxTime:
+	case table == rows.TableSeries && k.Start >= 0 && k.Start < int64(v.state.metricCount):
+		text += fmt.Sprintf(": series of metric %q", v.view.describeMetric(uint32(k.Start)))
+	case rows.HoldsSketches(table) && k.Start >= window.MinTime && k.Start < window.MaxTime:
 		b := window.Bucket{Start: k.Start, Width: v.width}
 		if table == rows.FleetTable(v.width) {
 			b.Width *= rows.ChunkBuckets
@@ -706,36 +721,51 @@ type totalCheck struct {
 	valueCountChecksum uint64
 }
 
-var totalCheckSeed = maphash.MakeSeed()
+var checkSeed = maphash.MakeSeed()
 
 // prepareTotalChecks prepares the checks of all totals.
 func (v *verifier) prepareTotalChecks() {
 	v.totalChecks = make([]totalCheck, len(v.catalogue.totals))
 	for i, t := range v.catalogue.totals {
 		v.totalChecks[i].unbuiltSpan = v.totalSets[t.totalSet.number].Unbuilt
-		for _, m := range t.sourceMetrics {
-			if m.hasLowResolutionSpans {
-				v.totalChecks[i].lowResolutionSpans = unionLowResolutionSpans(v.totalChecks[i].lowResolutionSpans, v.lowResolutionByMetric[m.number])
+	}
+
+	v.checkConsistency(func() error {
+		for number, spans := range v.lowResolutionByMetric {
+			row, err := readMetricRow(v.tx, number)
+			if err != nil {
+				return err
+			}
+			totals, err := v.totalsOfMetric(row.Name)
+			if err != nil {
+				return err
+			}
+
+			for _, t := range totals {
+				c := &v.totalChecks[t.number-rows.FirstTotal]
+				c.lowResolutionSpans = unionLowResolutionSpans(c.lowResolutionSpans, spans)
 			}
 		}
-	}
+		return nil
+	})
 }
 
 // addToTotalChecks adds a row of the current tier to the check of each total that it belongs to.
 // k.Node is fleetRowNodeNumber for a fleet row.
-func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
-	m, b := v.catalogue.metricOrTotalByNumber(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
+func (v *verifier) addToTotalChecks(k rows.Key, m metricInTier, count uint64) {
 	// Skip a metric that is in no total. Also skip a bucket whose rollup is unfinished, because
 	// totals are rolled up after their metrics.
-	if m.asTotal == nil && len(m.containingTotals) == 0 || v.tier > 0 && b.To > v.state.rolledUpUntil[v.tier] {
+	b := window.Span{From: k.Start, To: k.Start + int64(v.width)}
+	if len(m.totals) == 0 || v.tier > 0 && b.To > v.state.rolledUpUntil[v.tier] {
 		return
 	}
-	k.Metric = 0
-	weight, totals := count*(maphash.Comparable(totalCheckSeed, k)|1), m.containingTotals
-	if m.asTotal != nil {
-		weight, totals = -weight, []*total{m.asTotal}
+
+	weight := count * (maphash.Comparable(checkSeed, rows.Key{Start: k.Start, Node: k.Node}) | 1)
+	if k.Metric >= rows.FirstTotal {
+		weight = -weight
 	}
-	for _, t := range totals {
+
+	for _, t := range m.totals {
 		c := &v.totalChecks[t.number-rows.FirstTotal]
 		if (k.Node == fleetRowNodeNumber || t.totalSet.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierAfterDeletes(c.lowResolutionSpans, k.Start) <= v.tier {
 			c.valueCountChecksum += weight

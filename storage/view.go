@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 
@@ -14,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
-	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -37,14 +36,42 @@ type view struct {
 	cluster       Cluster
 	catalogue     *catalogue
 	selection     *metricSelection // metrics for which the snapshot was opened; nil means all metrics
-	metrics       []*metric        // includes every metric of the snapshot, and maybe later ones
-	nodes         index.NodeIDs    // includes every node of the snapshot, and maybe later ones
+	residents     *residents       // includes every metric and node of the snapshot that is not in the archive
+	archive       *archive.Archive // nil if the file has none
+	nodes         nodeReader
 
 	heads [2]headView // the frozen head, then the current head
 
 	rowReader       *rows.Reader // reads the row tables of tx
 	metricRowReader metricRowReader
+	livenessEvents  *livenessEventIndex // nil until first use
 }
+
+// newFileView returns a view of a transaction without the heads. The caller excludes archiving while it
+// uses the view, and need not close it.
+func newFileView(reader *rows.Reader, c *catalogue, cluster Cluster, s state) *view {
+	v := &view{stopSignal: new(stopSignal), tx: reader.Tx, rowReader: reader, fileState: s, cluster: cluster, catalogue: c}
+	v.snapshotState = &v.fileState
+	v.residents = c.residents
+	v.openCatalogue()
+	return v
+}
+
+// openCatalogue prepares the reading of metrics and nodes. The transaction may contain some that were
+// added after the heads were captured, so it must have begun.
+func (v *view) openCatalogue() {
+	v.nodes = nodeReader{view: v, count: v.catalogue.countNodes(v.residents)}
+	if v.fileState.archive.exists() {
+		v.archive = newArchive(v.rowReader)
+	}
+}
+
+func newArchive(reader *rows.Reader) *archive.Archive {
+	return &archive.Archive{Rows: reader, Damaged: func(table, key string, err error) error { return newDamagedError(table, key, err) }}
+}
+
+// errArchiveChanged means that metrics or nodes were archived while a reader was opening the file.
+var errArchiveChanged = errors.New("the archive has changed")
 
 // errRemovalPending means that a reader must wait for a pending delete or quarantine.
 var errRemovalPending = errors.New("a delete or quarantine is in progress")
@@ -75,14 +102,12 @@ func (v *view) beginTxAndDropFlushedHeads(testHook func()) error {
 		v.snapshotState = &v.fileState
 	}
 	v.index = v.snapshotState.index
-	// Copy the catalogue's lists only now. The transaction may contain metrics and nodes that were
-	// added after the heads were captured.
-	if v.selection != nil && v.snapshotState == &v.fileState {
-		v.catalogue.findCandidates(v.selection)
+	if v.fileState.archive.version != v.residents.archiveVersion {
+		return errArchiveChanged
 	}
-	v.metrics, v.nodes = v.catalogue.names()
+	v.openCatalogue()
 	// The file may have a pending delete that was not yet known when the heads were captured.
-	if anyRemovalAffects(v.fileState.pendingRemovals, v.selection.dependsOnMetric) {
+	if anyRemovalAffects(v.fileState.pendingRemovals, v.catalogue.dependsOn(v.selection)) {
 		return errRemovalPending
 	}
 	return nil
@@ -153,62 +178,30 @@ func (v *view) baseFleetRow(m *metric, record *rows.MetricRow, start int64) (row
 	return row, nil
 }
 
-// storedMetricRow returns the stored catalogue record of a metric, or an empty record if the metric
-// has not been flushed yet.
-func (v *view) storedMetricRow(m *metric) (rows.MetricRow, error) {
-	if !v.fileState.hasMetricRecord(m.number) {
-		return rows.MetricRow{Name: m.name}, nil
+// checkVisible returns window.ErrUnknownMetric if the caller may see none of the metrics that the
+// selector could match.
+func (v *view) checkVisible(ctx context.Context) error {
+	c := v.selection
+	if found, err := c.candidates.anyMetric(func(*metric) (bool, error) { return true, nil }); found || err != nil {
+		return err
 	}
-	return v.metricRowReader.read(v.tx, m.number)
-}
 
-// eachSeries calls fn for every stored series of a metric, and checks that there are as many as the
-// metric's record counts.
-func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
-	if m.number >= v.fileState.metricCount {
-		return nil
+	sel, quarantined := c.selector, c.quarantinedMetricPrefix != ""
+	if isOpen(sel) {
+		return unknownMetricError(sel.Name(), quarantined)
 	}
-	row, err := readMetricRow(v.tx, m.number)
+	if quarantined || sel.String() != sel.Name() {
+		return unknownMetricError(sel.String(), quarantined)
+	}
+
+	named, err := v.readFamily(ctx, sel.Name(), c.metricVisibility)
 	if err != nil {
 		return err
 	}
-	n := uint32(0)
-	for series, err := range v.seriesTable().Of(m.number) {
-		if err != nil {
-			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
-		}
-		fn(series.Node, series.Counters)
-		if n++; n%contextCheckInterval == 0 {
-			if err := v.checkAborted(ctx); err != nil {
-				return err
-			}
-		}
+	if found, err := named.anyIn(allTime, nil); !found {
+		return cmp.Or(err, unknownMetricError(sel.String(), quarantined))
 	}
-	if n != row.Nodes {
-		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("found %d series of the metric, but its record counts %d", n, row.Nodes))
-	}
-	return nil
-}
-
-// checkVisible returns window.ErrUnknownMetric if the caller may see none of the metrics that the
-// selector could match.
-func (v *view) checkVisible() error {
-	c := v.selection
-	sel, quarantined := c.selector, c.quarantinedMetricPrefix != ""
-	switch {
-	case slices.ContainsFunc(c.candidates, c.metricVisibility.includes):
-		return nil
-	case c.allowsExtraLabels:
-		return unknownMetricError(sel.Name(), quarantined)
-	}
-	var named []*metric // metrics with the selector's name that have had values
-	for _, f := range v.catalogue.families([]string{sel.Name()}) {
-		named = v.catalogue.keepMetricsIn(slices.Clone(f.metrics), allTime, nil)
-	}
-	if !quarantined && sel.String() == sel.Name() && slices.ContainsFunc(named, c.metricVisibility.includes) {
-		return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
-	}
-	return unknownMetricError(sel.String(), quarantined)
+	return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
 }
 
 // unknownMetricError returns the error for a metric without values, or without quarantined values
@@ -220,55 +213,21 @@ func unknownMetricError(name string, quarantined bool) error {
 	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 }
 
-// matchingMetrics returns the metrics that match the selector and are visible to the caller, sorted
-// by number. It may omit those without values in a span. The caller may modify the result.
-func (v *view) matchingMetrics(span window.Span) []*metric {
-	c := v.selection
-	var found []*metric
-	if c.usesLabelIndex {
-		times := timeFilter{firstBefore: span.To, lastFrom: span.From}
-		found = metricsAt(c.candidates, v.catalogue.matchingMetricIndexes(c.family, len(c.candidates), c.filters, times))
-	} else {
-		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.allowsExtraLabels && !c.matches(m) })
-	}
-	// visibility is the same for all metrics of a name, and checkVisible has checked this name
-	if c.metricVisibility.dependsOnlyOnMetricName {
-		return found
-	}
-	return slices.DeleteFunc(found, func(m *metric) bool { return !c.metricVisibility.includes(m) })
-}
-
-// matchingMetricsIn returns the matching metrics that may have values in a span. If nodes is not
-// nil, it skips metrics that have none of those nodes.
-func (v *view) matchingMetricsIn(span window.Span, nodes *rows.NodeSet) []*metric {
-	return v.catalogue.keepMetricsIn(v.matchingMetrics(span), span, nodes)
-}
-
 // metricSnapshot is a metric or total that a query reads, as of the snapshot.
 type metricSnapshot struct {
-	metric *metric
-	// metricForResultLabels supplies the labels and unit of the result. A total has no labels of
-	// its own, so it uses any metric that it includes.
-	metricForResultLabels *metric
-	parsedLabels          []window.Label // selectable labels of that metric; only a total has them at hand
-	row                   rows.MetricRow // stored catalogue record
-	headBuckets           []bucketView   // sorted by start
+	metric      *metric
+	row         rows.MetricRow // stored catalogue record
+	headBuckets []bucketView   // sorted by start
 }
 
 // newMetricSnapshot returns a metric's stored record and head buckets as of the snapshot.
 func (v *view) newMetricSnapshot(m *metric) (*metricSnapshot, error) {
-	row, err := v.storedMetricRow(m)
-	return &metricSnapshot{m, m, nil, row, v.headBuckets(m.number)}, err
-}
-
-// resultLabels returns the named labels, like window.Metric.Group.
-func (t *metricSnapshot) resultLabels(names []string) []window.Label {
-	if t.parsedLabels == nil {
-		return t.metricForResultLabels.nameWithLabels().Group(names)
+	if m.archived != nil {
+		return &metricSnapshot{metric: m, row: m.archived.Row}, nil
 	}
-	return lists.Map(names, func(name string) window.Label {
-		return window.Label{Name: name, Value: valueOrEmpty(t.parsedLabels, name)}
-	})
+
+	row, err := v.storedMetricRow(m)
+	return &metricSnapshot{m, row, v.headBuckets(m.number)}, err
 }
 
 // hasValues reports whether the metric has a value that was not deleted, at any time.
@@ -279,124 +238,85 @@ func (t *metricSnapshot) endsBefore(at int64) bool {
 	return (t.row.Count == 0 || t.row.Last < at) && countBucketsBefore(t.headBuckets, at) == len(t.headBuckets)
 }
 
-// nodesActiveIn returns the nodes that may have values of any metric in a span.
-func (v *view) nodesActiveIn(span window.Span) *rows.NodeSet {
-	return v.catalogue.activeNodes(v.nodes.Len(), timeFilter{firstBefore: span.To, lastFrom: span.From}, v.cluster.Tiers)
-}
-
-// metricsWithSelectedNodes filters the given metrics or totals, keeping those that may have values
-// from one of the nodes.
-func (v *view) metricsWithSelectedNodes(targets []*metricSnapshot, nodes []uint32) (some []*metricSnapshot) {
-	for _, i := range v.catalogue.findMetricsOfNodes(len(targets), func(i int) *metric { return targets[i].metric }, newNodeSet(nodes)) {
-		some = append(some, targets[i])
-	}
-	return some
-}
-
-// lookUpSeries calls add with the stored counters of each given node that has values.
-func (v *view) lookUpSeries(m *metric, chosen []uint32, add func(uint32, rows.Counters)) error {
-	for _, node := range chosen {
-		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: m.number, Node: node})
-		if err != nil {
-			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", m.name, v.nodes.ID(node)), err)
+// findGaps returns the selected metrics that may have a gap in span, each with the span in which the
+// values of those gaps are stored.
+func (v *view) findGaps(span window.Span) (map[*metric]window.Span, error) {
+	found, r := make(map[*metric]window.Span), v.selection.selected
+	add := forEachMetric(func(m *metric) error {
+		if read := v.catalogue.gapReadSpan(m, span); !read.Empty() {
+			found[m] = read
 		}
-		if c.Count > 0 {
-			add(node, c)
-		}
-	}
-	return nil
-}
-
-// eachValueSpan calls add with spans that together enclose the values of each node of a metric: one
-// for the file, and one for each delta in the head. Unless all is set, it reads the file only for the
-// given nodes.
-func (v *view) eachValueSpan(ctx context.Context, m *metric, nodes []uint32, all bool, add func(uint32, window.Span)) error {
-	base := v.cluster.Tiers.Base()
-	for _, b := range v.headBuckets(m.number) {
-		for _, d := range b.deltas {
-			add(d.nodeNumber, window.Span{From: b.start, To: b.start + int64(base)})
-		}
-	}
-	stored := func(node uint32, c rows.Counters) {
-		if c.Count > 0 {
-			add(node, c.Span(base))
-		}
-	}
-	if all {
-		return v.eachSeries(ctx, m, stored)
-	}
-	return v.lookUpSeries(m, nodes, stored)
-}
-
-// findGapReadSpans returns the selected metrics that may have a gap in span. It maps the number of
-// each to the span in which the values of those gaps are stored.
-func (v *view) findGapReadSpans(span window.Span) map[uint32]window.Span {
-	if !v.catalogue.mayHaveGaps(v.selection.family, span) {
 		return nil
+	})
+
+	if v.catalogue.mayHaveGaps(r.family, span) {
+		if err := r.visitResident(anyTime, add); err != nil {
+			return nil, err
+		}
 	}
-	return v.catalogue.gapReadSpans(v.matchingMetrics(allTime), span)
+
+	hasGaps := func(e archive.Extent) bool { return e.Gaps.Overlaps(span) }
+	return found, r.eachChunk(overlapping(span), hasGaps, func(sets labelSets, positions *rows.NodeSet) error {
+		entries := sets.(*archivedSets).Entries
+		v.catalogue.keepWhere(positions, func(p uint32) bool { return entries[p].Gaps.Overlaps(span) })
+		return add(sets, positions)
+	})
 }
 
 // quarantineApplies reports whether the rule r hides values from the query. That requires a queried
 // metric that r selects. The metric does not count if a later rule has released it for the
 // requested nodes and time.
-func (v *view) quarantineApplies(r *Ruling, later quarantineRuleList, requested *Quarantine) bool {
+func (v *view) quarantineApplies(ctx context.Context, r *Ruling, later quarantineRuleList, requested *Quarantine) (bool, error) {
 	var releases []window.Selector
 	for i := range later {
 		if o := &later[i]; v.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
 			releases = append(releases, parseSelector(window.Metric(o.Metric)))
 		}
 	}
-	text := window.Metric(r.Metric)
-	rule := parseSelector(text)
 	hides := func(m window.Metric) bool {
 		return v.selection.selector.Match(m) && !slices.ContainsFunc(releases, func(o window.Selector) bool { return o.Match(m) })
 	}
-	var stored []*metric
+
+	text := window.Metric(r.Metric)
+	rule, isStored := parseSelector(text), false
+	test := forEachMetric(func(m *metric) error {
+		if m.number >= v.snapshotState.metricCount {
+			return nil
+		}
+
+		isStored = true
+		if hides(m.nameWithLabels()) && rule.Match(m.nameWithLabels()) {
+			return errFound
+		}
+		return nil
+	})
+
+	var err error
 	if isOpen(rule) {
 		// Only a metric with a shadow can have hidden values.
-		shadows := metricSelection{selector: v.selection.selector, quarantinedMetricPrefix: rows.ShadowMark}
-		v.catalogue.findCandidates(&shadows)
-		stored = shadows.candidates
+		err = v.eachOfSelector(ctx, v.selection.selector, test, rows.ShadowMark)
 	} else if v.cluster.Format >= ClusterFormat2 {
-		stored = v.catalogue.lookUpMetric(text)
+		err = v.eachOfSelector(ctx, rule, test, "", rows.ShadowMark)
 	}
-	inView := func(m *metric) bool { return m.number < v.snapshotState.metricCount }
-	if !slices.ContainsFunc(stored, inView) {
-		return !isOpen(rule) && hides(text)
+	if err != nil {
+		return wasFound(err)
 	}
-	return slices.ContainsFunc(stored, func(m *metric) bool {
-		return inView(m) && hides(m.nameWithLabels()) && rule.Match(m.nameWithLabels())
-	})
+	return !isStored && !isOpen(rule) && hides(text), nil
 }
 
-// totalsForSpan returns totals that can serve a query of fleet rows, or of node rows, in a span. It
-// returns false if the individual metrics must be read.
-func (v *view) totalsForSpan(span window.Span, groupBy []string, kind rowKind) ([]*metricSnapshot, bool, error) {
-	usable := usableTotals{needNodeRows: kind != fleetRows, storedSets: v.fileState.numTotalSets, oldestHead: math.MaxUint64}
-	for _, h := range v.heads {
-		if h.deltaCount > 0 {
-			usable.oldestHead = min(usable.oldestHead, h.head.sequenceNumber)
+// eachOfSelector visits the metrics that a selector matches, visible or not. The prefixes are "" for
+// ordinary metrics, and rows.ShadowMark for their shadows.
+func (v *view) eachOfSelector(ctx context.Context, sel window.Selector, visit visitSets, prefixes ...string) error {
+	for _, prefix := range prefixes {
+		r, err := v.readSelector(ctx, prefix, sel, seesAllMetrics)
+		if err == nil {
+			err = r.each(anyTime, visit)
 		}
-	}
-	for _, p := range v.catalogue.totalsPlans(v.selection, span, groupBy, usable) {
-		record, err := readTotalSet(v.tx, p.totalSet.number)
 		if err != nil {
-			return nil, false, err
+			return err
 		}
-		if record.Retired || record.Unbuilt.Overlaps(span) {
-			continue
-		}
-		targets := make([]*metricSnapshot, len(p.totals))
-		for i, t := range p.totals {
-			if targets[i], err = v.newMetricSnapshot(t.metric); err != nil {
-				return nil, false, err
-			}
-			targets[i].metricForResultLabels, targets[i].parsedLabels = t.firstMetric, t.labels
-		}
-		return targets, true, nil
 	}
-	return nil, false, nil
+	return nil
 }
 
 // openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
@@ -428,13 +348,34 @@ func (db *DB) openViewAndCapture(ctx context.Context, c *metricSelection, captur
 			return v, nil
 		}
 		v.close()
-		if !errors.Is(err, errRemovalPending) {
+
+		switch {
+		case errors.Is(err, errArchiveChanged):
+			err = db.awaitNextResidents(ctx, v.residents)
+		case errors.Is(err, errRemovalPending):
+			if err = db.Flush(ctx); err != nil {
+				err = fmt.Errorf("wait for a delete: %w", err)
+			}
+		}
+		if err != nil {
 			return nil, err
 		}
-		if err := db.Flush(ctx); err != nil {
-			return nil, fmt.Errorf("wait for a delete: %w", err)
-		}
 	}
+}
+
+// awaitNextResidents waits until the catalogue has followed a change of the archive.
+func (db *DB) awaitNextResidents(ctx context.Context, outdated *residents) error {
+	return db.waitUntil(ctx, func(db *DB) bool { return db.catalogue.residents != outdated })
+}
+
+// readCatalogue calls fn under the guard of a view that does not wait for deletes.
+func (db *DB) readCatalogue(ctx context.Context, fn func(*view) error) error {
+	v, err := db.openView(ctx, new(metricSelection))
+	if err != nil {
+		return err
+	}
+	defer v.close()
+	return v.guard(func() error { return fn(v) })
 }
 
 // captureHeads acquires the file for a view, and records the current length of both heads.
@@ -447,13 +388,11 @@ func (db *DB) captureHeads(v *view, capture func()) (err error) {
 	if db.cluster.ID == "" {
 		return ErrNotInitialised
 	}
-	if v.selection != nil {
-		db.catalogue.findCandidates(v.selection)
-	}
-	if db.hasPendingRemoval(v.selection.dependsOnMetric) {
+	if db.hasPendingRemoval(db.catalogue.dependsOn(v.selection)) {
 		return errRemovalPending
 	}
 	v.cluster, v.catalogue, v.appliedState = db.cluster, db.catalogue, db.appliedState
+	v.residents = db.catalogue.residents
 	if h := db.frozenHead; h != nil {
 		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
 	}
@@ -473,8 +412,7 @@ func (db *DB) callViewHook() {
 // if quarantined is set. It returns window.ErrUnknownMetric if the caller can see no candidate
 // metric.
 func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarantined bool, extra ...LabelCondition) (*view, error) {
-	_, closed := sel.Metric()
-	c := &metricSelection{selector: sel, extraLabelConditions: extra, allowsExtraLabels: !closed, metricVisibility: metricVisibilityOf(ctx)}
+	c := &metricSelection{selector: sel, extraLabelConditions: extra, metricVisibility: metricVisibilityOf(ctx)}
 	if quarantined {
 		c.quarantinedMetricPrefix = rows.ShadowMark
 	}
@@ -482,9 +420,13 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 	if err != nil {
 		return nil, err
 	}
-	if err = v.checkVisible(); err == nil && c.usesLabelIndex {
-		c.filters, err = v.catalogue.buildLabelFilters(ctx, c.family, c.conditions())
-	}
+
+	err = v.guard(func() error {
+		if err := v.openSelection(ctx); err != nil {
+			return err
+		}
+		return v.checkVisible(ctx)
+	})
 	if err != nil {
 		v.close()
 		return nil, err
@@ -503,11 +445,11 @@ func (db *DB) hasPendingRemoval(isRelevant func(metric uint32) bool) bool {
 
 // Settled flushes until no delete or quarantine is pending for the metrics that a selector matches.
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
-	numbers := make(map[uint32]bool)
-	for _, m := range db.currentCatalogue().lookUpMetric(name) {
-		numbers[m.number] = true
+	sel := parseSelector(name)
+	isRelevant := func(n uint32) bool {
+		m := db.catalogue.metricsByNumber[n] // the metric of a pending removal is resident
+		return sel.Match(m.nameWithLabels())
 	}
-	isRelevant := func(n uint32) bool { return numbers[n] }
 	for {
 		db.mu.RLock()
 		busy, err := db.hasPendingRemoval(isRelevant), db.stoppedError()

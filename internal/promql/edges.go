@@ -66,6 +66,8 @@ func (v *evaluation) findGroupEdges(r *sketchQuery, isRoot bool) (groupEdges, er
 	if len(plan.nodeLabelNames) > 0 {
 		filter.Labels = append(filter.Labels, match.Present(match.Node))
 	}
+	filter.DistinctLabels = append([]string{}, plan.groupBy...)
+
 	fewestEdges := math.MaxInt
 	err := v.Source.BucketEdges(v.ctx, filter, func(s storage.Series, edges []float64) {
 		if len(e.all) > layout.MaxEdges {

@@ -17,6 +17,8 @@ func Guard(fn func() error) (err error) {
 		case nil:
 		case callbackPanic:
 			panic(r.value)
+		case abort:
+			err = r.err
 		default:
 			err = fmt.Errorf("%w: %v", ErrPages, r)
 		}
@@ -27,6 +29,12 @@ func Guard(fn func() error) (err error) {
 // ErrPages reports corruption in the page structure of a bbolt file, as opposed to a corrupt
 // record.
 var ErrPages = errors.New("page structure")
+
+// Abort ends the innermost Guard, which returns err. It is for a read that is so deep in a computation,
+// such as a sort, that it cannot return its error.
+func Abort(err error) { panic(abort{err}) }
+
+type abort struct{ err error }
 
 // callbackPanic marks a panic as coming from the caller's own code, so that Guard does not report
 // it as corruption.

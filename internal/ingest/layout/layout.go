@@ -102,6 +102,15 @@ func (r Record) Edges(node string, span window.Span) []float64 {
 	return own
 }
 
+// Uniform returns the edges that Edges gives for all nodes and any span that begins before until. Later
+// spans have none. It returns false if the record has several layouts.
+func (r Record) Uniform() (edges []float64, until int64, ok bool) {
+	if len(r) != 1 {
+		return nil, window.MinTime, len(r) == 0
+	}
+	return r[0].edges, r[0].span.To + int64(Period/2), true
+}
+
 // Union merges two ascending lists of edges. It modifies neither, and may return one of them.
 func Union(a, b []float64) []float64 {
 	if len(a) == 0 || slices.Equal(a, b) {

@@ -148,6 +148,12 @@ func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string,
 	counter("dmt_store_rows_written_total", "Rows written by flushes, including the rows of coarser tiers.", func(s *State) float64 { return float64(s.Stats.Storage.RowsWritten) })
 	counter("dmt_store_rows_rolled_up_total", "Rows read to roll up the buckets of coarser tiers.", func(s *State) float64 { return float64(s.Stats.Storage.RowsRolledUp) })
 	counter("dmt_store_rows_expired_total", "Expired rows that were dropped.", func(s *State) float64 { return float64(s.Stats.Storage.RowsDropped) })
+	gauge("dmt_store_resident_label_sets", "Label sets in memory: those that had a value or report in about the last hour.",
+		func(s *State) float64 { return float64(s.Stats.Storage.ResidentMetrics) })
+	gauge("dmt_store_archived_label_sets", "Past label sets, which are only in the state file.",
+		func(s *State) float64 { return float64(s.Stats.Storage.ArchivedMetrics) })
+	gauge("dmt_store_resident_nodes", "Nodes in memory.", func(s *State) float64 { return float64(s.Stats.Storage.ResidentNodes) })
+	gauge("dmt_store_archived_nodes", "Past nodes, which are only in the state file.", func(s *State) float64 { return float64(s.Stats.Storage.ArchivedNodes) })
 	gauge("dmt_store_totals", "Totals (pre-aggregated metrics) that this member maintains.", func(s *State) float64 { return float64(s.Stats.Storage.Totals) })
 	gauge("dmt_store_unbuilt_totals", "Names, and labels of names, whose totals are still being built. Queries that need them are slower.", func(s *State) float64 { return float64(s.Stats.Storage.UnbuiltTotals) })
 	gauge("dmt_store_last_verified_timestamp_seconds", "When the state file last passed a verification; 0 before the first since the start.",

@@ -190,19 +190,19 @@ func appendConfiguration(group string, r *Recovery, member Identity) error {
 // given changes to them, and sorts the result by name. A change that has no secrets revokes its
 // token.
 func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
-	db, err := storage.OpenReadOnly(path)
+	_, stored, err := storage.ReadState(path)
 	if err != nil {
 		return nil, err
 	}
 	byName := make(map[string]storage.Token)
-	for _, t := range slices.Concat(db.Tokens(), changes) {
+	for _, t := range slices.Concat(stored, changes) {
 		byName[t.Name] = t
 		if len(t.Secrets) == 0 {
 			delete(byName, t.Name)
 		}
 	}
 	list := slices.SortedFunc(maps.Values(byName), func(a, b storage.Token) int { return strings.Compare(a.Name, b.Name) })
-	return list, db.Close()
+	return list, nil
 }
 
 // Recover and Restore may discard acknowledged writes, but keep the cluster ID, which clients and

@@ -275,16 +275,11 @@ func (r *restoreJob) writeStateFile(ctx context.Context, path string) (err error
 	return err
 }
 
-func (r *restoreJob) writeRaftFiles(path string) error {
-	db, err := storage.OpenReadOnly(path)
-	if err != nil {
+func (r *restoreJob) writeRaftFiles(path string) (err error) {
+	if r.State, r.Tokens, err = storage.ReadState(path); err != nil {
 		return err
 	}
-	r.State, _ = db.FlushedState()
-	r.Tokens = db.Tokens()
-	if err := db.Close(); err != nil {
-		return err
-	}
+
 	if r.o.NewCluster {
 		r.State.Cluster.ID = roster.RandomHex(8) + federation.Origin(r.State.Cluster.ID)
 	}

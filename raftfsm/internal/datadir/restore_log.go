@@ -42,7 +42,8 @@ type logReplay struct {
 // replayLog applies the source member's log to the state file at path. An unreadable log is a loss,
 // and not an error.
 func (r *restoreJob) replayLog(ctx context.Context, path string) error {
-	db, err := storage.Open(path, storage.Options{FlushEvery: -1, OnFatal: func(error) {}}) // Apply and Close return the error
+	// Apply and Close return any fatal error. Only the member knows whether it may change the layout.
+	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldLayout: true, OnFatal: func(error) {}})
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,7 @@
 package index
 
+import "strings"
+
 // Postings is the inverted index of one label. It numbers the label's values from 0, and lists for
 // each the positions of the metrics that have it. All lists are append-only, so a returned slice
 // stays valid. The zero value is empty, and so is a nil *Postings for Values, Lists and All.
@@ -18,6 +20,7 @@ func (x *Postings) Add(value string, position uint32) {
 	n, ok := x.numberByValue[value]
 	if !ok {
 		n = len(x.values)
+		value = strings.Clone(value) // a substring would keep the name of an archived metric in memory
 		x.numberByValue[value] = n
 		x.values, x.positions = append(x.values, value), append(x.positions, nil)
 	}
@@ -60,4 +63,23 @@ func (x *Postings) All(yield func(value string, positions []uint32) bool) {
 			return
 		}
 	}
+}
+
+// Restrict returns the index of a subset of the metrics, in which they have their numbers in the subset.
+// It returns nil if none of them has the label. x is not modified.
+func (x *Postings) Restrict(subset Subset) *Postings {
+	restricted := &Postings{numberByValue: make(map[string]int)}
+	for value, positions := range x.All {
+		for _, numbers := range subset.Restrict([][]uint32{positions}) {
+			restricted.numberByValue[value] = len(restricted.values)
+			restricted.values = append(restricted.values, value)
+			restricted.positions = append(restricted.positions, numbers)
+			restricted.metricCount += len(numbers)
+		}
+	}
+
+	if restricted.metricCount == 0 {
+		return nil
+	}
+	return restricted
 }

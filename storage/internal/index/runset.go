@@ -11,8 +11,7 @@ import (
 
 // RunSet is a compact set of numbers that only grows. The zero value is empty.
 //
-// Each metric keeps the numbers of all nodes that it ever had, so the size of this set determines
-// how fast the heap grows as pods are replaced. The set stores runs of consecutive numbers, at one
+// Each metric keeps the numbers of its nodes. The set stores runs of consecutive numbers, at one
 // to four bytes per run. Runs are read highest first, because most lookups are for live nodes.
 type RunSet struct {
 	chunks []runLengthChunk // sorted in ascending order; the chunks' ranges do not overlap
@@ -92,6 +91,9 @@ func (s *RunSet) findChunk(n uint32) int {
 
 // Empty reports whether the set has no numbers.
 func (s *RunSet) Empty() bool { return len(s.chunks) == 0 }
+
+// IsSmall reports whether the set takes no more memory than one with a single number.
+func (s *RunSet) IsSmall() bool { return len(s.chunks) <= 1 }
 
 // Has reports whether n is in the set.
 func (s *RunSet) Has(n uint32) bool {

@@ -63,6 +63,12 @@ func (c *Changes) UpdateCount() int { return c.updateCount }
 // SizeBytes estimates the memory use.
 func (c *Changes) SizeBytes() int64 { return c.sizeBytes }
 
+// Has reports whether a mark was set or deleted.
+func (c *Changes) Has(key Key) bool {
+	_, ok := c.marks[key]
+	return ok
+}
+
 // Value returns the new value of a mark, or nil if the mark is unchanged or deleted.
 func (c *Changes) Value(key Key) []byte { return slices.Clip(c.marks[key].value) }
 
@@ -91,7 +97,7 @@ func (c *Changes) Write(w *rows.Writer, markCount uint32, onRow func(i int)) {
 
 // Write stores the watermark in a file that has no Table in memory.
 func (w Watermark) Write(to *rows.Writer) {
-	to.Put(rows.TableMarks, evictionWatermarkKey[:], change{value: w.encode(), changedMs: w.LastChangeMs}.encode())
+	Stored{w.encode(), w.LastChangeMs}.Write(to, evictionWatermarkKey)
 }
 
 // sharedRowPrefix is a varint that is not minimal, and so begins no other row.
@@ -263,4 +269,37 @@ func ReadValues(tx *bbolt.Tx, reads []Read, damaged func(key string, err error) 
 		*m.Into = stored.value
 	}
 	return nil
+}
+
+// Stored is a mark as the file holds it. Its value is nil if the mark does not exist.
+type Stored struct {
+	Value     []byte
+	ChangedMs int64
+}
+
+// Write stores the mark in a file that has no Table in memory.
+func (s Stored) Write(to *rows.Writer, key Key) {
+	to.Put(rows.TableMarks, key[:], change{value: s.Value, changedMs: s.ChangedMs}.encode())
+}
+
+// ReadStored reads a mark from the file without the help of a Table.
+func ReadStored(tx *bbolt.Tx, key Key, damaged func(key string, err error) error) (Stored, error) {
+	table := tx.Bucket([]byte(rows.TableMarks))
+	if table == nil {
+		return Stored{}, nil
+	}
+	row := table.Get(key[:])
+	if row == nil {
+		return Stored{}, nil
+	}
+
+	m, err := parseRow(key[:], row, func(id edgesID) []byte {
+		// A corrupt list is nil, which parseRow reports.
+		encoded, _ := rows.VerifyChecksum(rows.TableMarks, id.key(), table.Get(id.key()))
+		return encoded
+	})
+	if err != nil {
+		return Stored{}, damaged("key "+rows.KeyText(key[:]), err)
+	}
+	return Stored{m.value, m.changedMs}, nil
 }

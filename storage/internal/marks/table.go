@@ -215,6 +215,16 @@ func (e Editor) Set(key Key, value []byte, evict bool) {
 	}
 }
 
+// Unload removes a mark from memory, because the file now holds it outside the table of marks.
+func (e Editor) Unload(key Key) {
+	e.table.edges.release(e.table.set(key, nil, 0, 0), e.changes)
+}
+
+// Restore undoes Unload. The next flush writes the mark to the table of marks.
+func (e Editor) Restore(key Key, s Stored) {
+	Editor{e.table, e.changes, s.ChangedMs}.set(key, s.Value)
+}
+
 // DropExpired removes the marks that have expired at a time of the expiry clock.
 func (e Editor) DropExpired(expiryMs int64) {
 	for m := range headersIn(e.table.headerChunks) {

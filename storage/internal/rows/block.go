@@ -31,6 +31,29 @@ type encodedBlock struct {
 // more of each page unused.
 const targetBlockBytes = 2 << 10
 
+// blockPolicy says how a table forms, compresses and retains its blocks.
+type blockPolicy struct {
+	targetBytes int
+	// A block is compressed only if its records average at most this size.
+	maxCompressibleRecordBytes int
+	maxRetainedBlocks          int
+}
+
+func blockPolicyOf(table string) blockPolicy {
+	switch {
+	case HoldsSketches(table):
+		return blockPolicy{targetBlockBytes, maxCompressibleRecordBytes, maxCachedBlocks}
+	case table == TableArchivedMetrics:
+		// Neighbouring names differ in a few bytes, which pays off only in a block of some dozens.
+		return blockPolicy{4 * targetBlockBytes, maxDecompressedBodyBytes, maxCachedBlocks / 64}
+	case table == TableArchivedHashes:
+		// Each lookup decodes another block.
+		return blockPolicy{targetBlockBytes / 4, 0, maxCachedBlocks / 64}
+	}
+	// Series counters and the archive's indexes are looked up one by one, and are a small part of the file.
+	return blockPolicy{targetBlockBytes, 0, maxCachedBlocks}
+}
+
 // maxEncodedSize returns an upper bound of the encoding's length.
 func (eb *encodedBlock) maxEncodedSize() int {
 	return 3*binary.MaxVarintLen64 + len(eb.body) + checksumSize

@@ -30,7 +30,7 @@ const (
 	// value.
 	recordOverheadBytes = 2
 
-	// Blocks are compressed only if their records average at most maxCompressibleRecordBytes bytes.
+	// Blocks of sketches are compressed only if their records average at most maxCompressibleRecordBytes bytes.
 	// Larger sketches are entropy-coded already.
 	maxCompressibleRecordBytes = 128
 
@@ -91,15 +91,15 @@ func (e *blockBodyEncoder) encodeWithDictionary(records []recordLocation, data [
 	return e.compressedBuf, len(b)+len(d.data) < plainBytes
 }
 
-// encode serialises records as the body of a block, taking their values from data. The result is
-// valid until the next call.
-func (e *blockBodyEncoder) encode(records []recordLocation, data []byte, mayCompress bool) (body []byte, compressed bool) {
+// encode serialises records as the body of a block, taking their values from data. It compresses
+// the body if the records average at most maxRecordBytes. The result is valid until the next call.
+func (e *blockBodyEncoder) encode(records []recordLocation, data []byte, maxRecordBytes int) (body []byte, compressed bool) {
 	b := e.appendRecordHeaders(e.appendNodeList(e.uncompressedBuf[:0], records), records)
 	for _, r := range records {
 		b = append(b, data[r.offset:][:r.sizeBytes]...)
 	}
 	e.uncompressedBuf = b
-	if !mayCompress || len(records) < 2 || len(b) > min(maxCompressibleRecordBytes*len(records), maxDecompressedBodyBytes) {
+	if len(records) < 2 || len(b) > min(maxRecordBytes*len(records), maxDecompressedBodyBytes) {
 		return b, false
 	}
 	if e.compressedBuf = compressor.EncodeAll(b, e.compressedBuf[:0]); len(e.compressedBuf) > len(b)-len(b)/minSavingDivisor {

@@ -3,6 +3,7 @@ package rows
 import (
 	"encoding/binary"
 	"errors"
+	"strings"
 
 	"go.etcd.io/bbolt"
 )
@@ -40,7 +41,9 @@ func digestTerm(value []byte) Digest {
 }
 
 // HoldsSketches reports whether a table holds node rows or fleet rows.
-func HoldsSketches(table string) bool { return InBlocks(table) && table != TableSeries }
+func HoldsSketches(table string) bool {
+	return strings.HasPrefix(table, PrefixNodes) || strings.HasPrefix(table, PrefixFleet)
+}
 
 // StartDigests computes the digests of the tables that are new, or were written by an earlier
 // release. Such a release must not write the file afterwards.

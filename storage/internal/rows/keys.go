@@ -27,6 +27,11 @@ const (
 	TableMarks  = "marks"
 	PrefixNodes = "nodes/"
 	PrefixFleet = "fleet/"
+
+	// Package archive describes the tables with this prefix. They exist only in layout 3.
+	PrefixArchive        = "archive/"
+	TableArchivedMetrics = PrefixArchive + "metrics"
+	TableArchivedHashes  = PrefixArchive + "hashes"
 )
 
 // NodeTable returns the name of the table of node rows for a bucket width.
@@ -45,7 +50,7 @@ func TierTables(w window.Width) []string {
 
 // InBlocks reports whether a table stores its records in blocks, and so must be read through Table.
 func InBlocks(table string) bool {
-	return table == TableSeries || strings.HasPrefix(table, PrefixNodes) || strings.HasPrefix(table, PrefixFleet)
+	return table == TableSeries || strings.HasPrefix(table, PrefixArchive) || HoldsSketches(table)
 }
 
 // Key identifies a record or a block in a Table. Keys sort by time first, so new buckets are

@@ -48,7 +48,7 @@ func TestRows_ArePinned(t *testing.T) {
 	f("seal", AppendChecksum("meta", []byte("k"), []byte("v")), "76"+"aba44706")
 
 	block := encodedBlock{key: Key{10, 4, 1}, previousBlockKey: Key{0, math.MaxUint32, math.MaxUint32}, recordCount: 4}
-	block.body, _ = new(blockBodyEncoder).encode([]recordLocation{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, false)
+	block.body, _ = new(blockBodyEncoder).encode([]recordLocation{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, 0)
 	f("block", block.append(nil, "nodes/10s", block.key.Append(nil)),
 		"08"+"0a"+"00"+"04"+"010000a802"+"e306"+"01"+"01"+"01"+"010203"+"04"+"05"+"06"+"b09f7156")
 

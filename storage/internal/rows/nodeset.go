@@ -7,6 +7,7 @@ import (
 	"iter"
 	"math"
 	"math/bits"
+	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 )
@@ -249,6 +250,25 @@ func (s *NodeSet) Floor(n int64) int64 {
 	return -1
 }
 
+// Ceil returns the least number of the set that is at least n, or -1 if there is none.
+func (s *NodeSet) Ceil(n int64) int64 {
+	for ; n/nodesPerPage < int64(len(s.pages)); n = n&^(nodesPerPage-1) + nodesPerPage {
+		p, i := s.pages[n/nodesPerPage], uint64(n)/64%64
+		if p == nil {
+			continue
+		}
+
+		if x := p.words[i] >> (n & 63); x != 0 {
+			return n + int64(bits.TrailingZeros64(x))
+		}
+		if above := p.nonZeroWordMask &^ (2<<i - 1); above != 0 {
+			j := bits.TrailingZeros64(above)
+			return n&^(nodesPerPage-1) + int64(j*64+bits.TrailingZeros64(p.words[j]))
+		}
+	}
+	return -1
+}
+
 // Union adds an encoded set whose numbers are below limit.
 func (s *NodeSet) Union(b []byte, limit uint32) error {
 	switch {
@@ -296,8 +316,20 @@ func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
 	return nil
 }
 
+// All yields the numbers, ascending. The loop body may remove the current one.
+func (s *NodeSet) All(yield func(uint32) bool) {
+	for i, word := range s.Words() {
+		for bit := range SetBits(word) {
+			if !yield(64*i + uint32(bit)) {
+				return
+			}
+		}
+	}
+}
+
 // AppendTo appends the numbers, ascending.
 func (s *NodeSet) AppendTo(dst []uint32) []uint32 {
+	dst = slices.Grow(dst, s.Count)
 	for i, w := range s.Words() {
 		for ; w != 0; w &= w - 1 {
 			dst = append(dst, i*64+uint32(bits.TrailingZeros64(w)))

@@ -27,7 +27,10 @@ type tierTables struct {
 func (r *Reader) Blocks(name string) *Table {
 	t := r.tables[name]
 	if t == nil {
-		t = &Table{name: name, bucket: r.Tx.Bucket([]byte(name)), writer: r.writer, expandedRows: Slab{isSmall: true}}
+		t = &Table{
+			name: name, policy: blockPolicyOf(name), bucket: r.Tx.Bucket([]byte(name)), writer: r.writer,
+			expandedRows: Slab{isSmall: true},
+		}
 		if t.bucket != nil && t.writer != nil {
 			t.bucket.FillPercent = fillPercentOf(name)
 		}

@@ -47,8 +47,13 @@ func (s Series) Get(k SeriesKey) (Counters, error) {
 
 // Of yields the series of a metric in order of node number. It stops after an error.
 func (s Series) Of(metric uint32) iter.Seq2[SeriesRow, error] {
+	return s.From(SeriesKey{Metric: metric})
+}
+
+// From is like Of, but skips the nodes below first.Node.
+func (s Series) From(first SeriesKey) iter.Seq2[SeriesRow, error] {
 	return func(yield func(SeriesRow, error) bool) {
-		for r, err := range s.table.Records(Key{Start: int64(metric)}, int64(metric)+1) {
+		for r, err := range s.table.Records(first.key(), int64(first.Metric)+1) {
 			row := SeriesRow{SeriesKey: SeriesKey{Metric: uint32(r.Start), Node: r.Node}}
 			if err == nil {
 				row, err = s.Parse(r)

@@ -25,6 +25,7 @@ import (
 // concurrent use.
 type Table struct {
 	name   string
+	policy blockPolicy
 	bucket *bbolt.Bucket // nil if the table is missing
 	writer *Writer       // nil in a read-only transaction
 
@@ -226,7 +227,7 @@ func (t *Table) loadBlock(k Key) (*block, error) {
 	}
 	isOnlyBlockOfStart := b.covers(0) && b.covers(math.MaxUint64)
 	if len(b.records) >= minRecordsToRetain && !isOnlyBlockOfStart {
-		if t.retainedBlocks == nil || t.retainedBlockCount >= maxCachedBlocks {
+		if t.retainedBlocks == nil || t.retainedBlockCount >= t.policy.maxRetainedBlocks {
 			t.retainedBlocks, t.retainedBlockCount, retained, at = make(map[int64][]*block), 0, nil, 0
 		}
 		t.retainedBlocks[k.Start] = slices.Insert(retained, at, b)

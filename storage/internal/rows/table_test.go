@@ -207,9 +207,9 @@ func TestTable_FillsBlocksAndPages(t *testing.T) {
 
 func FuzzBlock(f *testing.F) {
 	records := []recordLocation{{2, 0, 3}, {3, 3, 1}, {1<<32 | 1, 4, 200}}
-	for _, compress := range []bool{false, true} {
+	for _, maxRecordBytes := range []int{0, maxCompressibleRecordBytes} {
 		fr := encodedBlock{key: lastKey, previousBlockKey: firstKey, recordCount: len(records)}
-		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(records, make([]byte, 204), compress)
+		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(records, make([]byte, 204), maxRecordBytes)
 		b := fr.append(nil, "", lastKey.Append(nil))
 		f.Add(b[:len(b)-checksumSize])
 	}
@@ -226,7 +226,7 @@ func FuzzBlock(f *testing.F) {
 		if err != nil {
 			return
 		}
-		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(b.records, b.data, true)
+		fr.body, fr.isCompressed = new(blockBodyEncoder).encode(b.records, b.data, maxCompressibleRecordBytes)
 		if again, err := fr.decodeAndExpand(); err != nil || !slices.Equal(again.records, b.records) || !bytes.Equal(again.data, b.data) {
 			t.Errorf("%x is accepted, and its records do not survive encoding: %v", payload, err)
 		}

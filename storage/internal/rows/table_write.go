@@ -154,7 +154,7 @@ func (t *Table) storeBlock(b *block, previous Key) {
 	}
 	for len(rest) > 0 {
 		n, taken, saved := 0, 0, 0
-		for share := size / max(1, (size+targetBlockBytes/2)/targetBlockBytes); taken < share; n++ {
+		for share := size / max(1, (size+t.policy.targetBytes/2)/t.policy.targetBytes); taken < share; n++ {
 			storedBytes, savedBytes := estimate(rest[n])
 			taken, saved = taken+storedBytes, saved+savedBytes
 		}
@@ -166,9 +166,7 @@ func (t *Table) storeBlock(b *block, previous Key) {
 			eb.body, eb.isCompressed = t.writer.encoder.encodeWithDictionary(rest[:n], b.data, hasSets)
 		}
 		if !eb.isCompressed {
-			// Do not compress series counters: listings look them up one by one, and they are a small
-			// part of the file.
-			eb.body, eb.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
+			eb.body, eb.isCompressed = t.writer.encoder.encode(rest[:n], b.data, t.policy.maxCompressibleRecordBytes)
 		}
 		t.putEncodedBlock(eb)
 		previous, rest, size = eb.key, rest[n:], size-taken

@@ -1,0 +1,379 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The state machine knows only the resident metrics and nodes. Before it applies an entry, Apply recalls
+// the archived ones that the entry concerns. It reads the file for that without holding a lock. The next
+// flush moves their records out of the archive.
+
+// entryNeeds is what a log entry needs from the file.
+type entryNeeds struct {
+	residents *residents // the needs are valid only with these
+
+	metrics    map[uint32]*metric // loaded from the archive, by number
+	nodeGroups map[uint32]*nodeGroup
+	// livenessRows lists the node groups in which each metric of a delete has a liveness row.
+	livenessRows map[uint32][]uint32
+}
+
+// absentNames holds the names in a log entry that are not resident. Most of them are new.
+type absentNames struct {
+	metrics, nodes map[string]bool
+	layouts        []MarkKey
+}
+
+func (a *absentNames) isEmpty() bool { return len(a.metrics)+len(a.nodes)+len(a.layouts) == 0 }
+
+// lockWithNeedsOf returns the needs of an entry, and holds DB.mu unless it fails. Damage halts the DB.
+func (db *DB) lockWithNeedsOf(e *Entry) (*entryNeeds, error) {
+	for {
+		needs, err := db.findNeeds(e)
+		if isDamage(err) {
+			return nil, db.fail(err)
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		db.mu.Lock()
+		if needs.residents == db.catalogue.residents {
+			return needs, nil
+		}
+		db.mu.Unlock() // metrics or nodes were archived meanwhile
+	}
+}
+
+func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
+	db.mu.RLock()
+	needs := &entryNeeds{residents: db.catalogue.residents}
+	isApplicable := e.Index > db.appliedState.index && db.cluster.ID != ""
+	var absent absentNames
+	if isApplicable && needs.residents.archiveVersion > 0 {
+		absent = db.findAbsentNames(e)
+	}
+	db.mu.RUnlock()
+
+	removal := removalOf(e)
+	if !isApplicable || absent.isEmpty() && removal == nil {
+		return needs, nil
+	}
+
+	needs.metrics, needs.nodeGroups = make(map[uint32]*metric), make(map[uint32]*nodeGroup)
+	return needs, db.readCatalogue(context.Background(), func(v *view) error {
+		if v.residents != needs.residents {
+			return nil // the caller begins again
+		}
+
+		finder := needsFinder{v, needs}
+		if removal != nil {
+			return finder.findForRemoval(removal, e.Kind == KindDelete)
+		}
+		return finder.findNames(absent)
+	})
+}
+
+// removalOf returns the metrics, nodes and span of a valid delete, quarantine or release, or else nil.
+func removalOf(e *Entry) *Deletion {
+	switch {
+	case e.Kind == KindDelete && e.Deletion != nil && e.Deletion.Check() == nil:
+		return e.Deletion
+	case e.Kind == KindQuarantine && e.Quarantine != nil && e.Quarantine.Check() == nil:
+		return &e.Quarantine.Deletion
+	}
+	return nil
+}
+
+// findAbsentNames looks up the names in the values, reports and marks of an entry. DB.mu is held.
+func (db *DB) findAbsentNames(e *Entry) absentNames {
+	f := absentNameFinder{stateMachine: &db.stateMachine}
+	for i := range e.Batches {
+		f.addDeltas(e.Batches[i].Deltas)
+		for _, s := range e.Batches[i].Sums {
+			f.addMetric(s.Metric)
+		}
+	}
+
+	for i := range e.Marked {
+		f.addDeltas(e.Marked[i].Deltas)
+		for _, r := range e.Marked[i].Reports {
+			f.addMetric(r.Metric)
+			f.addNode(r.Node)
+		}
+
+		for _, m := range e.Marked[i].Marks {
+			if !layout.IsKey(m.Key) {
+				continue
+			}
+			if hash, _ := db.marks.Find(m.Key, 0); hash == 0 {
+				f.absent.layouts = append(f.absent.layouts, m.Key)
+			}
+		}
+	}
+	return f.absent
+}
+
+type absentNameFinder struct {
+	*stateMachine
+	absent               absentNames
+	lastMetric, lastNode string // consecutive deltas usually share one of them
+}
+
+func (f *absentNameFinder) addDeltas(deltas []Delta) {
+	for i := range deltas {
+		f.addMetric(deltas[i].Metric)
+		f.addNode(deltas[i].Node)
+	}
+}
+
+func (f *absentNameFinder) addMetric(name string) {
+	if name == f.lastMetric {
+		return
+	}
+	f.lastMetric = name
+
+	if f.catalogue.metricsByName[name] == nil {
+		f.absent.metrics = addKey(f.absent.metrics, name)
+	}
+
+	if !f.appliedState.quarantineRules.concernName(window.Metric(name).Name()) {
+		return
+	}
+	if shadow := rows.ShadowMark + name; f.catalogue.metricsByName[shadow] == nil {
+		f.absent.metrics = addKey(f.absent.metrics, shadow)
+	}
+}
+
+func (f *absentNameFinder) addNode(id string) {
+	if id == f.lastNode {
+		return
+	}
+	f.lastNode = id
+
+	if _, ok := f.catalogue.nodeNumber(id); !ok {
+		f.absent.nodes = addKey(f.absent.nodes, id)
+	}
+}
+
+func addKey(set map[string]bool, key string) map[string]bool {
+	if set == nil {
+		set = make(map[string]bool)
+	}
+	set[key] = true
+	return set
+}
+
+// needsFinder reads the needs of an entry from a view.
+type needsFinder struct {
+	*view
+	needs *entryNeeds
+}
+
+func (f needsFinder) findNames(absent absentNames) error {
+	for name := range absent.metrics {
+		m, err := f.findMetric(name)
+		if err != nil {
+			return err
+		}
+		f.addMetric(m)
+	}
+
+	for _, key := range absent.layouts {
+		m, err := findArchivedLayout(f.archive, key)
+		if err != nil {
+			return err
+		}
+		f.addMetric(m)
+	}
+	return f.addNodes(slices.Collect(maps.Keys(absent.nodes)))
+}
+
+// addMetric adds a metric to the needs, unless it is nil or resident.
+func (f needsFinder) addMetric(m *metric) {
+	if m != nil && f.catalogue.residentByNumber(f.residents, m.number) == nil {
+		f.needs.metrics[m.number] = m
+	}
+}
+
+func (f needsFinder) addNodes(ids []string) error {
+	numbers, err := f.lookUpNodes(ids...)
+	for _, n := range numbers {
+		err = cmp.Or(err, f.addNodeGroup(n/rows.GroupSize))
+	}
+	return err
+}
+
+// addNodeGroup adds a group to the needs, unless it is resident.
+func (f needsFinder) addNodeGroup(number uint32) (err error) {
+	if f.needs.nodeGroups[number] != nil || f.catalogue.residentNodeIDs(f.residents, number) != nil {
+		return nil
+	}
+
+	g := new(nodeGroup)
+	if g.ids, err = f.nodes.idsOfGroup(number); err == nil {
+		g.bounds, err = f.archive.NodeBounds(number)
+	}
+	f.needs.nodeGroups[number] = g
+	return err
+}
+
+// findForRemoval finds the selected metrics and nodes, and what the state machine needs to compare the
+// removal with the quarantine rules.
+func (f needsFinder) findForRemoval(d *Deletion, isDelete bool) error {
+	ctx, sel := context.Background(), parseSelector(window.Metric(d.Metric))
+	var selected []*metric
+	err := f.eachOfSelector(ctx, sel, forEachMetric(func(m *metric) error {
+		f.addMetric(m)
+		if !m.holdsQuarantinedValues {
+			selected = append(selected, m)
+		}
+		return nil
+	}), "", rows.ShadowMark)
+
+	if err == nil && isDelete && d.Span.IsAll() {
+		err = f.findLivenessRows(selected)
+	}
+	if err != nil || f.archive == nil {
+		return err
+	}
+
+	add := forEachMetric(func(m *metric) error {
+		f.addMetric(m)
+		return nil
+	})
+	for _, r := range f.snapshotState.quarantineRules {
+		if rule := parseSelector(window.Metric(r.Metric)); r.isActive() && rule.Name() == sel.Name() && !isOpen(rule) {
+			err = cmp.Or(err, f.eachOfSelector(ctx, rule, add, "", rows.ShadowMark))
+		}
+	}
+	return cmp.Or(err, f.findMatchingNodes(d.Nodes))
+}
+
+func (f needsFinder) findLivenessRows(metrics []*metric) error {
+	slices.SortFunc(metrics, compareMetricNumbers)
+	f.needs.livenessRows = make(map[uint32][]uint32)
+
+	return f.newLivenessScan(context.Background(), nil, allTime).eachRow(metrics, func(m *metric, group uint32, _ *rows.LivenessRow) error {
+		f.needs.livenessRows[m.number] = append(f.needs.livenessRows[m.number], group)
+		return nil
+	})
+}
+
+func (f needsFinder) findMatchingNodes(patterns []string) error {
+	matcher, err := window.CompileNodes(patterns)
+	if err != nil || matcher.All() {
+		return err
+	}
+	if ids, exact := matcher.Exact(); exact {
+		return f.addNodes(ids)
+	}
+
+	for number := range countNodeGroups(f.nodes.Len()) {
+		ids, err := f.nodes.idsOfGroup(number)
+		if err == nil && matchNodeGroup(ids, matcher) != 0 {
+			err = f.addNodeGroup(number)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recall makes the metrics and nodes that the next entry needs resident. It changes no logical content.
+func (sm *stateMachine) recall(needs *entryNeeds) {
+	sm.livenessRowsToDelete = needs.livenessRows
+	if len(needs.metrics)+len(needs.nodeGroups) == 0 {
+		return
+	}
+
+	c := sm.catalogue
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for number, g := range needs.nodeGroups {
+		c.addNodeGroup(number, g)
+		sm.noteRecalledNodeGroup(number)
+	}
+
+	for _, number := range slices.Sorted(maps.Keys(needs.metrics)) {
+		m := needs.metrics[number]
+		record := m.archived
+		m.archived = nil
+
+		c.addResident(m)
+		m.addGapSpans(record.Gaps)
+		sm.noteRecalledMetric(m, record)
+	}
+}
+
+// noteRecalledMetric makes the next flush take a resident metric out of the archive.
+func (sm *stateMachine) noteRecalledMetric(m *metric, record *archive.Metric) {
+	h := sm.currentHead
+	h.recalledMetrics = append(h.recalledMetrics, m)
+	h.sizeBytes += int64(len(m.name))
+	h.needsFlush = true
+
+	sm.useMetric(m)
+	m.wasRecalled.Store(true)
+	m.family.list.recalled = append(m.family.list.recalled, m.number)
+
+	if key := layout.Key(window.Metric(m.name)); record.Layout.Value != nil && !h.changedMarks.Has(key) {
+		sm.editMarks().Restore(key, record.Layout)
+	}
+}
+
+// noteRecalledNodeGroup makes the next flush record that a group is resident.
+func (sm *stateMachine) noteRecalledNodeGroup(number uint32) {
+	h := sm.currentHead
+	h.recalledNodeGroups = append(h.recalledNodeGroups, number)
+	h.needsFlush = true
+	sm.useNode(number * rows.GroupSize)
+}
+
+// restoreRecalled moves the metrics and nodes that a head has recalled out of the archive. The head
+// writes their layout records itself.
+func (tx *rowTx) restoreRecalled(h *head) error {
+	if len(h.recalledNodeGroups) > 0 {
+		groups, err := tx.archive.ResidentGroups()
+		if err != nil {
+			return err
+		}
+
+		for _, number := range h.recalledNodeGroups {
+			groups.Add(number)
+		}
+		tx.archive.PutResidentGroups(groups)
+	}
+	if len(h.recalledMetrics) == 0 {
+		return nil
+	}
+
+	var records []archive.Numbered
+	for _, m := range slices.SortedFunc(slices.Values(h.recalledMetrics), compareMetricNumbers) {
+		stored, err := tx.view.loadArchivedMetric(m.number)
+		if err != nil {
+			return err
+		}
+
+		record := stored.archived
+		records = append(records, archive.Numbered{Number: m.number, Metric: record})
+		tx.writer.Put(rows.TableMetrics, rows.NumberKey(nil, m.number), record.Row.Append(nil))
+		if record.HoldsSeries {
+			tx.view.seriesTable().Put(rows.SeriesKey{Metric: m.number, Node: record.Nodes.From}, record.Row.Counters)
+		}
+	}
+
+	tx.fileState.archive.metricCount -= uint32(len(records))
+	tx.newState.archive = tx.fileState.archive
+	return cmp.Or(tx.archive.Remove(records), tx.writer.Err)
+}

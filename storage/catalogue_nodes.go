@@ -1,0 +1,232 @@
+package storage
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// nodeGroup holds 64 consecutive nodes, which are resident or archived together.
+type nodeGroup struct {
+	ids          []string // append-only; only the last group has fewer than 64
+	bounds       archive.NodeBounds
+	lastUsedHead uint64 // as in metric
+}
+
+// groupOf returns the group of a node, or nil if it is archived.
+func (r *residents) groupOf(node uint32) *nodeGroup { return r.nodeGroups[node/rows.GroupSize] }
+
+// nodeNumber returns the number of a resident node, and whether there is one.
+func (r *residents) nodeNumber(id string) (n uint32, ok bool) {
+	n, ok = r.nodeNumbersByID[id]
+	return n, ok
+}
+
+// ensureNode returns the number of a node, which must not be archived. If it is unknown, it gets the next
+// number. ensureNode copies id.
+func (r *residents) ensureNode(id string) (n uint32, isNew bool) {
+	if n, ok := r.nodeNumber(id); ok {
+		return n, false
+	}
+
+	n = r.nodeCount
+	r.nodeCount++
+	if n%rows.GroupSize == 0 {
+		r.nodeGroups = append(r.nodeGroups, new(nodeGroup))
+	}
+
+	id = strings.Clone(id)
+	r.groupOf(n).ids = append(r.groupOf(n).ids, id)
+	r.nodeNumbersByID[id] = n
+	return n, true
+}
+
+// addNodeGroup makes a group resident.
+func (r *residents) addNodeGroup(number uint32, g *nodeGroup) {
+	r.nodeGroups[number] = g
+	for i, id := range g.ids {
+		r.nodeNumbersByID[id] = number*rows.GroupSize + uint32(i)
+	}
+}
+
+// countNodeGroups returns the number of groups that a number of nodes needs.
+func countNodeGroups(nodes uint32) uint32 {
+	return uint32((uint64(nodes) + rows.GroupSize - 1) / rows.GroupSize)
+}
+
+// matchNodeGroup returns a bit for each node of a group that matches.
+func matchNodeGroup(ids []string, matcher window.NodeMatcher) (mask uint64) {
+	for i, id := range ids {
+		if matcher.Match(id) {
+			mask |= 1 << i
+		}
+	}
+	return mask
+}
+
+// encodeMatchingNodes returns the encoded set of the resident nodes that match the patterns. A nil set
+// stands for all nodes. The boolean is false if no node matches.
+func (r *residents) encodeMatchingNodes(patterns []string) (set []byte, some bool) {
+	matcher, err := window.CompileNodes(patterns)
+	if err != nil || matcher.All() { // checkEntry has already validated the patterns
+		return nil, err == nil
+	}
+
+	var chosen rows.NodeSet
+	for number, g := range r.nodeGroups {
+		if g != nil {
+			chosen.AddWord(uint32(number), matchNodeGroup(g.ids, matcher))
+		}
+	}
+	if chosen.Count == 0 {
+		return nil, false
+	}
+	return rows.AppendNodeSet(nil, chosen.AppendTo(nil)), true
+}
+
+// readNodeIDs reads the IDs of a group from a file that has nodeCount nodes.
+func readNodeIDs(tx *bbolt.Tx, group, nodeCount uint32) ([]string, error) {
+	table := tx.Bucket([]byte(rows.TableNodes))
+	if table == nil {
+		return nil, newDamagedError(rows.TableNodes, "all", rows.ErrNoTable)
+	}
+
+	first, cursor := group*rows.GroupSize, table.Cursor()
+	ids := make([]string, min(nodeCount-min(first, nodeCount), rows.GroupSize))
+	wanted := rows.NumberKey(nil, first)
+	key, value := cursor.Seek(wanted)
+	for i := range ids {
+		if wanted = rows.NumberKey(wanted[:0], first+uint32(i)); !slices.Equal(key, wanted) {
+			value = nil
+		}
+
+		payload, err := rows.VerifyChecksum(rows.TableNodes, wanted, value)
+		if err == nil {
+			ids[i], err = rows.ParseNodeRow(payload)
+		}
+		if err != nil {
+			return nil, newDamagedError(rows.TableNodes, fmt.Sprint("node ", first+uint32(i)), err)
+		}
+		key, value = cursor.Next()
+	}
+	return ids, nil
+}
+
+// maxCachedNodeGroups limits the groups that a nodeReader keeps, at about 3 KiB each. With fewer, a query
+// that sorts many archived nodes would read them repeatedly.
+const maxCachedNodeGroups = 1 << 12
+
+// nodeReader returns the IDs of the nodes of a view.
+type nodeReader struct {
+	view  *view
+	count uint32
+
+	idsByGroup map[uint32][]string
+	describeMu sync.Mutex // serialises the calls of describe
+}
+
+// Len returns the number of nodes. It includes every node of the view, and maybe later ones.
+func (r *nodeReader) Len() uint32 { return r.count }
+
+// ID returns the ID of a node. It must run under fileops.Guard, which returns the error for a corrupt
+// record. The catalogue must not be locked.
+func (r *nodeReader) ID(node uint32) string {
+	ids, err := r.idsOfGroup(node / rows.GroupSize)
+	if err != nil {
+		fileops.Abort(err)
+	}
+	return ids[node%rows.GroupSize]
+}
+
+func (r *nodeReader) idsOfGroup(group uint32) (ids []string, err error) {
+	if ids = r.idsByGroup[group]; ids != nil {
+		return ids, nil
+	}
+
+	if ids = r.view.catalogue.residentNodeIDs(r.view.residents, group); ids == nil {
+		ids, err = readNodeIDs(r.view.tx, group, r.view.fileState.nodeCount)
+	}
+	if r.idsByGroup == nil || len(r.idsByGroup) >= maxCachedNodeGroups {
+		r.idsByGroup = make(map[uint32][]string)
+	}
+	r.idsByGroup[group] = ids
+	return ids, err
+}
+
+// describe returns the ID of a node for an error message, or its number if the ID is unreadable. Several
+// goroutines may call it at once, while the view is otherwise idle.
+func (r *nodeReader) describe(node uint32) (id string) {
+	r.describeMu.Lock()
+	defer r.describeMu.Unlock()
+
+	err := fileops.Guard(func() error {
+		id = r.ID(node)
+		return nil
+	})
+	if err != nil {
+		return fmt.Sprint("number ", node)
+	}
+	return id
+}
+
+// lookUpNodes returns the sorted numbers of the given node IDs, omitting unknown ones.
+func (v *view) lookUpNodes(ids ...string) (numbers []uint32, err error) {
+	for _, id := range ids {
+		n, ok := v.catalogue.lookUpResidentNode(v.residents, id)
+		if !ok {
+			if n, ok, err = v.findArchivedNode(id); err != nil {
+				return nil, err
+			}
+		}
+
+		if ok && n < v.nodes.Len() {
+			numbers = append(numbers, n)
+		}
+	}
+
+	slices.Sort(numbers)
+	return slices.Compact(numbers), nil
+}
+
+// findArchivedNode returns the number of a node that is archived, or once was.
+func (v *view) findArchivedNode(id string) (n uint32, found bool, err error) {
+	if v.archive == nil {
+		return 0, false, nil
+	}
+
+	numbers, err := v.archive.FindHash(archive.KindNode, archive.HashOf(id))
+	for _, n := range numbers {
+		if n < v.nodes.Len() && v.nodes.ID(n) == id {
+			return n, true, nil
+		}
+	}
+	return 0, false, err
+}
+
+// activeNodes returns the nodes that may have data of any metric which the filter accepts.
+func (v *view) activeNodes(f timeFilter) (*rows.NodeSet, error) {
+	// Allow for one widest bucket. A quarantined row is dated at the start of its bucket, which may
+	// precede the node's first value.
+	tiers := v.cluster.Tiers
+	f.firstBefore += int64(tiers[len(tiers)-1].Width)
+
+	nodes := v.catalogue.activeResidentNodes(v.residents, v.nodes.Len(), f)
+	if v.archive == nil {
+		return nodes, nil
+	}
+
+	// The stored bounds of the last group may have nodes that were lost with the head.
+	err := v.archive.SelectNodes(nodes, f.firstBefore, f.lastFrom)
+	for n := nodes.Ceil(int64(v.nodes.Len())); n >= 0; n = nodes.Ceil(n) {
+		nodes.Remove(uint32(n))
+	}
+	return nodes, err
+}

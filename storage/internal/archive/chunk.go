@@ -1,0 +1,383 @@
+package archive
+
+import (
+	"cmp"
+	"encoding/binary"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Chunk is the index of up to 512 archived metrics of one name, in order of their numbers. It lets a
+// reader select, group and count them without reading their records. The encoding is:
+//
+//	chunk:  uvarint entries . per entry: entry . uvarint First
+//	        uvarint length . column of the edges . uvarint length . column of the live spans
+//	        uvarint labels . per label, sorted: uvarint length . name . uvarint length . column
+//	entry:  uvarint gap to the number before . u8 changed . the fields whose bit is set in changed
+//	column: uvarint values . per value: uvarint length . value
+//	        per run of entries: uvarint length . uvarint (index of the value + 1), or 0 for none
+//
+// The fields of an entry are Values, Live, Gaps, EdgesUntil, and the two about nodes. A field that
+// is omitted equals that of the entry before. Times are relative to the start of that entry's Values.
+type Chunk struct {
+	Entries []Entry
+	First   int // position of the metric whose text sorts first
+
+	edges, liveSpans []byte
+	labels           []encodedColumn
+	damaged          func(error) error
+}
+
+// Entry summarises an archived metric.
+type Entry struct {
+	Number             uint32
+	Values, Live, Gaps window.Span // as in Metric
+	// EdgesUntil is the time until which the metric's value in Chunk.Edges applies; see layout.Record.Uniform.
+	EdgesUntil int64
+	entryNodes
+}
+
+type entryNodes struct {
+	NodeCount  uint32 // number of nodes with values
+	NewestNode uint32 // the greatest of them, if there are any
+
+}
+
+// Span encloses the values, live spans and gaps of the metric.
+func (e *Entry) Span() window.Span {
+	return spanset.Enclosing(spanset.Enclosing(e.Values, e.Live), e.Gaps)
+}
+
+// The bits of an entry's byte "changed".
+const (
+	changedValues = 1 << iota
+	changedLive
+	changedGaps
+	changedEdgesUntil
+	changedNodes
+)
+
+func (e *Entry) append(b []byte, before *Entry) []byte {
+	b = binary.AppendUvarint(b, uint64(e.Number-before.Number))
+	changed, base := len(b), before.Values.From
+	b = append(b, 0)
+
+	if e.Values != before.Values {
+		b[changed] |= changedValues
+		b = appendSpan(b, e.Values, base)
+	}
+	if e.Live != before.Live {
+		b[changed] |= changedLive
+		b = appendSpan(b, e.Live, base)
+	}
+	if e.Gaps != before.Gaps {
+		b[changed] |= changedGaps
+		b = appendSpan(b, e.Gaps, base)
+	}
+	if e.EdgesUntil != before.EdgesUntil {
+		b[changed] |= changedEdgesUntil
+		b = binary.AppendVarint(b, e.EdgesUntil-base)
+	}
+
+	if e.entryNodes != before.entryNodes {
+		b[changed] |= changedNodes
+		b = binary.AppendUvarint(b, uint64(e.NodeCount))
+		b = binary.AppendUvarint(b, uint64(e.NewestNode))
+	}
+	return b
+}
+
+// advance turns e into the next entry.
+func (e *Entry) advance(r *binread.Reader) {
+	e.Number += uint32(r.Number("number", uint64(math.MaxUint32-e.Number)))
+	changed, base := r.Byte("changed fields"), e.Values.From
+
+	if changed&changedValues != 0 {
+		e.Values = readSpan(r, "values", base)
+	}
+	if changed&changedLive != 0 {
+		e.Live = readSpan(r, "live span", base)
+	}
+	if changed&changedGaps != 0 {
+		e.Gaps = readSpan(r, "gaps", base)
+	}
+	if changed&changedEdgesUntil != 0 {
+		e.EdgesUntil = base + r.Varint("end of the edges")
+	}
+
+	if changed&changedNodes != 0 {
+		e.entryNodes = entryNodes{readNumber(r, "nodes"), readNumber(r, "newest node")}
+	}
+}
+
+// MixedEdges is the value in Chunk.Edges of a metric that had several layouts. Any other value is a
+// sequence of big-endian float64.
+const MixedEdges = "?"
+
+// member is all that a chunk holds about one metric.
+type member struct {
+	Entry
+	edges, liveSpans string         // its values in these columns
+	labels           []window.Label // sorted by name
+}
+
+func newMember(m Numbered) member {
+	e := Entry{Number: m.Number, Values: m.Values(), Live: m.Live, Gaps: m.Gaps}
+	e.entryNodes = entryNodes{m.Row.Nodes, max(m.Nodes.To, 1) - 1}
+
+	edges := MixedEdges
+	if _, until, ok := layout.Decode(m.Layout.Value).Uniform(); ok {
+		edges = string(layout.EncodedEdges(m.Layout.Value))
+		e.EdgesUntil = until
+	}
+
+	labels := window.Metric(strings.TrimPrefix(m.Row.Name, rows.ShadowMark)).Labels()
+	slices.SortFunc(labels, func(a, b window.Label) int { return strings.Compare(a.Name, b.Name) })
+	return member{e, edges, string(appendLiveSpans(nil, m.LiveSpans, m.Live.From)), labels}
+}
+
+// Column holds one optional string for each entry of a chunk.
+type Column struct {
+	Values  []string // distinct
+	Indexes []uint16 // for each entry, the index of its value plus 1, or 0 if it has none
+}
+
+// ValueOf returns the value of an entry, or "" if it has none.
+func (c *Column) ValueOf(entry int) string {
+	if index := c.Indexes[entry]; index > 0 {
+		return c.Values[index-1]
+	}
+	return ""
+}
+
+type encodedColumn struct {
+	name string
+	data []byte
+}
+
+// columnBuilder builds a Column.
+type columnBuilder struct {
+	Column
+	indexByValue map[string]uint16
+}
+
+func newColumnBuilder(entries int) *columnBuilder {
+	return &columnBuilder{Column{Indexes: make([]uint16, entries)}, make(map[string]uint16)}
+}
+
+func (b *columnBuilder) set(entry int, value string) {
+	index := b.indexByValue[value]
+	if index == 0 {
+		b.Values = append(b.Values, value)
+		index = uint16(len(b.Values))
+		b.indexByValue[value] = index
+	}
+	b.Indexes[entry] = index
+}
+
+func (c *Column) append(b []byte) []byte {
+	b = appendStrings(b, c.Values)
+	for rest := c.Indexes; len(rest) > 0; {
+		n := 1
+		for n < len(rest) && rest[n] == rest[0] {
+			n++
+		}
+
+		b = binary.AppendUvarint(b, uint64(n))
+		b = binary.AppendUvarint(b, uint64(rest[0]))
+		rest = rest[n:]
+	}
+	return b
+}
+
+func (c *Chunk) parseColumn(data []byte) (Column, error) {
+	r := binread.Reader{Rest: data}
+	column := Column{readStrings(&r, "values"), make([]uint16, 0, len(c.Entries))}
+	for len(r.Rest) > 0 && r.Err == nil {
+		n := r.Number("run", uint64(len(c.Entries)-len(column.Indexes)))
+		index := uint16(r.Number("index", uint64(min(len(column.Values), maxChunkMetrics))))
+		for range n {
+			column.Indexes = append(column.Indexes, index)
+		}
+	}
+
+	if len(column.Indexes) != len(c.Entries) {
+		r.Fail("column has %d entries, want %d", len(column.Indexes), len(c.Entries))
+	}
+	if r.Err != nil {
+		return Column{}, c.damaged(r.Err)
+	}
+	return column, nil
+}
+
+// findFirstMember returns the position of the member whose text sorts first.
+func findFirstMember(members []member) (first int) {
+	var firstText window.Metric
+	for i := range members {
+		// Labels that were once parsed are valid. Any name gives the same order.
+		text, _ := window.NewMetric("m", members[i].labels...)
+		if i == 0 || text < firstText {
+			first, firstText = i, text
+		}
+	}
+	return first
+}
+
+func appendChunk(b []byte, members []member) []byte {
+	edges, liveSpans := newColumnBuilder(len(members)), newColumnBuilder(len(members))
+	labels := make(map[string]*columnBuilder)
+
+	b = binary.AppendUvarint(b, uint64(len(members)))
+	before := new(Entry)
+	for i := range members {
+		m := &members[i]
+		b = m.append(b, before)
+		before = &m.Entry
+
+		edges.set(i, m.edges)
+		liveSpans.set(i, m.liveSpans)
+		for _, l := range m.labels {
+			if labels[l.Name] == nil {
+				labels[l.Name] = newColumnBuilder(len(members))
+			}
+			labels[l.Name].set(i, l.Value)
+		}
+	}
+
+	b = binary.AppendUvarint(b, uint64(findFirstMember(members)))
+	b = binread.AppendBytes(b, edges.append(nil))
+	b = binread.AppendBytes(b, liveSpans.append(nil))
+	b = binary.AppendUvarint(b, uint64(len(labels)))
+	for _, name := range slices.Sorted(maps.Keys(labels)) {
+		b = binread.AppendBytes(b, name)
+		b = binread.AppendBytes(b, labels[name].append(nil))
+	}
+	return b
+}
+
+// parseChunk decodes the entries of a chunk. The columns alias b, and are decoded on demand.
+func parseChunk(b []byte, damaged func(error) error) (*Chunk, error) {
+	r := binread.Reader{Rest: b}
+	c := &Chunk{Entries: make([]Entry, r.Number("entries", maxChunkMetrics)), damaged: damaged}
+	var e Entry
+	for i := range c.Entries {
+		e.advance(&r)
+		c.Entries[i] = e
+	}
+
+	c.First = int(r.Number("first", uint64(max(len(c.Entries), 1)-1)))
+	c.edges = r.Bytes("edges", len(r.Rest))
+	c.liveSpans = r.Bytes("live spans", len(r.Rest))
+	for n := r.Number("labels", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
+		name := string(r.Bytes("label", maxNameBytes))
+		c.labels = append(c.labels, encodedColumn{name, r.Bytes("column", len(r.Rest))})
+	}
+
+	if err := r.Done(); err != nil {
+		return nil, damaged(err)
+	}
+	return c, nil
+}
+
+// Edges returns the bucket edges of the metrics; see MixedEdges.
+func (c *Chunk) Edges() (Column, error) { return c.parseColumn(c.edges) }
+
+// LiveSpans holds Metric.LiveSpans for the entries of a chunk.
+type LiveSpans struct {
+	// Patterns are relative to the start of Entry.Live. The first is nil.
+	Patterns [][]window.Span
+	Indexes  []uint16 // of each entry's pattern
+}
+
+// LiveSpans returns when the metrics were live.
+func (c *Chunk) LiveSpans() (LiveSpans, error) {
+	column, err := c.parseColumn(c.liveSpans)
+	if err != nil {
+		return LiveSpans{}, err
+	}
+
+	spans := LiveSpans{make([][]window.Span, 1+len(column.Values)), column.Indexes}
+	for i, value := range column.Values {
+		if err := decodeAll([]byte(value), func(r *binread.Reader) { spans.Patterns[i+1] = readLiveSpans(r, 0) }); err != nil {
+			return LiveSpans{}, c.damaged(err)
+		}
+	}
+	return spans, nil
+}
+
+// LabelNames returns the stored names of the labels that any metric has.
+func (c *Chunk) LabelNames() []string {
+	names := make([]string, len(c.labels))
+	for i := range c.labels {
+		names[i] = c.labels[i].name
+	}
+	return names
+}
+
+// StoredLabel returns the values of the label with exactly this name.
+func (c *Chunk) StoredLabel(name string) (Column, error) {
+	if i := c.findLabel(name); i >= 0 {
+		return c.parseColumn(c.labels[i].data)
+	}
+	return Column{Indexes: make([]uint16, len(c.Entries))}, nil
+}
+
+func (c *Chunk) findLabel(name string) int {
+	return slices.IndexFunc(c.labels, func(l encodedColumn) bool { return l.name == name })
+}
+
+// Label returns the values of a label as a selector sees them: a metric without the label has the value
+// of its resource label of that name.
+func (c *Chunk) Label(name string) (Column, error) {
+	if name == "" || c.findLabel(window.ResourcePrefix+name) < 0 {
+		return c.StoredLabel(name)
+	}
+
+	both := newColumnBuilder(len(c.Entries))
+	for _, stored := range []string{window.ResourcePrefix + name, name} {
+		column, err := c.StoredLabel(stored)
+		if err != nil {
+			return Column{}, err
+		}
+		for entry, index := range column.Indexes {
+			if index > 0 {
+				both.set(entry, column.Values[index-1])
+			}
+		}
+	}
+	return both.Column, nil
+}
+
+func (c *Chunk) members() ([]member, error) {
+	edges, err := c.Edges()
+	liveSpans, liveErr := c.parseColumn(c.liveSpans)
+	if err = cmp.Or(err, liveErr); err != nil {
+		return nil, err
+	}
+
+	members := make([]member, len(c.Entries))
+	for i, e := range c.Entries {
+		members[i] = member{Entry: e, edges: edges.ValueOf(i), liveSpans: liveSpans.ValueOf(i)}
+	}
+
+	for _, label := range c.labels {
+		column, err := c.parseColumn(label.data)
+		if err != nil {
+			return nil, err
+		}
+		for i, index := range column.Indexes {
+			if index > 0 {
+				members[i].labels = append(members[i].labels, window.Label{Name: label.name, Value: column.Values[index-1]})
+			}
+		}
+	}
+	return members, nil
+}

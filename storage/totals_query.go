@@ -1,0 +1,215 @@
+package storage
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// totalsPlan lists totals that together contain exactly the metrics that a query selects. They all
+// belong to one totalSet.
+type totalsPlan struct {
+	totalSet *totalSet
+	totals   []plannedTotal
+}
+
+// plannedTotal is a total with the labels of a metric that it includes, which the result takes.
+type plannedTotal struct {
+	metric *metric
+	labels []window.Label
+}
+
+func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
+	if len(p.totals) <= window.MaxGroups {
+		return false
+	}
+
+	groups := make(map[string]bool)
+	for _, t := range p.totals {
+		groups[joinLabelValues(t.labels, groupBy)] = true
+	}
+	return len(groups) > window.MaxGroups
+}
+
+// totalsForRequest returns the fewest totals that can serve a request. It returns false if the individual
+// metrics must be read.
+func (s *scanner) totalsForRequest(req sourceRequest) ([]plannedTotal, bool, error) {
+	metrics := s.selection.selected
+	if metrics.exact != nil || metrics.family == nil || !metrics.visibility.dependsOnlyOnMetricName {
+		return nil, false, nil
+	}
+
+	chooser := &totalsChooser{scanner: s, sourceRequest: req, metrics: metrics, isMetByAll: make(map[int]bool)}
+	var plans []totalsPlan
+	for _, g := range s.catalogue.totalSetsOf(metrics.family) {
+		p, ok, err := chooser.planSet(g)
+		if err != nil {
+			return nil, false, err
+		}
+
+		// Only the individual metrics can show whether a query exceeds its limit on result groups.
+		if ok && !p.mayExceedMaxGroups(req.groupBy) {
+			plans = append(plans, p)
+		}
+	}
+
+	if len(plans) == 0 {
+		return nil, false, nil
+	}
+	return slices.MinFunc(plans, func(a, b totalsPlan) int { return cmp.Compare(len(a.totals), len(b.totals)) }).totals, true, nil
+}
+
+// totalsChooser decides which totals of a set a request needs.
+type totalsChooser struct {
+	*scanner
+	sourceRequest
+	metrics *familyReader
+
+	isMetByAll map[int]bool // caches the results of allMeet, by the index of the condition
+	unitCount  int          // caches the result of countUnits; 0 before
+}
+
+// usableTotals is the state of a set of totals at one moment.
+type usableTotals struct {
+	*activeTotals
+	count   int      // of activeTotals.totals
+	varying []string // of the labels that the request concerns
+}
+
+// snapshotIfUsable returns the state of a set, or nil if the view cannot read it.
+func (c *totalsChooser) snapshotIfUsable(g *totalSet) *usableTotals {
+	oldestHead := uint64(math.MaxUint64)
+	for _, h := range c.heads {
+		if h.deltaCount > 0 {
+			oldestHead = min(oldestHead, h.head.sequenceNumber)
+		}
+	}
+
+	c.catalogue.mu.RLock()
+	defer c.catalogue.mu.RUnlock()
+	if g.isSwitchedOff() || g.number >= c.fileState.numTotalSets || oldestHead < g.firstHeadWithDeltas ||
+		c.kind != fleetRows && !g.hasNodeRows {
+		return nil
+	}
+
+	labels := append(lists.Map(c.metrics.conditions, LabelCondition.Label), window.UnitLabel)
+	return &usableTotals{g.active, len(g.active.totals), slices.DeleteFunc(labels, g.separatesLabelValues)}
+}
+
+// planSet returns the totals of g that the request needs. It returns false if they are not built, or if
+// one mixes metrics that the request must keep apart.
+func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
+	usable := c.snapshotIfUsable(g)
+	if usable == nil {
+		return totalsPlan{}, false, nil
+	}
+	record, err := readTotalSet(c.tx, g.number)
+	if err != nil || record.Retired || record.Unbuilt.Overlaps(c.span) {
+		return totalsPlan{}, false, err
+	}
+
+	// Ignore a condition that every metric meets, such as the "All" of a dashboard variable.
+	var conditions []LabelCondition
+	for i, condition := range c.metrics.conditions {
+		isIgnored := false
+		if slices.Contains(usable.varying, condition.Label()) {
+			if isIgnored, err = c.allMeet(i); err != nil {
+				return totalsPlan{}, false, err
+			}
+		}
+		if !isIgnored {
+			conditions = append(conditions, condition)
+		}
+	}
+
+	distinct := slices.Concat(c.groupBy, lists.Map(conditions, LabelCondition.Label))
+	if slices.Contains(usable.varying, window.UnitLabel) {
+		units, err := c.countUnits()
+		if err != nil {
+			return totalsPlan{}, false, err
+		}
+		if units > 1 {
+			distinct = append(distinct, window.UnitLabel)
+		}
+	}
+
+	filters, err := c.catalogue.buildLabelFilters(c.ctx, usable.labels, conditions)
+	if err != nil {
+		return totalsPlan{}, false, err
+	}
+	p, ok := c.selectTotals(g, usable, filters, distinct)
+	return p, ok, nil
+}
+
+// selectTotals returns the totals whose first metric passes the filters. It returns false if a total that
+// may pass them mixes several values of a label in distinct.
+func (c *totalsChooser) selectTotals(g *totalSet, usable *usableTotals, filters []labelFilter, distinct []string) (totalsPlan, bool) {
+	c.catalogue.mu.RLock()
+	defer c.catalogue.mu.RUnlock()
+	if g.active != usable.activeTotals {
+		return totalsPlan{}, false
+	}
+
+	bitmaps := lists.Map(filters, func(f labelFilter) []uint64 { return f.bitmap(0, (usable.count+63)/64) })
+	isSeparated := lists.Map(filters, func(f labelFilter) bool { return g.separatesLabelValues(f.Label()) })
+	mayVary := slices.DeleteFunc(distinct, g.separatesLabelValues)
+
+	p := totalsPlan{totalSet: g}
+totals:
+	for at, t := range usable.totals[:usable.count] { // later totals are newer than the view
+		for i, bitmap := range bitmaps {
+			if bitmap[at/64]&(1<<(at%64)) == 0 && (isSeparated[i] || !t.varies(filters[i].Label())) {
+				continue totals
+			}
+		}
+		if !t.valueSpan.Overlaps(c.span) {
+			continue
+		}
+
+		if slices.ContainsFunc(mayVary, t.varies) {
+			return totalsPlan{}, false
+		}
+		p.totals = append(p.totals, plannedTotal{&t.metric, t.labels})
+	}
+	return p, true
+}
+
+// negatedCondition is met by the values that do not meet a condition.
+type negatedCondition struct{ LabelCondition }
+
+func (negatedCondition) Equals() (string, bool)    { return "", false }
+func (n negatedCondition) Match(value string) bool { return !n.LabelCondition.Match(value) }
+
+// allMeet reports whether all metrics of the name that may have values in the span meet a condition. It
+// reads only their label index.
+func (c *totalsChooser) allMeet(index int) (bool, error) {
+	if result, ok := c.isMetByAll[index]; ok {
+		return result, nil
+	}
+
+	found, err := c.metrics.withConditions(negatedCondition{c.metrics.conditions[index]}).anyIn(c.span, nil)
+	c.isMetByAll[index] = !found
+	return !found, err
+}
+
+// countUnits returns how many units the metrics of the name declare.
+func (c *totalsChooser) countUnits() (int, error) {
+	if c.unitCount > 0 {
+		return c.unitCount, nil
+	}
+
+	var units []string
+	if c.metrics.archived != nil {
+		units = slices.Clone(c.metrics.archived.Units)
+	}
+	postings, err := c.metrics.resident.valuePostings(window.UnitLabel, 0)
+	for _, p := range postings {
+		units = appendMissing(units, p.key)
+	}
+
+	c.unitCount = len(slices.DeleteFunc(units, func(unit string) bool { return unit == "" }))
+	return c.unitCount, err
+}
