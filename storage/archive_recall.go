@@ -245,17 +245,33 @@ func (f needsFinder) findForRemoval(d *Deletion, isDelete bool) error {
 	if err != nil || f.archive == nil {
 		return err
 	}
+	return cmp.Or(f.findMetricsOfRules(sel.Name()), f.findMatchingNodes(d.Nodes))
+}
+
+// findMetricsOfRules finds the metrics that ruleScopeResolver may look up during a removal from the named
+// metric. Any removal may end a release of another name; see pruneEndedRules.
+func (f needsFinder) findMetricsOfRules(name string) error {
+	rules, names := f.snapshotState.quarantineRules, map[string]bool{name: true}
+	for _, r := range rules {
+		if r.isActive() && r.Release {
+			names[window.Metric(r.Metric).Name()] = true
+		}
+	}
 
 	add := forEachMetric(func(m *metric) error {
 		f.addMetric(m)
 		return nil
 	})
-	for _, r := range f.snapshotState.quarantineRules {
-		if rule := parseSelector(window.Metric(r.Metric)); r.isActive() && rule.Name() == sel.Name() && !isOpen(rule) {
-			err = cmp.Or(err, f.eachOfSelector(ctx, rule, add, "", rows.ShadowMark))
+	for _, r := range rules {
+		sel := parseSelector(window.Metric(r.Metric))
+		if !r.isActive() || !names[sel.Name()] || isOpen(sel) {
+			continue
+		}
+		if err := f.eachOfSelector(context.Background(), sel, add, "", rows.ShadowMark); err != nil {
+			return err
 		}
 	}
-	return cmp.Or(err, f.findMatchingNodes(d.Nodes))
+	return nil
 }
 
 func (f needsFinder) findLivenessRows(metrics []*metric) error {
