@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -46,5 +47,25 @@ func TestApply_EndsReleasesOfOtherArchivedNames(t *testing.T) {
 			t.Errorf("entry of kind %d leaves %d active rules, want %d", e.Kind, got, want)
 		}
 		f.checkSameHash()
+	}
+}
+
+// A conversion that has begun must finish before the file can be opened again.
+func TestConversion_DoesNotBeginIfASeriesIsMissing(t *testing.T) {
+	t.Parallel()
+	f := ageFleet(t, 9)
+	db := f.plain
+
+	tx := newRowTx(db.catalogue, db.cluster, db.flusher.state, db.flusher.state)
+	err := tx.update(db.file, func() error {
+		tx.view.seriesTable().Drop(db.catalogue.metricsByName[podMetric(3, 0, 0)].number)
+		return nil
+	})
+	if err := errors.Join(err, db.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	if openAged(t, db.path, false).HasArchive() {
+		t.Error("the damaged file has an archive, want none")
 	}
 }

@@ -129,11 +129,18 @@ func (c *archiveConversion) surveyMetrics(tx *bbolt.Tx, hourAgo int64) error {
 			c.idleMetrics.Add(n)
 		}
 
+		count := uint32(0)
 		for s, err := range series.Of(n) {
 			if err != nil {
 				return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", row.Name), err)
 			}
 			c.boundsByGroup[s.Node/rows.GroupSize].AddValues(s.Node, window.Span{From: s.First, To: s.Last + 1})
+			count++
+		}
+
+		// The loading tolerates this damage, but archiveMetrics would fail after the first write.
+		if count != row.Nodes && c.idleMetrics.Has(n) {
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", row.Name), seriesCountError(count, row.Nodes))
 		}
 		return nil
 	})
