@@ -69,3 +69,17 @@ func TestConversion_DoesNotBeginIfASeriesIsMissing(t *testing.T) {
 		t.Error("the damaged file has an archive, want none")
 	}
 }
+
+func TestArchive_ForgetsTheRulesOfArchivedMetrics(t *testing.T) {
+	t.Parallel()
+	f := ageFleet(t, 0)
+	f.apply(quarantine(0, 0, false, "lat{*}", allTime, "other"))
+	for range 3 {
+		f.runDay()
+	}
+
+	f.settle()
+	if got, most := len(f.db.quarantineRuleIndex.cachedRulesByMetric), f.db.Stats().ResidentMetrics; got > most {
+		t.Errorf("the rules of %d metrics are cached, want at most the %d resident ones", got, most)
+	}
+}

@@ -341,6 +341,7 @@ func (sm *stateMachine) evict(p *archivePass, version uint64) {
 		c.lastForgottenChange = max(c.lastForgottenChange, m.lastChangeLogIndex)
 	}
 	sm.appliedState.markCount = uint32(sm.marks.Len())
+	sm.quarantineRuleIndex.cachedRulesByMetric = make(map[string]*metricQuarantineRules)
 
 	for _, number := range p.nodeGroups {
 		if c.nodeGroups[number].lastUsedHead == h.sequenceNumber {
