@@ -73,6 +73,7 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	cmd := removalCommand{
 		kind: codec.KindDelete, verbForErrors: "deleted", align: d.Align, deletesWholeMetric: deletion.Whole(), cacheKey: deleteCacheKey(deletion), nodeMatches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
+		entry:  &storage.Entry{Kind: storage.KindDelete, Deletion: deletion},
 	}
 	return n.commitRemoval(ctx, deletion, cmd)
 }
@@ -118,6 +119,7 @@ type removalCommand struct {
 	// key under which the command cache holds earlier attempts of the same command
 	cacheKey string
 	encode   func(clockMs int64) []byte
+	entry    *storage.Entry // the content of the encoded command
 
 	nodeMatches []window.NodeMatch // nodes that each name or pattern selected, for Deleted.Matches
 }
@@ -136,6 +138,10 @@ func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o 
 		if err := n.alignDeleteSpan(ctx, deletion, requested, o); err != nil {
 			return Deleted{}, err
 		}
+		if err := n.db.CheckRemovalSize(ctx, o.entry); err != nil {
+			return Deleted{}, err
+		}
+
 		outcomes, err := n.submitCommand(ctx, o.kind, proposer.Command{Encode: o.encode, OutcomeCount: 1})
 		if err != nil {
 			return Deleted{}, err
@@ -289,6 +295,7 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 	return n.commitRemoval(ctx, &rule.Deletion, removalCommand{
 		kind: codec.KindQuarantine, verbForErrors: done, align: q.Align, allowExpiredNodeRows: q.Release, cacheKey: quarantineCacheKey(rule), nodeMatches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, rule) },
+		entry:  &storage.Entry{Kind: storage.KindQuarantine, Quarantine: rule},
 	})
 }
 

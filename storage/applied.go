@@ -184,8 +184,8 @@ func (db *DB) Exclusions(name string) (list []Quarantine) {
 
 // ChangedAt returns the index of the last log entry that ingested, deleted or quarantined values of
 // the metric, with any resource labels. The result is at least the applied index at which the state
-// file was opened or installed, and that of the last change of any archived metric. An empty metric means any metric. Expiry does not count as a
-// change.
+// file was opened or installed, and that of the last change of any archived metric. An empty metric
+// means any metric. Expiry does not count as a change.
 func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

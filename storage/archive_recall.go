@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
@@ -22,8 +23,15 @@ type entryNeeds struct {
 
 	metrics    map[uint32]*metric // loaded from the archive, by number
 	nodeGroups map[uint32]*nodeGroup
+	deleteInput
+}
+
+// deleteInput is what the state machine must know of the file to apply a delete.
+type deleteInput struct {
 	// livenessRows lists the node groups in which each metric of a delete has a liveness row.
 	livenessRows map[uint32][]uint32
+	// unchangedSpan encloses the values and live spans of the metrics that a delete selects, but leaves archived.
+	unchangedSpan window.Span
 }
 
 // absentNames holds the names in a log entry that are not resident. Most of them are new.
@@ -68,29 +76,16 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 		return needs, nil
 	}
 
-	needs.metrics, needs.nodeGroups = make(map[uint32]*metric), make(map[uint32]*nodeGroup)
 	return needs, db.readCatalogue(context.Background(), func(v *view) error {
 		if v.residents != needs.residents {
 			return nil // the caller begins again
 		}
 
-		finder := needsFinder{v, needs}
 		if removal != nil {
-			return finder.findForRemoval(removal, e.Kind == KindDelete)
+			return newNeedsFinder(v, needs).findForRemoval(context.Background(), e, math.MaxInt)
 		}
-		return finder.findNames(absent)
+		return newNeedsFinder(v, needs).findNames(absent)
 	})
-}
-
-// removalOf returns the metrics, nodes and span of a valid delete, quarantine or release, or else nil.
-func removalOf(e *Entry) *Deletion {
-	switch {
-	case e.Kind == KindDelete && e.Deletion != nil && e.Deletion.Check() == nil:
-		return e.Deletion
-	case e.Kind == KindQuarantine && e.Quarantine != nil && e.Quarantine.Check() == nil:
-		return &e.Quarantine.Deletion
-	}
-	return nil
 }
 
 // findAbsentNames looks up the names in the values, reports and marks of an entry. DB.mu is held.
@@ -178,6 +173,11 @@ type needsFinder struct {
 	needs *entryNeeds
 }
 
+func newNeedsFinder(v *view, needs *entryNeeds) needsFinder {
+	needs.metrics, needs.nodeGroups = make(map[uint32]*metric), make(map[uint32]*nodeGroup)
+	return needsFinder{v, needs}
+}
+
 func (f needsFinder) findNames(absent absentNames) error {
 	for name := range absent.metrics {
 		m, err := f.findMetric(name)
@@ -194,7 +194,12 @@ func (f needsFinder) findNames(absent absentNames) error {
 		}
 		f.addMetric(m)
 	}
-	return f.addNodes(slices.Collect(maps.Keys(absent.nodes)))
+
+	numbers, err := f.lookUpNodes(slices.Collect(maps.Keys(absent.nodes))...)
+	for _, n := range numbers {
+		err = cmp.Or(err, f.addNodeGroup(n/rows.GroupSize))
+	}
+	return err
 }
 
 // addMetric adds a metric to the needs, unless it is nil or resident.
@@ -202,14 +207,6 @@ func (f needsFinder) addMetric(m *metric) {
 	if m != nil && f.catalogue.residentByNumber(f.residents, m.number) == nil {
 		f.needs.metrics[m.number] = m
 	}
-}
-
-func (f needsFinder) addNodes(ids []string) error {
-	numbers, err := f.lookUpNodes(ids...)
-	for _, n := range numbers {
-		err = cmp.Or(err, f.addNodeGroup(n/rows.GroupSize))
-	}
-	return err
 }
 
 // addNodeGroup adds a group to the needs, unless it is resident.
@@ -226,88 +223,9 @@ func (f needsFinder) addNodeGroup(number uint32) (err error) {
 	return err
 }
 
-// findForRemoval finds the selected metrics and nodes, and what the state machine needs to compare the
-// removal with the quarantine rules.
-func (f needsFinder) findForRemoval(d *Deletion, isDelete bool) error {
-	ctx, sel := context.Background(), parseSelector(window.Metric(d.Metric))
-	var selected []*metric
-	err := f.eachOfSelector(ctx, sel, forEachMetric(func(m *metric) error {
-		f.addMetric(m)
-		if !m.holdsQuarantinedValues {
-			selected = append(selected, m)
-		}
-		return nil
-	}), "", rows.ShadowMark)
-
-	if err == nil && isDelete && d.Span.IsAll() {
-		err = f.findLivenessRows(selected)
-	}
-	if err != nil || f.archive == nil {
-		return err
-	}
-	return cmp.Or(f.findMetricsOfRules(sel.Name()), f.findMatchingNodes(d.Nodes))
-}
-
-// findMetricsOfRules finds the metrics that ruleScopeResolver may look up during a removal from the named
-// metric. Any removal may end a release of another name; see pruneEndedRules.
-func (f needsFinder) findMetricsOfRules(name string) error {
-	rules, names := f.snapshotState.quarantineRules, map[string]bool{name: true}
-	for _, r := range rules {
-		if r.isActive() && r.Release {
-			names[window.Metric(r.Metric).Name()] = true
-		}
-	}
-
-	add := forEachMetric(func(m *metric) error {
-		f.addMetric(m)
-		return nil
-	})
-	for _, r := range rules {
-		sel := parseSelector(window.Metric(r.Metric))
-		if !r.isActive() || !names[sel.Name()] || isOpen(sel) {
-			continue
-		}
-		if err := f.eachOfSelector(context.Background(), sel, add, "", rows.ShadowMark); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (f needsFinder) findLivenessRows(metrics []*metric) error {
-	slices.SortFunc(metrics, compareMetricNumbers)
-	f.needs.livenessRows = make(map[uint32][]uint32)
-
-	return f.newLivenessScan(context.Background(), nil, allTime).eachRow(metrics, func(m *metric, group uint32, _ *rows.LivenessRow) error {
-		f.needs.livenessRows[m.number] = append(f.needs.livenessRows[m.number], group)
-		return nil
-	})
-}
-
-func (f needsFinder) findMatchingNodes(patterns []string) error {
-	matcher, err := window.CompileNodes(patterns)
-	if err != nil || matcher.All() {
-		return err
-	}
-	if ids, exact := matcher.Exact(); exact {
-		return f.addNodes(ids)
-	}
-
-	for number := range countNodeGroups(f.nodes.Len()) {
-		ids, err := f.nodes.idsOfGroup(number)
-		if err == nil && matchNodeGroup(ids, matcher) != 0 {
-			err = f.addNodeGroup(number)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // recall makes the metrics and nodes that the next entry needs resident. It changes no logical content.
 func (sm *stateMachine) recall(needs *entryNeeds) {
-	sm.livenessRowsToDelete = needs.livenessRows
+	sm.deleteInput = needs.deleteInput
 	if len(needs.metrics)+len(needs.nodeGroups) == 0 {
 		return
 	}

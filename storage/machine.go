@@ -24,8 +24,7 @@ type stateMachine struct {
 	marks        *marks.Table
 	currentHead  *head // changes since the last call of freeze
 
-	// livenessRowsToDelete is part of the input of a KindDelete entry; see entryNeeds.
-	livenessRowsToDelete map[uint32][]uint32
+	deleteInput deleteInput // of the entry that is being applied
 
 	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
 	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory

@@ -28,7 +28,8 @@ func (sm *stateMachine) applyDelete(d *Deletion, index uint64) *Removal {
 	for _, m := range metrics {
 		sm.deleteLiveness(m, d)
 	}
-	if len(sm.queueRemovals(metrics, d, index, result.Aligned, &result.results)) > 0 {
+	sm.queueRemovals(metrics, d, index, result.Aligned, &result.results)
+	if _, anyNode := sm.catalogue.encodeMatchingNodes(d.Nodes); anyNode {
 		sm.recordDelete(*d, metrics)
 	}
 	if d.Whole() {
@@ -124,7 +125,7 @@ func (sm *stateMachine) deleteLiveness(m *metric, d *Deletion) {
 		sm.catalogue.recentSeries.removeSeries(m, g.number, selectedIn(g.number))
 	}
 
-	for _, group := range sm.livenessRowsToDelete[m.number] {
+	for _, group := range sm.deleteInput.livenessRows[m.number] {
 		if mask := selectedIn(group); mask != 0 {
 			sm.useMetric(m)
 			sm.appendLivenessEvent(livenessEvent{
@@ -138,7 +139,7 @@ func (sm *stateMachine) deleteLiveness(m *metric, d *Deletion) {
 // the future.
 func (sm *stateMachine) recordDelete(d Deletion, metrics []*metric) {
 	s := &sm.appliedState
-	var stored window.Span
+	stored := sm.deleteInput.unchangedSpan
 	for _, m := range metrics {
 		stored = spanset.Enclosing(stored, spanset.Enclosing(m.valueSpan, m.liveness.Live))
 	}

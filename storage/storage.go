@@ -55,9 +55,10 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
-	holdsLayout       bool // see Options.HoldLayout
-	archivePolicy     archivePolicy
-	lastArchiveSearch archiveSchedule // belongs to the background goroutine
+	holdsLayout        bool  // see Options.HoldLayout
+	removalMemoryBytes int64 // see Options.RemovalMemoryBytes
+	archivePolicy      archivePolicy
+	lastArchiveSearch  archiveSchedule // belongs to the background goroutine
 
 	health             *healthMonitor // nil without Options.OnHealthChange
 	unlockUnloadedFile func() error   // releases the lock on the state file while file is nil
@@ -106,6 +107,9 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.health.setFile(file)
 	db.publishFlushedState()
 
+	if db.holdsLayout && l.state.archive.exists() {
+		db.log.Warn("the upgrade is not held: the state file already has an archive, which version 0.4.0 cannot read", "path", db.path)
+	}
 }
 
 // publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.

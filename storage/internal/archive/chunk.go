@@ -48,7 +48,6 @@ type Entry struct {
 type entryNodes struct {
 	NodeCount  uint32 // number of nodes with values
 	NewestNode uint32 // the greatest of them, if there are any
-
 }
 
 // Span encloses the values, live spans and gaps of the metric.
