@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/ingest/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
@@ -398,11 +397,9 @@ func (c *catalogue) residentsWithout(metrics, groups *rows.NodeSet) *residents {
 			next.listsByName[name] = f.list
 		}
 
-		f.gapSpans = nil
 		for _, m := range f.list.metrics {
 			next.metricsByName[m.name] = m
 			next.metricsByNumber[m.number] = m
-			f.gapSpans = spanset.AddAll(f.gapSpans, m.gapSpans)
 			m.unlistNodes(groups)
 		}
 	}

@@ -260,8 +260,6 @@ type metricFamily struct {
 	// lowResolutionMetrics lists the metrics in which a delete or quarantine has reduced, or is
 	// about to reduce, the resolution of fleet rows. They are never archived.
 	lowResolutionMetrics []*metric
-	// gapSpans is the union of the gapSpans of the metrics.
-	gapSpans []window.Span
 
 	// number of metrics with an open series: one that was written recently and has not ended
 	activeMetricCount int
@@ -395,7 +393,8 @@ func (m *metric) extendLiveness(l archive.Liveness) {
 // addGapSpans records that the metric may have gap rows for the given spans.
 func (m *metric) addGapSpans(spans ...window.Span) {
 	for _, s := range spans {
-		m.gapSpans, m.family.gapSpans = spanset.Add(m.gapSpans, s), spanset.Add(m.family.gapSpans, s)
+		m.gapSpans = spanset.Add(m.gapSpans, s)
+		m.family.list.gapSpans = spanset.Add(m.family.list.gapSpans, s)
 	}
 }
 

@@ -248,11 +248,11 @@ func (c *catalogue) addProgress(groups map[uint32]*nodeGroupProgress, metrics []
 	}
 }
 
-// mayHaveGaps returns false only if no resident metric of the family has a gap in a span. f may be nil.
-func (c *catalogue) mayHaveGaps(f *metricFamily, span window.Span) bool {
+// mayHaveGaps returns false only if no metric of the list has a gap in a span. The list may be nil.
+func (c *catalogue) mayHaveGaps(list *metricList, span window.Span) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return f != nil && slices.ContainsFunc(f.gapSpans, span.Overlaps)
+	return list != nil && slices.ContainsFunc(list.gapSpans, span.Overlaps)
 }
 
 // gapReadSpan returns the span in which a metric stores the values of its gaps in span. It is empty if

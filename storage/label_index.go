@@ -24,6 +24,8 @@ type metricList struct {
 	// reader skips the label sets of replaced pods without visiting them. Its elements change under the lock.
 	spanByMetricGroup []window.Span
 	recentlyWritten   rows.NodeSet // positions of the metrics that have a series in catalogue.recentSeries
+	// gapSpans is the union of the gapSpans of the metrics. It changes under the lock.
+	gapSpans []window.Span
 
 	// metricsByNonResourceLabels holds the metrics that have resource labels. The key is the metric
 	// with its resource labels removed.
@@ -92,6 +94,7 @@ func (l *metricList) without(isRemoved func(*metric) bool) *metricList {
 	for position, m := range l.metrics {
 		if !isRemoved(m) {
 			next.append(m)
+			next.gapSpans = spanset.AddAll(next.gapSpans, m.gapSpans)
 			kept = append(kept, uint32(position))
 		}
 	}

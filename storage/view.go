@@ -249,7 +249,7 @@ func (v *view) findGaps(span window.Span) (map[*metric]window.Span, error) {
 		return nil
 	})
 
-	if v.catalogue.mayHaveGaps(r.family, span) {
+	if r.exact != nil || v.catalogue.mayHaveGaps(r.resident.list, span) {
 		if err := r.visitResident(anyTime, add); err != nil {
 			return nil, err
 		}
