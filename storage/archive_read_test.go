@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -39,5 +40,55 @@ func TestArchive_PassKeepsTheGapsOfAnOpenView(t *testing.T) {
 	}
 	if err := db.QueryWindows(ctx, q, func(WindowsPart) error { return nil }); err != nil || gaps != 1 {
 		t.Errorf("QueryWindows during a pass reports %d gaps, %v, want 1", gaps, err)
+	}
+}
+
+// The archive does not list the nodes of a metric that has several, and neither does memory list the
+// archived nodes of a resident one.
+func TestArchive_NodesOfOtherMetricsChangeNoPlan(t *testing.T) {
+	t.Parallel()
+	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
+	for i := range 128 {
+		db.values([]string{"m", "other"}[i%2], fmt.Sprint([]string{"web", "db"}[i%2], i), 1000)
+	}
+	db.wait(day) // the base tier keeps only its fleet rows
+
+	describe := func(q WindowsQuery) (text string) {
+		err := db.QueryWindows(ctx, q, func(p WindowsPart) error {
+			text += fmt.Sprintf("%+v", p.Windows)
+			return nil
+		})
+		return fmt.Sprint(text, err)
+	}
+	q := WindowsQuery{Name: "m", Windows: []window.Span{spanOf(1000, 1010)}, Node: func(id string) bool { return id[0] == 'w' }}
+
+	want := describe(q)
+	archiveEverything(t, db.DB)
+	if got := describe(q); got != want {
+		t.Errorf("windows of an archived metric = %s, want %s", got, want)
+	}
+
+	db.values("m", "web-new", db.now)
+	if got := describe(q); got != want {
+		t.Errorf("windows of a recalled metric = %s, want %s", got, want)
+	}
+}
+
+func TestArchive_MetricsOfOtherNodesAreNoGroups(t *testing.T) {
+	t.Parallel()
+	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
+	deltas := []Delta{newDelta(`m{pod="wanted"}`, "c", db.now, 1)}
+	for i := range window.MaxGroups {
+		metric := fmt.Sprintf(`m{pod="%d"}`, i)
+		deltas = append(deltas, newDelta(metric, "a", db.now, 1), newDelta(metric, "b", db.now, 1))
+	}
+	db.apply(marked(0, 0, Marked{Deltas: deltas}))
+
+	q := checkedQuery(t, window.Query{Metric: "m{*}", Nodes: []string{"c"}, GroupBy: []string{"pod"}, Span: spanOf(0, 2000)})
+	for _, state := range []string{"resident", "archived"} {
+		if a, err := db.Query(ctx, q); err != nil || len(a.Results) != 1 {
+			t.Errorf("Query of %s metrics has %d results, %v, want 1", state, len(a.Results), err)
+		}
+		archiveEverything(t, db.DB)
 	}
 }

@@ -242,14 +242,51 @@ func (r *familyReader) eachIn(span window.Span, nodes *rows.NodeSet, visit visit
 	return r.each(overlapping(span), func(sets labelSets, positions *rows.NodeSet) error {
 		r.view.catalogue.keepWhere(positions, func(p uint32) bool {
 			values, _ := sets.boundsAt(p)
-			return values.Overlaps(span) && (nodes == nil || sets.mayHaveAnyNode(p, nodes))
+			return values.Overlaps(span)
 		})
 
+		if nodes != nil {
+			if err := r.keepMetricsOfNodes(sets, positions, nodes); err != nil {
+				return err
+			}
+		}
 		if positions.Count == 0 {
 			return nil
 		}
 		return visit(sets, positions)
 	})
+}
+
+// keepMetricsOfNodes removes the positions of the metrics that have none of the nodes. It reads the series
+// where memory cannot tell, because the plan of a query must not depend on what is archived.
+func (r *familyReader) keepMetricsOfNodes(sets labelSets, positions, nodes *rows.NodeSet) error {
+	var unconfirmed []uint32
+	r.view.catalogue.keepWhere(positions, func(p uint32) bool {
+		isPossible := sets.mayHaveAnyNode(p, nodes)
+		if isPossible && sets.mayHaveOnlyUnlistedNodes(p, nodes) {
+			unconfirmed = append(unconfirmed, p)
+		}
+		return isPossible
+	})
+
+	for _, position := range unconfirmed {
+		m, err := sets.metricAt(position)
+		if err != nil {
+			return err
+		}
+
+		found := false
+		err = r.view.eachValueSpan(r.ctx, m, seriesChoice{scan: true, within: nodes}, func(node uint32, _ window.Span) {
+			found = found || nodes.Has(node)
+		})
+		if err != nil {
+			return err
+		}
+		if !found {
+			positions.Remove(position)
+		}
+	}
+	return nil
 }
 
 // forEachMetric returns a visitor that loads the metrics one by one.

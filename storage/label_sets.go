@@ -17,12 +17,15 @@ type labelSets interface {
 	count() int
 	metricAt(position uint32) (*metric, error)
 
-	// The next three methods need the lock of the catalogue.
+	// The next four methods need the lock of the catalogue.
 
 	// boundsAt returns spans that enclose the values of a metric, and the time in which it was live.
 	boundsAt(position uint32) (values, live window.Span)
 	// mayHaveAnyNode returns false only if a metric has no values from any of the nodes.
 	mayHaveAnyNode(position uint32, nodes *rows.NodeSet) bool
+	// mayHaveOnlyUnlistedNodes reports whether a true result of mayHaveAnyNode rests on nodes that the
+	// archive has taken out of memory.
+	mayHaveOnlyUnlistedNodes(position uint32, nodes *rows.NodeSet) bool
 	// nodesAt returns the number of nodes of a metric and the newest of them, as far as they are at hand.
 	nodesAt(position uint32) (count int, newest uint32)
 
@@ -59,6 +62,11 @@ func (s *residentSets) boundsAt(position uint32) (values, live window.Span) {
 
 func (s *residentSets) mayHaveAnyNode(position uint32, nodes *rows.NodeSet) bool {
 	return s.metrics[position].mayHaveAnyNode(nodes)
+}
+
+func (s *residentSets) mayHaveOnlyUnlistedNodes(position uint32, nodes *rows.NodeSet) bool {
+	m := s.metrics[position]
+	return !m.unlistedNodes.Empty() && !m.nodeSetIncomplete && !m.nodesWithValues.Intersects(nodes)
 }
 
 func (s *residentSets) nodesAt(position uint32) (count int, newest uint32) {
@@ -178,7 +186,11 @@ func (s *archivedSets) boundsAt(position uint32) (values, live window.Span) {
 
 func (s *archivedSets) mayHaveAnyNode(position uint32, nodes *rows.NodeSet) bool {
 	e := &s.Entries[position]
-	return e.NodeCount > 1 || e.NodeCount == 1 && nodes.Has(e.NewestNode)
+	return e.NodeCount > 0 && nodes.Has(e.NewestNode) || e.NodeCount > 1 && nodes.Floor(int64(e.NewestNode)) >= 0
+}
+
+func (s *archivedSets) mayHaveOnlyUnlistedNodes(position uint32, nodes *rows.NodeSet) bool {
+	return !nodes.Has(s.Entries[position].NewestNode)
 }
 
 func (s *archivedSets) nodesAt(position uint32) (count int, newest uint32) {
