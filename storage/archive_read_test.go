@@ -2,6 +2,7 @@ package storage
 
 import (
 	"fmt"
+	"reflect"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -90,5 +91,18 @@ func TestArchive_MetricsOfOtherNodesAreNoGroups(t *testing.T) {
 			t.Errorf("Query of %s metrics has %d results, %v, want 1", state, len(a.Results), err)
 		}
 		archiveEverything(t, db.DB)
+	}
+}
+
+func TestNodePatterns_KnowsANodeOfOnlyQuarantinedValues(t *testing.T) {
+	t.Parallel()
+	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
+	db.apply(quarantine(0, 0, false, "m{*}", allTime))
+	db.values("m", "web[1]", db.now)
+
+	restricted := VisibleNames(ctx, func(name string) bool { return name == "m" })
+	want := []string{window.EscapeNode("web[1]")}
+	if got := db.NodePatterns(restricted, window.AutoNodes, []string{"web[1]"}); !reflect.DeepEqual(got, want) {
+		t.Errorf("NodePatterns = %q, want %q", got, want)
 	}
 }

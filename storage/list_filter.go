@@ -241,25 +241,15 @@ type familyLister struct {
 }
 
 // familyNames returns the sorted names that the filter selects, and maybe some that have no metrics.
-func (l *listingEvaluator) familyNames(times timeFilter) ([]string, error) {
-	names := slices.Clone(l.filter.Names)
+func (l *listingEvaluator) familyNames(times timeFilter) (names []string, err error) {
 	if l.filter.Names == nil {
-		names = l.catalogue.residentNames(l.residents)
+		names, err = l.allFamilyNames(times)
+	} else {
+		names = slices.Compact(slices.Sorted(slices.Values(l.filter.Names)))
 	}
 
-	if l.filter.Names == nil && l.archive != nil {
-		families, err := l.archive.Families(times.firstBefore, times.lastFrom)
-		if err != nil {
-			return nil, err
-		}
-		for _, f := range families {
-			names = append(names, f.Name)
-		}
-	}
-
-	slices.Sort(names)
 	isShadow := func(name string) bool { return strings.HasPrefix(name, rows.ShadowMark) }
-	return slices.DeleteFunc(slices.Compact(names), isShadow), nil
+	return slices.DeleteFunc(names, isShadow), err
 }
 
 // eachReader calls fn with a reader for each metric name that the filter selects.

@@ -42,16 +42,18 @@ func (v *view) nodeExists(ctx context.Context, id string) (bool, error) {
 		return len(numbers) > 0, err
 	}
 
-	l := &listingEvaluator{scanner: &scanner{view: v}}
-	names, err := l.familyNames(anyTime)
+	names, err := v.allFamilyNames(anyTime)
 	if err != nil {
 		return false, err
 	}
+
 	known := &nodesOfMetrics{view: v, ctx: ctx}
 	for _, name := range names {
-		if err := known.addName(name, visibility); err != nil {
+		r, err := v.readFamily(ctx, name, visibility)
+		if err != nil {
 			return false, err
 		}
+		known.readers = append(known.readers, r)
 	}
 	return known.has(id)
 }

@@ -36,6 +36,24 @@ func (v *view) metricByNumber(number uint32) (*metric, error) {
 	return v.loadArchivedMetric(number)
 }
 
+// allFamilyNames returns the sorted names of the families, including those of shadow metrics. It may omit
+// archived ones without data at the accepted times.
+func (v *view) allFamilyNames(times timeFilter) ([]string, error) {
+	names := v.catalogue.residentNames(v.residents)
+	if v.archive != nil {
+		families, err := v.archive.Families(times.firstBefore, times.lastFrom)
+		if err != nil {
+			return nil, err
+		}
+		for _, f := range families {
+			names = append(names, f.Name)
+		}
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
+
 // findMetric returns the metric with the given name and labels, or nil.
 func (v *view) findMetric(name string) (*metric, error) {
 	if m := v.catalogue.residentByName(v.residents, name); m != nil || v.archive == nil {
