@@ -106,3 +106,30 @@ func TestNodePatterns_KnowsANodeOfOnlyQuarantinedValues(t *testing.T) {
 		t.Errorf("NodePatterns = %q, want %q", got, want)
 	}
 }
+
+// The visibility of a metric is tested whenever a search visits it.
+func TestUnmatchedNodes_SearchesOnceForAllNames(t *testing.T) {
+	t.Parallel()
+	const count = 50
+	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
+	db.values("other", "elsewhere", db.now)
+	nodes := []string{"elsewhere"}
+	for i := range count {
+		nodes = append(nodes, fmt.Sprint("n", i))
+		db.values(fmt.Sprintf(`m{pod="%d"}`, i), fmt.Sprint("n", i), db.now)
+	}
+
+	for _, state := range []string{"resident", "archived"} {
+		visits := 0
+		counting := Visible(ctx, func(window.Metric) bool {
+			visits++
+			return true
+		})
+
+		got, err := db.UnmatchedNodes(counting, window.Query{Metric: "m{*}", Nodes: nodes})
+		if err != nil || len(got) != 1 || got[0].Text != "elsewhere" || visits > count {
+			t.Errorf("%s: UnmatchedNodes = %v, %v after %d visits, want one node after %d", state, got, err, visits, count)
+		}
+		archiveEverything(t, db.DB)
+	}
+}

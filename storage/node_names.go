@@ -55,7 +55,7 @@ func (v *view) nodeExists(ctx context.Context, id string) (bool, error) {
 		}
 		known.readers = append(known.readers, r)
 	}
-	return known.has(id)
+	return wasFound(known.eachNode(newNodeSet(numbers), func(uint32) error { return errFound }))
 }
 
 // resolveNodePatterns returns q with the node names in Nodes and Exclude replaced by escaped
@@ -85,7 +85,12 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 			return err
 		}
 
-		for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
+		patterns := slices.Concat(resolved.Nodes, resolved.Exclude)
+		if err := known.findNamedNodes(texts, patterns); err != nil {
+			return err
+		}
+
+		for i, pattern := range patterns {
 			m, err := known.matchPattern(q.NodeSyntax, texts[i], pattern, true)
 			if err != nil {
 				return err
@@ -142,6 +147,9 @@ func (db *DB) matchNodesOfSelector(ctx context.Context, sel window.Selector, syn
 		if err := known.addSelector(sel); err != nil {
 			return err
 		}
+		if err := known.findNamedNodes(texts, patterns); err != nil {
+			return err
+		}
 
 		for i, text := range texts {
 			if matches[i], err = known.matchPattern(syntax, text, patterns[i], false); err != nil {
@@ -161,6 +169,7 @@ type nodesOfMetrics struct {
 	view    *view // nil before the cluster is initialised
 	ctx     context.Context
 	readers []*familyReader
+	named   map[string]bool // the IDs that findNamedNodes has found
 }
 
 func (db *DB) withNodesOfMetrics(ctx context.Context, fn func(*nodesOfMetrics) error) error {
@@ -200,17 +209,39 @@ func (k *nodesOfMetrics) addReaders(open func(prefix string) (*familyReader, err
 	return nil
 }
 
-// has reports whether a node is among them.
-func (k *nodesOfMetrics) has(id string) (bool, error) {
+// findNamedNodes sets k.named to the texts of a request, and its patterns without wildcards, that are IDs of
+// nodes among them. One search serves all, because it may visit every metric.
+func (k *nodesOfMetrics) findNamedNodes(texts, patterns []string) error {
 	if k.view == nil {
-		return false, nil
+		return nil
 	}
 
-	numbers, err := k.view.lookUpNodes(id)
-	if len(numbers) == 0 {
-		return false, err
+	ids := slices.Clone(texts)
+	for _, pattern := range patterns {
+		matcher, err := window.CompileNodes([]string{pattern})
+		if err != nil {
+			return err
+		}
+		if exact, ok := matcher.Exact(); ok {
+			ids = append(ids, exact...)
+		}
 	}
-	return wasFound(k.eachNode(newNodeSet(numbers), func(uint32) error { return errFound }))
+
+	slices.Sort(ids)
+	numbers, err := k.view.lookUpNodes(slices.Compact(ids)...)
+	if len(numbers) == 0 {
+		return err
+	}
+
+	k.named = make(map[string]bool)
+	_, err = wasFound(k.eachNode(newNodeSet(numbers), func(node uint32) error {
+		k.named[k.view.nodes.ID(node)] = true
+		if len(k.named) == len(numbers) {
+			return errFound
+		}
+		return nil
+	}))
+	return err
 }
 
 // eachNode calls fn once for each node, or for each node in only if that is not nil. It begins with the
@@ -278,7 +309,7 @@ func (k *nodesOfMetrics) eachNode(only *rows.NodeSet, fn func(node uint32) error
 const metricsPerNodeSearchStep = 256
 
 // matchPattern returns the nodes that match pattern. text is the name or pattern as the request
-// gave it. If firstOnly is set, the search stops at the first match.
+// gave it. If firstOnly is set, the search stops at the first match. findNamedNodes must have seen both.
 func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
 	matcher, err := window.CompileNodes([]string{pattern})
 	if err != nil {
@@ -286,11 +317,7 @@ func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern st
 	}
 
 	m := window.NodeMatch{Text: text, Pattern: true}
-	if syntax == window.AutoNodes && strings.ContainsAny(text, "*?") {
-		if m.AlsoName, err = k.has(text); err != nil {
-			return m, err
-		}
-	}
+	m.AlsoName = syntax == window.AutoNodes && strings.ContainsAny(text, "*?") && k.named[text]
 
 	if ids, exact := matcher.Exact(); exact {
 		// Report a pattern without wildcards as a name, because clients send names as escaped
@@ -299,11 +326,10 @@ func (k *nodesOfMetrics) matchPattern(syntax window.NodeSyntax, text, pattern st
 			m.Text, m.Pattern = ids[0], false
 		}
 
-		found, err := k.has(ids[0])
-		if found {
+		if k.named[ids[0]] {
 			m.Count, m.Names = 1, ids
 		}
-		return m, err
+		return m, nil
 	}
 
 	// the literal prefix rules out most IDs faster than Match does
