@@ -220,6 +220,9 @@ func TestClient_AgainstARealServer(t *testing.T) {
 	if err != nil || len(metrics) != 1 || metrics[0].Metric != "m" || metrics[0].Count != 5 || metrics[0].Nodes != 2 {
 		t.Errorf("Metrics = %+v, %v", metrics, err)
 	}
+	if names, err := c.MetricNames(ctx); err != nil || !slices.Equal(names, []string{"m"}) {
+		t.Errorf("MetricNames = %q, %v, want m", names, err)
+	}
 	metrics, err = c.MetricsOf(ctx, "m{*}", window.Linearizable)
 	if err != nil || len(metrics) != 1 || metrics[0].Count != 5 {
 		t.Errorf("MetricsOf m{*} = %+v, %v", metrics, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -108,6 +109,19 @@ func (c *Client) MetricsOf(ctx context.Context, selector string, read window.Rea
 		return nil, newRefusedError(err, "")
 	}
 	return c.listMetrics(ctx, &dmtv1.MetricsRequest{Read: read.String(), Selector: sel.String()})
+}
+
+// MetricNames lists the names of all metrics without their labels, in sorted order. Unlike Metrics, it
+// stays cheap as past label sets accumulate. It is a stale read.
+func (c *Client) MetricNames(ctx context.Context) ([]string, error) {
+	infos, err := c.listMetrics(ctx, &dmtv1.MetricsRequest{Read: window.Stale.String(), NamesOnly: new(true)})
+	var names []string
+	for _, info := range infos { // a member before 0.5.0 lists every label set
+		names = append(names, info.Metric.Name())
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names), err
 }
 
 func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest) ([]MetricInfo, error) {

@@ -1,8 +1,11 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -131,5 +134,46 @@ func TestUnmatchedNodes_SearchesOnceForAllNames(t *testing.T) {
 			t.Errorf("%s: UnmatchedNodes = %v, %v after %d visits, want one node after %d", state, got, err, visits, count)
 		}
 		archiveEverything(t, db.DB)
+	}
+}
+
+func TestMetrics_RefusesTooManyPastLabelSets(t *testing.T) {
+	t.Parallel()
+	f := ageFleet(t, 3)
+	all, _, err := f.plain.Metrics(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const bytesEach = listedRecordBytes
+	f.db.archiveMemoryBytes = int64(len(all)) * bytesEach
+	if got, _, err := f.db.Metrics(ctx); len(got) != len(all) || err != nil {
+		t.Errorf("Metrics within the limit = %d metrics, %v, want %d", len(got), err, len(all))
+	}
+
+	f.db.archiveMemoryBytes = int64(len(all)/2) * bytesEach
+	_, _, err = f.db.Metrics(ctx)
+	if input, ok := errors.AsType[*window.InputError](err); !ok || input.Reason != window.ReasonTooMany {
+		t.Errorf("Metrics beyond the limit = %v, want the reason too_many", err)
+	}
+	if got, _, err := f.db.MetricsOf(ctx, parseSelector(`lat{job="j1",*}`)); len(got) == 0 || err != nil {
+		t.Errorf("MetricsOf a job = %d metrics, %v, want some", len(got), err)
+	}
+}
+
+func TestFirstSeries_IsAPrefixOfAllSeries(t *testing.T) {
+	t.Parallel()
+	f := ageFleet(t, 11)
+	f.scrape(11, 0, f.now, false)
+	all, err := f.plain.FirstSeries(ctx, Filter{}, math.MaxInt)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, limit := range []int{0, 1, 7, 200, len(all) - 1, len(all) + 1} {
+		got, err := f.db.FirstSeries(ctx, Filter{}, limit)
+		if want := all[:min(limit, len(all))]; !slices.Equal(got, want) || err != nil {
+			t.Errorf("FirstSeries with limit %d = %d series, %v, want the first %d", limit, len(got), err, len(want))
+		}
 	}
 }

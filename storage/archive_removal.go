@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -24,28 +22,24 @@ const removalBytesPerMetric = 2 << 10
 var errTooManyRecalled = errors.New("too many metrics to recall")
 
 // CheckRemovalSize returns a *window.InputError if applying a delete, quarantine or release would need
-// more memory for past label sets than Options.RemovalMemoryBytes. Apply has no such limit, so the leader
+// more memory for past label sets than Options.ArchiveMemoryBytes. Apply has no such limit, so the leader
 // must check an entry before it logs it.
 func (db *DB) CheckRemovalSize(ctx context.Context, e *Entry) error {
 	d := removalOf(e)
-	if d == nil || db.removalMemoryBytes <= 0 || !db.HasArchive() {
+	if d == nil || !db.HasArchive() {
 		return nil
 	}
 
-	most := int(min(db.removalMemoryBytes/removalBytesPerMetric, math.MaxInt32))
+	most := db.maxArchivedMetrics(removalBytesPerMetric)
 	if e.Kind == KindQuarantine && !e.Quarantine.Release {
 		most /= 2
 	}
-	err := db.readCatalogue(ctx, func(v *view) error { return newNeedsFinder(v, new(entryNeeds)).findForRemoval(ctx, e, most) })
-	if !errors.Is(err, errTooManyRecalled) {
-		return err
-	}
 
-	return &window.InputError{
-		Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(most),
-		Message: fmt.Sprintf("%s covers more than %d past label sets, which every member would have to hold in memory: "+
-			"select fewer by their labels, or raise --query-memory", d.Metric, most),
+	err := db.readCatalogue(ctx, func(v *view) error { return newNeedsFinder(v, new(entryNeeds)).findForRemoval(ctx, e, most) })
+	if errors.Is(err, errTooManyRecalled) {
+		return tooManyPastLabelSetsError("metric", d.Metric+" covers", most)
 	}
+	return err
 }
 
 // removalOf returns the metrics, nodes and span of a valid delete, quarantine or release, or else nil.
@@ -103,7 +97,8 @@ func (n needsFinder) findForRemoval(ctx context.Context, e *Entry, maxMetrics in
 }
 
 func (f *removalFinder) add(m *metric) error {
-	if f.addMetric(m); len(f.needs.metrics) > f.maxMetrics {
+	f.addMetric(m)
+	if len(f.needs.metrics) > f.maxMetrics {
 		return errTooManyRecalled
 	}
 	return nil

@@ -131,7 +131,7 @@ func TestCheckRemovalSize_RefusesTooManyPastLabelSets(t *testing.T) {
 		{quarantine(0, 0, false, "lat{*}", allTime, "a"), 2*all - 1, true},
 		{quarantine(0, 0, true, "lat{*}", allTime, "a"), 1, false},
 	} {
-		f.db.removalMemoryBytes = c.metrics * removalBytesPerMetric
+		f.db.archiveMemoryBytes = c.metrics * removalBytesPerMetric
 		err := f.db.CheckRemovalSize(ctx, c.entry)
 
 		input, isRefused := errors.AsType[*window.InputError](err)

@@ -477,12 +477,14 @@ func TestArchive_LeavesASmallFileInTheEarlierLayout(t *testing.T) {
 	f.db.archivePolicy = defaultArchivePolicy
 
 	for f.day*podsPerDay*routesPerPod < defaultArchivePolicy.minIdleAtFirst {
-		if f.settle(); f.db.HasArchive() {
+		f.settle()
+		if f.db.HasArchive() {
 			t.Fatalf("the file has an archive on day %d, want none yet", f.day)
 		}
 		f.runDay()
 	}
-	if f.settle(); !f.db.HasArchive() {
+	f.settle()
+	if !f.db.HasArchive() {
 		t.Errorf("the file has no archive on day %d, want one", f.day)
 	}
 }

@@ -216,7 +216,7 @@ func (v *view) activeNodes(f timeFilter) (*rows.NodeSet, error) {
 	// Allow for one widest bucket. A quarantined row is dated at the start of its bucket, which may
 	// precede the node's first value.
 	tiers := v.cluster.Tiers
-	f.firstBefore += int64(tiers[len(tiers)-1].Width)
+	f.firstBefore = min(f.firstBefore, window.MaxTime) + int64(tiers[len(tiers)-1].Width)
 
 	nodes := v.catalogue.activeResidentNodes(v.residents, v.nodes.Len(), f)
 	if v.archive == nil {

@@ -61,7 +61,7 @@ const (
 // returns. onPart owns the rows.
 func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
 	limits := db.queryLimits.withoutRowLimit()
-	limits.maxLabelSets = math.MaxInt // it has one cursor at a time
+	limits.maxLabelSets = math.MaxInt // an export has one cursor at a time, and the resident metrics are in memory anyway
 
 	err = streamParts(ctx, db, onPart, func(ctx context.Context, send sendFunc[[]Row]) error {
 		return db.withPlanner(ctx, queryRequest{query: q}, limits, func(p *planner) error {

@@ -41,33 +41,87 @@ type NodeInfo struct {
 // Metrics returns every metric that has an unexpired row, sorted by name, and the applied index of
 // the list. The counters include expired values and their nodes. It reads no sketches.
 func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
-	return db.listMetrics(ctx, Filter{}, (*listingEvaluator).matchingMetrics)
+	return db.listMetrics(ctx, Filter{}, nil)
 }
 
 // MetricsOf returns the metrics that match a selector and have an unexpired row, sorted by name,
 // and the applied index of the list. The list is empty if nothing matches.
 func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
 	f := Filter{Names: []string{sel.Name()}}
-	if isOpen(sel) {
-		for _, c := range sel.Conditions() {
-			f.Labels = append(f.Labels, c)
-		}
-		return db.listMetrics(ctx, f, (*listingEvaluator).matchingMetrics)
+	if !isOpen(sel) {
+		return db.listMetrics(ctx, f, &sel)
 	}
-	return db.listMetrics(ctx, f, func(l *listingEvaluator) ([]*metric, error) {
-		r, err := l.readSelector(ctx, "", sel, l.metricVisibility)
-		if err != nil {
-			return nil, err
+
+	for _, c := range sel.Conditions() {
+		f.Labels = append(f.Labels, c)
+	}
+	return db.listMetrics(ctx, f, nil)
+}
+
+// listMetrics lists the metrics of a closed selector, or those of the filter if that is nil. It returns a
+// *window.InputError if they include more past label sets than Options.ArchiveMemoryBytes allows.
+func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector) ([]MetricInfo, uint64, error) {
+	list := &metricInfoList{maxArchived: db.maxArchivedMetrics(listedRecordBytes)}
+	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
+		list.listingEvaluator = l
+		if closed == nil {
+			return l.eachReader(overlapping(l.snapshotState.retainedSpan(fleetRows)), list.addAll)
 		}
 
-		var metrics []*metric
-		err = r.eachIn(l.snapshotState.retainedSpan(fleetRows), nil, forEachMetric(func(m *metric) error {
-			metrics = append(metrics, m)
-			return l.memory.Need(querymem.LabelSets, len(metrics), labelSetBytes)
-		}))
-		slices.SortFunc(metrics, compareMetricTexts)
-		return metrics, err
+		r, err := l.readSelector(ctx, "", *closed, l.metricVisibility)
+		if err != nil {
+			return err
+		}
+		return list.addAll(r)
 	})
+	if err != nil {
+		return nil, 0, err
+	}
+
+	slices.SortFunc(list.infos, func(a, b MetricInfo) int { return cmp.Compare(a.Metric, b.Metric) })
+	return list.infos, list.index, nil
+}
+
+// metricInfoList collects the metrics that have unexpired rows.
+type metricInfoList struct {
+	*listingEvaluator
+	infos                 []MetricInfo
+	archived, maxArchived int
+}
+
+func (l *metricInfoList) addAll(r *familyReader) error {
+	return r.eachIn(l.snapshotState.retainedSpan(fleetRows), nil, func(sets labelSets, positions *rows.NodeSet) error {
+		if _, ok := sets.(*archivedSets); ok {
+			l.archived += positions.Count
+		}
+		if l.archived > l.maxArchived {
+			return tooManyPastLabelSetsError("selector", "the list has", l.maxArchived)
+		}
+
+		if err := l.memory.Need(querymem.List, len(l.infos)+positions.Count, listedRecordBytes); err != nil {
+			return err
+		}
+		return forEachMetric(l.add)(sets, positions)
+	})
+}
+
+func (l *metricInfoList) add(m *metric) error {
+	if err := l.checkAborted(l.ctx); err != nil {
+		return err
+	}
+	row, err := l.metricRow(m)
+	if err != nil {
+		return err
+	}
+	if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(fleetRows) {
+		return nil // the metric was deleted, has expired, or is newer than the snapshot
+	}
+
+	l.infos = append(l.infos, MetricInfo{
+		Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
+		Span: row.Span(l.cluster.Tiers.Base()), Buckets: row.Buckets,
+	})
+	return nil
 }
 
 // FirstMetrics returns the first metrics in alphabetical order; the argument most limits their
@@ -75,7 +129,7 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 // returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	all = make(map[string]int)
-	first, _, err = db.listMetrics(ctx, Filter{}, func(l *listingEvaluator) ([]*metric, error) {
+	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) error {
 		chosen := &firstMetricsChooser{limit: most}
 		err := l.eachFamily(nil, func(f *familyLister) error {
 			retained := l.snapshotState.retainedSpan(fleetRows)
@@ -92,7 +146,19 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 			all[f.name] += f.selected.Count
 			return chosen.addPart(f)
 		})
-		return chosen.metrics, err
+
+		if err = cmp.Or(err, l.memory.Need(querymem.List, len(chosen.metrics), listedRecordBytes)); err != nil {
+			return err
+		}
+
+		list := &metricInfoList{listingEvaluator: l}
+		for _, m := range chosen.metrics {
+			if err := list.add(m); err != nil {
+				return err
+			}
+		}
+		first = list.infos
+		return nil
 	})
 	return first, all, err
 }
@@ -125,39 +191,6 @@ func (c *firstMetricsChooser) addPart(f *familyLister) error {
 		}
 		return nil
 	})(f.sets, f.selected)
-}
-
-// listMetrics returns a MetricInfo for each metric that the callback selects. It omits metrics that
-// have no unexpired rows.
-func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*listingEvaluator) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
-	err = db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		index = l.index
-		metrics, err := choose(l)
-		if err := cmp.Or(err, l.memory.Need(querymem.List, len(metrics), listedRecordBytes)); err != nil {
-			return err
-		}
-		for _, m := range metrics {
-			if err := l.checkAborted(ctx); err != nil {
-				return err
-			}
-			row, err := l.metricRow(m)
-			if err != nil {
-				return err
-			}
-			if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(fleetRows) {
-				continue // the metric was deleted, has expired, or is newer than the snapshot
-			}
-			infos = append(infos, MetricInfo{
-				Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
-				Span: row.Span(l.cluster.Tiers.Base()), Buckets: row.Buckets,
-			})
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, 0, err
-	}
-	return infos, index, nil
 }
 
 // metricRow returns the counters of a metric, including its deltas in the head.
@@ -463,32 +496,59 @@ type Series struct {
 // FirstSeries returns the selected series that have unexpired rows or were live, sorted by
 // metric and node, and at most limit of them.
 func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
-	var series []Series
-	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		metrics, err := l.matchingMetrics()
-		if err != nil {
-			return err
-		}
-		for _, m := range metrics {
-			if len(series) >= limit {
-				break
-			}
-			nodes, err := l.activeNodesOf(m)
-			if err := cmp.Or(err, l.needEntries(len(series)+len(nodes))); err != nil {
-				return err
-			}
-			ids := l.idsOf(nodes)
-			slices.Sort(ids)
-			for _, id := range ids[:min(len(ids), limit-len(series))] {
-				series = append(series, Series{m.nameWithLabels(), id})
-			}
-		}
-		return nil
-	})
-	if err != nil {
+	chooser := &firstSeriesChooser{limit: limit}
+	if err := db.eachFamily(ctx, f, nil, chooser.addPart); err != nil {
 		return nil, err
 	}
-	return series, nil
+
+	chooser.truncate()
+	return chooser.series, nil
+}
+
+// firstSeriesChooser keeps the alphabetically first series, in memory proportional to its limit.
+type firstSeriesChooser struct {
+	limit  int
+	series []Series
+	last   window.Metric // once it is set, no later metric is among the first
+}
+
+func (c *firstSeriesChooser) addPart(l *familyLister) error {
+	if c.last != "" && l.name > string(c.last) {
+		return nil
+	}
+	metrics, err := metricsAt(l.sets, l.selected)
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(metrics, compareMetricTexts)
+
+	before := len(c.series)
+	for _, m := range metrics {
+		if len(c.series)-before >= c.limit || c.last != "" && m.nameWithLabels() > c.last {
+			break
+		}
+		nodes, err := l.activeNodesOf(m)
+		if err := cmp.Or(err, l.needEntries(len(c.series)+len(nodes))); err != nil {
+			return err
+		}
+
+		for _, id := range l.idsOf(nodes) {
+			c.series = append(c.series, Series{m.nameWithLabels(), id})
+		}
+	}
+
+	if c.last == "" && len(c.series) >= c.limit || len(c.series)/2 >= c.limit {
+		c.truncate()
+	}
+	return nil
+}
+
+func (c *firstSeriesChooser) truncate() {
+	slices.SortFunc(c.series, func(a, b Series) int { return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node)) })
+	if c.limit > 0 && len(c.series) >= c.limit {
+		c.series = c.series[:c.limit]
+		c.last = c.series[c.limit-1].Metric
+	}
 }
 
 // FirstValue returns a lower bound on the time of the oldest unexpired value. It considers the

@@ -206,27 +206,6 @@ func (l *listingEvaluator) valueSpansOf(m *metric) (map[uint32]window.Span, erro
 	return spans, err
 }
 
-// matchingMetrics returns, sorted by text, the visible metrics that have the names and labels of the
-// filter, and may have had values or been live in its span.
-func (l *listingEvaluator) matchingMetrics() (metrics []*metric, _ error) {
-	loaded := 0
-	err := l.eachFamily(nil, func(f *familyLister) error {
-		if _, ok := f.sets.(*archivedSets); ok {
-			loaded += f.selected.Count
-		}
-		if err := l.memory.Need(querymem.LabelSets, loaded, labelSetBytes); err != nil {
-			return err
-		}
-
-		more, err := metricsAt(f.sets, f.selected)
-		metrics = append(metrics, more...)
-		return err
-	})
-
-	slices.SortFunc(metrics, compareMetricTexts)
-	return metrics, err
-}
-
 // familyLister evaluates a listing for a part of the metrics of one name.
 type familyLister struct {
 	*listingEvaluator

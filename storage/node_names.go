@@ -16,7 +16,8 @@ import (
 //
 // A string can be a name only if the catalogue has a node with that ID. The catalogue depends only
 // on the log and never drops an ID. So all members agree, and a name stays a name. In particular, a
-// repeated delete cannot turn into a pattern after the node's values are gone.
+// repeated delete cannot turn into a pattern after the node's values are gone. A caller who may see only
+// some metrics is an exception; see nodeExists.
 //
 // Log entries hold only patterns. Apply never calls this code.
 

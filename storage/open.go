@@ -48,8 +48,9 @@ type Options struct {
 	// HoldLayout keeps a file that has no archive readable for release 0.4.0. All metrics and nodes that it
 	// ever had then stay in memory.
 	HoldLayout bool
-	// RemovalMemoryBytes is the limit of CheckRemovalSize. Zero or less means no limit.
-	RemovalMemoryBytes int64
+	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics, and in one delete,
+	// quarantine or release; see CheckRemovalSize. Zero or less means no limit.
+	ArchiveMemoryBytes int64
 }
 
 const (
@@ -143,7 +144,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
-		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldLayout, removalMemoryBytes: o.RemovalMemoryBytes,
+		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldLayout, archiveMemoryBytes: o.ArchiveMemoryBytes,
 		queryBatching: defaultQueryBatching, queryLimits: defaultQueryLimits,
 		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),

@@ -56,7 +56,7 @@ type DB struct {
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
 	holdsLayout        bool  // see Options.HoldLayout
-	removalMemoryBytes int64 // see Options.RemovalMemoryBytes
+	archiveMemoryBytes int64 // see Options.ArchiveMemoryBytes
 	archivePolicy      archivePolicy
 	lastArchiveSearch  archiveSchedule // belongs to the background goroutine
 

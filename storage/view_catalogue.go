@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -299,4 +300,20 @@ func (v *view) describeMetric(number uint32) string {
 		return nil
 	})
 	return name
+}
+
+// maxArchivedMetrics returns how many archived metrics a request may hold, if each needs the given memory.
+func (db *DB) maxArchivedMetrics(bytesEach int64) int {
+	if db.archiveMemoryBytes <= 0 {
+		return math.MaxInt32
+	}
+	return int(min(db.archiveMemoryBytes/bytesEach, math.MaxInt32))
+}
+
+func tooManyPastLabelSetsError(field, subject string, most int) error {
+	return &window.InputError{
+		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(most),
+		Message: fmt.Sprintf("%s more than %d past label sets, which is all that fit into memory: "+
+			"select fewer by name and labels, or raise --query-memory", subject, most),
+	}
 }

@@ -3,9 +3,11 @@ package server
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -16,7 +18,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
-	"google.golang.org/protobuf/types/known/structpb"
 )
 
 const (
@@ -243,6 +244,10 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 	if err != nil {
 		return nil, s.errors.Map(err)
 	}
+	if req.Msg.GetNamesOnly() {
+		return s.listMetricNames(ctx, req.Msg)
+	}
+
 	var selector *window.Selector
 	if text := req.Msg.GetSelector(); text != "" {
 		sel, err := api.SelectorFromProto(text)
@@ -260,6 +265,21 @@ func (s *readService) Metrics(ctx context.Context, req *connect.Request[dmtv1.Me
 			if m.NodesUpperBound {
 				res.Metrics[i].NodesUpperBound = new(true)
 			}
+		}
+		return res, err
+	})
+}
+
+func (s *readService) listMetricNames(ctx context.Context, req *dmtv1.MetricsRequest) (*connect.Response[dmtv1.MetricsResponse], error) {
+	if req.GetSelector() != "" {
+		return nil, s.errors.Map(&window.InputError{Field: "selector", Reason: window.ReasonConflict, Message: "names_only lists all names, and takes no selector"})
+	}
+
+	return runRead(ctx, s, requestOf(req), func(ctx context.Context, source query.Source) (*dmtv1.MetricsResponse, error) {
+		unitsByName, err := source.Names(ctx, storage.Filter{})
+		res := &dmtv1.MetricsResponse{MissingClusters: missingClusters(source)}
+		for _, name := range slices.Sorted(maps.Keys(unitsByName)) {
+			res.Metrics = append(res.Metrics, &dmtv1.MetricInfo{Metric: name})
 		}
 		return res, err
 	})

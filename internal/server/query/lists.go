@@ -65,14 +65,23 @@ func (s *Search) matches(m window.Metric) bool {
 	return !slices.ContainsFunc(s.Words, func(w string) bool { return !strings.Contains(text, w) })
 }
 
+// hideOthers returns a context in which storage sees only the matches.
+func (s *Search) hideOthers(ctx context.Context) context.Context {
+	// The new filter replaces that of the context, which hides the metrics outside the caller's scope.
+	c := auth.CallerOf(ctx)
+	matches := func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) }
+
+	if s.Selector == nil && len(s.Words) == 0 { // storage then loads no past label set to test it
+		return storage.VisibleNames(ctx, func(name string) bool { return matches(window.Metric(name)) })
+	}
+	return storage.Visible(ctx, matches)
+}
+
 // SearchMetrics returns the metrics that a search selects, and the number of matches for
 // each metric name. A positive limit truncates the list, but not the counts. It reads local state
 // without contacting the leader.
 func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list []MetricInfo, names map[string]int, err error) {
-	c := auth.CallerOf(ctx)
-	// storage.Visible replaces the context's filter, which hides the metrics outside the caller's
-	// scope. The new filter must therefore check the scope too.
-	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && s.matches(m) })
+	ctx = s.hideOthers(ctx)
 	if limit > 0 {
 		first, err := runRead(ctx, r, func(ctx context.Context) (first []storage.MetricInfo, err error) {
 			first, names, err = r.raftNode.Store().FirstMetrics(ctx, limit)

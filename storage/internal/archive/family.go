@@ -194,7 +194,8 @@ func (a Archive) editChunk(f *Family, metrics []Numbered, edit chunkEdit) (rest 
 
 	// The last chunk grows at its end, so fill it. Split the others evenly, to leave room in both halves.
 	size := maxChunkMetrics
-	if parts := len(members)/maxChunkMetrics + 1; id != math.MaxUint32 && len(members) > size {
+	if id != math.MaxUint32 && len(members) > size {
+		parts := len(members)/maxChunkMetrics + 1
 		size = (len(members) + parts - 1) / parts
 	}
 

@@ -93,7 +93,8 @@ func (a Archive) NodeBounds(group uint32) (b NodeBounds, err error) {
 // WidenNodeBounds widens the stored bounds of a group to include b.
 func (a Archive) WidenNodeBounds(group uint32, b NodeBounds) error {
 	old, err := a.NodeBounds(group)
-	if b.Merge(&old); err != nil || b == old {
+	b.Merge(&old)
+	if err != nil || b == old {
 		return err
 	}
 

@@ -217,16 +217,11 @@ func (c *Connection) suggestMetrics(ctx context.Context, cl *client.Client, err 
 	if c.IsGateway() && strings.Contains(strings.Join(args, " "), api.ClusterLabel) {
 		return err // the list would contact the clusters that the query excludes
 	}
-	infos, lerr := cl.Metrics(ctx, window.Stale)
+	names, lerr := cl.MetricNames(ctx)
 	if lerr != nil {
 		return err // suggestions are optional; keep the original error
 	}
-	var names []string
-	for _, i := range infos {
-		names = append(names, i.Metric.Name())
-	}
-	slices.Sort(names)
-	names = slices.Compact(names)
+
 	for _, typed := range args {
 		name, _, _ := strings.Cut(typed, "{")
 		if !slices.Contains(names, name) {

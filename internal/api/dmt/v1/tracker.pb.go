@@ -15,13 +15,14 @@
 package dmtv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	structpb "google.golang.org/protobuf/types/known/structpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -3585,7 +3586,10 @@ type MetricsRequest struct {
 	// Selects metrics, with the syntax of QueryRequest.metric. Empty means all metrics.
 	Selector string `protobuf:"bytes,10,opt,name=selector,proto3" json:"selector,omitempty"`
 	// As in QueryRequest.
-	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	Partial *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	// Asks for one entry for each metric name, without labels and counters. It is read from the member's own
+	// state, and excludes a selector. Members before 0.5.0 ignore it.
+	NamesOnly     *bool `protobuf:"varint,63,opt,name=names_only,json=namesOnly,proto3,oneof" json:"names_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3644,6 +3648,13 @@ func (x *MetricsRequest) GetSelector() string {
 func (x *MetricsRequest) GetPartial() bool {
 	if x != nil && x.Partial != nil {
 		return *x.Partial
+	}
+	return false
+}
+
+func (x *MetricsRequest) GetNamesOnly() bool {
+	if x != nil && x.NamesOnly != nil {
+		return *x.NamesOnly
 	}
 	return false
 }
@@ -11555,15 +11566,18 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"afterIndex\"P\n" +
 	"\rWatchResponse\x12-\n" +
 	"\x06answer\x18\x01 \x01(\v2\x15.dmt.v1.QueryResponseR\x06answer\x12\x10\n" +
-	"\x03gap\x18\x02 \x01(\bR\x03gap\"\x90\x01\n" +
+	"\x03gap\x18\x02 \x01(\bR\x03gap\"\xc3\x01\n" +
 	"\x0eMetricsRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1a\n" +
 	"\bselector\x18\n" +
 	" \x01(\tR\bselector\x12\x1d\n" +
-	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
+	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"\b_partial\"\xab\x01\n" +
+	"names_only\x18? \x01(\bH\x01R\tnamesOnly\x88\x01\x01B\n" +
+	"\n" +
+	"\b_partialB\r\n" +
+	"\v_names_only\"\xab\x01\n" +
 	"\x0fMetricsResponse\x12,\n" +
 	"\ametrics\x18\x01 \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
