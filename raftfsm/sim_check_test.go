@@ -203,6 +203,7 @@ func (s *sim) checkEnd() {
 	settled, _ = s.history.batchIDs()
 	s.deleteAll(deadline)
 	s.releaseAll(deadline)
+	s.releasePods()
 	lastPoint := latestSimPoint()
 	s.commitPoint(lastPoint)
 	s.repeatLast(settled, deadline)
@@ -220,6 +221,9 @@ func (s *sim) checkEnd() {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
 		if err := simReleased(m.running().Store()); err != nil {
+			s.fail("member %s at the end: %w", m.id, err)
+		}
+		if err := s.retired.checkCounts(m.running(), nil, 5*time.Second); err != nil {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
 		if _, _, err := m.running().Store().Nodes(context.Background(), simDeleted); !errors.Is(err, window.ErrUnknownMetric) {

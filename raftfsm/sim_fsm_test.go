@@ -6,7 +6,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// simFSM wraps a member's state machine to count terms and installs, and to compare members.
+// simFSM wraps a member's state machine to count terms, installs and recalls, and to compare members.
 type simFSM struct {
 	raft.BatchingFSM
 	s *sim
@@ -26,7 +26,13 @@ func (c *simFSM) ApplyBatch(entries []*raft.Log) (responses []any) {
 		}
 		last := entries[n-1]
 		c.s.terms.LoadOrStore(last.Term, true)
+
+		archived := c.m.db.Stats().ArchivedMetrics
 		responses = append(responses, c.BatchingFSM.ApplyBatch(entries[:n])...)
+		if c.m.db.Stats().ArchivedMetrics < archived {
+			c.s.retired.recalls.Add(1)
+		}
+
 		if last.Index%32 == 0 {
 			c.s.compare(c.m)
 		}

@@ -106,6 +106,7 @@ func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 	start(1, s.delete)
 	start(1, s.quarantine)
 	start(1, s.verify)
+	start(1, s.disturbPods)
 	return stop
 }
 
@@ -323,7 +324,12 @@ func simWriteMayFail(err error) bool {
 }
 
 func simQueryCounts(n *Node, level window.Read, within time.Duration) (map[string]uint64, error) {
-	q, err := window.Query{Metric: "m", Read: level, ByNode: true}.Check(time.Now(), 10)
+	return queryCountsOf(n, "m", level, within)
+}
+
+// queryCountsOf returns the number of values of each node.
+func queryCountsOf(n *Node, metric window.Metric, level window.Read, within time.Duration) (map[string]uint64, error) {
+	q, err := window.Query{Metric: metric, Read: level, ByNode: true}.Check(time.Now(), 10)
 	if err != nil {
 		return nil, err
 	}

@@ -230,11 +230,7 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 	case simCrashAll:
 		dead = s.members()
 	case simStop:
-		s.end(m, func(n *Node) error {
-			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-			defer cancel()
-			return n.Shutdown(ctx)
-		})
+		s.stop(m)
 	}
 	for _, d := range dead {
 		s.end(d, func(n *Node) error { n.Kill(); return nil })

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// simDamagedTables are read by queries and flushes, or when the file is loaded.
-var simDamagedTables = []string{"nodes/10s", "nodes/10s", "catalogue/nodes", "meta"}
+// simDamagedTables are read by queries and flushes, when the file is loaded, or when Apply recalls a name.
+var simDamagedTables = []string{"nodes/10s", "nodes/10s", "catalogue/nodes", "meta", "archive/metrics", "archive/hashes"}
 
 // damage flips a bit in a member's state file, may crash the member before or during the repair, and
 // waits until the member has healed.
@@ -26,7 +26,7 @@ func (s *sim) damage(f simFault, m *simMember) {
 		s.log.Info("nothing to damage", "error", err)
 		return
 	}
-	for range f.pick / len(simDamagedTables) {
+	for range f.pick / 4 { // up to two crashes
 		s.kill(m)
 		s.start(m)
 		s.net.sleep(f.last / 8)

@@ -56,11 +56,13 @@ type sim struct {
 	history *simHistory
 	log     *slog.Logger
 	report  func(error)
+	retired simRetirement
 
 	faults, installs, deletes atomic.Int64
 	quarantines, repairs      atomic.Int64
 	terms                     sync.Map // set of terms from which entries were applied
 	hashes                    sync.Map // content hash, keyed by log index
+	archived                  sync.Map // number of archived metrics of the member that stored that hash
 	marked                    sync.Map // counts that simMark was set to
 	reports                   sync.Map // set of acknowledged liveness reports
 
@@ -139,6 +141,7 @@ func (s *sim) run() {
 	}
 	s.restart(s.members()...)
 	s.commitPoint(0)
+	s.retirePods()
 	var tracks, load sync.WaitGroup
 	stop := s.startLoad(&load)
 	s.runElections()
@@ -183,8 +186,10 @@ func (s *sim) summary() string {
 	}
 	acked, reads := s.history.size()
 	return fmt.Sprintf("trace %016x: %d batches, %d deletes, %d quarantines, %d reads, %d faults, %d installs, %d terms, "+
-		"%d repairs, %d joins; %d messages, %d lost, %d twice", s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
-		s.faults.Load(), s.installs.Load(), terms, s.repairs.Load(), s.created-simMinMembers, s.net.sent, s.net.lost, s.net.doubled)
+		"%d repairs, %d joins, %d recalls, %d hashes of unequal archives; %d messages, %d lost, %d twice",
+		s.net.trace.sum(), acked, s.deletes.Load(), s.quarantines.Load(), reads,
+		s.faults.Load(), s.installs.Load(), terms, s.repairs.Load(), s.created-simMinMembers,
+		s.retired.recalls.Load(), s.retired.unequalChecks.Load(), s.net.sent, s.net.lost, s.net.doubled)
 }
 
 // fail reports the first failure, which ends the run early.
@@ -299,6 +304,15 @@ func (s *sim) end(m *simMember, how func(*Node) error) {
 	}
 }
 
+// stop shuts a member down cleanly.
+func (s *sim) stop(m *simMember) {
+	s.end(m, func(n *Node) error {
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		return n.Shutdown(ctx)
+	})
+}
+
 // slowDownFlushes makes each flush of db take the time given by the plan.
 func (s *sim) slowDownFlushes(m *simMember, db *storage.DB) {
 	m.db = db
@@ -327,6 +341,11 @@ func (s *sim) compare(m *simMember) {
 	s.net.trace.record(m.id, index, h)
 	if first, loaded := s.hashes.LoadOrStore(index, h); loaded && first != h {
 		s.fail("member %s differs from another at index %d", m.id, index)
+	}
+
+	archived := m.db.Stats().ArchivedMetrics
+	if first, _ := s.archived.LoadOrStore(index, archived); first != archived {
+		s.retired.unequalChecks.Add(1)
 	}
 }
 
