@@ -88,10 +88,7 @@ func startMixedCluster(t *testing.T, release func(*Options), tune ...func(*Optio
 	c.ready()
 	c.old = c.members[2]
 	for _, m := range c.members[:2] {
-		m.restartAs(func(o *Options) {
-			o.Logger = slog.New(slog.NewTextHandler(&c.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			o.Peers = watchedPeers{o.Peers, &c.calls, &c.mute}
-		})
+		m.restartAs(c.watch)
 	}
 	c.ingestMany(1, 1, 1, "n", 1)
 	c.awaitCounts(map[string]uint64{"n": 1})
@@ -102,6 +99,12 @@ func startMixedCluster(t *testing.T, release func(*Options), tune ...func(*Optio
 		snapshot(t, m)
 	}
 	return c
+}
+
+// watch makes an upgraded member record its warnings and heartbeat requests.
+func (c *mixedCluster) watch(o *Options) {
+	o.Logger = slog.New(slog.NewTextHandler(&c.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	o.Peers = watchedPeers{o.Peers, &c.calls, &c.mute}
 }
 
 // wantIdle checks that a minute passes without snapshots, warnings or many requests.

@@ -1,0 +1,128 @@
+package raftfsm
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// beforeArchive makes a member report the formats of version 0.4.0, which has the latest cluster
+// format but cannot read an archive.
+func beforeArchive(o *Options) {
+	secondRelease(o)
+	o.reportedFormats[clusterFormatKey] = uint32(storage.ClusterFormat7)
+	o.Version = "0.4.0"
+	holdLayout(o)
+}
+
+func holdLayout(o *Options) { o.Storage.HoldLayout = true }
+
+// addCrowd commits enough past nodes for an archive, which a member creates at its next start.
+func (c *testCluster) addCrowd() {
+	c.t.Helper()
+	at := window.TenSeconds.Floor(time.Now().Add(-3 * time.Hour).Unix())
+	if _, err := c.leader().running().IngestMarked(c.t.Context(), crowd(at)); err != nil {
+		c.t.Fatal(err)
+	}
+	time.Sleep(time.Second) // the followers apply it
+}
+
+func (m *testMember) wantArchive(want bool) {
+	m.c.t.Helper()
+	if got := m.running().Store().HasArchive(); got != want {
+		m.c.t.Fatalf("member %s: HasArchive = %v, want %v", m.id, got, want)
+	}
+}
+
+// startAgedMixedCluster is startMixedCluster with an old member of version 0.4.0, and with a crowd
+// that the others have had the chance to archive.
+func startAgedMixedCluster(t *testing.T, tune ...func(*Options)) *mixedCluster {
+	c := startMixedCluster(t, beforeArchive, tune...)
+	c.wantFormat(storage.ClusterFormat7)
+	c.addCrowd()
+
+	for _, m := range c.members[:2] {
+		m.restartAs(c.watch)
+	}
+	c.ready()
+	return c
+}
+
+func TestWithhold_ArchiveWaitsForTheUpgrade(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startAgedMixedCluster(t)
+		c.leader().wantArchive(true)
+
+		c.old.start(beforeArchive)
+		c.awaitVoter(c.old, "needs_upgrade c", 0, true)
+		c.wantIdle(c.old)
+		if got := c.leader().running().Status().AlarmDetails; !strings.Contains(fmt.Sprint(got), `version "0.4.0" cannot read: upgrade`) {
+			t.Errorf("alarms = %v, want the version and the next step", got)
+		}
+		if got, want := countsByNode(t, c.old.running().db), map[string]uint64{"*": 1, "n": 1}; !maps.Equal(got, want) {
+			t.Errorf("the old member holds %v, want %v", got, want)
+		}
+
+		c.old.restartAs()
+		c.awaitCounts(map[string]uint64{"n": 5})
+		c.awaitVoter(c.old, "", 1, true)
+		c.old.wantArchive(true)
+	})
+}
+
+func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startAgedMixedCluster(t, holdLayout)
+		c.old.start(beforeArchive)
+		c.awaitCounts(map[string]uint64{"n": 5})
+		c.awaitVoter(c.old, "", 1, true)
+
+		if got := c.old.running().Stats().Installs; got != 1 {
+			t.Errorf("the old member installed %d snapshots, want 1", got)
+		}
+		c.old.wantArchive(false)
+	})
+}
+
+func TestRestore_KeepsTheLayoutOfTheBackup(t *testing.T) {
+	for name, isHeld := range map[string]bool{"archive": false, "held layout": true} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				c := startInmemCluster(t, 3, func(o *Options) { o.Storage.HoldLayout = isHeld })
+				c.addCrowd()
+				c.ingest(testBatch(t, 1, 1, "n", 5))
+
+				first := c.followers()[0]
+				first.restartAs()
+				c.ready()
+				first.wantArchive(!isHeld)
+				path, _ := first.backup(window.Linearizable)
+
+				for _, m := range c.members {
+					m.kill()
+				}
+				first.dir = c.newDir()
+				if _, err := Restore(t.Context(), path, first.dir, RestoreOptions{ID: first.id}); err != nil {
+					t.Fatalf("Restore: %v", err)
+				}
+
+				first.start()
+				c.ingest(testBatch(t, 1, 2, crowdNode(0), 2)) // recalls the node
+				c.regrow(first, map[string]uint64{"n": 5, crowdNode(0): 2})
+
+				for _, m := range c.members {
+					m.wantArchive(!isHeld)
+					nodes, err := m.running().Store().NodeIDs(t.Context(), storage.Filter{Names: []string{"crowd"}})
+					if want := len(crowd(0)[0].Reports); err != nil || len(nodes) != want {
+						t.Errorf("member %s lists %d nodes of the crowd, %v, want %d", m.id, len(nodes), err, want)
+					}
+				}
+			})
+		})
+	}
+}
