@@ -72,3 +72,30 @@ func FuzzDecode(f *testing.F) {
 		}
 	})
 }
+
+func TestRecord_UniformAgreesWithEdges(t *testing.T) {
+	var r Record
+	if edges, until, ok := r.Uniform(); edges != nil || until != window.MinTime || !ok {
+		t.Errorf("Uniform of an empty record = %v, %d, %v, want no edges at any time", edges, until, ok)
+	}
+
+	r.Add("a", 6000, []float64{1, 2})
+	r.Add("b", 9000, []float64{1, 2})
+	edges, until, ok := r.Uniform()
+	if !ok {
+		t.Fatal("Uniform of one layout = false, want true")
+	}
+
+	for _, node := range []string{"a", "unknown", window.AllNodes} {
+		for from, want := range map[int64][]float64{0: edges, until - 1: edges, until: nil} {
+			if got := r.Edges(node, window.Span{From: from, To: from + 1}); !slices.Equal(got, want) {
+				t.Errorf("Edges(%q) at %d = %v, want %v", node, from, got, want)
+			}
+		}
+	}
+
+	r.Add("a", 9000, []float64{1, 3})
+	if _, _, ok := r.Uniform(); ok {
+		t.Error("Uniform of two layouts = true, want false")
+	}
+}

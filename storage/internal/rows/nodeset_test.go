@@ -136,3 +136,45 @@ func FuzzNodeSet(f *testing.F) {
 		}
 	})
 }
+
+func TestNodeSet_CeilAndAllMatchASortedList(t *testing.T) {
+	// The numbers lie at the edges of words and pages, with empty pages between them.
+	edges := []uint32{0, 1, 63, 64, 127, nodesPerPage - 64, nodesPerPage - 1, nodesPerPage, 3*nodesPerPage + 65, 5*nodesPerPage - 1}
+	for chosen := range 1 << len(edges) {
+		var s NodeSet
+		var want []uint32
+		for i, n := range edges {
+			s.Add(n)
+			if chosen>>i&1 == 0 {
+				s.Remove(n)
+			} else {
+				want = append(want, n)
+			}
+		}
+
+		for _, edge := range edges {
+			for _, n := range []uint32{max(edge, 1) - 1, edge, edge + 1} {
+				ceil := int64(-1)
+				if i, _ := slices.BinarySearch(want, n); i < len(want) {
+					ceil = int64(want[i])
+				}
+				if got := s.Ceil(int64(n)); got != ceil {
+					t.Fatalf("Ceil(%d) of %v = %d, want %d", n, want, got, ceil)
+				}
+			}
+		}
+
+		for range s.All {
+			break // the runtime panics if All continues
+		}
+
+		var got []uint32
+		for n := range s.All {
+			got = append(got, n)
+			s.Remove(n)
+		}
+		if !slices.Equal(got, want) || s.Count != 0 {
+			t.Fatalf("All yields %v and leaves %d numbers after their removal, want %v and none", got, s.Count, want)
+		}
+	}
+}
