@@ -62,6 +62,11 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 		bug:         "return nil",
 		storageTest: "TestTiers_AnyPathGivesTheSameResult",
 	},
+	{
+		name: "a delete misses archived label sets", file: "storage/archive_recall.go",
+		before: "return finder.findForRemoval(",
+		bug:    "if e.Kind == KindDelete { defer clear(needs.metrics) }",
+	},
 
 	// Each of these disables a workaround for hashicorp/raft.
 	{
