@@ -31,17 +31,21 @@ func openFailingDB(t *testing.T) (db *DB, fail func(device string), fatal chan e
 	mustApply(t, db, initEntry())
 	mustApply(t, db, batches(2, 2000, batch(0, 1, 0, newDelta("m", "a", 0, 1, 2))))
 	mustFlush(t, db)
-	return db, func(device string) {
-		t.Helper()
-		d, err := os.OpenFile(device, os.O_RDWR, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer d.Close()
-		if err := syscall.Dup3(int(d.Fd()), int(file.Fd()), syscall.O_CLOEXEC); err != nil {
-			t.Fatal(err)
-		}
-	}, fatal
+	return db, func(device string) { redirectFile(t, file, device) }, fatal
+}
+
+// redirectFile makes the descriptor of an open file refer to a device.
+func redirectFile(t *testing.T, file *os.File, device string) {
+	t.Helper()
+	d, err := os.OpenFile(device, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+
+	if err := syscall.Dup3(int(d.Fd()), int(file.Fd()), syscall.O_CLOEXEC); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func TestFatal_FirstFailedWriteStopsEverything(t *testing.T) {
