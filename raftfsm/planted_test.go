@@ -64,8 +64,8 @@ var plantedBugs = []struct{ name, file, before, bug, storageTest string }{
 	},
 	{
 		name: "a delete misses archived label sets", file: "storage/archive_recall.go",
-		before: "return finder.findForRemoval(",
-		bug:    "if e.Kind == KindDelete { defer clear(needs.metrics) }",
+		before: "if needs.residents == db.catalogue.residents {",
+		bug:    "if e.Kind == KindDelete { clear(needs.metrics) }",
 	},
 
 	// Each of these disables a workaround for hashicorp/raft.
