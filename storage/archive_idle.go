@@ -44,54 +44,66 @@ type archiveSchedule struct {
 	resident int   // metrics and nodes
 }
 
-// archiveAtCloseTimeout is the time after which Close begins no further pass. The next start must load
-// whatever is left.
-const archiveAtCloseTimeout = 5 * time.Second
+// maxArchivingTime is the time after which no further pass begins before the next flush, or in Close. With
+// less, passes would fall behind a fast backfill, and the next start would have to load more.
+const maxArchivingTime = 5 * time.Second
 
-// archiveIfDue runs passes if time has passed or the catalogue has grown since the last search. It lets
-// flushes run between them.
+// archiveIfDue runs passes if time has passed or the catalogue has grown since the last search.
 func (db *DB) archiveIfDue() error {
-	db.mu.RLock()
-	now := archiveSchedule{db.appliedState.clockMs / 60_000, len(db.catalogue.metricsByNumber) + len(db.catalogue.nodeNumbersByID)}
-	db.mu.RUnlock()
-
-	last := db.lastArchiveSearch
+	now, last := db.archiveScheduleNow(), db.lastArchiveSearch
 	if since := now.minute - last.minute; 0 <= since && since < evictionIntervalMinutes &&
 		!db.archivePolicy.isWorthAPass(now.resident-last.resident, last.resident, true) {
 		return nil
 	}
 
-	archived, err := db.archiveIdle()
-	if archived {
+	mayHaveMore, err := db.archiveIdle()
+	if mayHaveMore {
 		db.requestFlush() // the loop returns here afterwards
 	} else {
-		db.lastArchiveSearch = now
+		db.lastArchiveSearch = db.archiveScheduleNow()
 	}
 	return err
 }
 
-// archiveAtClose archives what has become idle, so that the next start need not load it.
-func (db *DB) archiveAtClose() error {
-	for began := time.Now(); time.Since(began) < archiveAtCloseTimeout; {
-		if archived, err := db.archiveIdle(); !archived {
-			return err
-		}
-	}
-	return nil
+func (db *DB) archiveScheduleNow() archiveSchedule {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return archiveSchedule{db.appliedState.clockMs / 60_000, len(db.catalogue.metricsByNumber) + len(db.catalogue.nodeNumbersByID)}
 }
 
-// archiveIdle runs one pass if that is worth it, and reports whether it has.
-func (db *DB) archiveIdle() (bool, error) {
+// archiveAtClose archives what has become idle, so that the next start need not load it.
+func (db *DB) archiveAtClose() error {
+	_, err := db.archiveIdle()
+	return err
+}
+
+// archiveIdle runs passes while they are worth it. It reports whether it has stopped early, to let a flush run.
+func (db *DB) archiveIdle() (mayHaveMore bool, _ error) {
 	if err := db.lockWriter(context.Background()); err != nil {
 		return false, err
 	}
 	defer db.unlockWriter()
 
-	p := db.chooseIdle()
-	if p == nil || db.isDiskLow() || db.Health().Damage != nil {
-		return false, nil
+	for began := time.Now(); ; {
+		p := db.chooseIdle()
+		if p == nil || db.isDiskLow() || db.Health().Damage != nil {
+			return false, nil
+		}
+		if archived, err := db.runArchivePass(p); !archived {
+			return false, err
+		}
+
+		if time.Since(began) >= maxArchivingTime || db.isFlushUrgent() {
+			return true, nil
+		}
 	}
-	return db.runArchivePass(p)
+}
+
+// isFlushUrgent reports whether the head is full, or has a delete for which queries wait.
+func (db *DB) isFlushUrgent() bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.currentHead.totalBytes() > db.headLimitBytes || len(db.currentHead.segmentsBeforeRemovals) > 0
 }
 
 // runArchivePass writes a pass and evicts its metrics and nodes. It returns false if it has met damage.
