@@ -71,11 +71,8 @@ func (c *archiveConversion) runIfNeeded(onlyFinish bool) error {
 	if err == nil {
 		err = c.run()
 	}
-	if isDamage(err) {
-		return fmt.Errorf("archive the past label sets of %s: %w", c.file.Path(), err)
-	}
 	if err != nil {
-		return fmt.Errorf("archive the past label sets of %s: %w; nothing is lost, and the next start continues", c.file.Path(), err)
+		return fmt.Errorf("archive the past label sets of %s: %w", c.file.Path(), err)
 	}
 
 	c.log.Info("archived past label sets and nodes", "took", time.Since(began))
