@@ -198,7 +198,11 @@ func (v *view) checkVisible(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if found, err := named.anyIn(allTime, nil); !found {
+	hasValues := func(m *metric) (bool, error) {
+		t, err := v.newMetricSnapshot(m)
+		return err == nil && t.hasValues(), err
+	}
+	if found, err := named.anyMetric(hasValues); !found {
 		return cmp.Or(err, unknownMetricError(sel.String(), quarantined))
 	}
 	return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
