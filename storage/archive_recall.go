@@ -82,7 +82,7 @@ func (db *DB) findNeeds(e *Entry) (*entryNeeds, error) {
 		}
 
 		if removal != nil {
-			return newNeedsFinder(v, needs).findForRemoval(context.Background(), e, math.MaxInt)
+			return findNeedsOfRemoval(context.Background(), newNeedsFinder(v, needs), e, math.MaxInt)
 		}
 		return newNeedsFinder(v, needs).findNames(absent)
 	})

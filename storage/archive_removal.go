@@ -35,7 +35,7 @@ func (db *DB) CheckRemovalSize(ctx context.Context, e *Entry) error {
 		most /= 2
 	}
 
-	err := db.readCatalogue(ctx, func(v *view) error { return newNeedsFinder(v, new(entryNeeds)).findForRemoval(ctx, e, most) })
+	err := db.readCatalogue(ctx, func(v *view) error { return findNeedsOfRemoval(ctx, newNeedsFinder(v, new(entryNeeds)), e, most) })
 	if errors.Is(err, errTooManyRecalled) {
 		return tooManyPastLabelSetsError("metric", d.Metric+" covers", most)
 	}
@@ -69,9 +69,9 @@ type removalFinder struct {
 	deleted []*metric // the metrics whose liveness is deleted
 }
 
-// findForRemoval finds the metrics that a removal may change, the nodes that it selects, and what the state
-// machine needs to compare it with the quarantine rules. It fails if that recalls more than maxMetrics.
-func (n needsFinder) findForRemoval(ctx context.Context, e *Entry, maxMetrics int) error {
+// findNeedsOfRemoval finds the metrics that a removal may change, the nodes that it selects, and what the
+// state machine needs to compare it with the quarantine rules. It fails if that recalls more than maxMetrics.
+func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics int) error {
 	d, tiers := removalOf(e), n.cluster.Tiers
 	f := &removalFinder{
 		needsFinder: n, ctx: ctx, selector: parseSelector(window.Metric(d.Metric)), maxMetrics: maxMetrics,

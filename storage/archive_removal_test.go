@@ -38,7 +38,7 @@ func (f *agedFleet) remove(e *Entry) (recalled int) {
 	if !reflect.DeepEqual(results[0], results[1]) {
 		f.t.Fatalf("%+v removed %+v, want %+v", removalOf(e), results[0], results[1])
 	}
-	return int(f.db.Stats().ResidentMetrics - before)
+	return f.db.Stats().ResidentMetrics - before
 }
 
 func TestRemoval_OfWideSelectorsChangesNoResult(t *testing.T) {
