@@ -76,7 +76,7 @@ func TestArchive_IsConsistentUnderLoad(t *testing.T) {
 			return err
 		}
 
-		_, err := db.archiveIdle()
+		_, err := db.archiveIdle(1)
 		select {
 		case passEnded <- struct{}{}:
 		case <-running.Done():

@@ -70,7 +70,7 @@ func TestFatal_FailedPassStopsTheDBAndLosesNothing(t *testing.T) {
 	db.archivePolicy = eagerArchive
 	db.testHookBeforeCommit = func() { redirectFile(t, opener.file, "/dev/full") }
 
-	if archived, err := db.archiveIdle(); archived || !errors.Is(err, ErrFailed) {
+	if archived, err := db.archiveIdle(1); archived || !errors.Is(err, ErrFailed) {
 		t.Errorf("archiveIdle = %v, %v, want ErrFailed", archived, err)
 	}
 	if err := db.Close(); !errors.Is(err, ErrFailed) {

@@ -44,9 +44,15 @@ type archiveSchedule struct {
 	resident int   // metrics and nodes
 }
 
-// maxArchivingTime is the time after which no further pass begins before the next flush, or in Close. With
-// less, passes would fall behind a fast backfill, and the next start would have to load more.
-const maxArchivingTime = 5 * time.Second
+const (
+	// maxPassesPerFlush is the number of passes after which a flush may run. With fewer, archiving would fall
+	// behind a fast backfill. With more, a backup or snapshot would wait longer for its flush.
+	maxPassesPerFlush = 12
+
+	// archiveAtCloseTimeout is the time after which Close begins no further pass. The next start must load
+	// whatever is left.
+	archiveAtCloseTimeout = 5 * time.Second
+)
 
 // archiveIfDue runs passes if time has passed or the catalogue has grown since the last search.
 func (db *DB) archiveIfDue() error {
@@ -56,7 +62,7 @@ func (db *DB) archiveIfDue() error {
 		return nil
 	}
 
-	mayHaveMore, err := db.archiveIdle()
+	mayHaveMore, err := db.archiveIdle(maxPassesPerFlush)
 	if mayHaveMore {
 		db.requestFlush() // the loop returns here afterwards
 	} else {
@@ -73,18 +79,22 @@ func (db *DB) archiveScheduleNow() archiveSchedule {
 
 // archiveAtClose archives what has become idle, so that the next start need not load it.
 func (db *DB) archiveAtClose() error {
-	_, err := db.archiveIdle()
-	return err
+	for began := time.Now(); time.Since(began) < archiveAtCloseTimeout; {
+		if mayHaveMore, err := db.archiveIdle(1); !mayHaveMore {
+			return err
+		}
+	}
+	return nil
 }
 
-// archiveIdle runs passes while they are worth it. It reports whether it has stopped early, to let a flush run.
-func (db *DB) archiveIdle() (mayHaveMore bool, _ error) {
+// archiveIdle runs passes while they are worth it. It reports whether it has stopped early.
+func (db *DB) archiveIdle(maxPasses int) (mayHaveMore bool, _ error) {
 	if err := db.lockWriter(context.Background()); err != nil {
 		return false, err
 	}
 	defer db.unlockWriter()
 
-	for began := time.Now(); ; {
+	for range maxPasses {
 		p := db.chooseIdle()
 		if p == nil || db.isDiskLow() || db.Health().Damage != nil {
 			return false, nil
@@ -93,10 +103,11 @@ func (db *DB) archiveIdle() (mayHaveMore bool, _ error) {
 			return false, err
 		}
 
-		if time.Since(began) >= maxArchivingTime || db.isFlushUrgent() {
-			return true, nil
+		if db.isFlushUrgent() || db.isClosing() {
+			break
 		}
 	}
+	return true, nil
 }
 
 // isFlushUrgent reports whether the head is full, or has a delete for which queries wait.
