@@ -175,6 +175,9 @@ func (v *verifier) step() error {
 }
 
 func (v *verifier) reportProgress() error {
+	if v.tx != nil {
+		_ = boltfile.ReleaseMappedIn(v.tx) // otherwise the kernel reclaims the pages when it needs them
+	}
 	if v.onProgress != nil {
 		v.onProgress(v.Records)
 	}

@@ -16,25 +16,27 @@ const maxMappedBytes = 64 << 20
 
 // ReleaseMapped drops the file's pages from the resident set if that exceeds maxMappedBytes. They
 // stay in the page cache and are faulted in again on access.
-func (f *File) ReleaseMapped() error {
+func (f *File) ReleaseMapped() error { return f.View(ReleaseMappedIn) }
+
+// ReleaseMappedIn is File.ReleaseMapped for a long reader, which continues to use its transaction.
+func ReleaseMappedIn(tx *bbolt.Tx) error {
 	if mapped, ok := mappedBytes(); !ok || mapped < maxMappedBytes {
 		return nil
 	}
-	return f.adviseDontNeed()
+	return adviseDontNeed(tx)
 }
 
-func (f *File) adviseDontNeed() error {
-	// An open transaction prevents bbolt from remapping the file.
-	return f.View(func(tx *bbolt.Tx) error {
-		info := f.Info()
-		if info.Data == 0 || tx.Size() <= 0 {
-			return nil
-		}
-		if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, info.Data, uintptr(tx.Size()), syscall.MADV_DONTNEED); errno != 0 {
-			return os.NewSyscallError("madvise", errno)
-		}
+// adviseDontNeed needs an open transaction, which prevents bbolt from remapping the file.
+func adviseDontNeed(tx *bbolt.Tx) error {
+	info := tx.DB().Info()
+	if info.Data == 0 || tx.Size() <= 0 {
 		return nil
-	})
+	}
+
+	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, info.Data, uintptr(tx.Size()), syscall.MADV_DONTNEED); errno != 0 {
+		return os.NewSyscallError("madvise", errno)
+	}
+	return nil
 }
 
 // mappedBytes returns the size of the process's resident file-backed pages.

@@ -37,7 +37,7 @@ func TestReleaseMapped_KeepsContent(t *testing.T) {
 	if got := size(); got != 1<<20 {
 		t.Fatalf("%d bytes", got)
 	}
-	if err := g.adviseDontNeed(); err != nil {
+	if err := g.View(adviseDontNeed); err != nil {
 		t.Fatal(err)
 	}
 	if got := size(); got != 1<<20 {
