@@ -318,7 +318,21 @@ func wasFound(err error) (bool, error) {
 
 // anyIn reports whether eachIn would visit a metric.
 func (r *familyReader) anyIn(span window.Span, nodes *rows.NodeSet) (bool, error) {
-	return wasFound(r.eachIn(span, nodes, stopAtFirst))
+	if nodes != nil {
+		return wasFound(r.eachIn(span, nodes, stopAtFirst))
+	}
+
+	return wasFound(r.each(overlapping(span), func(sets labelSets, positions *rows.NodeSet) error {
+		r.view.catalogue.mu.RLock()
+		defer r.view.catalogue.mu.RUnlock()
+
+		for position := range positions.All {
+			if values, _ := sets.boundsAt(position); values.Overlaps(span) {
+				return errFound
+			}
+		}
+		return nil
+	}))
 }
 
 // anyMetric reports whether a metric passes a test. It is fast if the newest one does. r must be exact, or
