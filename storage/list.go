@@ -61,18 +61,13 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 // listMetrics lists the metrics of a closed selector, or those of the filter if that is nil. It returns a
 // *window.InputError if they include more past label sets than Options.ArchiveMemoryBytes allows.
 func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector) ([]MetricInfo, uint64, error) {
-	list := &metricInfoList{maxArchived: db.maxArchivedMetrics(listedRecordBytes)}
+	list := &metricInfoList{closed: closed}
 	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		list.listingEvaluator = l
-		if closed == nil {
-			return l.eachReader(overlapping(l.snapshotState.retainedSpan(fleetRows)), list.addAll)
-		}
-
-		r, err := l.readSelector(ctx, "", *closed, l.metricVisibility)
-		if err != nil {
+		if err := list.checkSize(db.maxArchivedMetrics(listedRecordBytes)); err != nil {
 			return err
 		}
-		return list.addAll(r)
+		return list.eachPart(forEachMetric(list.add))
 	})
 	if err != nil {
 		return nil, 0, err
@@ -85,24 +80,41 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector
 // metricInfoList collects the metrics that have unexpired rows.
 type metricInfoList struct {
 	*listingEvaluator
-	infos                 []MetricInfo
-	archived, maxArchived int
+	closed *window.Selector // if not nil, it takes the place of the filter
+	infos  []MetricInfo
 }
 
-func (l *metricInfoList) addAll(r *familyReader) error {
-	return r.eachIn(l.snapshotState.retainedSpan(fleetRows), nil, func(sets labelSets, positions *rows.NodeSet) error {
+func (l *metricInfoList) eachPart(visit visitSets) error {
+	retained := l.snapshotState.retainedSpan(fleetRows)
+	if l.closed == nil {
+		return l.eachReader(overlapping(retained), func(r *familyReader) error { return r.eachIn(retained, nil, visit) })
+	}
+
+	r, err := l.readSelector(l.ctx, "", *l.closed, l.metricVisibility)
+	if err != nil {
+		return err
+	}
+	return r.eachIn(retained, nil, visit)
+}
+
+// checkSize counts the metrics in the indexes, and declares the memory of the list.
+func (l *metricInfoList) checkSize(maxArchived int) error {
+	all, archived := 0, 0
+	err := l.eachPart(func(sets labelSets, positions *rows.NodeSet) error {
+		all += positions.Count
 		if _, ok := sets.(*archivedSets); ok {
-			l.archived += positions.Count
-		}
-		if l.archived > l.maxArchived {
-			return tooManyPastLabelSetsError("selector", "the list has", l.maxArchived)
+			archived += positions.Count
 		}
 
-		if err := l.memory.Need(querymem.List, len(l.infos)+positions.Count, listedRecordBytes); err != nil {
-			return err
+		if archived > maxArchived {
+			return tooManyPastLabelSetsError("selector", "the list has", maxArchived)
 		}
-		return forEachMetric(l.add)(sets, positions)
+		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return l.memory.Need(querymem.List, all, listedRecordBytes)
 }
 
 func (l *metricInfoList) add(m *metric) error {
