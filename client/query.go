@@ -204,11 +204,24 @@ func callQueryOrCommand[R any](ctx context.Context, c *Client, f func(context.Co
 	}
 	ctx, cancel := withDefaultTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := callWithRetries(ctx, c.conn, retryPolicy{isForeground: true}, f)
+	res, err := callWithRetries(ctx, c.conn, retryPolicy{isForeground: true}, func(ctx context.Context, m *member) (R, error) {
+		res, err := f(ctx, m)
+		return res, rejectOversizedResponse(err)
+	})
 	if err != nil {
 		return zero, rpcErrorToClientError(err)
 	}
 	return res, nil
+}
+
+// rejectOversizedResponse turns the error for a response beyond the client's limit into a rejection, so
+// that the request is not repeated. The RPC library gives it the code of an overload, and no type of its own.
+func rejectOversizedResponse(err error) error {
+	if connect.CodeOf(err) != connect.CodeResourceExhausted || connect.IsWireError(err) || !strings.Contains(err.Error(), "larger than configured max") {
+		return err
+	}
+	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxResponseBytes)),
+		"the response exceeds %d MiB: narrow the selector or the window", api.MaxResponseBytes>>20)
 }
 
 // rpcErrorToClientError converts the error of an RPC to one of the package's documented errors.
