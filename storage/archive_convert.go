@@ -86,7 +86,8 @@ func (c *archiveConversion) survey(tx *bbolt.Tx, onlyFinish bool) (isNeeded bool
 	if err := l.readMeta(tx); err != nil {
 		return false, err
 	}
-	c.state, c.cluster = l.state, l.cluster
+	c.state = l.state
+	c.cluster = l.cluster
 
 	s := &c.state
 	mayHaveEnough := int(max(s.metricCount, s.nodeCount)) >= c.policy.minIdleAtFirst
@@ -101,7 +102,8 @@ func (c *archiveConversion) survey(tx *bbolt.Tx, onlyFinish bool) (isNeeded bool
 		return false, err
 	}
 
-	metrics, nodes := c.idleMetrics.Count, rows.GroupSize*len(c.idleGroups)
+	metrics := c.idleMetrics.Count
+	nodes := rows.GroupSize * len(c.idleGroups)
 	return c.policy.isWorthAPass(metrics, int(s.metricCount), false) || c.policy.isWorthAPass(nodes, int(s.nodeCount), false), nil
 }
 
@@ -307,7 +309,8 @@ func (c *archiveConversion) deleteArchivedLayouts() error {
 		err := c.update(func(tx *rowTx) error {
 			keys, next, err := c.findArchivedLayouts(tx, from)
 			tx.deleteLayouts(keys)
-			from, isDone = next, next == nil
+			from = next
+			isDone = next == nil
 			return err
 		})
 		if err != nil {
@@ -328,7 +331,8 @@ func (c *archiveConversion) findArchivedLayouts(tx *rowTx, from []byte) (keys []
 		return nil, nil, nil
 	}
 
-	cursor, examined := table.Cursor(), 0
+	cursor := table.Cursor()
+	examined := 0
 	for key, _ := cursor.Seek(from); key != nil; key, _ = cursor.Next() {
 		if examined++; examined > 2*c.policy.maxPerPass {
 			return keys, slices.Clone(key), nil

@@ -56,7 +56,8 @@ const (
 
 // archiveIfDue runs passes if time has passed or the catalogue has grown since the last search.
 func (db *DB) archiveIfDue() error {
-	now, last := db.archiveScheduleNow(), db.lastArchiveSearch
+	now := db.archiveScheduleNow()
+	last := db.lastArchiveSearch
 	if since := now.minute - last.minute; 0 <= since && since < evictionIntervalMinutes &&
 		!db.archivePolicy.isWorthAPass(now.resident-last.resident, last.resident, true) {
 		return nil
@@ -185,8 +186,10 @@ func (db *DB) chooseIdle() *archivePass {
 // findIdle returns the metrics and node groups that have no current series, and that the head does not use.
 // DB.mu is held, and no head is frozen.
 func (db *DB) findIdle() (metrics []*metric, groups []uint32) {
-	c, currentHead := db.catalogue, db.currentHead.sequenceNumber
-	hourAgo, currentFrom := AliveFrom(db.appliedState.clockMs/1000), db.oldestTimeOfCurrentSeries()
+	c := db.catalogue
+	currentHead := db.currentHead.sequenceNumber
+	hourAgo := AliveFrom(db.appliedState.clockMs / 1000)
+	currentFrom := db.oldestTimeOfCurrentSeries()
 
 	var busyGroups rows.NodeSet
 	for _, list := range c.listsByName {
@@ -349,7 +352,8 @@ func (db *DB) adoptArchiveState(s state, p *archivePass) {
 
 // evict replaces the residents with those that a written pass leaves.
 func (sm *stateMachine) evict(p *archivePass, version uint64) {
-	c, h := sm.catalogue, sm.currentHead
+	c := sm.catalogue
+	h := sm.currentHead
 	var evicted, evictedGroups rows.NodeSet
 	for i, m := range p.metrics {
 		key := layout.Key(window.Metric(m.name))

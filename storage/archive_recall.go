@@ -174,7 +174,8 @@ type needsFinder struct {
 }
 
 func newNeedsFinder(v *view, needs *entryNeeds) needsFinder {
-	needs.metrics, needs.nodeGroups = make(map[uint32]*metric), make(map[uint32]*nodeGroup)
+	needs.metrics = make(map[uint32]*metric)
+	needs.nodeGroups = make(map[uint32]*nodeGroup)
 	return needsFinder{v, needs}
 }
 

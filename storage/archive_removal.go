@@ -72,7 +72,8 @@ type removalFinder struct {
 // findNeedsOfRemoval finds the metrics that a removal may change, the nodes that it selects, and what the
 // state machine needs to compare it with the quarantine rules. It fails if that recalls more than maxMetrics.
 func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics int) error {
-	d, tiers := removalOf(e), n.cluster.Tiers
+	d := removalOf(e)
+	tiers := n.cluster.Tiers
 	f := &removalFinder{
 		needsFinder: n, ctx: ctx, selector: parseSelector(window.Metric(d.Metric)), maxMetrics: maxMetrics,
 		span: d.Span.Outward(tiers[len(tiers)-1].Width), deletesLiveness: e.Kind == KindDelete && d.Span.IsAll(),
@@ -107,7 +108,8 @@ func (f *removalFinder) add(m *metric) error {
 // findMetricsOfRules finds the metrics that ruleScopeResolver may look up. Any removal may end a release
 // of another name; see pruneEndedRules.
 func (f *removalFinder) findMetricsOfRules() error {
-	rules, names := f.snapshotState.quarantineRules, map[string]bool{f.selector.Name(): true}
+	rules := f.snapshotState.quarantineRules
+	names := map[string]bool{f.selector.Name(): true}
 	for _, r := range rules {
 		if r.isActive() && r.Release {
 			names[window.Metric(r.Metric).Name()] = true

@@ -86,7 +86,8 @@ func (w *archiveWriter) addHashes(kind archive.Kind, names []archive.HashedName,
 // ascend, their hashes are in the table, and groups encloses their liveness rows. Their layout records
 // stay in the table of marks too.
 func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archive.Numbered, error) {
-	records, escaped := make([]archive.Numbered, len(numbers)), make(map[string]bool)
+	records := make([]archive.Numbered, len(numbers))
+	escaped := make(map[string]bool)
 	reader := new(metricRowReader)
 	for i, n := range numbers {
 		tx.yielder.maybeYield(i, rollupRowsPerYield)
@@ -166,7 +167,8 @@ type livenessSummary struct {
 // summariseLiveness reads the stored liveness rows of ascending metrics in some node groups.
 func (v *view) summariseLiveness(numbers []uint32, groups archive.Range) ([]livenessSummary, error) {
 	cursor, err := v.livenessCursor()
-	summaries, base := make([]livenessSummary, len(numbers)), v.cluster.Tiers.Base()
+	summaries := make([]livenessSummary, len(numbers))
+	base := v.cluster.Tiers.Base()
 	var row livenessRowUpdater
 
 	for group := groups.From; group < groups.To && err == nil; group++ {

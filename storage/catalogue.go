@@ -295,7 +295,8 @@ func (r *residents) selectMetrics(prefix string, text window.Metric) []*metric {
 		return nil
 	}
 
-	sel, plain := parseSelector(text), text.WithoutResource()
+	sel := parseSelector(text)
+	plain := text.WithoutResource()
 	var ambiguous []string
 	if len(list.resourceLabels) > 0 && !isOpen(sel) {
 		for _, l := range plain.Labels() {

@@ -99,7 +99,8 @@ func readNodeIDs(tx *bbolt.Tx, group, nodeCount uint32) ([]string, error) {
 		return nil, newDamagedError(rows.TableNodes, "all", rows.ErrNoTable)
 	}
 
-	first, cursor := group*rows.GroupSize, table.Cursor()
+	first := group * rows.GroupSize
+	cursor := table.Cursor()
 	ids := make([]string, min(nodeCount-min(first, nodeCount), rows.GroupSize))
 	wanted := rows.NumberKey(nil, first)
 	key, value := cursor.Seek(wanted)

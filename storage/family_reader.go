@@ -104,7 +104,8 @@ func (r *familyReader) withoutConditions() *familyReader { return r.withConditio
 func (r *familyReader) withConditions(conditions ...LabelCondition) *familyReader {
 	other := *r
 	other.conditions = conditions
-	other.filters, other.hasFilters = nil, false
+	other.filters = nil
+	other.hasFilters = false
 	return &other
 }
 

@@ -227,7 +227,8 @@ func (f *flushTx) prepareTotalRecords() error {
 	for _, g := range f.frozenHead.changedTotalSets {
 		record := f.flusher.totalSets.edit(g)
 		// only planTotals switches sets on or off, so no lock is needed
-		record.Retired, record.Unbuilt = g.isSwitchedOff(), allTime
+		record.Retired = g.isSwitchedOff()
+		record.Unbuilt = allTime
 		if f.archive != nil {
 			f.putTotalSummaries(f.catalogue.totalsOf(g))
 		}

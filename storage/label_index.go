@@ -136,7 +136,8 @@ func newLabelIndex() *labelIndex {
 }
 
 func (x *labelIndex) add(m window.Metric) {
-	position, labels := uint32(x.count), m.Labels()
+	position := uint32(x.count)
+	labels := m.Labels()
 	x.count++
 
 	for _, l := range labels {
@@ -158,7 +159,8 @@ func (x *labelIndex) add(m window.Metric) {
 
 // restrict returns the index of the label sets at the given ascending positions.
 func (x *labelIndex) restrict(positions []uint32) *labelIndex {
-	subset, restricted := index.NewSubset(positions), newLabelIndex()
+	subset := index.NewSubset(positions)
+	restricted := newLabelIndex()
 	restricted.count = len(positions)
 
 	for label, postings := range x.byLabel {
@@ -224,7 +226,8 @@ func (c *catalogue) buildLabelFilters(ctx context.Context, x *labelIndex, condit
 		var onAll bool
 		c.mu.RLock()
 		if filter.index = x.byLabel[condition.Label()]; filter.index != nil {
-			distinct, onAll = len(filter.index.Values()), filter.index.MetricCount() == x.count
+			distinct = len(filter.index.Values())
+			onAll = filter.index.MetricCount() == x.count
 			if value, ok := condition.Equals(); !ok || value == "" {
 				values = filter.index.Values()
 			} else if n, ok := filter.index.Find(value); ok {

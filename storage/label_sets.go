@@ -229,7 +229,8 @@ func (s *archivedSets) valuePostings(label string, _ uint32) ([]posting, error) 
 		counts[index]++
 	}
 
-	postings, space := make([]posting, len(column.Values)), make([]uint32, len(column.Indexes))
+	postings := make([]posting, len(column.Values))
+	space := make([]uint32, len(column.Indexes))
 	for i, value := range column.Values {
 		postings[i] = posting{value, space[:0:counts[i+1]]}
 		space = space[counts[i+1]:]

@@ -341,7 +341,8 @@ func (l *familyLister) anyMetricSelected(positions positionList) (bool, error) {
 // findLastWithValues searches a list backwards for a selected metric that may have values in the filter's
 // span. It returns its index or -1, and whether any metric that it examined may have been live then.
 func (l *familyLister) findLastWithValues(positions positionList) (i int, mayBeLive bool) {
-	times, within := l.timeFilter(fleetRows), l.retainedLivenessSpan()
+	times := l.timeFilter(fleetRows)
+	within := l.retainedLivenessSpan()
 	l.catalogue.mu.RLock()
 	defer l.catalogue.mu.RUnlock()
 

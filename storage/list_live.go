@@ -261,12 +261,14 @@ func (p *liveSetsGrouper) addFromChunk(chunk *archivedSets) (others []int, _ err
 		start   int64
 		pattern uint16
 	}
-	within, since := l.retainedLivenessSpan(), l.filter.PendingSince
+	within := l.retainedLivenessSpan()
+	since := l.filter.PendingSince
 	lastByClass := make([]liveTime, p.classes.Count)
 	var spans []window.Span
 
 	for i, position := range p.positions {
-		bounds, last := chunk.Entries[position].Live, &lastByClass[p.classes.Classes[i]]
+		bounds := chunk.Entries[position].Live
+		last := &lastByClass[p.classes.Classes[i]]
 		current := liveTime{bounds.From, live.Indexes[position]}
 		if live.Patterns[current.pattern] == nil || since != 0 && bounds.To > since {
 			others = append(others, i)
@@ -294,7 +296,8 @@ func (p *liveSetsGrouper) addFromChunk(chunk *archivedSets) (others []int, _ err
 // that the group was live throughout. It returns the other metrics that may still add to their group.
 func (p *liveSetsGrouper) addOutermost(indexes []int) (others []int, _ error) {
 	l := p.lister
-	within, bounds := l.retainedLivenessSpan(), make([]window.Span, len(p.positions))
+	within := l.retainedLivenessSpan()
+	bounds := make([]window.Span, len(p.positions))
 	l.catalogue.mu.RLock()
 	for _, i := range indexes {
 		_, live := l.sets.boundsAt(p.positions[i])

@@ -251,7 +251,8 @@ func joinLivenessRows(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn f
 			if err := fn(i, key, value); err != nil || i == len(metrics)-1 {
 				return err
 			}
-			i, steps = i+1, 0
+			i = i + 1
+			steps = 0
 		} else if _, err := nodeMaskOfLivenessRow(key, value); err != nil || isPastLast {
 			return err
 		}

@@ -75,7 +75,8 @@ func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 	}
 
 	for i := range series {
-		spans, reports := stored[i], list[i].Reports
+		spans := stored[i]
+		reports := list[i].Reports
 		for k := range list[i].Deltas {
 			d := &list[i].Deltas[k]
 			for ; len(reports) > 0 && reports[0].At < d.Start; reports = reports[1:] {
@@ -121,14 +122,17 @@ func (db *DB) wasLiveBefore(d *Delta) bool {
 		return false
 	}
 
-	s, base, age := m.recentSeries.find(node), db.cluster.Tiers.Base(), int64(d.GapSeconds)
+	s := m.recentSeries.find(node)
+	base := db.cluster.Tiers.Base()
+	age := int64(d.GapSeconds)
 	return s != nil && age <= maxIdleCheckpointSeconds && s.First <= d.Start+int64(base)-age && isWithinLiveGap(s.Last, d.Start, base)
 }
 
 // readLiveSpans returns the live spans of some series, under the same keys.
 func (v *view) readLiveSpans(ctx context.Context, series map[int]Series) (map[int][]rows.LiveSpan, error) {
 	var metrics []*metric
-	nodes, keysBySeries := new(rows.NodeSet), make(map[rows.SeriesKey][]int)
+	nodes := new(rows.NodeSet)
+	keysBySeries := make(map[rows.SeriesKey][]int)
 	for key, s := range series {
 		m, err := v.findMetric(string(s.Metric))
 		if err != nil {

@@ -108,16 +108,19 @@ func (s *livenessScan) findEvents(metrics []*metric) map[uint32][]plannedEvent {
 		s.view.livenessEvents = newLivenessEventIndex(s.view)
 	}
 
-	x, byGroup := s.view.livenessEvents, make(map[uint32][]plannedEvent)
+	x := s.view.livenessEvents
+	byGroup := make(map[uint32][]plannedEvent)
 	var list []plannedEvent // that of group, which is kept out of the map while events follow each other
-	group, wanted := uint32(0), s.wantedIn(0)
+	group := uint32(0)
+	wanted := s.wantedIn(0)
 	for i, m := range metrics {
 		for n := x.firstEventOf(m.number); n != 0; n = x.nextEventOfMetric[n] {
 			e, _ := x.event(n)
 			if e.key.Group != group {
 				byGroup[group] = list
 				group = e.key.Group
-				list, wanted = byGroup[group], s.wantedIn(group)
+				list = byGroup[group]
+				wanted = s.wantedIn(group)
 			}
 
 			if wanted&(1<<e.nodeIndexInGroup) != 0 || e.deletesSeries && wanted != 0 {
@@ -155,7 +158,8 @@ func (s *metricsLivenessScan) readGroup(group uint32, events []plannedEvent) err
 		return nil
 	}
 
-	s.group, s.events = group, events
+	s.group = group
+	s.events = events
 	if err := joinLivenessRows(s.cursor, group, s.numbers, s.readStoredRow); err != nil {
 		return err
 	}

@@ -95,7 +95,8 @@ func (l *catalogueLoader) readNodes() (err error) {
 // scanMetricRecords calls fn for the records of the metrics that are not archived, in the order of their
 // numbers. It checks that a file with the state s has no others.
 func scanMetricRecords(tx *bbolt.Tx, s *state, fn func(number uint32, row rows.MetricRow) error) error {
-	count, next := uint32(0), uint32(0)
+	count := uint32(0)
+	next := uint32(0)
 	err := tx.Bucket([]byte(rows.TableMetrics)).ForEach(func(key, value []byte) error {
 		number, row, err := parseMetricRecord(key, value)
 		if err == nil && (number < next || number >= s.metricCount) {
@@ -134,7 +135,8 @@ func parseMetricRecord(key, value []byte) (number uint32, row rows.MetricRow, er
 }
 
 func (l *catalogueLoader) readMetrics() error {
-	c, hasAllSeries := l.catalogue, true
+	c := l.catalogue
+	hasAllSeries := true
 	err := scanMetricRecords(l.view.tx, &l.state, func(n uint32, row rows.MetricRow) error {
 		if c.metricsByName[row.Name] != nil {
 			return newDamagedError(rows.TableMetrics, fmt.Sprint("metric ", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
@@ -184,7 +186,8 @@ func (l *catalogueLoader) readMetrics() error {
 // readSeries reads which nodes a metric has, and when each has data. It may skip archived nodes. It
 // reports whether the series agree with the number in the metric's record.
 func (l *catalogueLoader) readSeries(m *metric, want uint32) bool {
-	c, now := l.catalogue, l.state.clockMs/60_000
+	c := l.catalogue
+	now := l.state.clockMs / 60_000
 	nextWanted := func(node uint32) int64 {
 		return max(int64(node), int64(l.groups.Next(node/rows.GroupSize))*rows.GroupSize)
 	}
@@ -232,7 +235,8 @@ func (l *catalogueLoader) readLiveness() error {
 		return nil
 	}
 
-	c, now := l.catalogue, l.state.clockMs/60_000
+	c := l.catalogue
+	now := l.state.clockMs / 60_000
 	err := l.eachResidentLivenessRow(func(k rows.LivenessKey, row *livenessRowUpdater) error {
 		m := c.metricsByNumber[k.Metric]
 		for slot := range rows.SetBits(row.Present) {
@@ -272,7 +276,8 @@ func (l *catalogueLoader) eachResidentLivenessRow(fn func(rows.LivenessKey, *liv
 	}
 
 	cursor, err := l.view.livenessCursor()
-	numbers, row := lists.Map(l.metrics, func(m *metric) uint32 { return m.number }), new(livenessRowUpdater)
+	numbers := lists.Map(l.metrics, func(m *metric) uint32 { return m.number })
+	row := new(livenessRowUpdater)
 	visit := func(_ int, key, value []byte) error {
 		k, err := row.loadStoredRow(&l.state, key, value)
 		if err != nil {

@@ -34,7 +34,8 @@ type stateMachine struct {
 func (sm *stateMachine) restore(l *loadedFile) {
 	sm.appliedState, sm.cluster, sm.raftConfig = l.state, l.cluster, l.raftConfig
 	sm.catalogue, sm.producers, sm.marks = l.catalogue, l.storedProducers.CloneTable(), l.marks
-	sm.catalogue.lastForgottenChange, sm.catalogue.lastChangeLogIndex = l.state.index, l.state.index
+	sm.catalogue.lastForgottenChange = l.state.index
+	sm.catalogue.lastChangeLogIndex = l.state.index
 	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile(l.cluster.Format)
 	sm.currentHead.sequenceNumber = 1 // no head refers to a metric that was only loaded
 }

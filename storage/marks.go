@@ -73,7 +73,8 @@ func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]marks.Read, 0, len(keys))
 	db.mu.RLock()
 	file, err := db.acquireFileLocked()
-	index, version := db.appliedState.index, db.catalogue.archiveVersion
+	index := db.appliedState.index
+	version := db.catalogue.archiveVersion
 	var maybeArchived []*Mark
 	for i, key := range keys {
 		hash, markVersion := db.marks.Find(key, db.markExpiryClockMs())

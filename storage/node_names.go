@@ -79,7 +79,8 @@ func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.Node
 		return nil, err
 	}
 
-	resolved, texts := db.resolveNodePatterns(ctx, q), slices.Concat(q.Nodes, q.Exclude)
+	resolved := db.resolveNodePatterns(ctx, q)
+	texts := slices.Concat(q.Nodes, q.Exclude)
 	var unmatched []window.NodeMatch
 	err = db.withNodesOfMetrics(ctx, func(known *nodesOfMetrics) error {
 		if err := known.addName(sel.Name(), metricVisibilityOf(ctx)); err != nil {

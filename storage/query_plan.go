@@ -305,7 +305,9 @@ func alignmentError(grid *rowGrid, requested, aligned window.Span) error {
 
 // findSpanOfValues returns the time from the first to the last value of the selected metrics and nodes.
 func (p *planner) findSpanOfValues(kind rowKind) (span window.Span, _ error) {
-	filter, retained, base := p.nodeFilter, p.snapshotState.retainedSpan(kind), p.cluster.Tiers.Base()
+	filter := p.nodeFilter
+	retained := p.snapshotState.retainedSpan(kind)
+	base := p.cluster.Tiers.Base()
 	series := seriesChoice{listed: filter.listed, within: filter.listedSet}
 	series.scan = kind == nodeRows && (filter.listedSet == nil || len(filter.listed) > maxPointLookups)
 
@@ -424,7 +426,8 @@ func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricG
 		return []metricGroup{{metrics: sources}}, err
 	}
 
-	keyOf, indexByKey := labelValuesKey, make(map[string]int)
+	keyOf := labelValuesKey
+	indexByKey := make(map[string]int)
 	if p.groupKey != nil {
 		keyOf = p.groupKey
 	}
@@ -447,7 +450,8 @@ func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricG
 
 		g := &groups[at]
 		if len(g.metrics) == 0 || src.number < g.firstNumber {
-			g.labels, g.firstNumber = labels, src.number
+			g.labels = labels
+			g.firstNumber = src.number
 		}
 		g.metrics = append(g.metrics, src)
 		return p.countRow()

@@ -244,7 +244,9 @@ func (s *scanner) newSketchScan(metrics []source, kind rowKind, nodes []uint32) 
 
 // seek positions the scan at the first bucket of a cover.
 func (s *sketchScan) seek(cover []window.Run) error {
-	s.active, s.waiting, s.unloaded = s.active[:0], nil, nil
+	s.active = s.active[:0]
+	s.waiting = nil
+	s.unloaded = nil
 	s.cover = cover
 
 	for i, src := range s.sources {

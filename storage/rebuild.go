@@ -182,7 +182,8 @@ func (r *rebuilder) copyMeta() error {
 	s, err := readState(r.writer.Tx)
 	// The member builds totals and the archive, and repeats unfinished rollups by itself.
 	s.numTotalSets, s.numTotals = 0, 0
-	r.hadArchive, s.archive = s.archive.exists(), archiveState{}
+	r.hadArchive = s.archive.exists()
+	s.archive = archiveState{}
 	r.writer.Put(rows.TableMeta, []byte(metaKeyFormat), appendFormat(nil, r.cluster.Format))
 
 	clear(s.rollupProgress)

@@ -74,8 +74,10 @@ func (db *DB) Stats() Stats {
 	s.Values, s.Census, s.Streams = db.appliedState.ingestedValueCount, db.census(), len(db.snapshotReaders.list())
 	s.Quarantines, s.Marks = db.appliedState.quarantineRules.countActive(), db.marks.StreamCount()
 	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), db.unbuiltTotalSetCount
-	s.ResidentMetrics, s.ResidentNodes = len(db.catalogue.metricsByNumber), len(db.catalogue.nodeNumbersByID)
-	s.ArchivedMetrics, s.ArchivedNodes = int(db.catalogue.metricCount)-s.ResidentMetrics, int(db.catalogue.nodeCount)-s.ResidentNodes
+	s.ResidentMetrics = len(db.catalogue.metricsByNumber)
+	s.ResidentNodes = len(db.catalogue.nodeNumbersByID)
+	s.ArchivedMetrics = int(db.catalogue.metricCount) - s.ResidentMetrics
+	s.ArchivedNodes = int(db.catalogue.nodeCount) - s.ResidentNodes
 
 	s.HeadBytes, s.Flushing = db.currentHead.totalBytes(), db.frozenHead != nil
 	for i := 1; i < len(db.flushedState.rolledUpUntil) && i < len(db.cluster.Tiers); i++ {

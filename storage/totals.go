@@ -133,7 +133,8 @@ func (c *catalogue) includeInTotal(g *totalSet, s archive.TotalSummary, labels [
 	}
 
 	if t.firstMetric == "" {
-		t.firstMetric, t.labels = s.First, labels
+		t.firstMetric = s.First
+		t.labels = labels
 		g.active.totals = append(g.active.totals, t)
 		g.active.labels.add(s.First)
 	}
@@ -312,7 +313,9 @@ func (g *totalSet) switchOff() {
 	}
 
 	for _, t := range g.active.totals {
-		t.firstMetric, t.labels, t.varyingLabels = "", nil, nil
+		t.firstMetric = ""
+		t.labels = nil
+		t.varyingLabels = nil
 	}
 	g.active = nil
 }
@@ -322,6 +325,7 @@ func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 	// A name may have many label sets in its history, and few resident ones.
 	mayNeedTotals := f.list.labels != nil || c.archiveVersion > 0
 	if !f.needsTotalsPlan && mayNeedTotals && !strings.HasPrefix(f.name, rows.ShadowMark) {
-		f.needsTotalsPlan, c.familiesAwaitingTotalsPlan = true, append(c.familiesAwaitingTotalsPlan, f)
+		f.needsTotalsPlan = true
+		c.familiesAwaitingTotalsPlan = append(c.familiesAwaitingTotalsPlan, f)
 	}
 }

@@ -105,9 +105,11 @@ func (db *DB) takeFamiliesToPlan() (families []*metricFamily) {
 	c := db.catalogue
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	families, c.familiesAwaitingTotalsPlan = c.familiesAwaitingTotalsPlan, nil
+	families = c.familiesAwaitingTotalsPlan
+	c.familiesAwaitingTotalsPlan = nil
 	for _, f := range families {
-		f.needsTotalsPlan, f.unplannedSeries = false, 0
+		f.needsTotalsPlan = false
+		f.unplannedSeries = 0
 	}
 	return families
 }
@@ -121,7 +123,8 @@ func (db *DB) modifyTotals(change func() *totalSet) {
 	defer c.mu.Unlock()
 
 	change().firstHeadWithDeltas = db.currentHead.sequenceNumber + 1
-	db.appliedState.numTotalSets, db.appliedState.numTotals = uint32(len(c.totalSets)), uint32(len(c.totals))
+	db.appliedState.numTotalSets = uint32(len(c.totalSets))
+	db.appliedState.numTotals = uint32(len(c.totals))
 }
 
 // totalsPlanner decides which totals one metric name should have. Only it changes the family's list of sets,
@@ -219,7 +222,8 @@ func (p *totalsPlanner) takeSample() error {
 		return err
 	}
 
-	moment, sample := moments.chooseTypical(), totalsSample{listsByValue: make(map[string]map[string][]uint32)}
+	moment := moments.chooseTypical()
+	sample := totalsSample{listsByValue: make(map[string]map[string][]uint32)}
 	p.listsByNode = make(map[uint32][]uint32)
 	err = p.metrics.each(overlapping(moment), func(sets labelSets, selected *rows.NodeSet) error {
 		var positions []uint32
@@ -382,7 +386,8 @@ func (p *totalsPlanner) excludeMostChangingLabel(key totalSetKey, labelValues []
 // draftTotals divides all metrics of the name among the totals of a set. g is that set, if it exists. It
 // returns nil if there would be too many totals.
 func (p *totalsPlanner) draftTotals(key totalSetKey, g *totalSet) *totalsDraft {
-	d, limit := newTotalsDraft(key), p.maxTotals(key)
+	d := newTotalsDraft(key)
+	limit := p.maxTotals(key)
 	if g != nil {
 		if totals := p.catalogue.totalsOf(g); len(totals) > limit {
 			p.excludeMostChangingLabel(key, lists.Map(totals, func(t *total) string { return t.labelValue }))
@@ -477,7 +482,8 @@ func (p *totalsPlanner) separates(g *totalSet, label string) bool {
 // planWholeNameTotal gives the metric name one total that includes all its metrics. That total also
 // gets node rows if each node has many of the metrics.
 func (p *totalsPlanner) planWholeNameTotal() {
-	series, current := p.seriesCount, p.findActiveSet(func(g *totalSet) bool { return g.label == "" })
+	series := p.seriesCount
+	current := p.findActiveSet(func(g *totalSet) bool { return g.label == "" })
 	if current != nil && current.hasNodeRows {
 		series *= 2
 	}
@@ -522,7 +528,8 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 	}
 	for _, label := range p.rankTargetLabels(ofTarget, totals) {
 		if finer := p.split(totals, label); float64(len(p.sample.Classes)) >= p.acrossTargets.createRatio*float64(finer.Count) {
-			totals, kept = finer, append(kept, label)
+			totals = finer
+			kept = append(kept, label)
 		}
 	}
 	slices.Sort(kept)
@@ -542,7 +549,8 @@ func (p *totalsPlanner) planTotalsAcrossTargets() {
 // The order matters where two labels identify a pod together, as its job and its host do. The job
 // determines more of the other labels, and its pods have the same label sets.
 func (p *totalsPlanner) rankTargetLabels(labels []string, totals index.Partition) []string {
-	determined, totalsPerValue := make(map[string]int), make(map[string]float64)
+	determined := make(map[string]int)
+	totalsPerValue := make(map[string]float64)
 	// Comparing all pairs of labels is slow, and needs only one label set of each target.
 	firsts := p.split(p.sample, labels...).FirstPositions()
 	targets := index.NewSubset(firsts)

@@ -273,7 +273,8 @@ func (v *verifier) checkTables() {
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
 		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(nodeRows)[tier]
-		v.metricsInTier, v.fleetCursorsByMetric = make(map[uint32]metricInTier), make(map[uint32]*rows.FleetCursor)
+		v.metricsInTier = make(map[uint32]metricInTier)
+		v.fleetCursorsByMetric = make(map[uint32]*rows.FleetCursor)
 		v.fleetRowValueCount, v.nodeRowValueCount, v.nodesExpectedInBucket, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.nodesExpectedInBucket[:0], 0, 0
 		v.checkFleetRows()
 		v.checkBlocks(rows.NodeTable(v.width), v.checkNodeRow, func(r rows.Record) error { return checkSketch(r.Value) })

@@ -178,7 +178,8 @@ func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
 	}
 	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true}
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
-		m.totals, m.hasNodeRows = []*total{t.asTotal}, t.hasNodeRows()
+		m.totals = []*total{t.asTotal}
+		m.hasNodeRows = t.hasNodeRows()
 	} else if m.totals, err = v.totalsOfMetric(row.Name); err != nil {
 		return m, err
 	}

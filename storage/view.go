@@ -245,7 +245,8 @@ func (t *metricSnapshot) endsBefore(at int64) bool {
 // findGaps returns the selected metrics that may have a gap in span, each with the span in which the
 // values of those gaps are stored.
 func (v *view) findGaps(span window.Span) (map[*metric]window.Span, error) {
-	found, r := make(map[*metric]window.Span), v.selection.selected
+	found := make(map[*metric]window.Span)
+	r := v.selection.selected
 	add := forEachMetric(func(m *metric) error {
 		if read := v.catalogue.gapReadSpan(m, span); !read.Empty() {
 			found[m] = read
@@ -282,7 +283,8 @@ func (v *view) quarantineApplies(ctx context.Context, r *Ruling, later quarantin
 	}
 
 	text := window.Metric(r.Metric)
-	rule, isStored := parseSelector(text), false
+	rule := parseSelector(text)
+	isStored := false
 	test := forEachMetric(func(m *metric) error {
 		if m.number >= v.snapshotState.metricCount {
 			return nil

@@ -221,7 +221,8 @@ func scanSeries(
 				return count, skipped.Union(archive.Range{From: s.Node + 1, To: fleetRowNodeNumber}), nil
 			}
 			if from = uint32(next) / rows.GroupSize * rows.GroupSize; from > s.Node {
-				skipped, more = skipped.Union(archive.Range{From: s.Node + 1, To: from}), true
+				skipped = skipped.Union(archive.Range{From: s.Node + 1, To: from})
+				more = true
 				break
 			}
 		}

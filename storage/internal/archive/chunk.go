@@ -66,7 +66,8 @@ const (
 
 func (e *Entry) append(b []byte, before *Entry) []byte {
 	b = binary.AppendUvarint(b, uint64(e.Number-before.Number))
-	changed, base := len(b), before.Values.From
+	changed := len(b)
+	base := before.Values.From
 	b = append(b, 0)
 
 	if e.Values != before.Values {
@@ -97,7 +98,8 @@ func (e *Entry) append(b []byte, before *Entry) []byte {
 // advance turns e into the next entry.
 func (e *Entry) advance(r *binread.Reader) {
 	e.Number += uint32(r.Number("number", uint64(math.MaxUint32-e.Number)))
-	changed, base := r.Byte("changed fields"), e.Values.From
+	changed := r.Byte("changed fields")
+	base := e.Values.From
 
 	if changed&changedValues != 0 {
 		e.Values = readSpan(r, "values", base)
@@ -231,7 +233,8 @@ func findFirstMember(members []member) (first int) {
 }
 
 func appendChunk(b []byte, members []member) []byte {
-	edges, liveSpans := newColumnBuilder(len(members)), newColumnBuilder(len(members))
+	edges := newColumnBuilder(len(members))
+	liveSpans := newColumnBuilder(len(members))
 	labels := make(map[string]*columnBuilder)
 
 	b = binary.AppendUvarint(b, uint64(len(members)))

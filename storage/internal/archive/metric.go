@@ -151,7 +151,8 @@ func (a Archive) Liveness(metric uint32) (l Liveness, err error) {
 
 // PutLiveness stores the bounds of a resident metric.
 func (a Archive) PutLiveness(metric uint32, l Liveness) {
-	table, key := a.Rows.Blocks(tableCatalogue), rows.Key{Start: sectionLiveness, Metric: metric}
+	table := a.Rows.Blocks(tableCatalogue)
+	key := rows.Key{Start: sectionLiveness, Metric: metric}
 	if l == (Liveness{}) {
 		table.Delete(key)
 	} else {

@@ -35,7 +35,8 @@ func (a Archive) TotalSummary(total uint32) (s TotalSummary, err error) {
 
 // PutTotalSummary stores the summary of a total.
 func (a Archive) PutTotalSummary(total uint32, s TotalSummary) {
-	table, key := a.Rows.Blocks(tableCatalogue), rows.Key{Start: sectionTotals, Metric: total}
+	table := a.Rows.Blocks(tableCatalogue)
+	key := rows.Key{Start: sectionTotals, Metric: total}
 	if s.First == "" {
 		table.Delete(key)
 		return

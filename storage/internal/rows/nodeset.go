@@ -253,7 +253,8 @@ func (s *NodeSet) Floor(n int64) int64 {
 // Ceil returns the least number of the set that is at least n, or -1 if there is none.
 func (s *NodeSet) Ceil(n int64) int64 {
 	for ; n/nodesPerPage < int64(len(s.pages)); n = n&^(nodesPerPage-1) + nodesPerPage {
-		p, i := s.pages[n/nodesPerPage], uint64(n)/64%64
+		p := s.pages[n/nodesPerPage]
+		i := uint64(n) / 64 % 64
 		if p == nil {
 			continue
 		}

@@ -200,7 +200,9 @@ func (r *fleetRun) sendOrReuseData(ctx context.Context) (err error) {
 	}
 
 	c := o.config()
-	c.Name, c.Seed, c.Begin = "http_seconds", r.opts.seed, r.historyBegin()
+	c.Name = "http_seconds"
+	c.Seed = r.opts.seed
+	c.Begin = r.historyBegin()
 	if r.localCluster == nil {
 		// use a unique name, because an existing cluster has other data
 		c.Name = fmt.Sprintf("bench_%08x_seconds", rand.Uint32())

@@ -179,7 +179,8 @@ func (r *fleetRun) sendUntil(ctx context.Context, f *fleet.Fleet, end int64) err
 		if err := r.sendToAllServers(ctx, requests); err != nil {
 			return err
 		}
-		r.sentDataManifest.End, r.sentDataManifest.Totals = to, f.Totals().Add(r.sentDataManifest.Aged)
+		r.sentDataManifest.End = to
+		r.sentDataManifest.Totals = f.Totals().Add(r.sentDataManifest.Aged)
 		if time.Since(reported) > progressInterval {
 			reported = time.Now()
 			r.printProgress("%s points sent, %v of data to go", cli.WithThousands(r.sentDataManifest.Points), time.Duration(end-to)*time.Second)
