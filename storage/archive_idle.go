@@ -96,8 +96,11 @@ func (db *DB) archiveIdle(maxPasses int) (mayHaveMore bool, _ error) {
 	defer db.unlockWriter()
 
 	for range maxPasses {
+		if db.isDiskLow() || db.Health().Damage != nil {
+			return false, nil
+		}
 		p := db.chooseIdle()
-		if p == nil || db.isDiskLow() || db.Health().Damage != nil {
+		if p == nil {
 			return false, nil
 		}
 		if archived, err := db.runArchivePass(p); !archived {

@@ -105,7 +105,7 @@ func (v *view) openSelection(ctx context.Context) (err error) {
 
 	c.candidates = c.selected
 	if isOpen(c.selector) {
-		c.candidates = c.selected.withoutConditions()
+		c.candidates = c.selected.withConditions()
 	}
 	return nil
 }

@@ -97,10 +97,7 @@ func (r *familyReader) snapshotResidents() {
 	r.resident = &residentSets{r.view.catalogue, slices.Clip(list.metrics), list, list.labels}
 }
 
-// withoutConditions returns a reader for all visible metrics of the name. r must not be exact.
-func (r *familyReader) withoutConditions() *familyReader { return r.withConditions() }
-
-// withConditions returns a reader with other conditions. r must not be exact.
+// withConditions returns a reader with other conditions, or with none. r must not be exact.
 func (r *familyReader) withConditions(conditions ...LabelCondition) *familyReader {
 	other := *r
 	other.conditions = conditions

@@ -269,11 +269,18 @@ func (k *nodesOfMetrics) eachNode(only *rows.NodeSet, fn func(node uint32) error
 	for _, r := range k.readers {
 		err := r.visitResident(anyTime, func(sets labelSets, positions *rows.NodeSet) error {
 			metrics, err := metricsAt(sets, positions)
-			for slices.Reverse(metrics); len(metrics) > 0 && err == nil; metrics = metrics[min(len(metrics), metricsPerNodeSearchStep):] {
-				unlisted = k.view.catalogue.addListedNodes(&found, unlisted, metrics[:min(len(metrics), metricsPerNodeSearchStep)], only)
-				err = report()
+			if err != nil {
+				return err
 			}
-			return err
+
+			slices.Reverse(metrics)
+			for part := range slices.Chunk(metrics, metricsPerNodeSearchStep) {
+				unlisted = k.view.catalogue.addListedNodes(&found, unlisted, part, only)
+				if err := report(); err != nil {
+					return err
+				}
+			}
+			return nil
 		})
 		if err != nil {
 			return err
@@ -297,7 +304,10 @@ func (k *nodesOfMetrics) eachNode(only *rows.NodeSet, fn func(node uint32) error
 					positions.Remove(position)
 				}
 			}
-			return cmp.Or(report(), forEachMetric(readStored)(sets, positions))
+			if err := report(); err != nil {
+				return err
+			}
+			return forEachMetric(readStored)(sets, positions)
 		})
 		if err != nil {
 			return err

@@ -436,7 +436,8 @@ func (p *planner) chooseGroups(span window.Span, kind rowKind) (groups []metricG
 	at := 0
 	err = p.chooseSources(req, func(src source, labels []window.Label) error {
 		if !slices.Equal(labels, previous) {
-			key, ok := keyOf(labels), false
+			key := keyOf(labels)
+			var ok bool
 			if at, ok = indexByKey[key]; !ok {
 				at = len(groups)
 				indexByKey[key] = at

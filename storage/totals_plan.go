@@ -350,15 +350,21 @@ func (p *totalsPlanner) maxTotals(key totalSetKey) int {
 // dropOversizedSets switches off the sets that have collected too many totals.
 func (p *totalsPlanner) dropOversizedSets() {
 	for _, g := range p.family.totalSets {
-		if g.isSwitchedOff() {
-			continue
-		}
-
-		if totals := p.catalogue.totalsOf(g); len(totals) > p.maxTotals(g.totalSetKey) {
-			p.excludeMostChangingLabel(g.totalSetKey, lists.Map(totals, func(t *total) string { return t.labelValue }))
+		if !g.isSwitchedOff() && p.rejectIfOversized(g) {
 			p.switchTotals(g.totalSetKey, false)
 		}
 	}
+}
+
+// rejectIfOversized reports whether a set has too many totals. If so, it excludes one of its labels.
+func (p *totalsPlanner) rejectIfOversized(g *totalSet) bool {
+	totals := p.catalogue.totalsOf(g)
+	if len(totals) <= p.maxTotals(g.totalSetKey) {
+		return false
+	}
+
+	p.excludeMostChangingLabel(g.totalSetKey, lists.Map(totals, func(t *total) string { return t.labelValue }))
+	return true
 }
 
 // excludeMostChangingLabel finds the label of a set that has the most values among its totals for each
@@ -386,15 +392,12 @@ func (p *totalsPlanner) excludeMostChangingLabel(key totalSetKey, labelValues []
 // draftTotals divides all metrics of the name among the totals of a set. g is that set, if it exists. It
 // returns nil if there would be too many totals.
 func (p *totalsPlanner) draftTotals(key totalSetKey, g *totalSet) *totalsDraft {
-	d := newTotalsDraft(key)
-	limit := p.maxTotals(key)
-	if g != nil {
-		if totals := p.catalogue.totalsOf(g); len(totals) > limit {
-			p.excludeMostChangingLabel(key, lists.Map(totals, func(t *total) string { return t.labelValue }))
-			return nil
-		}
+	if g != nil && p.rejectIfOversized(g) {
+		return nil
 	}
 
+	d := newTotalsDraft(key)
+	limit := p.maxTotals(key)
 	isOversized, err := wasFound(p.metrics.each(anyTime, func(sets labelSets, positions *rows.NodeSet) error {
 		if err := d.add(p.catalogue, sets, positions); err != nil || len(d.totals) <= limit {
 			return err

@@ -11,10 +11,7 @@ import (
 
 // totalsPlan lists totals that together contain exactly the metrics that a query selects. They all
 // belong to one totalSet.
-type totalsPlan struct {
-	totalSet *totalSet
-	totals   []plannedTotal
-}
+type totalsPlan []plannedTotal
 
 // plannedTotal is a total with the labels of a metric that it includes, which the result takes.
 type plannedTotal struct {
@@ -23,12 +20,12 @@ type plannedTotal struct {
 }
 
 func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
-	if len(p.totals) <= window.MaxGroups {
+	if len(p) <= window.MaxGroups {
 		return false
 	}
 
 	groups := make(map[string]bool)
-	for _, t := range p.totals {
+	for _, t := range p {
 		groups[joinLabelValues(t.labels, groupBy)] = true
 	}
 	return len(groups) > window.MaxGroups
@@ -36,7 +33,7 @@ func (p totalsPlan) mayExceedMaxGroups(groupBy []string) bool {
 
 // totalsForRequest returns the fewest totals that can serve a request. It returns false if the individual
 // metrics must be read.
-func (s *scanner) totalsForRequest(req sourceRequest) ([]plannedTotal, bool, error) {
+func (s *scanner) totalsForRequest(req sourceRequest) (totalsPlan, bool, error) {
 	metrics := s.selection.selected
 	if metrics.exact != nil || metrics.family == nil || !metrics.visibility.dependsOnlyOnMetricName {
 		return nil, false, nil
@@ -59,7 +56,7 @@ func (s *scanner) totalsForRequest(req sourceRequest) ([]plannedTotal, bool, err
 	if len(plans) == 0 {
 		return nil, false, nil
 	}
-	return slices.MinFunc(plans, func(a, b totalsPlan) int { return cmp.Compare(len(a.totals), len(b.totals)) }).totals, true, nil
+	return slices.MinFunc(plans, func(a, b totalsPlan) int { return cmp.Compare(len(a), len(b)) }), true, nil
 }
 
 // totalsChooser decides which totals of a set a request needs.
@@ -104,11 +101,11 @@ func (c *totalsChooser) snapshotIfUsable(g *totalSet) *usableTotals {
 func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
 	usable := c.snapshotIfUsable(g)
 	if usable == nil {
-		return totalsPlan{}, false, nil
+		return nil, false, nil
 	}
 	record, err := readTotalSet(c.tx, g.number)
 	if err != nil || record.Retired || record.Unbuilt.Overlaps(c.span) {
-		return totalsPlan{}, false, err
+		return nil, false, err
 	}
 
 	// Ignore a condition that every metric meets, such as the "All" of a dashboard variable.
@@ -117,7 +114,7 @@ func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
 		isIgnored := false
 		if slices.Contains(usable.varying, condition.Label()) {
 			if isIgnored, err = c.allMeet(i); err != nil {
-				return totalsPlan{}, false, err
+				return nil, false, err
 			}
 		}
 		if !isIgnored {
@@ -129,7 +126,7 @@ func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
 	if slices.Contains(usable.varying, window.UnitLabel) {
 		units, err := c.countUnits()
 		if err != nil {
-			return totalsPlan{}, false, err
+			return nil, false, err
 		}
 		if units > 1 {
 			distinct = append(distinct, window.UnitLabel)
@@ -138,7 +135,7 @@ func (c *totalsChooser) planSet(g *totalSet) (_ totalsPlan, ok bool, _ error) {
 
 	filters, err := c.catalogue.buildLabelFilters(c.ctx, usable.labels, conditions)
 	if err != nil {
-		return totalsPlan{}, false, err
+		return nil, false, err
 	}
 	p, ok := c.selectTotals(g, usable, filters, distinct)
 	return p, ok, nil
@@ -150,14 +147,14 @@ func (c *totalsChooser) selectTotals(g *totalSet, usable *usableTotals, filters 
 	c.catalogue.mu.RLock()
 	defer c.catalogue.mu.RUnlock()
 	if g.active != usable.activeTotals {
-		return totalsPlan{}, false
+		return nil, false
 	}
 
 	bitmaps := lists.Map(filters, func(f labelFilter) []uint64 { return f.bitmap(0, (usable.count+63)/64) })
 	isSeparated := lists.Map(filters, func(f labelFilter) bool { return g.separatesLabelValues(f.Label()) })
 	mayVary := slices.DeleteFunc(distinct, g.separatesLabelValues)
 
-	p := totalsPlan{totalSet: g}
+	var p totalsPlan
 totals:
 	for at, t := range usable.totals[:usable.count] { // later totals are newer than the view
 		for i, bitmap := range bitmaps {
@@ -170,9 +167,9 @@ totals:
 		}
 
 		if slices.ContainsFunc(mayVary, t.varies) {
-			return totalsPlan{}, false
+			return nil, false
 		}
-		p.totals = append(p.totals, plannedTotal{&t.metric, t.labels})
+		p = append(p, plannedTotal{&t.metric, t.labels})
 	}
 	return p, true
 }

@@ -100,9 +100,6 @@ func RangeOf(n uint32) Range { return Range{n, n + 1} }
 // Empty reports whether r has no numbers.
 func (r Range) Empty() bool { return r.From >= r.To }
 
-// Has reports whether r has a number.
-func (r Range) Has(n uint32) bool { return r.From <= n && n < r.To }
-
 // Union returns the smallest range that includes r and o.
 func (r Range) Union(o Range) Range {
 	switch {

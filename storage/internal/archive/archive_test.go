@@ -101,8 +101,8 @@ func TestRange_UnionAndIntersects(t *testing.T) {
 	var set rows.NodeSet
 	set.Add(4)
 	for r, want := range map[Range]bool{{}: false, {0, 4}: false, {0, 5}: true, {4, 9}: true, {5, 9}: false} {
-		if r.Intersects(&set) != want || r.Has(4) != want {
-			t.Errorf("%v: Intersects({4}) = %v and Has(4) = %v, want %v", r, r.Intersects(&set), r.Has(4), want)
+		if got := r.Intersects(&set); got != want {
+			t.Errorf("%v: Intersects({4}) = %v, want %v", r, got, want)
 		}
 	}
 }

@@ -150,7 +150,7 @@ func readSample(a Archive) (results []any, err error) {
 	note(a.Families(window.MaxTime, window.MinTime))
 
 	groups, groupsErr := a.ResidentGroups()
-	note([]bool{groups.Has(0), groups.Has(1), groups.Has(2), groups.Has(3)}, groupsErr)
+	note([]uint32{groups.Next(0), groups.Next(1), groups.Next(2), groups.Next(3)}, groupsErr)
 
 	var nodes rows.NodeSet
 	nodesErr := a.SelectNodes(&nodes, window.MaxTime, window.MinTime)
@@ -179,7 +179,7 @@ func TestLayout_PinnedRecordsAreRead(t *testing.T) {
 		metrics[0].Metric, (*Metric)(nil), metrics[1].Metric, []uint32{5, 300}, []uint32{1},
 		sampleBounds(), Liveness{span(90, 150), Range{1, 3}}, sampleSummary, []string{"b", "c"},
 		[]Family{{ID: 5, Name: "m", Span: span(40, 150), Labels: []string{window.UnitLabel, "a"}, Units: []string{"s"}}},
-		[]bool{false, true, false, true}, []uint32{129, 130},
+		[]uint32{1, 1, 3, 3}, []uint32{129, 130},
 		[]Extent{{math.MaxUint32, span(40, 150), span(40, 100)}}, []member{newMember(metrics[0]), newMember(metrics[1])},
 	}
 

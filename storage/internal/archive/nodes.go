@@ -128,9 +128,6 @@ type ResidentGroups struct {
 	Below rows.NodeSet // the resident groups below Limit
 }
 
-// Has reports whether a group is resident.
-func (g *ResidentGroups) Has(group uint32) bool { return group >= g.Limit || g.Below.Has(group) }
-
 // Next returns the first resident group from the given one on.
 func (g *ResidentGroups) Next(group uint32) uint32 {
 	if next := g.Below.Ceil(int64(group)); next >= 0 {

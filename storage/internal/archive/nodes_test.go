@@ -76,8 +76,8 @@ func TestResidentGroups_MatchAModel(t *testing.T) {
 				for archived[next] {
 					next++
 				}
-				if g.Has(group) == archived[group] || g.Next(group) != next {
-					t.Fatalf("group %d: Has = %v and Next = %d, want %v and %d", group, g.Has(group), g.Next(group), !archived[group], next)
+				if got := g.Next(group); got != next {
+					t.Fatalf("Next(%d) = %d, want %d", group, got, next)
 				}
 			}
 
