@@ -17,7 +17,7 @@ func (f *agedFleet) write(metrics ...string) {
 	f.apply(marked(0, 0, Marked{Deltas: deltas}))
 }
 
-// archiveAll archives every metric, and drops what memory still knows of them.
+// archiveAll archives every metric, and restarts to clear all caches.
 func (f *agedFleet) archiveAll() {
 	f.t.Helper()
 	mustFlush(f.t, f.db)

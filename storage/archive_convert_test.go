@@ -10,7 +10,7 @@ import (
 )
 
 // convertCopy copies a closed file and converts the copy, as Open would. It calls afterTx after the
-// transactions. The file is written through open.
+// transactions.
 func convertCopy(t *testing.T, from string, afterTx func(path string)) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "state.db")
@@ -30,7 +30,7 @@ func convertCopy(t *testing.T, from string, afterTx func(path string)) (path str
 	return path
 }
 
-// A copy after each transaction is what kill -9 or a full disk leaves.
+// After kill -9 or a full disk, the file equals a copy that was taken after some transaction.
 func TestConversion_SurvivesInterruptions(t *testing.T) {
 	t.Parallel()
 	f := ageFleet(t, 6)

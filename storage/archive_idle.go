@@ -50,7 +50,7 @@ const (
 	maxPassesPerFlush = 12
 
 	// archiveAtCloseTimeout is the time after which Close begins no further pass. The next start must load
-	// whatever is left.
+	// the remaining idle metrics.
 	archiveAtCloseTimeout = 5 * time.Second
 )
 
@@ -78,7 +78,7 @@ func (db *DB) archiveScheduleNow() archiveSchedule {
 	return archiveSchedule{db.appliedState.clockMs / 60_000, len(db.catalogue.metricsByNumber) + len(db.catalogue.nodeNumbersByID)}
 }
 
-// archiveAtClose archives what has become idle, so that the next start need not load it.
+// archiveAtClose archives the idle metrics and nodes, so that the next start need not load them.
 func (db *DB) archiveAtClose() error {
 	for began := time.Now(); time.Since(began) < archiveAtCloseTimeout; {
 		if mayHaveMore, err := db.archiveIdle(1); !mayHaveMore {

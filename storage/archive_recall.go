@@ -17,7 +17,7 @@ import (
 // the archived ones that the entry concerns. It reads the file for that without holding a lock. The next
 // flush moves their records out of the archive.
 
-// entryNeeds is what a log entry needs from the file.
+// entryNeeds holds the archived metrics and nodes that a log entry concerns.
 type entryNeeds struct {
 	residents *residents // the needs are valid only with these
 
@@ -26,7 +26,7 @@ type entryNeeds struct {
 	deleteInput
 }
 
-// deleteInput is what the state machine must know of the file to apply a delete.
+// deleteInput holds the facts from the file that the state machine needs to apply a delete.
 type deleteInput struct {
 	// livenessRows lists the node groups in which each metric of a delete has a liveness row.
 	livenessRows map[uint32][]uint32

@@ -69,8 +69,8 @@ type removalFinder struct {
 	deleted []*metric // the metrics whose liveness is deleted
 }
 
-// findNeedsOfRemoval finds the metrics that a removal may change, the nodes that it selects, and what the
-// state machine needs to compare it with the quarantine rules. It fails if that recalls more than maxMetrics.
+// findNeedsOfRemoval finds the metrics that a removal may change, the nodes that it selects, and the
+// metrics of the quarantine rules that it is compared with. It fails if that recalls more than maxMetrics.
 func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics int) error {
 	d := removalOf(e)
 	tiers := n.cluster.Tiers

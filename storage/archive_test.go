@@ -419,7 +419,7 @@ func TestArchive_QueryStreamsMoreLabelSetsThanItsLimit(t *testing.T) {
 	}
 }
 
-// A view that began before a pass must find what the pass evicts. One that begins during it must wait.
+// A view that began before a pass must find the evicted metrics. One that begins during it must wait.
 func TestArchive_PassBetweenTheStepsOfARead(t *testing.T) {
 	t.Parallel()
 	f := ageFleet(t, 2)

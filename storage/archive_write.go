@@ -203,7 +203,7 @@ func (tx *rowTx) deleteLayouts(keys []MarkKey) {
 	tx.newState.markCount -= uint32(len(keys))
 }
 
-// putTotalSummaries stores what some totals know of their metrics, so that Open need not read the archived ones.
+// putTotalSummaries stores the summaries of some totals, so that Open need not read their archived metrics.
 func (tx *rowTx) putTotalSummaries(totals []*total) {
 	tx.catalogue.mu.RLock()
 	summaries := lists.Map(totals, (*total).summary)

@@ -251,7 +251,7 @@ func (m *metric) dropSeries() {
 	m.hasCorruptSeries = false
 }
 
-// metricFamily holds what the resident metrics of one name share. The quarantined values of a name form
+// metricFamily holds the resident metrics and the totals of one name. The quarantined values of a name form
 // a separate family. Its slices are append-only, so a copy taken under the lock can be read without it.
 type metricFamily struct {
 	name string

@@ -106,7 +106,7 @@ func (c *catalogue) timeBounds(m *metric) (values, live window.Span) {
 	return m.valueSpan, m.liveness.Live
 }
 
-// keepLiveMetrics returns the numbers of the metrics that may be live in a span on a node of the given
+// keepLiveMetrics returns the metrics that may be live in a span on a node of the given
 // groups, and a range that encloses their groups. A nil set has all groups.
 func (c *catalogue) keepLiveMetrics(metrics []*metric, span window.Span, groups *rows.NodeSet) (kept []*metric, enclosing archive.Range) {
 	c.mu.RLock()

@@ -256,7 +256,7 @@ func (r *familyReader) eachIn(span window.Span, nodes *rows.NodeSet, visit visit
 }
 
 // keepMetricsOfNodes removes the positions of the metrics that have none of the nodes. It reads the series
-// where memory cannot tell, because the plan of a query must not depend on what is archived.
+// of unlisted nodes from the file, because archiving must not change the plan of a query.
 func (r *familyReader) keepMetricsOfNodes(sets labelSets, positions, nodes *rows.NodeSet) error {
 	var unconfirmed []uint32
 	r.view.catalogue.keepWhere(positions, func(p uint32) bool {

@@ -110,7 +110,7 @@ func (sm *stateMachine) deleteLiveness(m *metric, d *Deletion) {
 		return
 	}
 
-	// applyEntry has the nodes of a group if any of them matches.
+	// Apply has recalled every group that has a matching node.
 	selectedIn := func(group uint32) uint64 {
 		if nodes.All() {
 			return math.MaxUint64

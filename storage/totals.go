@@ -77,7 +77,7 @@ type total struct {
 
 func (t *total) varies(label string) bool { return slices.Contains(t.varyingLabels, label) }
 
-// summary returns what the archive must remember of the included metrics. The catalogue is locked.
+// summary describes the included metrics for the archive. The catalogue is locked.
 func (t *total) summary() archive.TotalSummary {
 	return archive.TotalSummary{First: t.firstMetric, Values: t.valueSpan, Varying: t.varyingLabels}
 }

@@ -154,7 +154,7 @@ func (v *verifier) checkArchivedMetric(n uint32, m *archive.Metric) error {
 	return cmp.Or(v.checkSeries(rows.SeriesKey{Metric: n, Node: m.Nodes.From}, m.Row.Counters), v.checkMetric(n, &m.Row, 0))
 }
 
-// metricInTier is what the check of a row needs to know of its metric or total.
+// metricInTier holds the facts about a metric or total that the check of its rows needs.
 type metricInTier struct {
 	ends        rows.Ends
 	totals      []*total // those that include the metric, or the total itself

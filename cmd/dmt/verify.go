@@ -205,8 +205,8 @@ func (s *memberVerifyProgress) update(m *client.MemberVerification) bool {
 	return isVerifying(m) && time.Since(s.lastProgressAt) < s.allowedStall(m)
 }
 
-// allowedStall returns how long a member may show no progress. Before it checks the first record, it reads
-// every page and loads the catalogue. That takes minutes for a large file, and need not advance any counter.
+// allowedStall returns how long a member may show no progress. Before the first record, it checks all pages,
+// marks and digests. That takes minutes for a large file, and not every stage or release advances a counter.
 func (s *memberVerifyProgress) allowedStall(m *client.MemberVerification) time.Duration {
 	if m.Phase == "checking" && m.Records == 0 {
 		return max(s.stallTimeout, cli.DefaultStallTimeout)

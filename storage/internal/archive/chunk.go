@@ -123,7 +123,7 @@ func (e *Entry) advance(r *binread.Reader) {
 // sequence of big-endian float64.
 const MixedEdges = "?"
 
-// member is all that a chunk holds about one metric.
+// member holds the entry and the column values of one metric of a chunk.
 type member struct {
 	Entry
 	edges, liveSpans string         // its values in these columns

@@ -12,7 +12,7 @@ const (
 	maxAgeDays = 3650
 
 	// labelSetsPerCount is the number of past label sets that one query counts, unless a single day has more. A
-	// member may reject a query of 262,144. A smaller value takes more queries.
+	// baseline of version 0.4.0 rejects a query of 262,144. A smaller value takes more queries.
 	labelSetsPerCount = 100_000
 )
 
@@ -76,7 +76,7 @@ func (m *fleetManifest) countBounds() []string {
 	return append(bounds, "")
 }
 
-// reportAge reports what the past roll-outs have written, if there are any.
+// reportAge reports the days, names and values of the past roll-outs, if there are any.
 func (r *fleetRun) reportAge() {
 	m := &r.sentDataManifest
 	if m.AgeDays == 0 {

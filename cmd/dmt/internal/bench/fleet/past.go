@@ -9,7 +9,7 @@ import (
 
 const secondsPerDay = 24 * 60 * 60
 
-// PastDayTotals returns what one call of PastDay generates.
+// PastDayTotals returns the number of points and values in one call of PastDay.
 func (c Config) PastDayTotals() Totals {
 	return Totals{Points: 2 * uint64(c.Series), Values: uint64(c.Series)}
 }
