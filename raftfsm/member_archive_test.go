@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"strings"
@@ -125,4 +126,28 @@ func TestRestore_KeepsTheLayoutOfTheBackup(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Apply has no limit, so a command that reached the log could exhaust the memory of every member.
+func TestRemoval_LeaderRejectsTooManyPastLabelSets(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 1, func(o *Options) { o.Storage.ArchiveMemoryBytes = 1 })
+		c.addCrowd()
+		c.leader().restartAs()
+		c.ready()
+
+		n := c.leader().running()
+		crowd := Delete{Metric: "crowd{*}"}
+		_, deleteErr := n.Delete(t.Context(), crowd)
+		_, quarantineErr := n.Quarantine(t.Context(), Quarantine{Delete: crowd, Reason: "test"})
+
+		for command, err := range map[string]error{"Delete": deleteErr, "Quarantine": quarantineErr} {
+			if input, ok := errors.AsType[*window.InputError](err); !ok || input.Reason != window.ReasonTooMany {
+				t.Errorf("%s = %v, want the reason too_many", command, err)
+			}
+		}
+		if got := n.Store().Stats().ArchivedMetrics; got != 1 {
+			t.Errorf("%d label sets are archived afterwards, want 1", got)
+		}
+	})
 }

@@ -581,3 +581,19 @@ func TestRebuild_TakesMetricsOutOfTheArchive(t *testing.T) {
 	}
 	f.check()
 }
+
+func TestArchive_WaitsWhileTheDiskIsLow(t *testing.T) {
+	t.Parallel()
+	db := newLiveDB(t, ClusterFormat7, window.StandardTiers())
+	db.archivePolicy = eagerArchive
+	db.values("m", "a", db.now)
+	db.wait(4200)
+	mustFlush(t, db.DB)
+
+	for _, isLow := range []bool{true, false} {
+		db.isDiskLow = func() bool { return isLow }
+		if _, err := db.archiveIdle(1); err != nil || db.HasArchive() == isLow {
+			t.Errorf("with a low disk = %v: archiveIdle = %v and HasArchive = %v, want %v", isLow, err, db.HasArchive(), !isLow)
+		}
+	}
+}

@@ -19,6 +19,7 @@ import (
 func TestLivenessScan_FindsEverySeries(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
 	r := rand.New(rand.NewPCG(3, 4))
+	stepsByHasArchived := make(map[bool]int)
 
 	for step := range 1500 {
 		metric, node := fmt.Sprintf(`m{a="%d"}`, r.IntN(20)), fmt.Sprint(step/12+r.IntN(10)*r.IntN(2))
@@ -49,8 +50,13 @@ func TestLivenessScan_FindsEverySeries(t *testing.T) {
 			if got, want := scanSeriesSpans(t, v, nodes); !reflect.DeepEqual(got, want) {
 				t.Fatalf("step %d: series of %v = %v, want %v", step, nodes.AppendTo(nil), got, want)
 			}
+			stepsByHasArchived[db.Stats().ArchivedNodes > 0]++
 		}
 		v.close()
+	}
+
+	if stepsByHasArchived[true] < 100 || stepsByHasArchived[false] < 100 {
+		t.Errorf("steps with and without archived nodes = %v, want 100 of each", stepsByHasArchived)
 	}
 }
 

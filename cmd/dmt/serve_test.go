@@ -1,0 +1,25 @@
+package main
+
+import (
+	"io"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+// A file that has got an archive cannot go back to version 0.4.0.
+func TestServe_HoldUpgradeHoldsTheLayout(t *testing.T) {
+	for flag, want := range map[string]bool{"--hold-upgrade": true, "--id=a": false} {
+		var a serveArgs
+		cmd := new(cobra.Command)
+		a.addFlags(cmd)
+		if err := cmd.ParseFlags([]string{flag}); err != nil {
+			t.Fatal(err)
+		}
+
+		o, err := a.options(io.Discard)
+		if got := o.Raft.Storage.HoldLayout; err != nil || got != want {
+			t.Errorf("with %s, HoldLayout = %v, %v, want %v", flag, got, err, want)
+		}
+	}
+}
