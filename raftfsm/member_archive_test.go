@@ -12,8 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// beforeArchive makes a member report the formats of version 0.4.0, which has the latest cluster
-// format but cannot read an archive.
+// beforeArchive makes a member report the formats of version 0.4.0, which cannot read an archive.
 func beforeArchive(o *Options) {
 	secondRelease(o)
 	o.reportedFormats[clusterFormatKey] = uint32(storage.ClusterFormat7)
@@ -60,7 +59,7 @@ func TestWithhold_ArchiveWaitsForTheUpgrade(t *testing.T) {
 		c.leader().wantArchive(true)
 
 		c.old.start(beforeArchive)
-		c.awaitVoter(c.old, "needs_upgrade c", 0, true)
+		c.awaitVoter(c.old, "old_member, needs_upgrade c", 0, true)
 		c.wantIdle(c.old)
 		if got := c.leader().running().Status().AlarmDetails; !strings.Contains(fmt.Sprint(got), `version "0.4.0" cannot read: upgrade`) {
 			t.Errorf("alarms = %v, want the version and the next step", got)
@@ -81,7 +80,7 @@ func TestWithhold_HeldLayoutIsSentToTheOldMember(t *testing.T) {
 		c := startAgedMixedCluster(t, holdLayout)
 		c.old.start(beforeArchive)
 		c.awaitCounts(map[string]uint64{"n": 5})
-		c.awaitVoter(c.old, "", 1, true)
+		c.awaitVoter(c.old, "old_member", 1, true)
 
 		if got := c.old.running().Stats().Installs; got != 1 {
 			t.Errorf("the old member installed %d snapshots, want 1", got)

@@ -61,7 +61,11 @@ const (
 	// Blocks of rows may have dictionaries, and a bucket with a single node needs no node row.
 	ClusterFormat7 ClusterFormat = 7
 
-	latestClusterFormat = ClusterFormat7
+	// ClusterFormat8 adds retention rules for metric names. Followers may forward compressed requests to
+	// the leader.
+	ClusterFormat8 ClusterFormat = 8
+
+	latestClusterFormat = ClusterFormat8
 )
 
 // LatestClusterFormat returns the highest format that this build supports.

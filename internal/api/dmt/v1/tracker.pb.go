@@ -8044,7 +8044,10 @@ type PeerExportRequest struct {
 	// Set for "remote_write", because older members do not read protocol.
 	Prometheus bool `protobuf:"varint,4,opt,name=prometheus,proto3" json:"prometheus,omitempty"`
 	// "otlp" or "remote_write". Older members leave it empty.
-	Protocol      string `protobuf:"bytes,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	Protocol string `protobuf:"bytes,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The compression of body, as the sender's Content-Encoding named it. Empty means none. It is set
+	// only from cluster format 8 on, because older members do not read it.
+	Encoding      string `protobuf:"bytes,6,opt,name=encoding,proto3" json:"encoding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8110,6 +8113,13 @@ func (x *PeerExportRequest) GetPrometheus() bool {
 func (x *PeerExportRequest) GetProtocol() string {
 	if x != nil {
 		return x.Protocol
+	}
+	return ""
+}
+
+func (x *PeerExportRequest) GetEncoding() string {
+	if x != nil {
+		return x.Encoding
 	}
 	return ""
 }
@@ -11993,7 +12003,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12RevokeTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\"\x15\n" +
-	"\x13RevokeTokenResponse\"\x8d\x01\n" +
+	"\x13RevokeTokenResponse\"\xa9\x01\n" +
 	"\x11PeerExportRequest\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\x12\x14\n" +
@@ -12001,7 +12011,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"prometheus\x18\x04 \x01(\bR\n" +
 	"prometheus\x12\x1a\n" +
-	"\bprotocol\x18\x05 \x01(\tR\bprotocol\"Y\n" +
+	"\bprotocol\x18\x05 \x01(\tR\bprotocol\x12\x1a\n" +
+	"\bencoding\x18\x06 \x01(\tR\bencoding\"Y\n" +
 	"\x12PeerExportResponse\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x12/\n" +
 	"\brefusals\x18\x02 \x03(\v2\x13.dmt.v1.PeerRefusalR\brefusals\"m\n" +
