@@ -1,0 +1,113 @@
+package usage
+
+import (
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// MinHistory is the age that the data needs for a forecast. With a smaller value, the rate would
+	// rest on a few buckets, which late senders may not have filled yet.
+	MinHistory = 15 * time.Minute
+
+	// Horizon is how far a forecast looks ahead.
+	Horizon = 365 * 24 * time.Hour
+
+	// Day is the period over which rates are measured. A shorter one would mistake the daily peak for
+	// growth, and a longer one would notice a change later.
+	Day = int64(window.Day)
+)
+
+// Table models a table of rows as a queue, which rows enter at a constant rate and leave when they
+// expire. Times are in Unix seconds.
+type Table struct {
+	Now int64
+	// Width is the time that the rows with one start cover: a bucket, or a chunk of packed rows.
+	Width window.Width
+	// Retention is in seconds. 0 means forever.
+	Retention int64
+	// CompleteUntil is the time from which rows are still being written. They count as inflow.
+	CompleteUntil int64
+
+	// Measured is the span whose rows give the rate of the inflows. It may be empty.
+	Measured window.Span
+	Inflows  []Inflow
+}
+
+// Inflow is the writing of rows to a table, which need not be the table that gives their rate.
+type Inflow struct {
+	To    *Table
+	Scale float64 // rate of these rows, relative to that of the measured ones
+}
+
+// Growth returns the change of the file's size within some seconds from now that one byte of the rows
+// with a start accounts for.
+func (t *Table) Growth(start, seconds int64) (growth float64) {
+	if t.Measured.Contains(start) {
+		for _, in := range t.Inflows {
+			growth += in.Scale * float64(min(seconds, in.To.secondsOfGrowth())) / float64(t.Measured.Seconds())
+		}
+	}
+	if t.Retention == 0 || start >= t.CompleteUntil {
+		return growth
+	}
+
+	// Rows are dropped in steps of Width. Spreading each step over its time makes a steady state flat.
+	from := max(t.Now, start+t.Retention)
+	to := min(t.Now+seconds, start+t.Retention+int64(t.Width))
+	return growth - float64(max(0, to-from))/float64(t.Width)
+}
+
+// secondsOfGrowth returns the time until new rows begin to expire.
+func (t *Table) secondsOfGrowth() int64 {
+	if t.Retention == 0 {
+		return int64(Horizon.Seconds())
+	}
+	return max(0, t.CompleteUntil+t.Retention-t.Now)
+}
+
+// Forecast predicts the size of a file from a sample of its rows. The zero value predicts no growth.
+type Forecast struct{ cohorts []cohort }
+
+// cohort is the rows of a table with the same start.
+type cohort struct {
+	table *Table
+	start int64
+	bytes float64
+}
+
+// Add adds rows to the sample. It needs least memory if rows with the same table and start are adjacent.
+func (f *Forecast) Add(t *Table, start int64, bytes float64) {
+	last := len(f.cohorts) - 1
+	if last >= 0 && f.cohorts[last].table == t && f.cohorts[last].start == start {
+		f.cohorts[last].bytes += bytes
+		return
+	}
+	f.cohorts = append(f.cohorts, cohort{t, start, bytes})
+}
+
+// Growth returns the expected change of the file's used bytes within d, which is at most Horizon.
+func (f *Forecast) Growth(d time.Duration) (bytes float64) {
+	for _, c := range f.cohorts {
+		bytes += c.bytes * c.table.Growth(c.start, int64(d.Seconds()))
+	}
+	return bytes
+}
+
+// timeToGrow returns how long the file takes to grow by a positive number of bytes, or Never.
+func (f *Forecast) timeToGrow(bytes int64) time.Duration {
+	// The file may grow and shrink again, which rules out a bisection.
+	before, grownBefore := time.Duration(0), 0.0
+	for before < Horizon {
+		after := min(before+before/8+time.Minute, Horizon).Truncate(time.Second)
+		grown := f.Growth(after)
+		if grown >= float64(bytes) {
+			part := (float64(bytes) - grownBefore) / (grown - grownBefore)
+			return before + time.Duration(part*float64(after-before))
+		}
+
+		before, grownBefore = after, grown
+	}
+	return Never
+}

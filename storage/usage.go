@@ -1,0 +1,212 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/ingest/intake"
+	"github.com/distributed-median-tracker/dmt/internal/query/usage"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+)
+
+// Usage returns the cost of the metric names that isSelected accepts, at most limit of them. It ignores
+// Visible and VisibleNames. It reads a bounded sample of the file, writes nothing, and waits for no flush
+// or delete. Unflushed values have no bytes yet.
+func (db *DB) Usage(ctx context.Context, isSelected func(name string) bool, limit int) (usage.Report, error) {
+	return db.sampleUsage(ctx, isSelected, limit, defaultUsageBudget)
+}
+
+func (db *DB) sampleUsage(ctx context.Context, isSelected func(string) bool, limit int, budget usageBudget) (r usage.Report, _ error) {
+	err := db.readCatalogue(ctx, func(v *view) error {
+		names, err := db.listUsedNames(v)
+		if err != nil {
+			return err
+		}
+		r.UnnamedStreams = names.countStreams(v.appliedState.clockMs)
+		if r.Forecast, err = names.measureBytes(ctx, budget); err != nil {
+			return err
+		}
+
+		for name, n := range names.byName {
+			if isSelected(name) {
+				r.Names = append(r.Names, usage.Name{
+					Name: name, Bytes: int64(math.Round(n.bytes)), GrowthBytes: int64(math.Round(n.growthBytes)), Streams: n.streams,
+				})
+			}
+		}
+		slices.SortFunc(r.Names, func(a, b usage.Name) int {
+			return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.Name, b.Name))
+		})
+		r.NameCount = len(r.Names)
+		r.Names = r.Names[:min(limit, len(r.Names))]
+
+		for i := range r.Names {
+			if err := v.describeLabelSets(ctx, &r.Names[i], budget.chunks); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return r, err
+}
+
+// usedNames collects the usage of all metric names in a view.
+type usedNames struct {
+	view  *view
+	marks *marks.Table // guarded by view.headLock
+
+	byName map[string]*usedName
+	// byGroup finds a name by the group hash of its streams. That works only for remote write, because
+	// the hash of an OTLP stream also covers its scope and start time.
+	byGroup map[uint32]*usedName
+}
+
+type usedName struct {
+	bytes, growthBytes float64
+	streams            int
+}
+
+func (db *DB) listUsedNames(v *view) (*usedNames, error) {
+	u := &usedNames{view: v, byName: make(map[string]*usedName), byGroup: make(map[uint32]*usedName)}
+	db.mu.RLock()
+	u.marks = db.marks
+	db.mu.RUnlock()
+
+	names, err := v.allFamilyNames(anyTime)
+	for _, name := range names {
+		u.ensureName(name)
+	}
+	return u, err
+}
+
+// ensureName returns the entry of a name, which also serves for its shadow.
+func (u *usedNames) ensureName(name string) *usedName {
+	name = strings.TrimPrefix(name, rows.ShadowMark)
+	n := u.byName[name]
+	if n == nil {
+		n = new(usedName)
+		u.byName[name] = n
+		u.byGroup[intake.GroupOfHash(intake.Hash([]byte(name)))] = n
+	}
+	return n
+}
+
+// countStreams counts the live streams of each name, and returns the number of the others.
+func (u *usedNames) countStreams(clockMs int64) (unnamed int) {
+	u.marks.EachLiveStream(u.view.headLock, clockMs, func(group uint32) {
+		if n := u.byGroup[group]; n != nil {
+			n.streams++
+		} else {
+			unnamed++
+		}
+	})
+	return unnamed
+}
+
+// describeLabelSets fills in the numbers of label sets and series of a name, and its top label. It reads
+// at most maxChunks chunks of the archive.
+func (v *view) describeLabelSets(ctx context.Context, n *usage.Name, maxChunks int) error {
+	if err := v.checkAborted(ctx); err != nil {
+		return err
+	}
+	r, err := v.readFamily(ctx, n.Name, seesAllMetrics)
+	if err != nil {
+		return err
+	}
+	archivedCount, newestChunk, err := r.estimateArchived(maxChunks)
+	if err != nil {
+		return err
+	}
+
+	live := new(rows.NodeSet)
+	liveFrom := AliveFrom(v.appliedState.clockMs / 1000)
+	for position := range r.resident.count() {
+		live.Add(uint32(position))
+	}
+	v.catalogue.keepWhere(live, func(position uint32) bool {
+		s := &r.resident.metrics[position].recentSeries
+		isLive := s.seriesCount > 0 && s.lastValueOrReportAt >= liveFrom
+		if isLive {
+			n.LiveSeries += s.seriesCount
+		}
+		return isLive
+	})
+	n.LiveLabelSets = live.Count
+	n.PastLabelSets = r.resident.count() - live.Count + archivedCount
+
+	// Past pods would always outnumber the values of a label that explodes now.
+	switch {
+	case live.Count > 0:
+		return findTopLabel(n, r.resident, live.Has)
+	case newestChunk != nil && newestChunk.count() > r.resident.count():
+		return findTopLabel(n, newestChunk, func(uint32) bool { return true })
+	}
+	return findTopLabel(n, r.resident, func(uint32) bool { return true })
+}
+
+// estimateArchived returns the number of label sets that are only in the archive, and the newest chunk or
+// nil. The number is exact if the name has at most maxChunks chunks.
+func (r *familyReader) estimateArchived(maxChunks int) (count int, newest labelSets, _ error) {
+	if r.archived == nil {
+		return 0, nil, nil
+	}
+	extents, err := r.view.archive.Chunks(r.archived, anyTime.firstBefore, anyTime.lastFrom)
+	if err != nil || len(extents) == 0 {
+		return 0, nil, err
+	}
+
+	// The newest chunk is only partly filled, so it represents no other.
+	sampled := min(len(extents), maxChunks)
+	estimate := 0.0
+	for i := range sampled {
+		at, weight := len(extents)-1, 1.0
+		if i < sampled-1 {
+			weight = float64(len(extents)-1) / float64(sampled-1)
+			at = int(float64(i) * weight)
+		}
+
+		chunk, err := r.view.archive.Chunk(r.archived, extents[at].ID)
+		if err != nil {
+			return 0, nil, err
+		}
+		for _, e := range chunk.Entries {
+			if !r.recalled.Has(e.Number) {
+				estimate += weight
+			}
+		}
+		newest = &archivedSets{chunk, r.view}
+	}
+	return int(math.Round(estimate)), newest, nil
+}
+
+// findTopLabel sets the label that has the most values among the included label sets.
+func findTopLabel(n *usage.Name, sets labelSets, isIncluded func(position uint32) bool) error {
+	labels, err := selectableLabelNames(sets)
+	if err != nil {
+		return err
+	}
+
+	// Among equals, the shorter name wins, so a resource label is reported without its prefix.
+	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b)) })
+	for _, label := range labels {
+		postings, err := sets.valuePostings(label, 0)
+		if err != nil {
+			return err
+		}
+
+		values := 0
+		for _, p := range postings {
+			if p.key != "" && slices.ContainsFunc(p.positions, isIncluded) {
+				values++
+			}
+		}
+		if values > n.TopLabelValues {
+			n.TopLabel, n.TopLabelValues = label, values
+		}
+	}
+	return nil
+}
