@@ -109,6 +109,7 @@ var readProbes = map[string][]readProbe{
 	"/{$}":                                   {{localState, "/", "fresh_metric"}},
 	"/metrics":                               {{localState, "/metrics", `\ndmt_raft_applied_index (\d+)`}},
 	dmtv1connect.TrackerStatusProcedure:      {{localState, `{}`, ""}},
+	dmtv1connect.TrackerUsageProcedure:       {{localState, `{}`, "fresh_metric"}},
 	dmtv1connect.FederationIdentifyProcedure: {{localState, `{"with_status": true}`, ""}},
 }
 

@@ -83,6 +83,7 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		rpc(dmtv1connect.TrackerExplainProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerSendersProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerUsageProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerSharedSeriesProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerClockProcedure, route.Read, route.Unary),

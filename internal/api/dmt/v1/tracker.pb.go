@@ -9593,6 +9593,363 @@ func (x *BackupEnd) GetSha256() []byte {
 	return nil
 }
 
+type UsageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A pattern of metric names, with *, ? and [a-z]. Empty selects all names.
+	Pattern string `protobuf:"bytes,1,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// The greatest number of names to return, at most 10,000. 0 means 20.
+	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UsageRequest) Reset() {
+	*x = UsageRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UsageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UsageRequest) ProtoMessage() {}
+
+func (x *UsageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
+func (*UsageRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+}
+
+func (x *UsageRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *UsageRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+type UsageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ID of the responding member.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Sorted by bytes, largest first.
+	Names []*NameUsage `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	// The number of selected names, including those beyond the limit.
+	NameCount uint32 `protobuf:"varint,3,opt,name=name_count,json=nameCount,proto3" json:"name_count,omitempty"`
+	// Absent for a token with limits.
+	Member        *MemberUsage `protobuf:"bytes,4,opt,name=member,proto3" json:"member,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UsageResponse) Reset() {
+	*x = UsageResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UsageResponse) ProtoMessage() {}
+
+func (x *UsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
+func (*UsageResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+}
+
+func (x *UsageResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *UsageResponse) GetNames() []*NameUsage {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *UsageResponse) GetNameCount() uint32 {
+	if x != nil {
+		return x.NameCount
+	}
+	return 0
+}
+
+func (x *UsageResponse) GetMember() *MemberUsage {
+	if x != nil {
+		return x.Member
+	}
+	return nil
+}
+
+// NameUsage is the cost of one metric name. Bytes are estimated from a sample of the state file.
+type NameUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Includes totals, quarantined values, the catalogue and the checkpoints of remote write.
+	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The expected change of bytes in the next 24 hours, after expiry. Absent while the data is too young.
+	DailyGrowthBytes *int64 `protobuf:"zigzag64,3,opt,name=daily_growth_bytes,json=dailyGrowthBytes,proto3,oneof" json:"daily_growth_bytes,omitempty"`
+	LiveLabelSets    uint64 `protobuf:"varint,4,opt,name=live_label_sets,json=liveLabelSets,proto3" json:"live_label_sets,omitempty"`
+	// All other label sets that the name ever had. An estimate if there are many.
+	PastLabelSets uint64 `protobuf:"varint,5,opt,name=past_label_sets,json=pastLabelSets,proto3" json:"past_label_sets,omitempty"`
+	LiveSeries    uint64 `protobuf:"varint,6,opt,name=live_series,json=liveSeries,proto3" json:"live_series,omitempty"`
+	// The live streams of remote write. The checkpoint of an OTLP stream does not record its name.
+	Streams uint64 `protobuf:"varint,7,opt,name=streams,proto3" json:"streams,omitempty"`
+	// The label with the most values among the live label sets, or else among the latest past ones.
+	TopLabel       string `protobuf:"bytes,8,opt,name=top_label,json=topLabel,proto3" json:"top_label,omitempty"`
+	TopLabelValues uint64 `protobuf:"varint,9,opt,name=top_label_values,json=topLabelValues,proto3" json:"top_label_values,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *NameUsage) Reset() {
+	*x = NameUsage{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NameUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NameUsage) ProtoMessage() {}
+
+func (x *NameUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
+func (*NameUsage) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+}
+
+func (x *NameUsage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NameUsage) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *NameUsage) GetDailyGrowthBytes() int64 {
+	if x != nil && x.DailyGrowthBytes != nil {
+		return *x.DailyGrowthBytes
+	}
+	return 0
+}
+
+func (x *NameUsage) GetLiveLabelSets() uint64 {
+	if x != nil {
+		return x.LiveLabelSets
+	}
+	return 0
+}
+
+func (x *NameUsage) GetPastLabelSets() uint64 {
+	if x != nil {
+		return x.PastLabelSets
+	}
+	return 0
+}
+
+func (x *NameUsage) GetLiveSeries() uint64 {
+	if x != nil {
+		return x.LiveSeries
+	}
+	return 0
+}
+
+func (x *NameUsage) GetStreams() uint64 {
+	if x != nil {
+		return x.Streams
+	}
+	return 0
+}
+
+func (x *NameUsage) GetTopLabel() string {
+	if x != nil {
+		return x.TopLabel
+	}
+	return ""
+}
+
+func (x *NameUsage) GetTopLabelValues() uint64 {
+	if x != nil {
+		return x.TopLabelValues
+	}
+	return 0
+}
+
+// MemberUsage describes the disk of one member.
+type MemberUsage struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	FileBytes int64                  `protobuf:"varint,1,opt,name=file_bytes,json=fileBytes,proto3" json:"file_bytes,omitempty"`
+	// The free pages in the state file, which new data fills before the file grows.
+	ReusableBytes int64 `protobuf:"varint,2,opt,name=reusable_bytes,json=reusableBytes,proto3" json:"reusable_bytes,omitempty"`
+	// -1 if the system does not report it.
+	FreeDiskBytes int64 `protobuf:"varint,3,opt,name=free_disk_bytes,json=freeDiskBytes,proto3" json:"free_disk_bytes,omitempty"`
+	// The setting --min-free-disk.
+	MinFreeDiskBytes int64 `protobuf:"varint,4,opt,name=min_free_disk_bytes,json=minFreeDiskBytes,proto3" json:"min_free_disk_bytes,omitempty"`
+	// As in NameUsage, for all names.
+	DailyGrowthBytes *int64 `protobuf:"zigzag64,5,opt,name=daily_growth_bytes,json=dailyGrowthBytes,proto3,oneof" json:"daily_growth_bytes,omitempty"`
+	// "full", "filling", "lasting" (not full within a year) or "unknown".
+	Forecast string `protobuf:"bytes,6,opt,name=forecast,proto3" json:"forecast,omitempty"`
+	// The time until the member rejects writes. Present if forecast is "full" or "filling".
+	DaysUntilFull *float64 `protobuf:"fixed64,7,opt,name=days_until_full,json=daysUntilFull,proto3,oneof" json:"days_until_full,omitempty"`
+	// The live streams that no name accounts for, such as those of OTLP.
+	UnnamedStreams uint64 `protobuf:"varint,8,opt,name=unnamed_streams,json=unnamedStreams,proto3" json:"unnamed_streams,omitempty"`
+	// The label sets whose delete or quarantine is unfinished. Their bytes are still included.
+	PendingRemovals uint64 `protobuf:"varint,9,opt,name=pending_removals,json=pendingRemovals,proto3" json:"pending_removals,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *MemberUsage) Reset() {
+	*x = MemberUsage{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberUsage) ProtoMessage() {}
+
+func (x *MemberUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
+func (*MemberUsage) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *MemberUsage) GetFileBytes() int64 {
+	if x != nil {
+		return x.FileBytes
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetReusableBytes() int64 {
+	if x != nil {
+		return x.ReusableBytes
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetFreeDiskBytes() int64 {
+	if x != nil {
+		return x.FreeDiskBytes
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetMinFreeDiskBytes() int64 {
+	if x != nil {
+		return x.MinFreeDiskBytes
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetDailyGrowthBytes() int64 {
+	if x != nil && x.DailyGrowthBytes != nil {
+		return *x.DailyGrowthBytes
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetForecast() string {
+	if x != nil {
+		return x.Forecast
+	}
+	return ""
+}
+
+func (x *MemberUsage) GetDaysUntilFull() float64 {
+	if x != nil && x.DaysUntilFull != nil {
+		return *x.DaysUntilFull
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetUnnamedStreams() uint64 {
+	if x != nil {
+		return x.UnnamedStreams
+	}
+	return 0
+}
+
+func (x *MemberUsage) GetPendingRemovals() uint64 {
+	if x != nil {
+		return x.PendingRemovals
+	}
+	return 0
+}
+
 type StoredFile struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -9615,7 +9972,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9627,7 +9984,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9640,7 +9997,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -9746,7 +10103,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9758,7 +10115,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9771,7 +10128,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -9894,7 +10251,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9906,7 +10263,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9919,7 +10276,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -9967,7 +10324,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9979,7 +10336,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9992,7 +10349,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -10036,7 +10393,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10048,7 +10405,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10061,7 +10418,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -10184,7 +10541,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10196,7 +10553,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10209,7 +10566,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -10323,7 +10680,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10335,7 +10692,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10348,7 +10705,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -10387,7 +10744,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10399,7 +10756,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10412,7 +10769,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -10473,7 +10830,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10485,7 +10842,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10498,7 +10855,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -10608,7 +10965,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10620,7 +10977,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10633,7 +10990,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -10657,7 +11014,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10669,7 +11026,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10682,7 +11039,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -10739,7 +11096,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10751,7 +11108,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10764,7 +11121,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -10814,7 +11171,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10826,7 +11183,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10839,7 +11196,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -10870,7 +11227,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10882,7 +11239,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10895,7 +11252,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -10954,7 +11311,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10966,7 +11323,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10979,7 +11336,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -11094,7 +11451,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11106,7 +11463,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11119,7 +11476,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SendersMember) GetId() string {
@@ -11156,7 +11513,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11168,7 +11525,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11181,7 +11538,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -11215,7 +11572,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11227,7 +11584,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11240,7 +11597,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -12113,7 +12470,41 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05clock\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05clock\x12\x12\n" +
 	"\x04size\x18\x05 \x01(\x03R\x04size\"#\n" +
 	"\tBackupEnd\x12\x16\n" +
-	"\x06sha256\x18\x01 \x01(\fR\x06sha256\"\xce\x02\n" +
+	"\x06sha256\x18\x01 \x01(\fR\x06sha256\">\n" +
+	"\fUsageRequest\x12\x18\n" +
+	"\apattern\x18\x01 \x01(\tR\apattern\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x94\x01\n" +
+	"\rUsageResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12'\n" +
+	"\x05names\x18\x02 \x03(\v2\x11.dmt.v1.NameUsageR\x05names\x12\x1d\n" +
+	"\n" +
+	"name_count\x18\x03 \x01(\rR\tnameCount\x12+\n" +
+	"\x06member\x18\x04 \x01(\v2\x13.dmt.v1.MemberUsageR\x06member\"\xd1\x02\n" +
+	"\tNameUsage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x121\n" +
+	"\x12daily_growth_bytes\x18\x03 \x01(\x12H\x00R\x10dailyGrowthBytes\x88\x01\x01\x12&\n" +
+	"\x0flive_label_sets\x18\x04 \x01(\x04R\rliveLabelSets\x12&\n" +
+	"\x0fpast_label_sets\x18\x05 \x01(\x04R\rpastLabelSets\x12\x1f\n" +
+	"\vlive_series\x18\x06 \x01(\x04R\n" +
+	"liveSeries\x12\x18\n" +
+	"\astreams\x18\a \x01(\x04R\astreams\x12\x1b\n" +
+	"\ttop_label\x18\b \x01(\tR\btopLabel\x12(\n" +
+	"\x10top_label_values\x18\t \x01(\x04R\x0etopLabelValuesB\x15\n" +
+	"\x13_daily_growth_bytes\"\xa5\x03\n" +
+	"\vMemberUsage\x12\x1d\n" +
+	"\n" +
+	"file_bytes\x18\x01 \x01(\x03R\tfileBytes\x12%\n" +
+	"\x0ereusable_bytes\x18\x02 \x01(\x03R\rreusableBytes\x12&\n" +
+	"\x0ffree_disk_bytes\x18\x03 \x01(\x03R\rfreeDiskBytes\x12-\n" +
+	"\x13min_free_disk_bytes\x18\x04 \x01(\x03R\x10minFreeDiskBytes\x121\n" +
+	"\x12daily_growth_bytes\x18\x05 \x01(\x12H\x00R\x10dailyGrowthBytes\x88\x01\x01\x12\x1a\n" +
+	"\bforecast\x18\x06 \x01(\tR\bforecast\x12+\n" +
+	"\x0fdays_until_full\x18\a \x01(\x01H\x01R\rdaysUntilFull\x88\x01\x01\x12'\n" +
+	"\x0funnamed_streams\x18\b \x01(\x04R\x0eunnamedStreams\x12)\n" +
+	"\x10pending_removals\x18\t \x01(\x04R\x0fpendingRemovalsB\x15\n" +
+	"\x13_daily_growth_bytesB\x12\n" +
+	"\x10_days_until_full\"\xce\x02\n" +
 	"\n" +
 	"StoredFile\x12\x1d\n" +
 	"\n" +
@@ -12278,7 +12669,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
-	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xf4\x11\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since2\xaf\x12\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -12314,7 +12705,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vRevokeToken\x12\x1a.dmt.v1.RevokeTokenRequest\x1a\x1b.dmt.v1.RevokeTokenResponse\x127\n" +
 	"\x06Verify\x12\x15.dmt.v1.VerifyRequest\x1a\x16.dmt.v1.VerifyResponse\x12N\n" +
 	"\fVerification\x12\x1b.dmt.v1.VerificationRequest\x1a\x1c.dmt.v1.VerificationResponse\"\x03\x90\x02\x01\x12N\n" +
-	"\fSharedSeries\x12\x1b.dmt.v1.SharedSeriesRequest\x1a\x1c.dmt.v1.SharedSeriesResponse\"\x03\x90\x02\x01\x12:\n" +
+	"\fSharedSeries\x12\x1b.dmt.v1.SharedSeriesRequest\x1a\x1c.dmt.v1.SharedSeriesResponse\"\x03\x90\x02\x01\x129\n" +
+	"\x05Usage\x12\x14.dmt.v1.UsageRequest\x1a\x15.dmt.v1.UsageResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\aCompact\x12\x16.dmt.v1.CompactRequest\x1a\x17.dmt.v1.CompactResponse\x12>\n" +
 	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xa0\x04\n" +
 	"\x04Peer\x124\n" +
@@ -12341,7 +12733,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 146)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -12464,38 +12856,42 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*BackupResponse)(nil),          // 118: dmt.v1.BackupResponse
 	(*BackupHead)(nil),              // 119: dmt.v1.BackupHead
 	(*BackupEnd)(nil),               // 120: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 121: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 122: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 123: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 124: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 125: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 126: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 127: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 128: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 129: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 130: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 131: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 132: dmt.v1.ErrorDetail
-	(*SendersRequest)(nil),          // 133: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 134: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 135: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 136: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 137: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 138: dmt.v1.PeerSendersResponse
-	nil,                             // 139: dmt.v1.Cause.LabelsEntry
-	nil,                             // 140: dmt.v1.Cause.AliasesEntry
-	nil,                             // 141: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 142: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 143: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 144: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 145: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 146: google.protobuf.Struct
+	(*UsageRequest)(nil),            // 121: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 122: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 123: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 124: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 125: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 126: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 127: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 128: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 129: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 130: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 131: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 132: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 133: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 134: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 135: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 136: dmt.v1.ErrorDetail
+	(*SendersRequest)(nil),          // 137: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 138: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 139: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 140: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 141: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 142: dmt.v1.PeerSendersResponse
+	nil,                             // 143: dmt.v1.Cause.LabelsEntry
+	nil,                             // 144: dmt.v1.Cause.AliasesEntry
+	nil,                             // 145: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 146: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 147: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 148: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 149: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 150: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	132, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	136, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -12508,35 +12904,35 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	143, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	143, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	143, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	143, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	147, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	147, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	147, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	147, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	143, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	144, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	147, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	148, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	144, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	144, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	148, // 25: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	148, // 26: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	24,  // 27: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	23,  // 28: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	22,  // 29: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	31,  // 30: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	28,  // 31: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	143, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	143, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	147, // 32: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	147, // 33: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	30,  // 34: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	145, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	145, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	145, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	143, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	143, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	143, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	145, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	145, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	149, // 35: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	149, // 36: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	149, // 37: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	147, // 38: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	147, // 39: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	147, // 40: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	149, // 41: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	149, // 42: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	41,  // 43: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	146, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	150, // 44: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	36,  // 45: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	35,  // 46: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	32,  // 47: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -12548,237 +12944,241 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 53: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	38,  // 54: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	39,  // 55: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	145, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	145, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	145, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	145, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	145, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	149, // 56: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	149, // 57: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	149, // 58: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	149, // 59: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	149, // 60: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	40,  // 61: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	40,  // 62: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	145, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	145, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	145, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	145, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	149, // 63: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	149, // 64: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	149, // 65: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	149, // 66: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 67: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 68: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	46,  // 69: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	144, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	143, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	143, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	148, // 70: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	147, // 71: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	147, // 72: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	49,  // 73: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	144, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	143, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	143, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	148, // 74: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	147, // 75: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	147, // 76: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	52,  // 77: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	23,  // 78: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	144, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	143, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	143, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	148, // 79: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	147, // 80: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	147, // 81: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 82: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 83: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	143, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	143, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	143, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	143, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	147, // 84: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	147, // 85: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	147, // 86: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	147, // 87: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	55,  // 88: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	23,  // 89: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	60,  // 90: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	144, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	143, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	143, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	143, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	143, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	143, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	143, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	143, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	143, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	148, // 91: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	147, // 92: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	147, // 93: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	147, // 94: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	147, // 95: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	147, // 96: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	147, // 97: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	147, // 98: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	147, // 99: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 100: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	64,  // 101: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	64,  // 102: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	63,  // 103: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	33,  // 104: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	23,  // 105: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	144, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	144, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	144, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	148, // 106: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	148, // 107: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	148, // 108: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	41,  // 109: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	41,  // 110: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	64,  // 111: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	145, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	145, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	145, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	145, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	149, // 112: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	149, // 113: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	149, // 114: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	149, // 115: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	68,  // 116: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	67,  // 117: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	67,  // 118: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	69,  // 119: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	69,  // 120: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	144, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	144, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	144, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	143, // 124: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	143, // 125: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	143, // 126: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	143, // 127: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	148, // 121: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	148, // 122: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	148, // 123: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	147, // 124: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	147, // 125: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	147, // 126: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	147, // 127: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	23,  // 128: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	139, // 129: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	140, // 130: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	143, // 129: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	144, // 130: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	69,  // 131: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	69,  // 132: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
 	70,  // 133: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	70,  // 134: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	41,  // 135: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	143, // 136: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	147, // 136: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	82,  // 137: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	83,  // 138: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	80,  // 139: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	81,  // 140: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	79,  // 141: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	143, // 142: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	147, // 142: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	78,  // 143: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	73,  // 144: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
 	74,  // 145: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	72,  // 146: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	77,  // 147: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	143, // 148: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	141, // 149: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	147, // 148: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	145, // 149: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	83,  // 150: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	92,  // 151: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	143, // 152: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	143, // 153: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	143, // 154: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	147, // 152: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	147, // 153: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	147, // 154: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	92,  // 155: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	98,  // 156: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
 	104, // 157: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	143, // 158: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	143, // 159: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	143, // 160: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	143, // 161: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	143, // 162: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	143, // 163: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	143, // 164: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	147, // 158: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	147, // 159: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	147, // 160: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	147, // 161: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	147, // 162: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	147, // 163: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	147, // 164: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
 	83,  // 165: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
 	113, // 166: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
 	114, // 167: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
 	119, // 168: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
 	120, // 169: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	143, // 170: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	143, // 171: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	82,  // 172: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	46,  // 173: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	143, // 174: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	143, // 175: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	145, // 176: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	145, // 177: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	123, // 178: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	32,  // 179: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	33,  // 180: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	145, // 181: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	145, // 182: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	127, // 183: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	127, // 184: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	142, // 185: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	127, // 186: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	79,  // 187: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	127, // 188: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	135, // 189: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	136, // 190: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	144, // 191: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	143, // 192: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	143, // 193: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	135, // 194: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	143, // 195: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	1,   // 196: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 197: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 198: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 199: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	42,  // 200: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	44,  // 201: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	47,  // 202: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	47,  // 203: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	50,  // 204: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	53,  // 205: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	56,  // 206: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	25,  // 207: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	58,  // 208: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	133, // 209: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	12,  // 210: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 211: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	61,  // 212: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	65,  // 213: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	71,  // 214: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	84,  // 215: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	86,  // 216: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	88,  // 217: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	101, // 218: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	102, // 219: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	105, // 220: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	107, // 221: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	108, // 222: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	90,  // 223: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	93,  // 224: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	94,  // 225: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	109, // 226: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	111, // 227: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	75,  // 228: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	115, // 229: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	117, // 230: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	125, // 231: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	128, // 232: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	130, // 233: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 234: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	124, // 235: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	96,  // 236: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	99,  // 237: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	137, // 238: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	9,   // 239: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 240: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 241: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	27,  // 242: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	43,  // 243: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	45,  // 244: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	48,  // 245: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	48,  // 246: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	51,  // 247: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	54,  // 248: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	57,  // 249: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	26,  // 250: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	59,  // 251: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	134, // 252: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	13,  // 253: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 254: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	62,  // 255: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	66,  // 256: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	72,  // 257: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	85,  // 258: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	87,  // 259: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	89,  // 260: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	103, // 261: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	103, // 262: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	106, // 263: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	106, // 264: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	106, // 265: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	91,  // 266: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	92,  // 267: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	95,  // 268: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	110, // 269: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	112, // 270: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	76,  // 271: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	116, // 272: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	118, // 273: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	126, // 274: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	129, // 275: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	131, // 276: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 277: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	113, // 278: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	97,  // 279: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	100, // 280: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	138, // 281: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	239, // [239:282] is the sub-list for method output_type
-	196, // [196:239] is the sub-list for method input_type
-	196, // [196:196] is the sub-list for extension type_name
-	196, // [196:196] is the sub-list for extension extendee
-	0,   // [0:196] is the sub-list for field type_name
+	147, // 170: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	123, // 171: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	124, // 172: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	147, // 173: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	82,  // 174: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 175: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	147, // 176: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	147, // 177: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	149, // 178: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	149, // 179: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	127, // 180: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 181: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 182: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	149, // 183: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	149, // 184: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	131, // 185: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	131, // 186: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	146, // 187: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	131, // 188: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	79,  // 189: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	131, // 190: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	139, // 191: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	140, // 192: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	148, // 193: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	147, // 194: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	147, // 195: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	139, // 196: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	147, // 197: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	1,   // 198: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 199: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 200: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 201: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 202: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 203: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 204: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 205: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 206: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 207: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 208: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 209: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 210: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	137, // 211: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	12,  // 212: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 213: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 214: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 215: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	71,  // 216: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	84,  // 217: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	86,  // 218: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	88,  // 219: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	101, // 220: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	102, // 221: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	105, // 222: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	107, // 223: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	108, // 224: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	90,  // 225: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	93,  // 226: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	94,  // 227: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	109, // 228: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	111, // 229: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	75,  // 230: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	121, // 231: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	115, // 232: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	117, // 233: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	129, // 234: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	132, // 235: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	134, // 236: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 237: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	128, // 238: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	96,  // 239: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	99,  // 240: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	141, // 241: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	9,   // 242: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 243: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 244: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 245: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 246: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 247: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 248: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 249: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 250: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 251: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 252: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 253: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 254: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	138, // 255: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	13,  // 256: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 257: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 258: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 259: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	72,  // 260: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	85,  // 261: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	87,  // 262: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	89,  // 263: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	103, // 264: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	103, // 265: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	106, // 266: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	106, // 267: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	106, // 268: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	91,  // 269: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	92,  // 270: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	95,  // 271: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	110, // 272: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	112, // 273: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	76,  // 274: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	122, // 275: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	116, // 276: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	118, // 277: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	130, // 278: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	133, // 279: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	135, // 280: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 281: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	113, // 282: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	97,  // 283: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	100, // 284: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	142, // 285: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	242, // [242:286] is the sub-list for method output_type
+	198, // [198:242] is the sub-list for method input_type
+	198, // [198:198] is the sub-list for extension type_name
+	198, // [198:198] is the sub-list for extension extendee
+	0,   // [0:198] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -12814,18 +13214,20 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[112].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[115].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[121].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[122].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[127].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[132].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[134].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[123].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[125].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[126].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[131].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[136].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[138].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   142,
+			NumMessages:   146,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

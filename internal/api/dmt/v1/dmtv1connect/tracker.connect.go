@@ -109,6 +109,8 @@ const (
 	TrackerVerificationProcedure = "/dmt.v1.Tracker/Verification"
 	// TrackerSharedSeriesProcedure is the fully-qualified name of the Tracker's SharedSeries RPC.
 	TrackerSharedSeriesProcedure = "/dmt.v1.Tracker/SharedSeries"
+	// TrackerUsageProcedure is the fully-qualified name of the Tracker's Usage RPC.
+	TrackerUsageProcedure = "/dmt.v1.Tracker/Usage"
 	// TrackerCompactProcedure is the fully-qualified name of the Tracker's Compact RPC.
 	TrackerCompactProcedure = "/dmt.v1.Tracker/Compact"
 	// TrackerBackupProcedure is the fully-qualified name of the Tracker's Backup RPC.
@@ -210,6 +212,9 @@ type TrackerClient interface {
 	// SharedSeries lists the series that were recently live in several clusters of a gateway, and so
 	// may be counted twice. On a member the list is empty.
 	SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error)
+	// Usage returns the cost of each metric name in the responding member's state file, and a forecast
+	// for its disk. It needs no leader, and works while writes are rejected.
+	Usage(context.Context, *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error)
 	// Compact rewrites the responding member's state file without its free space. The member keeps
 	// serving meanwhile.
 	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
@@ -446,6 +451,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		usage: connect.NewClient[v1.UsageRequest, v1.UsageResponse](
+			httpClient,
+			baseURL+TrackerUsageProcedure,
+			connect.WithSchema(trackerMethods.ByName("Usage")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		compact: connect.NewClient[v1.CompactRequest, v1.CompactResponse](
 			httpClient,
 			baseURL+TrackerCompactProcedure,
@@ -497,6 +509,7 @@ type trackerClient struct {
 	verify        *connect.Client[v1.VerifyRequest, v1.VerifyResponse]
 	verification  *connect.Client[v1.VerificationRequest, v1.VerificationResponse]
 	sharedSeries  *connect.Client[v1.SharedSeriesRequest, v1.SharedSeriesResponse]
+	usage         *connect.Client[v1.UsageRequest, v1.UsageResponse]
 	compact       *connect.Client[v1.CompactRequest, v1.CompactResponse]
 	backup        *connect.Client[v1.BackupRequest, v1.BackupResponse]
 }
@@ -666,6 +679,11 @@ func (c *trackerClient) SharedSeries(ctx context.Context, req *connect.Request[v
 	return c.sharedSeries.CallUnary(ctx, req)
 }
 
+// Usage calls dmt.v1.Tracker.Usage.
+func (c *trackerClient) Usage(ctx context.Context, req *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error) {
+	return c.usage.CallUnary(ctx, req)
+}
+
 // Compact calls dmt.v1.Tracker.Compact.
 func (c *trackerClient) Compact(ctx context.Context, req *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error) {
 	return c.compact.CallUnary(ctx, req)
@@ -755,6 +773,9 @@ type TrackerHandler interface {
 	// SharedSeries lists the series that were recently live in several clusters of a gateway, and so
 	// may be counted twice. On a member the list is empty.
 	SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error)
+	// Usage returns the cost of each metric name in the responding member's state file, and a forecast
+	// for its disk. It needs no leader, and works while writes are rejected.
+	Usage(context.Context, *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error)
 	// Compact rewrites the responding member's state file without its free space. The member keeps
 	// serving meanwhile.
 	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
@@ -987,6 +1008,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	trackerUsageHandler := connect.NewUnaryHandler(
+		TrackerUsageProcedure,
+		svc.Usage,
+		connect.WithSchema(trackerMethods.ByName("Usage")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	trackerCompactHandler := connect.NewUnaryHandler(
 		TrackerCompactProcedure,
 		svc.Compact,
@@ -1068,6 +1096,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerVerificationHandler.ServeHTTP(w, r)
 		case TrackerSharedSeriesProcedure:
 			trackerSharedSeriesHandler.ServeHTTP(w, r)
+		case TrackerUsageProcedure:
+			trackerUsageHandler.ServeHTTP(w, r)
 		case TrackerCompactProcedure:
 			trackerCompactHandler.ServeHTTP(w, r)
 		case TrackerBackupProcedure:
@@ -1211,6 +1241,10 @@ func (UnimplementedTrackerHandler) Verification(context.Context, *connect.Reques
 
 func (UnimplementedTrackerHandler) SharedSeries(context.Context, *connect.Request[v1.SharedSeriesRequest]) (*connect.Response[v1.SharedSeriesResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.SharedSeries is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) Usage(context.Context, *connect.Request[v1.UsageRequest]) (*connect.Response[v1.UsageResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Usage is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error) {
