@@ -230,6 +230,7 @@ var commandByProcedure = map[string]string{
 	dmtv1connect.TrackerVerifyProcedure:        "verify",
 	dmtv1connect.TrackerVerificationProcedure:  "verify",
 	dmtv1connect.TrackerCompactProcedure:       "compact",
+	dmtv1connect.TrackerUsageProcedure:         "usage",
 	dmtv1connect.TrackerBackupProcedure:        "backup",
 }
 
