@@ -51,7 +51,10 @@ func (db *DB) sampleUsage(ctx context.Context, isSelected func(string) bool, lim
 		}
 		return nil
 	})
-	return r, err
+	if err != nil {
+		return usage.Report{}, err
+	}
+	return r, nil
 }
 
 // usedNames collects the usage of all metric names in a view.

@@ -36,6 +36,10 @@ type stratum struct {
 // measureBytes adds the bytes and the growth of each name, and returns the forecast of the file or nil.
 func (u *usedNames) measureBytes(ctx context.Context, budget usageBudget) (*usage.Forecast, error) {
 	v := u.view
+	if len(v.fileState.rolledUpUntil) == 0 { // the first flush creates the tables
+		return nil, nil
+	}
+
 	models, err := v.modelRowTables()
 	if err != nil {
 		return nil, err
