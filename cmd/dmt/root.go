@@ -67,7 +67,7 @@ Exit codes:
 		newMetricsCmd(s), newNodesCmd(s), newSendersCmd(s), newExportCmd(s))
 	add("Ingest", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
 	add("Operate", cli.Runs, newServeCmd(s), newGatewayCmd(s), newCertCmd(s))
-	add("Operate", cli.ReadOnly, newStatusCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
+	add("Operate", cli.ReadOnly, newStatusCmd(s), newUsageCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
 	add("Operate", cli.Changes, newJoinCmd(s), newRemoveCmd(s), newTransferCmd(s), newTokenCmd(s), newBackupCmd(s), newRestoreCmd(s), newCompactCmd(s))
 	add("Repair", cli.ReadOnly, newInspectCmd(s))
 	add("Repair", cli.ChangesNamed, newQuarantineCmd(s))

@@ -175,6 +175,30 @@ groups:
               expression: A
               conditions:
                 - evaluator: {type: gt, params: [0]}
+      - uid: dmt-disk-forecast
+        title: The disk of a dmt member will be full within a week
+        condition: B
+        for: 1h
+        noDataState: OK
+        execErrState: Error
+        annotations:
+          summary: "{{ .Labels.instance }} will reject writes within 7 days. Run dmt usage to see which names grow."
+        data:
+          - refId: A
+            datasourceUid: prometheus
+            relativeTimeRange: {from: 600, to: 0}
+            model:
+              refId: A
+              instant: true
+              expr: min by (instance) (dmt_disk_until_full_seconds) < bool 7 * 86400
+          - refId: B
+            datasourceUid: __expr__
+            model:
+              refId: B
+              type: threshold
+              expression: A
+              conditions:
+                - evaluator: {type: gt, params: [0]}
       - uid: dmt-refused-writes
         title: dmt rejects writes
         condition: B

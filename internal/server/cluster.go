@@ -118,6 +118,7 @@ func (s *Server) stateForScrape() *metrics.State {
 		SendSpread:  s.ingester.SendSpread(),
 		Connections: s.listener.Stats(), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()), MetricStreams: s.raftNode.Store().LiveStreams(),
 		TokenExpiry: earliestTokenExpiry(s.raftNode.Store().Tokens()), LosingNames: len(s.senders.ContinuingLoss(context.Background())),
+		SecondsUntilFull: s.forecastSecondsUntilFull(),
 	}
 	if s.tlsPolicy.certificates != nil {
 		st.CertificateExpiry = s.tlsPolicy.certificates.Expiry()

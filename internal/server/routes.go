@@ -24,7 +24,7 @@ import (
 func (s *Server) routes(o Options) []route.Route {
 	options := s.handlerOptions(s.auth.AuditInterceptor())
 	ui := &webui.UI{
-		Sources: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller, Senders: s.listSenders,
+		Sources: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller, Senders: s.listSenders, Usage: s.reportUsage,
 		MemberID: s.raftNode.ID(), Version: s.version, ClusterID: s.raftNode.ClusterID,
 	}
 	tracker := trackerRoutes(s, options)

@@ -32,7 +32,8 @@ type State struct {
 	Connections       listener.Stats
 	Limits            []*dmtv1.Limit
 	MetricStreams     int
-	LosingNames       int // metric names with continuing loss
+	LosingNames       int     // metric names with continuing loss
+	SecondsUntilFull  float64 // +Inf if the disk lasts; NaN if unknown
 }
 
 // stateCollector is a prometheus.Collector that exports State.
@@ -126,6 +127,9 @@ func (st *stateCollector) addStoreMetrics(gauge, counter func(name, help string,
 	gauge("dmt_clock_expiry_timestamp_seconds", "Unix time that drives expiry: the log clock, or its value before a jump that is not yet accepted.", func(s *State) float64 { return millisToSeconds(s.Stats.Storage.ExpiryMs) })
 	gauge("dmt_clock_held", "1 while expiry waits for a jump of the log clock to be accepted.", func(s *State) float64 { return boolToFloat(s.Stats.Storage.ClockHeld) })
 	gauge("dmt_disk_free_bytes", "Free bytes of the file system of the data directory.", func(s *State) float64 { return float64(s.Status.FreeDiskBytes) })
+	gauge("dmt_disk_until_full_seconds",
+		"Time until this member has no room for writes, at the present rate. +Inf beyond a year, and NaN while unknown.",
+		func(s *State) float64 { return s.SecondsUntilFull })
 	gauge("dmt_store_metrics", "Live metrics.", func(s *State) float64 { return float64(s.Stats.Storage.Metrics) })
 	gauge("dmt_store_metric_streams", "Live metric streams of OTLP and remote write.", func(s *State) float64 { return float64(s.MetricStreams) })
 	gauge("dmt_store_nodes", "Live nodes.", func(s *State) float64 { return float64(s.Stats.Storage.Nodes) })

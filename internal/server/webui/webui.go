@@ -1,5 +1,5 @@
 // Package webui serves the web UI: the overview, the metric page, its chart as an SVG file, the explanation
-// of a change, the table of senders, and the login page.
+// of a change, the tables of senders and of usage, and the login page.
 //
 // Pages load nothing from other sites, and escape every name. They work without JavaScript, which
 // only makes them update faster. All links are relative, so that a proxy can serve the pages under
@@ -76,6 +76,8 @@ type UI struct {
 	Status func(context.Context) *dmtv1.StatusResponse
 	// Senders returns the outcomes that the caller may see, for one metric name or for all.
 	Senders func(context.Context, *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error)
+	// Usage returns the cost of the names that the caller may see. It is nil on a gateway.
+	Usage func(context.Context, *dmtv1.UsageRequest) (*dmtv1.UsageResponse, error)
 
 	MemberID, Version string
 	ClusterID         func() string
@@ -94,6 +96,7 @@ func (ui *UI) Routes() []route.Route {
 		view("/metric", (*UI).metricPage),
 		view("/explain", (*UI).explainPage),
 		view("/senders", (*UI).sendersPage),
+		view("/usage", (*UI).usagePage),
 		view("/plot.svg", (*UI).plotPage),
 		// the script is public because the login page loads it too
 		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage((*UI).loadJavaScriptFile)},

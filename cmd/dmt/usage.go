@@ -1,0 +1,133 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/render/display/usageview"
+)
+
+type usageArgs struct {
+	cli.RequestFlags
+	pattern string
+	limit   int
+}
+
+func newUsageCmd(s cli.Streams) *cobra.Command {
+	a := &usageArgs{}
+	cmd := &cobra.Command{
+		Use:   "usage [PATTERN]",
+		Short: "Show which names use the disk, and when it will be full",
+		Long: `Usage lists the metric names that take the most space on one member, and forecasts when
+that member's disk will be full. It also works while writes are rejected. PATTERN selects
+names, with *, ? and [a-z].
+
+Bytes are estimated from a sample of the state file, and lack the values of the last few
+minutes. Daily growth is the expected change in the next 24 hours, after expiry. A label
+set or series is live if it has reported in the last hour. Streams are those of remote
+write. The top label is the one with the most values.`,
+		Example: "  dmt usage\n  dmt usage 'http_*' --limit 100\n  dmt usage --addr 10.0.0.2:7171 --json",
+		Args:    cli.AtMost("PATTERN"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				a.pattern = args[0]
+				if a.pattern == "" {
+					return cli.Usagef("PATTERN is empty")
+				}
+			}
+			if a.limit < 1 || a.limit > api.MaxUsageNames {
+				return cli.Usagef("--limit must be between 1 and %d", api.MaxUsageNames)
+			}
+			return runUsage(cmd.Context(), s, a)
+		},
+	}
+	cmd.Flags().IntVar(&a.limit, "limit", api.DefaultUsageNames, "maximum `number` of names")
+	a.Flags(cmd)
+	return cmd
+}
+
+func runUsage(ctx context.Context, s cli.Streams, a *usageArgs) error {
+	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, raw := api.WithRawResponse(ctx)
+		if _, err := c.Usage(ctx, client.UsageOptions{Pattern: a.pattern, Limit: uint32(a.limit)}); err != nil {
+			return err
+		}
+		res := (*raw).(*dmtv1.UsageResponse)
+		report := usageview.New(res)
+
+		var err error
+		if a.Format == "table" {
+			err = writeUsageText(s.Out, report)
+		} else {
+			err = a.Write(s.Out, usageCSVTable(res), res)
+		}
+		if err != nil || a.Format == "json" {
+			return err
+		}
+
+		for _, note := range a.listNotes(report) {
+			cli.Notef(s.Err, "%s", note)
+		}
+		return nil
+	})
+}
+
+// writeUsageText writes the names, and then the state of the disk.
+func writeUsageText(w io.Writer, report usageview.Report) error {
+	t := cli.Table{Header: []string{"name", "bytes", "daily_growth", "live_sets", "past_sets", "live_series", "streams", "top_label"}}
+	for _, r := range report.Rows {
+		t.Add(r.Name, r.Bytes, r.DailyGrowth, r.LiveLabelSets, r.PastLabelSets, r.LiveSeries, r.Streams, r.TopLabel)
+	}
+	if err := t.WriteText(w); err != nil || report.Disk == "" {
+		return err
+	}
+
+	lines := []string{cli.Cell(report.Disk), report.Forecast}
+	if len(report.Rows) > 0 {
+		lines = append([]string{""}, lines...)
+	}
+	_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
+	return err
+}
+
+// listNotes returns the remarks on a report, and the next step.
+func (a *usageArgs) listNotes(report usageview.Report) []string {
+	notes := report.Notes
+	if report.Omitted > 0 {
+		notes = append(notes, fmt.Sprintf("Smaller names that are not shown: %d. Raise --limit, or pass a PATTERN.", report.Omitted))
+	}
+
+	switch {
+	case len(report.Rows) == 0 && a.pattern != "":
+		notes = append(notes, "No name matches the pattern. It must match the whole name, without labels, _bucket, _count or _sum.")
+	case len(report.Rows) == 0:
+		notes = append(notes, "No names were found.")
+	case a.Format == "table":
+		notes = append(notes,
+			`To free space, keep less of a name with "dmt retention limit NAME AGE", or remove it with "dmt delete 'NAME{*}'".`)
+	}
+	return notes
+}
+
+func usageCSVTable(res *dmtv1.UsageResponse) cli.Table {
+	t := cli.Table{Header: []string{
+		"name", "bytes", "daily_growth_bytes", "live_label_sets", "past_label_sets", "live_series", "streams", "top_label", "top_label_values",
+	}}
+	for _, n := range res.GetNames() {
+		growth := ""
+		if n.DailyGrowthBytes != nil {
+			growth = fmt.Sprint(n.GetDailyGrowthBytes())
+		}
+		t.Add(n.GetName(), fmt.Sprint(n.GetBytes()), growth, fmt.Sprint(n.GetLiveLabelSets()), fmt.Sprint(n.GetPastLabelSets()),
+			fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()), n.GetTopLabel(), fmt.Sprint(n.GetTopLabelValues()))
+	}
+	return t
+}
