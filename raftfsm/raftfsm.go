@@ -209,6 +209,9 @@ func (n *Node) UUID() string { return n.uuid }
 // Address returns the address that the member advertises.
 func (n *Node) Address() string { return n.o.Address }
 
+// MinFreeDisk returns Options.MinFreeDisk, with its default resolved.
+func (n *Node) MinFreeDisk() int64 { return n.o.MinFreeDisk }
+
 // Identity returns the member's ID, UUID, address, cluster ID and epoch.
 func (n *Node) Identity() Identity {
 	identity := Identity(n.memberFile.Identity())
