@@ -74,7 +74,8 @@ func (s *Server) readDisk() usage.Disk {
 		FileBytes:     s.raftNode.Store().SizeBytes(),
 		ReusableBytes: s.raftNode.Store().FreeBytes(),
 		FreeBytes:     h.FreeDiskBytes,
-		MinFreeBytes:  max(0, h.MinFreeDisk),
+		MinFreeBytes:  max(0, s.raftNode.MinFreeDisk()),
+		NeededBytes:   max(0, h.MinFreeDisk),
 		CopyBytes:     s.raftNode.CompactionCopyBytes(),
 	}
 }

@@ -10,9 +10,14 @@ type Disk struct {
 	FileBytes     int64 // size of the state file
 	ReusableBytes int64 // free pages in that file
 	FreeBytes     int64 // of the file system; negative if unknown
-	MinFreeBytes  int64 // the member rejects writes below this
+	MinFreeBytes  int64 // the reserve that the operator has set
+	NeededBytes   int64 // the member rejects writes while FreeBytes is below this
 	CopyBytes     int64 // taken by a running compaction, which returns at least as much
 }
+
+// workingPagesDivisor gives the part of the file that flushes and verifications free and use again, and
+// that thus never holds more data. A larger value would let a disk fill up ahead of its forecast.
+const workingPagesDivisor = 16
 
 // Never is the result of TimeUntilFull for a disk that lasts longer than Horizon.
 const Never = time.Duration(math.MaxInt64)
@@ -20,14 +25,16 @@ const Never = time.Duration(math.MaxInt64)
 // TimeUntilFull returns the time until the member rejects writes, which is 0 if it does so already.
 // The forecast may be nil.
 func (d Disk) TimeUntilFull(f *Forecast) (_ time.Duration, isKnown bool) {
-	room := d.FreeBytes + d.ReusableBytes + d.CopyBytes - d.MinFreeBytes
+	free := d.FreeBytes + d.CopyBytes
 	switch {
 	case d.FreeBytes < 0:
 		return 0, false
-	case room <= 0:
+	case free <= d.NeededBytes:
 		return 0, true
 	case f == nil:
 		return 0, false
 	}
-	return f.timeToGrow(room), true
+
+	spare := max(0, d.ReusableBytes-d.FileBytes/workingPagesDivisor)
+	return f.timeToGrow(max(free+spare-d.MinFreeBytes, free-d.NeededBytes)), true
 }

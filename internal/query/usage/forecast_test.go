@@ -53,8 +53,13 @@ func TestDisk_TimeUntilFull(t *testing.T) {
 
 	growing := hourlyTable(new(Forecast), 2, 0)
 	f("free space", Disk{FreeBytes: 72_000}, growing, 3*day)
-	f("a reserve", Disk{FreeBytes: 72_000, MinFreeBytes: 24_000}, growing, 2*day)
-	f("the file has grown by a step", Disk{FreeBytes: 24_000, ReusableBytes: 48_000}, growing, 3*day)
+	f("a reserve", Disk{FreeBytes: 72_000, MinFreeBytes: 24_000, NeededBytes: 24_000}, growing, 2*day)
+	f("reusable pages", Disk{FreeBytes: 24_000, ReusableBytes: 48_000}, growing, 3*day)
+	f("working pages", Disk{FreeBytes: 24_000, ReusableBytes: 48_000, FileBytes: 16 * 24_000}, growing, 2*day)
+	f("only working pages", Disk{FreeBytes: 24_000, ReusableBytes: 1, FileBytes: 16 * 24_000}, growing, day)
+	f("reusable pages have lowered the need", Disk{FreeBytes: 48_000, MinFreeBytes: 48_000, NeededBytes: 24_000}, growing, day)
+	f("they count once", Disk{FreeBytes: 48_000, ReusableBytes: 72_000, MinFreeBytes: 48_000, NeededBytes: 24_000}, growing, 3*day)
+	f("full despite them", Disk{FreeBytes: 9, ReusableBytes: 72_000, MinFreeBytes: 20, NeededBytes: 10}, growing, 0)
 	f("during a compaction", Disk{FreeBytes: 24_000, CopyBytes: 48_000}, growing, 3*day)
 	f("within the horizon", Disk{FreeBytes: 364 * 24_000}, growing, 364*day)
 	f("beyond the horizon", Disk{FreeBytes: 366 * 24_000}, growing, Never)
@@ -64,7 +69,7 @@ func TestDisk_TimeUntilFull(t *testing.T) {
 	f("the retention is reached first", Disk{FreeBytes: 6 * 24_000}, young, Never)
 	f("a steady state", Disk{FreeBytes: 1}, hourlyTable(new(Forecast), 7, 7), Never)
 
-	f("full", Disk{FreeBytes: 10, MinFreeBytes: 10}, nil, 0)
-	f("no forecast", Disk{FreeBytes: 11, MinFreeBytes: 10}, nil, unknown)
+	f("full", Disk{FreeBytes: 10, MinFreeBytes: 10, NeededBytes: 10}, nil, 0)
+	f("no forecast", Disk{FreeBytes: 11, MinFreeBytes: 10, NeededBytes: 10}, nil, unknown)
 	f("no free space is reported", Disk{FreeBytes: -1}, growing, unknown)
 }
