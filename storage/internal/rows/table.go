@@ -76,6 +76,8 @@ type block struct {
 	dirty    bool // the stored block is out of date
 	isShared bool // a caller may hold a value that points into data
 
+	hasShrunk bool // a record was deleted
+
 	// The remaining fields are set only if isStored is false.
 	nextBlockStart            int64  // Key.Start of the stored block after the empty key range
 	createdBlockCountAtLookup uint64 // Table.createdBlockCount when the range was found empty

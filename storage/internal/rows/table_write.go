@@ -55,9 +55,16 @@ func (t *Table) Delete(k Key) {
 		return
 	}
 	if at, ok := b.search(k.metricAndNodeID()); ok && !t.noteReadError(k, b.expand()) {
-		b.records, b.searchHint, b.dirty = slices.Delete(b.records, at, at+1), at, true
-		t.recordChangeCount++
+		b.records = slices.Delete(b.records, at, at+1)
+		t.noteDeletion(b, at)
 	}
+}
+
+func (t *Table) noteDeletion(b *block, searchHint int) {
+	b.searchHint = searchHint
+	b.dirty = true
+	b.hasShrunk = true
+	t.recordChangeCount++
 }
 
 func (t *Table) blockForWrite(k Key) *block {
@@ -118,9 +125,24 @@ func (t *Table) evictBlock(b *block) {
 	case t.noteReadError(key, err):
 	case len(b.records) == 0:
 		t.removeBlock(stored)
+	case b.hasShrunk && HoldsSketches(t.name):
+		t.refillPageOf(key)
+		fallthrough
 	default:
 		t.storeBlock(b, stored.previousBlockKey)
 	}
+}
+
+// refillPercent makes bbolt merge neighbouring pages until they have half this many times the size of one.
+// When it splits them again, it treats the value as 1. A smaller value leaves more pages partly empty.
+const refillPercent = 16
+
+// refillPageOf makes the commit merge the page of a block with its neighbours. The caller must store the
+// block again. bbolt merges only pages that have lost a key, so blocks that merely shrink would free none.
+func (t *Table) refillPageOf(key Key) {
+	t.hasBlockAtCursor = false
+	t.bucket.FillPercent = refillPercent
+	t.writer.setFirstError(t.name, setValue(t.bucket, key.Append(nil), nil))
 }
 
 // removeBlock deletes a stored block, and lets the next block take over its key range. If the next
