@@ -39,6 +39,10 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if e.Kind == KindToken || e.Kind == KindFormat && e.Format > format {
 		db.requestFlush()
 	}
+	// A shorter retention may be the way out of a full disk, so it does not wait for a deferred flush.
+	if (e.Kind == KindRetention || e.Kind == KindRetentionRule) && db.flushInterval > 0 {
+		db.requestFlush()
+	}
 	if len(db.currentHead.segmentsBeforeRemovals) > removals {
 		outcomes[0].Removal.flush = db.Flush
 		if db.flushInterval > 0 {

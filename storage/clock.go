@@ -34,14 +34,13 @@ func (s *state) advanceClock(ms int64) {
 	s.forgetRewindIfCaughtUp()
 }
 
+// expiryClockSeconds returns the expiry clock, rounded down.
+func (s *state) expiryClockSeconds() int64 { return time.UnixMilli(s.expiryClockMs).Unix() }
+
 // cutoffsFor returns the retention cutoffs that the given tiers would have at the current expiry
 // clock. No returned cutoff is earlier than the current one.
 func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
-	now := s.expiryClockMs / 1000
-	if s.expiryClockMs%1000 < 0 {
-		now--
-	}
-	node, fleet := tiers.Horizons(now)
+	node, fleet := tiers.Horizons(s.expiryClockSeconds())
 	for i := range node {
 		node[i], fleet[i] = max(node[i], s.cutoffs.nodeRows[i]), max(fleet[i], s.cutoffs.fleetRows[i])
 	}

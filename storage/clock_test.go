@@ -22,7 +22,7 @@ func (m *tierMachine) rewindClock() {
 	to := m.clockMs - rapid.Int64Range(0, by).Draw(m.t, "back")
 	m.append(&Entry{Kind: KindSetClock, SetMs: to}, 0)
 	last := len(m.tiers) - 1
-	if to < m.clockMs && m.peakMs-to <= 6*testDay && max(m.kept.nodeRows[last], m.kept.fleetRows[last])*1000 < to {
+	if to < m.clockMs && m.peakMs-to <= 6*testDay && max(m.tiersKept.nodeRows[last], m.tiersKept.fleetRows[last])*1000 < to {
 		m.clockMs, m.expiryMs, m.heldMs = to, to, 0
 		m.expire()
 	}

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -64,6 +65,8 @@ const (
 	// KindFormat enables the cluster format in Entry.Format, unless the cluster already has that
 	// format or a later one.
 	KindFormat Kind = 13
+	// KindRetentionRule sets or removes Entry.RetentionRule. It needs ClusterFormat8.
+	KindRetentionRule Kind = 14
 )
 
 // Entry is one entry of the replicated log, as the state machine sees it.
@@ -98,6 +101,8 @@ type Entry struct {
 	Verification [16]byte
 	// Format is the payload of KindFormat.
 	Format ClusterFormat
+	// RetentionRule is the payload of KindRetentionRule.
+	RetentionRule *retention.Rule
 }
 
 // MarkKey identifies a mark. It is derived from a hash of the stream's identity.

@@ -273,11 +273,15 @@ type rowWalker struct {
 	onRow     func(Row) error
 	nodeSet   rows.NodeSet
 	encodeBuf []byte
+
+	ruleCutoffs metricsByRuleCutoff // complete once the fleet rows are done
 }
 
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	w := &rowWalker{rowMerger: newRowMerger(newScanner(ctx, v, defaultQueryLimits.withoutRowLimit())), onRow: fn}
 	defer accpool.Put(w.acc)
+	w.ruleCutoffs = make(metricsByRuleCutoff)
+
 	return v.guard(func() error {
 		var head []nodeRowOrDelta
 		for n := range v.snapshotState.metricCount {
@@ -285,14 +289,17 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 			if err != nil {
 				return err
 			}
+			retained := window.Span{From: v.snapshotState.ruleCutoffOf(m), To: window.MaxTime}
+			w.ruleCutoffs.add(n, retained.From)
+
 			t, err := w.readMetric(m)
 			if err == nil {
-				err = w.eachLogicalBucket(t, v.newRowGrid(fleetRows, t.row.LowResolutionSpans), allTime, w.emitFleetRow)
+				err = w.eachLogicalBucket(t, v.newRowGrid(fleetRows, t.row.LowResolutionSpans), retained, w.emitFleetRow)
 			}
 			if err != nil {
 				return err
 			}
-			for _, h := range t.headBuckets {
+			for _, h := range t.headBuckets[countBucketsBefore(t.headBuckets, retained.From):] {
 				for _, d := range h.deltas {
 					head = append(head, nodeRowOrDelta{m.number, d.nodeNumber, v.cluster.Tiers.Base().Bucket(h.start), d.sketch})
 				}
@@ -402,6 +409,10 @@ func (w *rowWalker) eachStoredNodeRow(run window.Run, fn func(nodeRowOrDelta) er
 		if err != nil {
 			return fleetScanError(run.Width, row.Start, err)
 		}
+		if w.ruleCutoffs.hasExpired(row.Metric, row.Start) {
+			continue
+		}
+
 		p := nodeRowOrDelta{metric: row.Metric, bucket: window.Bucket{Start: row.Start, Width: run.Width}}
 		for _, p.node = range nodes {
 			if p.sketch, err = row.NodeRow(table, rows.Key{Start: row.Start, Metric: p.metric, Node: p.node}); err != nil {

@@ -48,6 +48,7 @@ type flusher struct {
 	totalSets       totalSetRecords
 	liveness        livenessWriter
 	gaps            gapWriter
+	sweep           *ruleSweep // nil if none is running
 
 	hasMaintenanceBacklog bool  // the last transaction left work, such as rollups or expiry
 	rowBudget             int   // rows that maintenance may still process before the next flush
@@ -217,6 +218,9 @@ func (f *flushTx) writeTiers() error {
 	if noRemovals {
 		f.packCompletedFleetRows()
 		f.dropExpiredRows()
+		if err := f.sweepExpiredNames(); err != nil {
+			return err
+		}
 	}
 	return f.writeCounters()
 }

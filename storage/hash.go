@@ -103,6 +103,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 		d.writeNumber(uint64(v.appliedState.cutoffs.nodeRows[i]))
 		d.writeNumber(uint64(v.appliedState.cutoffs.fleetRows[i]))
 	}
+	if rules := v.appliedState.retentionRules; rules.Exist() {
+		d.writeBytes(rules.Append(nil))
+	}
 	d.writeNumber(v.appliedState.ingestedValueCount)
 	if err := v.guard(d.writeNames); err != nil {
 		return sum, 0, err

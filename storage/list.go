@@ -85,16 +85,17 @@ type metricInfoList struct {
 }
 
 func (l *metricInfoList) eachPart(visit visitSets) error {
-	retained := l.snapshotState.retainedSpan(fleetRows)
+	visitName := func(r *familyReader) error { return r.eachIn(l.retainedSpan(), nil, visit) }
 	if l.closed == nil {
-		return l.eachReader(overlapping(retained), func(r *familyReader) error { return r.eachIn(retained, nil, visit) })
+		return l.eachReader(overlapping(l.snapshotState.retainedSpan(fleetRows)), visitName)
 	}
 
+	l.ruleCutoff = l.snapshotState.ruleCutoff(l.closed.Name())
 	r, err := l.readSelector(l.ctx, "", *l.closed, l.metricVisibility)
 	if err != nil {
 		return err
 	}
-	return r.eachIn(retained, nil, visit)
+	return visitName(r)
 }
 
 // checkSize counts the metrics in the indexes, and declares the memory of the list.
@@ -125,7 +126,7 @@ func (l *metricInfoList) add(m *metric) error {
 	if err != nil {
 		return err
 	}
-	if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(fleetRows) {
+	if row.Count == 0 || row.Last < l.snapshotState.oldestRetainedTime(fleetRows) || l.snapshotState.hasExpiredByRule(m, row.Last) {
 		return nil // the metric was deleted, has expired, or is newer than the snapshot
 	}
 
@@ -144,7 +145,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	err = db.withListingEvaluator(ctx, Filter{}, func(l *listingEvaluator) error {
 		chosen := &firstMetricsChooser{limit: most}
 		err := l.eachFamily(nil, func(f *familyLister) error {
-			retained := l.snapshotState.retainedSpan(fleetRows)
+			retained := l.retainedSpan()
 			resident, _ := f.sets.(*residentSets)
 			l.catalogue.keepWhere(f.selected, func(p uint32) bool {
 				values, _ := f.sets.boundsAt(p)
@@ -246,12 +247,20 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 	return db.listNodes(ctx, name, false)
 }
 
-// Older reports whether any node selected by d ever had a value before t.
+// Older reports whether any node selected by d ever had a value before t. It returns false if a retention
+// rule has expired all such values.
 func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 	nodes, err := window.CompileNodes(d.Nodes)
 	if err != nil {
 		return false, err
 	}
+	db.mu.RLock()
+	ruleCutoff := db.appliedState.ruleCutoff(d.Metric)
+	db.mu.RUnlock()
+	if t <= ruleCutoff {
+		return false, nil
+	}
+
 	infos, _, err := db.listNodes(ctx, window.Metric(d.Metric), true)
 	if errors.Is(err, window.ErrUnknownMetric) {
 		return false, nil
@@ -570,15 +579,15 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	first := window.MaxTime
 	f.Span = allTime
 	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
-		oldest := l.snapshotState.oldestRetainedTime(fleetRows)
-		mayBeEarlier := func(e archive.Extent) bool { return !e.Span.Empty() && max(e.Span.From, oldest) < first }
+		retainedFrom := func(s window.Span) int64 { return max(s.From, l.oldestRetainedTime(fleetRows)) }
+		mayBeEarlier := func(e archive.Extent) bool { return !e.Span.Empty() && retainedFrom(e.Span) < first }
 		visit := func(sets labelSets, positions *rows.NodeSet) error {
 			l.catalogue.mu.RLock()
 			defer l.catalogue.mu.RUnlock()
 
 			for position := range positions.All {
 				if values, _ := sets.boundsAt(position); !values.Empty() {
-					first = min(first, max(values.From, oldest))
+					first = min(first, retainedFrom(values))
 				}
 			}
 			return nil
@@ -665,6 +674,7 @@ func (db *DB) withListingEvaluator(ctx context.Context, f Filter, fn func(*listi
 		f.Node = onNode.match
 	}
 	l := &listingEvaluator{scanner: newScanner(ctx, v, db.queryLimits.withoutRowLimit()), filter: f, metricVisibility: metricVisibilityOf(ctx)}
+	l.ruleCutoff = window.MinTime
 	return v.guard(func() error { return fn(l) })
 }
 

@@ -96,6 +96,18 @@ type listingEvaluator struct {
 	nodeBuf              []uint32     // reusable buffer of node numbers
 
 	quarantineRuleIndex *quarantineRuleIndex // nil until first use
+	ruleCutoff          int64                // of the name that is being read, or window.MinTime
+}
+
+// oldestRetainedTime returns the time before which all rows of a kind have expired, for the name that is
+// being read.
+func (l *listingEvaluator) oldestRetainedTime(kind rowKind) int64 {
+	return max(l.snapshotState.oldestRetainedTime(kind), l.ruleCutoff)
+}
+
+// retainedSpan returns the span for which the name that is being read has fleet rows.
+func (l *listingEvaluator) retainedSpan() window.Span {
+	return window.Span{From: l.oldestRetainedTime(fleetRows), To: window.MaxTime}
 }
 
 // needEntries declares the memory for a listing of n entries.
@@ -107,7 +119,7 @@ func (l *listingEvaluator) needEntries(n int) error {
 // fleet chooses the retention of fleet rows instead of node rows.
 func (l *listingEvaluator) timeFilter(kind rowKind) timeFilter {
 	from := max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base()) + 1
-	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, l.snapshotState.oldestRetainedTime(kind))}
+	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, l.oldestRetainedTime(kind))}
 }
 
 // hasValuesMatchingFilter reports whether the counters of a metric show values in the filter's
@@ -137,6 +149,10 @@ func (l *listingEvaluator) findCandidateNodes() (err error) {
 	if l.candidateNodes != nil {
 		return nil
 	}
+
+	// The candidates serve all names.
+	defer func(cutoff int64) { l.ruleCutoff = cutoff }(l.ruleCutoff)
+	l.ruleCutoff = window.MinTime
 
 	l.candidateNodes, err = l.activeNodes(l.timeFilter(nodeRows))
 	l.livenessScan = l.newLivenessScan(l.ctx, l.candidateNodes, l.retainedLivenessSpan())
@@ -239,6 +255,7 @@ func (l *listingEvaluator) eachReader(times timeFilter, fn func(*familyReader) e
 	}
 
 	for _, name := range names {
+		l.ruleCutoff = l.snapshotState.ruleCutoff(name)
 		r, err := l.readFamily(l.ctx, name, l.metricVisibility, l.filter.Labels...)
 		if err = cmp.Or(err, l.countRow()); err == nil {
 			err = fn(r)
@@ -273,7 +290,9 @@ func (l *listingEvaluator) eachFamily(needsArchive func(*archive.Family) bool, f
 		if r.archived == nil || !isNeeded(archive.Extent{}) {
 			return nil
 		}
-		return r.eachChunk(unexpired, isNeeded, visit)
+		ofName := unexpired
+		ofName.lastFrom = max(unexpired.lastFrom, l.ruleCutoff-base)
+		return r.eachChunk(ofName, isNeeded, visit)
 	})
 }
 

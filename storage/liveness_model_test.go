@@ -81,7 +81,7 @@ func (m *tierModel) signal(metric, node string, sig signalAt) {
 func (m *tierModel) expireSignals() {
 	for s := range m.signals {
 		for _, span := range m.spansOf(s) {
-			if span.To <= m.kept.nodeRows[len(m.tiers)-1] {
+			if span.To <= m.tiersKept.nodeRows[len(m.tiers)-1] {
 				m.signals[s] = slices.DeleteFunc(m.signals[s], func(sig signalAt) bool { return span.Contains(sig.at) })
 			}
 		}

@@ -76,6 +76,8 @@ func (sm *stateMachine) applyEntry(e *Entry) ([]Outcome, error) {
 		sm.enableFormat(e.Format)
 	case KindRetention:
 		sm.changeRetention(e.Tiers)
+	case KindRetentionRule:
+		sm.applyRetentionRule(*e.RetentionRule)
 	case KindAcceptClock:
 		sm.acceptClockJump()
 	case KindSetClock:
@@ -115,6 +117,8 @@ func (sm *stateMachine) checkEntry(e *Entry) error {
 		return nil
 	case e.Kind == KindRetention:
 		return e.Tiers.Check()
+	case e.Kind == KindRetentionRule:
+		return sm.checkRetentionRule(e.RetentionRule)
 	case e.Kind == KindDelete && e.Deletion == nil:
 		return errors.New("delete entry has no payload")
 	case e.Kind == KindDelete:
@@ -201,8 +205,9 @@ func (sm *stateMachine) changeRetention(tiers window.Tiers) {
 // advanceRetentionCutoffs updates the retention cutoffs from the expiry clock. They never move
 // back, because older rows may already be deleted.
 func (sm *stateMachine) advanceRetentionCutoffs() {
-	if sm.cluster.ID != "" {
-		sm.appliedState.cutoffs = sm.appliedState.cutoffsFor(sm.cluster.Tiers)
+	if s := &sm.appliedState; sm.cluster.ID != "" {
+		s.cutoffs = s.cutoffsFor(sm.cluster.Tiers)
+		s.retentionRules = s.retentionRules.At(s.expiryClockSeconds())
 	}
 }
 
@@ -360,7 +365,8 @@ func (sm *stateMachine) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	sm.catalogue.addSeries(m, node)
 	sm.catalogue.groupOf(node).bounds.AddValues(node, window.Span{From: start, To: start + 1})
 	sm.applyLivenessSignal(m, node, start, rows.SignalValue)
-	sm.currentHead.add(m.number, start, node, d, start < sm.appliedState.cutoffs.fleetRows[0])
+	hasExpired := start < sm.appliedState.cutoffs.fleetRows[0] || sm.appliedState.hasExpiredByRule(m, start)
+	sm.currentHead.add(m.number, start, node, d, hasExpired)
 	sm.currentHead.addToTotals(m.containingTotals, start)
 	if d.GapSeconds > 0 && sm.cluster.Format >= ClusterFormat7 {
 		sm.applyGap(m, d)

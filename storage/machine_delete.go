@@ -62,7 +62,7 @@ func (sm *stateMachine) alignDeleteSpan(d *Deletion, whole bool) *Removal {
 // deletableSpan returns the smallest deletable span of a metric that contains s. An open end stays
 // open.
 func (sm *stateMachine) deletableSpan(metric string, s window.Span) window.Span {
-	cutoffs := sm.appliedState.cutoffs.nodeRows
+	cutoffs := sm.appliedState.cutoffsOfName(metric).nodeRows
 	resolution := finestTierFinder{tiers: sm.cluster.Tiers, cutoffs: cutoffs, coarseSpans: sm.appliedState.coarseSpans.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
 	if s = resolution.alignOutward(s); s.Empty() {
@@ -87,12 +87,12 @@ func (sm *stateMachine) queueRemovals(metrics []*metric, d *Deletion, index uint
 	if !some {
 		return nil
 	}
-	cutoffs, whole := sm.appliedState.cutoffs, d.Whole()
+	cutoffs, whole := sm.appliedState.cutoffsOfName(d.Metric), d.Whole()
 	list := make([]*removal, len(metrics))
 	for i, m := range metrics {
 		list[i] = &removal{
 			logIndex: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs,
-			removesWholeMetric: whole, result: results.add(),
+			tierCutoffs: sm.appliedState.cutoffs, removesWholeMetric: whole, result: results.add(),
 		}
 		m.lastChangeLogIndex, sm.catalogue.lastChangeLogIndex = index, index
 		sm.useMetric(m)

@@ -107,7 +107,11 @@ func (m *fileMachine) install(entries []*Entry) {
 
 func (m *fileMachine) replay(entries []*Entry) {
 	for _, e := range entries {
-		if _, err := m.db.Apply(e); err != nil {
+		_, err := m.db.Apply(e)
+		if applied, _ := m.db.Applied(); err == nil && e.Kind == KindFormat && e.Index == applied {
+			err = m.db.Flush(ctx) // otherwise the flush that this entry requests could come between two queries
+		}
+		if err != nil {
 			m.t.Fatalf("replay %d: %v", e.Index, err)
 		}
 	}

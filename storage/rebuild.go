@@ -221,7 +221,8 @@ func (r *rebuilder) copyCatalogue() error {
 	return nil
 }
 
-// copyRows copies the series counters and the sketch rows, except those of totals and unfinished rollups.
+// copyRows copies the series counters and the sketch rows. It omits the rows of totals and unfinished rollups,
+// and those that a retention rule has expired.
 func (r *rebuilder) copyRows() error {
 	r.holesByTable = make(map[string]rows.Holes)
 	r.writer.CreateBlocks(rows.TableSeries)
@@ -241,7 +242,8 @@ func (r *rebuilder) copyRows() error {
 					start, ok = r.fleetTable(tier).BucketOf(table, k)
 				}
 				isRolledUp, _ := r.isRolledUp(tier, start, k.Metric)
-				if ok = ok && isRolledUp && k.Metric < r.newState.metricCount; ok && isFleet {
+				ok = ok && isRolledUp && k.Metric < r.newState.metricCount && !r.fileState.hasExpiredByRule(r.metrics[k.Metric], start)
+				if ok && isFleet {
 					r.metricRows[r.metrics[k.Metric]].Ends[tier].Extend(start)
 				}
 				return ok

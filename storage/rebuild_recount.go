@@ -30,7 +30,7 @@ func (r *rebuilder) recountMetric(m *metric) error {
 		if err != nil {
 			return err
 		}
-		if r.areCountersPlausible(s.Counters, byNode[s.Node]) {
+		if r.areCountersPlausible(m, s.Counters, byNode[s.Node]) {
 			byNode[s.Node] = rowCounters{Counters: s.Counters}
 		}
 	}
@@ -52,7 +52,7 @@ func (r *rebuilder) recountMetric(m *metric) error {
 	r.addLosses(LossOfName, m, renamed)
 	record := r.metricRows[m]
 	record.Nodes = uint32(len(byNode))
-	if record.Count != sum.Count || !r.areCountersPlausible(record.Counters, whole) {
+	if record.Count != sum.Count || !r.areCountersPlausible(m, record.Counters, whole) {
 		sum.Buckets = min(whole.Buckets, sum.Count)
 		record.Counters = sum
 	}
@@ -78,11 +78,12 @@ func (c *rowCounters) addBucket(b window.Bucket, isBaseTier bool) {
 
 // areCountersPlausible reports whether stored counters fit the rows. If so they are preferable, because
 // they also describe expired rows.
-func (r *rebuilder) areCountersPlausible(stored rows.Counters, found rowCounters) bool {
-	if r.fileState.cutoffs.nodeRows[0] == window.MinTime { // nothing has expired
+func (r *rebuilder) areCountersPlausible(m *metric, stored rows.Counters, found rowCounters) bool {
+	hasExpiredByRule := r.fileState.hasExpiredByRule(m, stored.First)
+	if r.fileState.cutoffs.nodeRows[0] == window.MinTime && !hasExpiredByRule { // nothing has expired
 		return stored == found.Counters
 	}
-	hasExpiredValues := stored.First < r.storedSpan(len(r.tiers)-1, nodeRows).From
+	hasExpiredValues := hasExpiredByRule || stored.First < r.storedSpan(len(r.tiers)-1, nodeRows).From
 	coversRows := found.Count == 0 || stored.First < found.firstBucket.End() && stored.Last >= found.Last
 	return coversRows && (stored.Count == found.Count || hasExpiredValues && stored.Count >= found.Count-found.estimatedCount)
 }

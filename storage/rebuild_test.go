@@ -104,7 +104,7 @@ func TestRebuild_ListsEveryDifference(t *testing.T) {
 		dir := testenv.MemoryDir(t)
 		defer os.RemoveAll(dir)
 		m := &tierMachine{fileMachine{t: rt, dir: dir}, new(tierModel), genLabelSet, genOpenSelector}
-		m.begin(ClusterFormat7)
+		m.begin(ClusterFormat8)
 		defer func() { _ = m.db.Kill() }()
 		actions := m.actions()
 		for _, name := range []string{"live", "query", "ask", "list", "crash", "install"} {

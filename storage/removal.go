@@ -43,8 +43,8 @@ type removal struct {
 	metric   uint32
 	span     window.Span
 	nodeSet  []byte // encoded set of the selected nodes; empty means all nodes
-	// cutoffs holds the retention cutoffs as of the log entry. No expired rows are dropped until the
-	// removal is done. A delete needs those of fleet rows only in planRemoval, and does not store them.
+	// cutoffs holds the retention cutoffs of the metric as of the log entry. No expired rows are dropped until
+	// the removal is done. A delete needs those of fleet rows only in planRemoval, and does not store them.
 	cutoffs retentionCutoffs
 
 	// affectedRowsEnd is the end of the metric's newest row at the time of the delete or
@@ -63,6 +63,7 @@ type removal struct {
 	destinationMetric     uint32
 
 	// These fields are not stored, because only planRemoval needs them.
+	tierCutoffs        retentionCutoffs // cutoffs without the effect of retention rules
 	removesWholeMetric bool
 	result             *removalResult
 }

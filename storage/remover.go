@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -68,7 +69,7 @@ func (rm *remover) planRemoval(r *removal) error {
 		}
 		rm.seriesChanges = rm.seriesChanges[:0]
 	}
-	rm.fileState.cutoffs = r.cutoffs
+	rm.fileState.cutoffs = r.tierCutoffs
 	if err := rm.invalidateTotals(r.metric, r); err != nil {
 		return err
 	}
@@ -428,8 +429,13 @@ func (rm *remover) writeMovedRows() error {
 	if rm.moved.rowCount == 0 {
 		return nil
 	}
-	metrics, cutoffs := rm.moved.bucketsByMetric, rm.fileState.cutoffs
-	rm.fileState.cutoffs, rm.moved = rm.moved.removal.cutoffs, quarantineMoveBuffer{}
-	defer func() { rm.fileState.cutoffs = cutoffs }()
-	return rm.writeRows(metrics, rm.applyRemovalsBeforeWrite)
+	moved := rm.moved
+	rm.moved = quarantineMoveBuffer{}
+
+	// The cutoffs of the removal include the retention rules of its time.
+	cutoffs, rules := rm.fileState.cutoffs, rm.fileState.retentionRules
+	rm.fileState.cutoffs, rm.fileState.retentionRules = moved.removal.cutoffs, retention.Rules{}
+	defer func() { rm.fileState.cutoffs, rm.fileState.retentionRules = cutoffs, rules }()
+
+	return rm.writeRows(moved.bucketsByMetric, rm.applyRemovalsBeforeWrite)
 }

@@ -53,11 +53,12 @@ type rowCounts struct {
 	rowsWritten, rowsDropped int
 	rowsRolledUp             int // rows read by rollups
 	rowsPacked               int // fleet rows moved from the recent table to the packed table
-	rowsScanned              int // rows examined while executing deletes
+	rowsScanned              int // rows examined while executing deletes, or by a ruleSweep
 }
 
 func newRowTx(c *catalogue, cluster Cluster, fileState, newState state) *rowTx {
 	newState.archive = fileState.archive
+	newState.sweptRules = fileState.sweptRules
 	return &rowTx{
 		catalogue: c, cluster: cluster, tiers: cluster.Tiers, fileState: fileState, newState: newState,
 		metricRows: make(map[*metric]*rows.MetricRow), archivedMetrics: make(map[uint32]*metric),
@@ -163,7 +164,7 @@ func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row
 	for span = ends.Clip(span); !span.Empty(); {
 		row, err := cursor.Next(span)
 		if err == nil {
-			err = tx.checkNoRowSkipped(tier, ends, span, &row)
+			err = tx.checkNoRowSkipped(tier, m, ends, span, &row)
 		}
 		if err == nil && row.Sketch == nil {
 			break
@@ -186,8 +187,12 @@ func (tx *rowTx) eachFleetRow(m *metric, tier int, span window.Span, fn func(row
 // catalogue records in ends. The row argument is the row that a scan has just returned. If the scan
 // skipped a lost row, checkNoRowSkipped returns rows.ErrMissing, and sets row.Start to the lost
 // row's start. Expired rows do not count as lost.
-func (tx *rowTx) checkNoRowSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
+func (tx *rowTx) checkNoRowSkipped(tier int, m *metric, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, tx.fileState.rowDropCutoff(tier, fleetRows))
+	if span.From < tx.fileState.retentionRules.LatestCutoff() {
+		span.From = max(span.From, tx.fileState.ruleCutoffOf(m))
+	}
+
 	if start, ok := ends.CheckNoneSkipped(span, row.Start, row.Sketch != nil); ok {
 		row.Start = start
 		return rows.ErrMissing
@@ -220,7 +225,7 @@ func (tx *rowTx) storeFleetRow(tier int, m *metric, start int64) error {
 	// reads will report it.
 	ends := &record.Ends[tier]
 	if ends.Exists && ends.Last < start && ends.Last >= tx.fileState.rowDropCutoff(tier, fleetRows) {
-		if ok, err := tx.fleetTable(tier).Has(m.number, ends.Last); err == nil && !ok {
+		if ok, err := tx.fleetTable(tier).Has(m.number, ends.Last); err == nil && !ok && !tx.fileState.hasExpiredByRule(m, ends.Last) {
 			return tx.rowError(tier, m, fleetRowNodeNumber, ends.Last, rows.ErrMissing)
 		}
 	}

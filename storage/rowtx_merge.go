@@ -146,7 +146,8 @@ func (tx *rowTx) planBucketWrites(parts []bucketWrite, tier int, pending []pendi
 			}
 		}
 		rolledUp, upTo := tx.isRolledUp(tier, start, c.metric.number)
-		if c.start < from || !rolledUp || finestTierAfterDeletes(row.LowResolutionSpans, start) > tier {
+		hasExpired := c.start < from || tx.fileState.hasExpiredByRule(c.metric, c.start)
+		if hasExpired || !rolledUp || finestTierAfterDeletes(row.LowResolutionSpans, start) > tier {
 			continue
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {

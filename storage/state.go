@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -40,6 +41,7 @@ const (
 //	uvarint rows in the gaps table
 //	uvarint past deletes . see deleteHistory
 //	uvarint archive version . uvarint archived metrics . zigzag end of their values (s) . uvarint converting
+//	see retention.Rules.Append . see retention.Version.Append
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -96,6 +98,10 @@ type state struct {
 	pastDeletes deleteHistory
 	// archive describes the archive of the file. Only the writers of the file maintain it.
 	archive archiveState
+	// retentionRules gives some names a maximum age. The file has no rows that had expired in the version
+	// sweptRules, which only the flush maintains.
+	retentionRules retention.Rules
+	sweptRules     retention.Version
 }
 
 // archiveState is the zero value in a file without an archive.
@@ -205,6 +211,7 @@ func (s *state) optionalSections() [][]byte {
 		number(s.gapRowCount),
 		appendList(nil, s.pastDeletes, (*Deletion).append),
 		s.archive.append(nil),
+		s.sweptRules.Append(s.retentionRules.Append(nil)),
 	}
 }
 
@@ -320,6 +327,10 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 			version: r.Uvarint("archive version"), metricCount: uint32(r.Number("archived metrics", uint64(s.metricCount))),
 			valuesEnd: r.Varint("end of the archive"), isConverting: r.Number("converting", 1) == 1,
 		}
+	}
+	if has("retention rules") {
+		s.retentionRules = retention.ReadRules(r)
+		s.sweptRules = s.retentionRules.ReadVersion(r)
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

@@ -42,8 +42,10 @@ type tierModel struct {
 	clockMs      int64
 	expiryMs     int64
 	heldMs       int64
-	peakMs       int64 // highest expiry clock so far
-	kept         retentionCutoffs
+	peakMs       int64            // highest expiry clock so far
+	kept         retentionCutoffs // including the effect of ageByPattern
+	tiersKept    retentionCutoffs
+	ageByPattern map[string]int64 // retention rules, each of which matches every name
 	index        uint64
 	entries      []*Entry
 	seq          uint64
@@ -74,13 +76,25 @@ func (m *tierModel) expire() {
 	node, fleet := m.tiers.Horizons(m.expiryMs / 1000)
 	if m.kept.nodeRows == nil {
 		m.kept = retentionCutoffs{node, fleet}
+		m.tiersKept = m.kept
 	}
-	cutoffs := retentionCutoffs{slices.Clone(m.kept.nodeRows), slices.Clone(m.kept.fleetRows)}
-	for i := range node {
-		cutoffs.nodeRows[i], cutoffs.fleetRows[i] = max(cutoffs.nodeRows[i], node[i]), max(cutoffs.fleetRows[i], fleet[i])
+	m.tiersKept = laterCutoffs(m.tiersKept, retentionCutoffs{node, fleet})
+	m.kept = laterCutoffs(m.kept, m.tiersKept)
+
+	if len(m.ageByPattern) > 0 {
+		cutoff := m.tiers[len(node)-1].Width.Floor(m.expiryMs/1000 - slices.Max(slices.Collect(maps.Values(m.ageByPattern))))
+		all := slices.Repeat([]int64{cutoff}, len(node))
+		m.kept = laterCutoffs(m.kept, retentionCutoffs{all, all})
 	}
-	m.kept = cutoffs
 	m.expireSignals()
+}
+
+func laterCutoffs(a, b retentionCutoffs) retentionCutoffs {
+	later := retentionCutoffs{slices.Clone(a.nodeRows), slices.Clone(a.fleetRows)}
+	for i := range later.nodeRows {
+		later.nodeRows[i], later.fleetRows[i] = max(a.nodeRows[i], b.nodeRows[i]), max(a.fleetRows[i], b.fleetRows[i])
+	}
+	return later
 }
 
 // interval returns the step that contains t, joined with its neighbours where they split a bucket

@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -151,6 +152,26 @@ func (m *tierMachine) retention() {
 	m.append(&Entry{Kind: KindRetention, Tiers: tiers}, 0)
 }
 
+// limitAge sets or removes a retention rule.
+func (m *tierMachine) limitAge() {
+	if m.format < ClusterFormat8 {
+		return
+	}
+
+	rule := retention.Rule{Pattern: rapid.SampledFrom([]string{"*", "*", "?*"}).Draw(m.t, "pattern")}
+	if extra := rapid.SampledFrom([]int64{0, 0, 100, 5000, 100_000, -1}).Draw(m.t, "age"); extra >= 0 {
+		rule.MaxAgeSeconds = retention.MinAgeSeconds(m.tiers[len(m.tiers)-1].Width) + extra
+	}
+	m.append(&Entry{Kind: KindRetentionRule, RetentionRule: &rule}, 0)
+
+	if m.ageByPattern == nil {
+		m.ageByPattern = make(map[string]int64)
+	}
+	m.ageByPattern[rule.Pattern] = rule.MaxAgeSeconds
+	maps.DeleteFunc(m.ageByPattern, func(_ string, age int64) bool { return age == 0 })
+	m.expire()
+}
+
 func (m *tierMachine) query() {
 	q := window.Query{Metric: window.Metric(m.genSelector.Draw(m.t, "metric"))}
 	if rapid.IntRange(0, 3).Draw(m.t, "bounded") > 0 {
@@ -263,8 +284,8 @@ func (m *tierMachine) checkHash() {
 // begin opens a store, which the caller kills.
 func (m *tierMachine) begin(format ClusterFormat) {
 	m.tiers, m.format = rapid.SampledFrom(tierSets).Draw(m.t, "tiers"), format
-	if format == ClusterFormat7 { // half of the stores reach it through an upgrade
-		m.format = rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat6}).Draw(m.t, "first format")
+	if format >= ClusterFormat7 { // half of the stores reach it through an upgrade
+		m.format = rapid.SampledFrom([]ClusterFormat{format, ClusterFormat6}).Draw(m.t, "first format")
 		m.classicNodes = rapid.SampledFrom([][]string{nil, {"a", "b", "c", "node-1", "node-2"}}).Draw(m.t, "classic nodes")
 	}
 	m.open(m.newPath())
@@ -301,6 +322,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 		"crash":   func(*rapid.T) { m.crash() },
 		"install": func(*rapid.T) { m.install(m.entries) },
 		"retain":  func(*rapid.T) { m.retention() },
+		"limit":   func(*rapid.T) { m.limitAge() },
 		"delete":  func(*rapid.T) { m.remove(true) },
 		"aside":   func(*rapid.T) { m.quarantine(true) },
 		"query":   func(*rapid.T) { m.query() },
@@ -311,7 +333,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 }
 
 func (m *tierMachine) run() {
-	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat8, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
 	m.t.Repeat(m.actions())
 	m.checkRows()

@@ -240,12 +240,13 @@ func (b *totalsBuilder) sourceAt(sets labelSets, position uint32) (source, error
 // the bucket that contains its start.
 func (b *totalsBuilder) bucketsStartingIn(span window.Span, oldest int64) []window.Run {
 	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.rowDropCutoffs(fleetRows)
+	ruleCutoff := b.fileState.ruleCutoff(b.currentTotalSet.family.name)
 	for tier, t := range b.tiers {
 		from := t.Width.Ceil(span.From)
 		if span.From == oldest {
 			from = t.Width.Floor(span.From)
 		}
-		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: max(from, dropped[tier]), To: t.Width.Ceil(span.To)}}
+		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: max(from, dropped[tier], ruleCutoff), To: t.Width.Ceil(span.To)}}
 	}
 	return runs
 }

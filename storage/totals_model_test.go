@@ -62,7 +62,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		if rapid.Bool().Draw(rt, "pod label") {
 			m.genMetric = rapid.Map(m.genMetric, strings.NewReplacer("}", `,pod="$node"}`).Replace)
 		}
-		m.begin(ClusterFormat7)
+		m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat7, ClusterFormat8}).Draw(rt, "format"))
 		defer func() { _ = m.db.Kill() }()
 		for m.db.catalogue.family("m") == nil || m.db.catalogue.family("m").list.labels == nil {
 			m.ingest()

@@ -441,7 +441,7 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	}
 
 	m, err := v.metricInTier(k.Metric)
-	if err != nil {
+	if err != nil || k.Start < m.ruleCutoff {
 		return err
 	}
 	if m.ends.Clip(window.Span{From: k.Start, To: k.Start + 1}).Empty() {
@@ -480,7 +480,11 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 
 func (v *verifier) checkNodeRow(r rows.Record) error {
 	k, value := r.Key, r.Value
-	if k.Start < v.nodeCutoff || v.state.isRowInPartialRollup(v.tier, v.width, k) {
+	hasExpired, err := v.hasNodeRowExpired(k)
+	if err != nil {
+		return err
+	}
+	if hasExpired || v.state.isRowInPartialRollup(v.tier, v.width, k) {
 		_, err := v.sketchValueCount(value)
 		return err // the row has expired, or belongs to a partial rollup
 	}
@@ -508,6 +512,15 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 	m, err := v.metricInTier(k.Metric)
 	v.countNodeRow(k, m, count)
 	return err
+}
+
+func (v *verifier) hasNodeRowExpired(k rows.Key) (bool, error) {
+	if k.Start < v.nodeCutoff || k.Start >= v.state.retentionRules.LatestCutoff() {
+		return k.Start < v.nodeCutoff, nil
+	}
+
+	m, err := v.metricInTier(k.Metric)
+	return k.Start < m.ruleCutoff, err
 }
 
 // omittedNode returns the node for which a fleet row also serves as the node row.
@@ -565,7 +578,7 @@ func (v *verifier) finishBucketCheck() error {
 	return nil
 }
 
-// baseTierHasAllValues reports whether the base tier still has all values ever ingested.
+// baseTierHasAllValues reports whether the retention of the base tier has kept all values ever ingested.
 func (v *verifier) baseTierHasAllValues() bool {
 	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.nodeRows[0] == window.MinTime && v.state.cutoffs.fleetRows[0] == window.MinTime
 }
@@ -574,7 +587,8 @@ func (v *verifier) baseTierHasAllValues() bool {
 // are zero if there are no rows.
 func (v *verifier) checkCounters(c, found rows.Counters) error {
 	within := found.Count == 0 || found.Count <= c.Count && c.First <= found.First && found.Last <= c.Last
-	if found == c || within && !v.baseTierHasAllValues() {
+	mayHaveExpired := !v.baseTierHasAllValues() || c.First < v.state.retentionRules.LatestCutoff()
+	if found == c || within && mayHaveExpired {
 		return nil
 	}
 	return errors.New("the catalogue's value count or time range does not match the stored sketch rows")

@@ -159,6 +159,7 @@ type metricInTier struct {
 	ends        rows.Ends
 	totals      []*total // those that include the metric, or the total itself
 	hasNodeRows bool
+	ruleCutoff  int64
 }
 
 // maxCachedMetrics bounds the caches of the verifier. Rows are sorted by time, so these need room only for
@@ -176,7 +177,7 @@ func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
 	if err != nil {
 		return metricInTier{}, err
 	}
-	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true}
+	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true, ruleCutoff: v.ruleCutoffOfRecord(number, &row)}
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
 		m.totals = []*total{t.asTotal}
 		m.hasNodeRows = t.hasNodeRows()
@@ -189,6 +190,13 @@ func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
 	}
 	v.metricsInTier[number] = m
 	return m, nil
+}
+
+func (v *verifier) ruleCutoffOfRecord(number uint32, row *rows.MetricRow) int64 {
+	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
+		return v.state.ruleCutoffOf(t)
+	}
+	return v.state.ruleCutoff(row.Name)
 }
 
 func (v *verifier) readMetricRecord(number uint32) (rows.MetricRow, error) {
@@ -230,12 +238,12 @@ var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are m
 
 // requiredEnds returns the starts of the fleet rows that a record promises in a tier. Rows that have expired
 // may be absent.
-func (v *verifier) requiredEnds(row *rows.MetricRow, tier int) (starts []int64) {
-	ends := row.EndsOf(tier)
-	if ends.Exists && ends.Last >= v.fleetDropCutoffs[tier] {
+func (v *verifier) requiredEnds(row *rows.MetricRow, tier int, ruleCutoff int64) (starts []int64) {
+	ends, from := row.EndsOf(tier), max(v.fleetDropCutoffs[tier], ruleCutoff)
+	if ends.Exists && ends.Last >= from {
 		starts = append(starts, ends.Last)
 	}
-	if ends.Exists && ends.First >= v.fleetDropCutoffs[tier] && ends.First != ends.Last {
+	if ends.Exists && ends.First >= from && ends.First != ends.Last {
 		starts = append(starts, ends.First)
 	}
 	return starts
@@ -243,9 +251,10 @@ func (v *verifier) requiredEnds(row *rows.MetricRow, tier int) (starts []int64) 
 
 func (v *verifier) countExpectedEnds() error {
 	v.expectedEnds = make([]uint64, len(v.cluster.Tiers))
-	return v.eachMetricRecord(func(_ uint32, row *rows.MetricRow, _ *archive.Metric) error {
+	return v.eachMetricRecord(func(n uint32, row *rows.MetricRow, _ *archive.Metric) error {
+		ruleCutoff := v.ruleCutoffOfRecord(n, row)
 		for tier := range v.expectedEnds {
-			v.expectedEnds[tier] += uint64(len(v.requiredEnds(row, tier)))
+			v.expectedEnds[tier] += uint64(len(v.requiredEnds(row, tier, ruleCutoff)))
 		}
 		return nil
 	})
@@ -254,7 +263,7 @@ func (v *verifier) countExpectedEnds() error {
 func (v *verifier) findMetricWithoutEnds() error {
 	table := rows.FleetTable(v.width)
 	err := v.eachMetricRecord(func(n uint32, row *rows.MetricRow, _ *archive.Metric) error {
-		for _, start := range v.requiredEnds(row, v.tier) {
+		for _, start := range v.requiredEnds(row, v.tier, v.ruleCutoffOfRecord(n, row)) {
 			if ok, err := v.rowReader.Fleet(v.width).Has(n, start); !ok {
 				return newDamagedError(table, fmt.Sprintf("metric %q", v.view.describeMetric(n)), cmp.Or(err, errFirstOrLastRowMissing))
 			}
@@ -293,7 +302,8 @@ func (v *verifier) findMetricWithWrongRollup() error {
 
 // countComparableValues counts the values of a metric in the current tier or the next finer one.
 func (v *verifier) countComparableValues(metric uint32, record *rows.MetricRow, tier int) (count uint64, _ error) {
-	retained := record.EndsOf(tier).Clip(window.Span{From: v.fleetDropCutoffs[tier], To: window.MaxTime})
+	from := max(v.fleetDropCutoffs[tier], v.ruleCutoffOfRecord(metric, record))
+	retained := record.EndsOf(tier).Clip(window.Span{From: from, To: window.MaxTime})
 	for row, err := range v.rowReader.Fleet(v.cluster.Tiers[tier].Width).Rows(metric, retained) {
 		if err != nil {
 			return 0, err

@@ -427,6 +427,7 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 		return nil, err
 	}
 
+	v.restrictToName(sel.Name())
 	err = v.guard(func() error {
 		if err := v.openSelection(ctx); err != nil {
 			return err

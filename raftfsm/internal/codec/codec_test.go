@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -146,6 +147,7 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	f("Batches", encodeAll(t, 1, sampleBatches()[:1]), pinnedBatches)
 	f("Sums", encodeAll(t, 1, summedBatches()), pinnedSums)
 	f("Retention", EncodeRetention(-1, sampleCluster().Tiers), pinnedRetention)
+	f("RetentionRule", EncodeRetentionRule(-1, retention.Rule{Pattern: "a*", MaxAgeSeconds: 86400}), pinnedRetentionRule)
 	f("AcceptClock", EncodeAcceptClock(1_700_000_000_000), pinnedAcceptClock)
 	f("Verify", EncodeVerify(-1, [16]byte{1, 15: 2}), pinnedVerify)
 	f("Delete", EncodeDelete(-1, sampleDeletion()), pinnedDelete)

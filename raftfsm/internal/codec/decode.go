@@ -10,6 +10,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -65,6 +66,8 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		r.readMergedSketches(e.Batches)
 	case KindRetention:
 		e.Kind, e.Tiers = storage.KindRetention, r.readTiers()
+	case KindRetentionRule:
+		e.Kind, e.RetentionRule = storage.KindRetentionRule, new(retention.ReadRule(&r.Reader))
 	case KindAcceptClock:
 		e.Kind = storage.KindAcceptClock
 	case KindCoarse:

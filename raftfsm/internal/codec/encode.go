@@ -10,6 +10,7 @@ import (
 	"hash/crc32"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -142,6 +143,8 @@ import (
 // kind 17, CompressedStreams: the body of kind 16 as one Snappy block. Streams repeat their labels and
 // bucket edges. The decompressed body has at most MaxEntryBytes.
 //
+// kind 18, RetentionRule: see retention.Rule.Append.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -172,6 +175,7 @@ const (
 
 	KindStreams           = 16
 	KindCompressedStreams = 17
+	KindRetentionRule     = 18
 
 	// KindFormat and KindInitFormat set the cluster format, so they require no minimum format.
 
@@ -290,6 +294,11 @@ func EncodeCoarse(clockMs int64, list []storage.Coarse) []byte {
 // EncodeToken returns an entry that creates or replaces a token.
 func EncodeToken(clockMs int64, t *storage.Token) []byte {
 	return appendChecksum(t.AppendBinary(appendHeader(nil, KindToken, clockMs)))
+}
+
+// EncodeRetentionRule returns an entry that sets or removes a retention rule.
+func EncodeRetentionRule(clockMs int64, rule retention.Rule) []byte {
+	return appendChecksum(rule.Append(appendHeader(nil, KindRetentionRule, clockMs)))
 }
 
 // EncodeVerify returns an entry that starts the verification id.

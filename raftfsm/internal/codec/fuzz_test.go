@@ -54,6 +54,8 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 		return EncodeFormat(e.ClockMs, e.Format)
 	case storage.KindRetention:
 		return EncodeRetention(e.ClockMs, e.Tiers)
+	case storage.KindRetentionRule:
+		return EncodeRetentionRule(e.ClockMs, *e.RetentionRule)
 	case storage.KindAcceptClock:
 		return EncodeAcceptClock(e.ClockMs)
 	case storage.KindSetClock:

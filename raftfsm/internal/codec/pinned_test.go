@@ -40,6 +40,10 @@ const (
 		"03 6c6174 3c 77 b401" + // name, width, from, length
 		"00 901c 00 901c" + // an empty name, which means all metrics
 		"de4a841a"
+	pinnedRetentionRule = "01 12 00 01" +
+		"02 612a 80a305" + // pattern, maximum age
+		"870978ff"
+
 	pinnedToken = "01 0c 00 01" +
 		"02 6369 05 7772697465" + // name, role
 		"01 04 6c61742a 01 02 6e31" + // patterns of metrics and nodes
