@@ -20,6 +20,7 @@ func beforeArchive(o *Options) {
 	holdLayout(o)
 }
 
+// holdLayout gives a member the setting of --hold-upgrade.
 func holdLayout(o *Options) { o.Storage.HoldLayout = true }
 
 // addCrowd commits enough past nodes for an archive, which a member creates at its next start.

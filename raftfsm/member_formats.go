@@ -45,6 +45,8 @@ var gatedKinds = map[byte]formatGatedEntryKind{
 	codec.KindStreams: {"streams", storage.ClusterFormat2},
 
 	codec.KindCompressedStreams: {clusterFormatKey, storage.ClusterFormat7},
+
+	codec.KindRetentionRule: {"retention_rule", storage.ClusterFormat8},
 }
 
 // FormatError reports that a member is too old for an entry, or that its version is unknown.
@@ -59,12 +61,17 @@ type FormatError struct {
 
 	// Silent is set if the member does not respond, so that its supported formats are unknown.
 	Silent bool
+
+	holdsUpgrade bool // the member is new enough, but holds the upgrade
 }
 
 func (e *FormatError) Error() string {
 	switch {
 	case e.Member == "":
 		return fmt.Sprintf("raftfsm: %q entries are not enabled yet: try again", e.Entry)
+	case e.holdsUpgrade:
+		return fmt.Sprintf("raftfsm: %q entries: member %q at %s holds the upgrade: start it without --hold-upgrade, "+
+			"which ends the way back to version 0.4.0", e.Entry, e.Member, e.Address)
 	case e.Silent:
 		return fmt.Sprintf("raftfsm: %q entries: member %q at %s has not reported yet whether it supports them; start it, or remove it", e.Entry, e.Member, e.Address)
 	}
@@ -87,10 +94,23 @@ func (n *Node) reportedFormats() map[string]uint32 {
 	for _, name := range legacyFormatKeys {
 		formats[name] = 1
 	}
+
+	if n.holdsUpgrade() {
+		formats[clusterFormatKey] = uint32(heldClusterFormat)
+		formats[holdsUpgradeKey] = 1
+	}
 	return formats
 }
 
-// highestSupportedClusterFormat returns the highest cluster format that this member supports.
+// heldClusterFormat is the cluster format of the last release, version 0.4.0.
+const heldClusterFormat = storage.ClusterFormat7
+
+// holdsUpgrade reports whether this member keeps the cluster at heldClusterFormat.
+func (n *Node) holdsUpgrade() bool {
+	return n.o.Storage.HoldLayout && !n.FormatEnabled(heldClusterFormat+1)
+}
+
+// highestSupportedClusterFormat returns the highest cluster format that this member accepts.
 func (n *Node) highestSupportedClusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(n.reportedFormats()[clusterFormatKey])
 }
@@ -110,14 +130,16 @@ func (n *Node) supportedFormatsOf(server raft.ServerID) (r supportedFormats, kno
 func (n *Node) membersLackingFormat(entry, key string, version uint32) (list []*FormatError) {
 	for _, s := range n.currentServers() {
 		if r, known := n.supportedFormatsOf(s.ID); r.maxVersionByFormatName[key] < version {
-			id := roster.MemberID(s.ID)
-			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.programVersion, Silent: !known})
+			list = append(list, &FormatError{
+				Entry: entry, Member: roster.MemberID(s.ID), Address: string(s.Address), Version: r.programVersion,
+				Silent: !known, holdsUpgrade: r.holdsUpgrade(),
+			})
 		}
 	}
 	return list
 }
 
-func isMemberTooOld(e *FormatError) bool { return !e.Silent }
+func isMemberTooOld(e *FormatError) bool { return !e.Silent && !e.holdsUpgrade }
 
 // membersBlockingEntryKind returns nil if log entries of the kind g may be written. Otherwise it
 // returns an error for each member that is too old or unreachable.
@@ -161,20 +183,23 @@ func (n *Node) checkJoinerFormats(j Join, r supportedFormats) error {
 	if entry == "" {
 		return nil
 	}
-	return &FormatError{Entry: entry, Member: j.ID, Address: j.Address, Version: r.programVersion}
+	return &FormatError{Entry: entry, Member: j.ID, Address: j.Address, Version: r.programVersion, holdsUpgrade: r.holdsUpgrade()}
 }
 
 // HeldBack describes a feature that must wait for an upgrade. Its kind of log entry cannot be
-// written while some members are too old or unreachable.
+// written while some members are too old or unreachable, or hold the upgrade.
 type HeldBack struct {
 	Entry   string   // name of the kind; "cluster_format" is the entry that completes an upgrade
-	Members []string // sorted IDs of the members that are too old or do not respond
+	Members []string // sorted IDs of those members
 }
 
 // formatUpgradeEntryKind describes the log entry that enables the highest cluster format of this
 // program.
 func (n *Node) formatUpgradeEntryKind() formatGatedEntryKind {
-	return formatGatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
+	if n.o.reportedFormats != nil {
+		return formatGatedEntryKind{clusterFormatKey, n.highestSupportedClusterFormat()}
+	}
+	return formatGatedEntryKind{clusterFormatKey, storage.LatestClusterFormat()}
 }
 
 // entryKindsAwaitingUpgrade returns the kinds of log entry that cannot be written yet because

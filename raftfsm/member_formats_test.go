@@ -220,7 +220,8 @@ func TestFormat_UpgradeKeepsTheFeaturesOfThePreviousRelease(t *testing.T) {
 		last.stop()
 		c.wantFormat(0)
 		leader := c.leader().running()
-		want := []HeldBack{{"cluster_format", []string{"c"}}, {"layered_sketch", []string{"c"}}, {"streams", []string{"c"}}}
+		onlyC := []string{"c"}
+		want := []HeldBack{{"cluster_format", onlyC}, {"layered_sketch", onlyC}, {"retention_rule", onlyC}, {"streams", onlyC}}
 		if held := leader.Status().HeldBack; !reflect.DeepEqual(held, want) {
 			t.Errorf("held back: %v, want %v", held, want)
 		}

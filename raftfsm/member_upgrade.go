@@ -24,6 +24,12 @@ const formatPollInterval = 500 * time.Millisecond
 // enables the highest format that all members support. It returns once the format of this program
 // version is enabled.
 func (n *Node) upgradeFormatLoop() {
+	defer func() {
+		if n.o.Storage.HoldLayout && !n.holdsUpgrade() {
+			n.log.Warn("the upgrade is not held: the new cluster format is already enabled")
+		}
+	}()
+
 	for !n.FormatEnabled(storage.LatestClusterFormat()) {
 		changed := n.stateChanged.wait()
 		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.IsLeader() {

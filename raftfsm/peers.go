@@ -165,7 +165,8 @@ func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 const (
 	clusterFormatKey = "cluster_format"
 	stateFileKey     = "state_file"
-	archiveKey       = "archive" // 1 if the member can read a state file with an archive
+	archiveKey       = "archive"       // 1 if the member can read a state file with an archive
+	holdsUpgradeKey  = "holds_upgrade" // 1 if the member reports an older cluster format than it supports
 )
 
 // supportedFormats lists the formats that a member supports, and its program version.
@@ -177,6 +178,8 @@ type supportedFormats struct {
 func (f supportedFormats) clusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(f.maxVersionByFormatName[clusterFormatKey])
 }
+
+func (f supportedFormats) holdsUpgrade() bool { return f.maxVersionByFormatName[holdsUpgradeKey] > 0 }
 
 // supportedFormatsByMember holds the formats that each member has last reported. A published map is
 // never modified; an update replaces it.
